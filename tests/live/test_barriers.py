@@ -35,5 +35,5 @@ def test_barrier_breaks_when_waiting_process_is_killed(shared: LiveCluster) -> N
         barrier = client.barrier("gate", 3, ttl=TTL_S)
         eventually(lambda: barrier.info().present == 1, TIMEOUT_S, "the program")
         program.kill()
-        with pytest.raises(quorate.ConflictError, match="p has died"):
+        with pytest.raises(quorate.ConflictError, match="p lost its session"):
             barrier.wait(TIMEOUT_S)

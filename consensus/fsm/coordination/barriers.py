@@ -89,7 +89,7 @@ def _validate(store: Store, command: Arrive, current: BarrierGeneration | None) 
     return None
 
 
-def _reject_mismatch(field: str, expected: object, actual: object, name: str) -> Refused:
+def _reject_mismatch(field: str, expected: str | int, actual: str | int, name: str) -> Refused:
     return reject("settings_mismatch", field=field, name=name, setting=field, expected=expected, actual=actual)
 
 
@@ -109,9 +109,17 @@ def _open(store: Store, command: Arrive | CreateLatch) -> BarrierGeneration:
     now.tickets += 1
     until = now.elapsed + command.timeout_ms
     generation = BarrierGeneration(
-        now.tickets, kind, command.namespace, command.name, command.parties, on_death, style, command.retention_ms, until,
+        now.tickets,
+        kind,
+        command.namespace,
+        command.name,
+        command.parties,
+        on_death,
+        style,
+        command.retention_ms,
+        until,
         now.stamp,
-    )  # fmt: skip
+    )
     store.generations.put(generation.number, generation)
     store.barrier_index.add(generation)
     return generation
@@ -226,10 +234,17 @@ def _end(store: Store, generation: BarrierGeneration, state: GenerationState, de
     store.barrier_index.add(generation)
     store.events.append(
         BarrierEvent(
-            state, generation.kind, generation.namespace, generation.name, generation.number, generation.present, generation.parties, detail,
+            state,
+            generation.kind,
+            generation.namespace,
+            generation.name,
+            generation.number,
+            generation.present,
+            generation.parties,
+            detail,
             store.now.stamp,
         )
-    )  # fmt: skip
+    )
     if opens_exit:
         _open_exit(store, generation)
     entered = store.generations.records.get(generation.entry_generation)

@@ -216,7 +216,9 @@ def test_placement_ranks_peers_and_lists_unmet_requirements() -> None:
     advice = explain_placement(log.machine, log.task(1), PlacementPolicy())
     assert [item.peer for item in advice.recommended] == ["b", "a"]
     assert advice.strategy == "cost"
-    assert [(item.peer, item.missing) for item in advice.unsuitable] == [("c", ("region = eu", "gpu 1: it has 0.5"))]
+    assert [(item.peer, item.missing) for item in advice.unsuitable] == [
+        ("c", ("region = eu", "gpu 1: the peer has 0.5"))
+    ]
     assert (advice.ahead, advice.starts_in_ms) == (0, 0)
 
 

@@ -38,4 +38,4 @@ def test_config_commands(
     assert "nightly@" in capsys.readouterr().out
     assert main(["config", "delete", "nightly"]) == 0
     assert main(["submit", "guide.total", "day=monday", "--config", "nightly"]) == 1
-    assert "there is no configuration 'nightly'" in capsys.readouterr().err
+    assert "config 'nightly' does not exist" in capsys.readouterr().err

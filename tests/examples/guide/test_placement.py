@@ -49,9 +49,9 @@ def test_placement_example(client: quorate.Client) -> None:
         "rather in": "eu-central",
         "reason": "no_suitable_peer",
         "lacking": {
-            "a": ["licences 50: it has 3"],
-            "b": ["licences 50: it has 0"],
-            "c": ["licences 50: it has 0"],
+            "a": ["licences 50: the peer has 3"],
+            "b": ["licences 50: the peer has 0"],
+            "c": ["licences 50: the peer has 0"],
         },
     }
 
@@ -69,11 +69,11 @@ def test_placement_options_and_command(cluster: LiveCluster, capsys: pytest.Capt
     placement = json.loads(capsys.readouterr().out)
     assert [peer["peer"] for peer in placement["recommended"]] == ["a"]
     assert {peer["peer"]: peer["missing"] for peer in placement["unsuitable"]} == {
-        "b": ["licences 1: it has 0"],
-        "c": ["region = eu-west", "licences 1: it has 0"],
+        "b": ["licences 1: the peer has 0"],
+        "c": ["region = eu-west", "licences 1: the peer has 0"],
     }
     assert run(cluster, "task", "placement", task["id"]) == 0
-    assert "licences 1: it has 0" in capsys.readouterr().out
+    assert "licences 1: the peer has 0" in capsys.readouterr().out
 
 
 @pytest.mark.parametrize(

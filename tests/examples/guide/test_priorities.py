@@ -21,7 +21,7 @@ def test_priorities_example(client: quorate.Client) -> None:
     results = priorities.run(client)
     assert results["order"] == ["paused", "needed", "urgent", "plain"]
     assert results["one at a time"]
-    assert "namespace 'guest' has 2 live tasks of 2 it may have" in results["quota"]
+    assert "namespace 'guest' has 2 live tasks, and 1 more would exceed its quota of 2" in results["quota"]
     assert results["live"] == 2
 
 

@@ -39,7 +39,7 @@ def test_rollout_commands(
     assert "No peer in the rollout has version 4 of guide.price yet" in capsys.readouterr().err
     waiting = client.submit(rollouts.price, "a pear")
     assert main(["task", "why", waiting.id]) == 0
-    assert "version 4 of guide.price: it has 1, 2, 3" in capsys.readouterr().out
+    assert "version 4 of guide.price: the peer has 1, 2, 3" in capsys.readouterr().out
     assert main(["rollout", "rollback", "guide.price", "--reason", "nobody has it"]) == 0
     assert "No peer" not in capsys.readouterr().err
     assert waiting.result(timeout=30) == "a pear: exact"

@@ -37,10 +37,10 @@ def arrive_command(party: str, parties: int = 3, key: str = "1", **overrides: An
         overrides.pop("name", "gate"),
         party,
         key,
-        overrides.pop("life", party),
+        overrides.pop("lease", party),
         parties,
-        overrides.pop("patience_ms", 600_000),
-        retention_ms=overrides.pop("kept_ms", RETENTION_MS),
+        overrides.pop("timeout_ms", 600_000),
+        retention_ms=overrides.pop("retention_ms", RETENTION_MS),
         **overrides,
     )
 
@@ -86,7 +86,7 @@ def test_repeated_arrival_does_not_count_for_next_generation(log: LogHarness) ->
 def test_restarted_party_takes_over_its_arrival(log: LogHarness) -> None:
     arrive(log, "a", 2)
     begin(log, "d")
-    assert arrive(log, "a", 2, key="again", life="d")[1] == "open"
+    assert arrive(log, "a", 2, key="again", lease="d")[1] == "open"
     end(log, "a")
     assert present(log) == ["a"], "closing the old session must not remove the arrival"
     assert arrive(log, "b", 2)[1] == "passed"
@@ -126,8 +126,8 @@ def test_withdrawing_party_breaks_barrier(log: LogHarness) -> None:
 
 
 def test_shortest_timeout_applies_to_all_parties(log: LogHarness) -> None:
-    arrive(log, "a", patience_ms=5_000)
-    number, _ = arrive(log, "b", patience_ms=2_000)
+    arrive(log, "a", timeout_ms=5_000)
+    number, _ = arrive(log, "b", timeout_ms=2_000)
     log.wait(1_998)
     assert present(log) == ["a", "b"]
     log.wait(1)
@@ -142,7 +142,7 @@ def test_arrival_with_different_settings_is_rejected(log: LogHarness) -> None:
     log.rejected(arrive_command("b", 4), "settings_mismatch", "parties")
     log.rejected(arrive_command("b", on_death="shrink"), "settings_mismatch", "on_death")
     log.rejected(arrive_command("b", style="once"), "settings_mismatch", "style")
-    log.rejected(arrive_command("b", life="unknown"), "no_session", "session")
+    log.rejected(arrive_command("b", lease="unknown"), "no_session", "session")
 
 
 def test_one_shot_barrier_stays_passed_until_cleared(log: LogHarness) -> None:
@@ -158,13 +158,13 @@ def test_one_shot_barrier_stays_passed_until_cleared(log: LogHarness) -> None:
 
 def test_barrier_records_are_deleted_after_retention(log: LogHarness) -> None:
     for party in "abc":
-        arrive(log, party, life="")
+        arrive(log, party, lease="")
     log.wait(RETENTION_MS - 2)
-    assert arrive(log, "a", life="")[1] == "passed"
+    assert arrive(log, "a", lease="")[1] == "passed"
     log.wait(2)
     assert not log.machine._store.generations.records
     assert not log.machine._store.arrivals.records
-    assert arrive(log, "a", life="")[1] == "open"
+    assert arrive(log, "a", lease="")[1] == "open"
 
 
 def test_cyclic_barrier_retains_only_latest_generation(log: LogHarness) -> None:
@@ -218,7 +218,7 @@ def test_shrinking_double_barrier_exits_without_lost_party(log: LogHarness) -> N
 
 
 def count_down(log: LogHarness, party: str, key: str = "1") -> str:
-    return arrive(log, party, 2, key, kind="latch", life="", on_death="shrink", style="once")[1]
+    return arrive(log, party, 2, key, kind="latch", lease="", on_death="shrink", style="once")[1]
 
 
 def test_latch_counts_each_party_once(log: LogHarness) -> None:
@@ -252,7 +252,7 @@ def test_arrival_is_removed_when_its_attempt_ends(log: LogHarness) -> None:
     log.submit(new(1))
     log.claim(1)
     lease = attempt_lease(log.task(1))
-    number, _ = arrive(log, "worker", life=lease)
+    number, _ = arrive(log, "worker", lease=lease)
     log.done(Finish(id_of(1), log.task(1).fence, (SetResult(b"1"),)))
     assert log.kinds()[-1] == "broken"
     assert log.machine.coordination.generation(number) is None, "a generation without arrivals is deleted"
@@ -262,7 +262,7 @@ def test_arrival_is_removed_when_its_attempt_ends(log: LogHarness) -> None:
 def test_large_barrier_passes_at_once_and_is_deleted_in_batches(log: LogHarness) -> None:
     parties = 10_000
     for start in range(0, parties, 1_000):
-        log.entry([log.op(arrive_command(f"p{n}", parties, life="")) for n in range(start, start + 1_000)])
+        log.entry([log.op(arrive_command(f"p{n}", parties, lease="")) for n in range(start, start + 1_000)])
     assert log.kinds() == ["passed"]
     left = len(log.machine._store.arrivals.records)
     log.wait(RETENTION_MS)
@@ -277,9 +277,9 @@ def test_large_barrier_passes_at_once_and_is_deleted_in_batches(log: LogHarness)
 def test_closed_session_remains_until_its_arrivals_are_removed(log: LogHarness) -> None:
     """Otherwise, reusing the session ID would revive the arrivals."""
     for n in range(1_200):
-        arrive(log, f"p{n}", name=f"n{n}", life="a")
+        arrive(log, f"p{n}", name=f"n{n}", lease="a")
     end(log, "a")
-    outcome = log.do(arrive_command("x", life="a"))
+    outcome = log.do(arrive_command("x", lease="a"))
     assert isinstance(outcome, Refused)
     check_invariants(log.machine)
     log.wait(1)

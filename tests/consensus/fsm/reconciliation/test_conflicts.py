@@ -35,7 +35,7 @@ def with_task(options: TaskOptions, state: str) -> LogHarness:
     """Return a harness in which task 1 has the given state."""
     log = LogHarness()
     log.open("a")
-    log.submit(outbox_task(1, terms=options))
+    log.submit(outbox_task(1, options=options))
     if state != "cancelled":
         log.claim(1, "a")
     if state == "succeeded":
@@ -49,7 +49,7 @@ def with_task(options: TaskOptions, state: str) -> LogHarness:
 
 def heal(log: LogHarness, options: TaskOptions, *ops: object, ended: int = EARLY) -> ConflictRecord:
     """Upload an offline result with the same idempotency key as task 1, and return the conflict."""
-    new_task = outbox_task(2, key="k1", terms=options)
+    new_task = outbox_task(2, key="k1", options=options)
     assert upload(log, offline_result(new_task, *ops, ended=ended)) == ["conflict"]  # type: ignore[arg-type]
     check_invariants(log.machine)
     return only_conflict(log)
@@ -152,7 +152,7 @@ def test_merge_reruns_if_cluster_result_changed() -> None:
     options = with_rule("merge", merge="merge")
     log = with_task(options, "succeeded")
     for number in (2, 3):
-        new_task = outbox_task(number, key="k1", terms=options)
+        new_task = outbox_task(number, key="k1", options=options)
         assert upload(log, offline_result(new_task, SetResult(b"%d" % number)), of=episode(cut=number)) == ["conflict"]
     second, first = log.machine.reconciliation.conflicts()
     finish(log, first.awaits, SetResult(b'"cluster+2"'))
@@ -240,9 +240,9 @@ def test_upload_pauses_at_open_conflict_limit(monkeypatch: pytest.MonkeyPatch) -
     log = LogHarness()
     log.open("a")
     for number in (1, 2, 3):
-        log.submit(outbox_task(number, terms=options))
+        log.submit(outbox_task(number, options=options))
         log.run(number)
-    results = [offline_result(outbox_task(10 + number, key=f"k{number}", terms=options)) for number in (1, 2, 3)]
+    results = [offline_result(outbox_task(10 + number, key=f"k{number}", options=options)) for number in (1, 2, 3)]
     assert upload(log, *results) == ["conflict", "conflict"]
     log.rejected(Reconcile(episode(), 2, (results[2],), True, log.machine.index), "too_many_conflicts")
     log.done(ResolveConflict(log.machine.reconciliation.conflicts()[0].number, "cluster"))
@@ -272,11 +272,11 @@ def test_result_is_independent_of_partition_healing_order(
         log = LogHarness()
         log.open("a")
         if state:
-            log.submit(outbox_task(1, key="k", terms=options))
+            log.submit(outbox_task(1, key="k", options=options))
         if state == "succeeded":
             log.run(1)
         for (peer, ended), (n, ok) in order:
-            new_task = outbox_task(10 + n, key="k", terms=options)
+            new_task = outbox_task(10 + n, key="k", options=options)
             ops = (SetResult(b"%d" % (10 + n)),) if ok else (FAILED,)
             upload(log, offline_result(new_task, *ops, peer=peer, ended=ended), of=episode(peer, n))
         while merges := [task for task in log.machine.tasks.values() if task.handler == "merge"]:
@@ -297,7 +297,7 @@ def test_second_conflict_is_resolvable_after_tombstone_expires(rule: str) -> Non
     options = with_rule(rule, merge="merge")  # type: ignore[arg-type]
     log = with_task(options, "succeeded")
     for number in (2, 3):
-        new_task = outbox_task(number, key="k1", terms=options)
+        new_task = outbox_task(number, key="k1", options=options)
         assert upload(log, offline_result(new_task, SetResult(b"%d" % number)), of=episode(cut=number)) == ["conflict"]
     second, first = log.machine.reconciliation.conflicts()
     for conflict in (first, second):

@@ -154,7 +154,7 @@ CAUSES = ("running", "ended", "cancelled", "deadline", "key_reused", "gone")
 
 @pytest.mark.parametrize("cause", CAUSES)
 def test_default_policy_keeps_cluster_outcome_and_records_both_sides(cause: str) -> None:
-    log = partitioned(deadline_ms=START_MS + 60_000, terms=TaskOptions(at_deadline="cancel"))
+    log = partitioned(deadline_ms=START_MS + 60_000, options=TaskOptions(at_deadline="cancel"))
     done = offline_result(1, fence=1)
     if cause == "deadline":
         log.wait(60_000)
@@ -249,10 +249,10 @@ def test_new_conflict_reopens_closed_episode() -> None:
     log = LogHarness()
     log.open()
     options = with_rule("ask")
-    log.submit(outbox_task(2, terms=options))
+    log.submit(outbox_task(2, options=options))
     log.run(2)
     assert upload(log, offline_result(outbox_task(1))) == ["imported"]
-    assert upload(log, offline_result(outbox_task(3, key="k2", terms=options)), first=1) == ["conflict"]
+    assert upload(log, offline_result(outbox_task(3, key="k2", options=options)), first=1) == ["conflict"]
     log.wait(log.machine.limits.history_ms)
     (record,) = log.machine.reconciliation.episodes()
     assert (record.open, record.settled_stamp) == (1, 0)

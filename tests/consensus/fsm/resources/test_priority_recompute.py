@@ -63,7 +63,7 @@ def test_cancelling_dependent_removes_inherited_deadline() -> None:
 
 
 @pytest.fixture
-def looked_at(monkeypatch: pytest.MonkeyPatch) -> Counter[str]:
+def visits(monkeypatch: pytest.MonkeyPatch) -> Counter[str]:
     """Count the tasks whose urgency is evaluated."""
     visits = Counter[str]()
 
@@ -75,7 +75,7 @@ def looked_at(monkeypatch: pytest.MonkeyPatch) -> Counter[str]:
     return visits
 
 
-def test_shared_dependency_is_recomputed_once_when_dependents_end(looked_at: Counter[str]) -> None:
+def test_shared_dependency_is_recomputed_once_when_dependents_end(visits: Counter[str]) -> None:
     log = LogHarness()
     open_peer(log)
     log.submit(*[new(n) for n in range(1, 12)])
@@ -85,25 +85,25 @@ def test_shared_dependency_is_recomputed_once_when_dependents_end(looked_at: Cou
     log.fail(1)
     assert len(log.machine.tasks) == len(shared) + 1
     assert {effective_priority(log.task(n)) for n in shared} == {3}
-    assert looked_at["tasks"] <= 2 * len(shared)
+    assert visits["tasks"] <= 2 * len(shared)
 
 
-def test_shared_dependency_is_recomputed_once_when_priorities_change(looked_at: Counter[str]) -> None:
+def test_shared_dependency_is_recomputed_once_when_priorities_change(visits: Counter[str]) -> None:
     log = LogHarness()
     shared = tuple(range(1, 11))
     log.submit(*[new(n) for n in shared])
     log.submit(*[new(n, after=shared, priority=9) for n in range(20, 100)])
-    looked_at.clear()
+    visits.clear()
     log.entry([log.op(SetPriority(id_of(n), 3)) for n in range(20, 100)])
     assert {effective_priority(log.task(n)) for n in shared} == {3}
-    assert looked_at["tasks"] <= 80 * len(shared)
+    assert visits["tasks"] <= 80 * len(shared)
 
 
-def test_cancelling_many_dependents_takes_bounded_work(looked_at: Counter[str]) -> None:
+def test_cancelling_many_dependents_takes_bounded_work(visits: Counter[str]) -> None:
     log = LogHarness()
     open_peer(log)
     log.submit(new(1))
     log.submit(*[new(n, after=(1,), deadline_ms=log.wall_ms + 60_000 * n) for n in range(2, 802)])
     for n in range(2, 802):
         log.done(Cancel(id_of(n), ""))
-    assert looked_at["tasks"] <= priority_recompute.MAX_DEPENDENTS**2
+    assert visits["tasks"] <= priority_recompute.MAX_DEPENDENTS**2

@@ -78,7 +78,7 @@ def test_throttles_match_reference_model(steps: list[Any]) -> None:
         if step[0] == "submit":
             number += 1
             throttle = THROTTLES[step[1]]
-            log.submit(new(number, priority=step[2], terms=TaskOptions(throttle=throttle) if throttle else None))
+            log.submit(new(number, priority=step[2], options=TaskOptions(throttle=throttle) if throttle else None))
             if throttle is not None:
                 keys[number] = throttle.key
                 naive.limits[throttle.key] = throttle
@@ -130,7 +130,7 @@ def others_go_first(log: LogHarness, keys: dict[int, str], seq: int) -> bool:
 def test_timer_admits_throttled_task() -> None:
     log = opened()
     options = TaskOptions(throttle=Throttle("k", starts=1, per_ms=1_000))
-    log.submit(new(1, terms=options), new(2, terms=options))
+    log.submit(new(1, options=options), new(2, options=options))
     log.run(1)
     assert log.machine.blocking_reason(log.task(2)) == "throttled"
     by_elapsed, _ = log.machine.next_due()
@@ -147,7 +147,7 @@ def test_timer_admits_throttled_task() -> None:
 def test_throttle_rate_uses_sliding_window() -> None:
     log = opened()
     options = TaskOptions(throttle=Throttle("k", starts=2, per_ms=50))
-    log.submit(*[new(number, terms=options) for number in (1, 2, 3)])
+    log.submit(*[new(number, options=options) for number in (1, 2, 3)])
     log.claim(1)
     began = log.elapsed
     log.wait(33)
@@ -164,13 +164,13 @@ def test_submission_exceeding_throttle_count_is_rejected(monkeypatch: pytest.Mon
     log = opened()
     week_ms = 7 * 24 * 3600 * 1000
     for n in range(2):
-        log.submit(new(n, terms=TaskOptions(throttle=Throttle(f"k{n}", starts=1, per_ms=week_ms))))
+        log.submit(new(n, options=TaskOptions(throttle=Throttle(f"k{n}", starts=1, per_ms=week_ms))))
         log.claim(n)
         log.succeed(n)
-    two_more = tuple(new(n, terms=TaskOptions(throttle=Throttle(f"k{n}", running=1))) for n in (2, 3))
+    two_more = tuple(new(n, options=TaskOptions(throttle=Throttle(f"k{n}", running=1))) for n in (2, 3))
     log.rejected(Submit(two_more), "too_many_throttles", "throttle")
     assert log.machine.tasks == {}
-    log.submit(two_more[0], new(4, terms=TaskOptions(throttle=Throttle("k1", running=1))))
+    log.submit(two_more[0], new(4, options=TaskOptions(throttle=Throttle("k1", running=1))))
 
 
 def test_alternating_limits_never_exceed_the_highest() -> None:
@@ -179,12 +179,12 @@ def test_alternating_limits_never_exceed_the_highest() -> None:
     for _ in range(6):
         for limit in (10, 1):
             options = TaskOptions(throttle=Throttle("k", starts=limit, per_ms=1_000))
-            log.submit(*[new(number + nth, terms=options) for nth in range(1, 12)])
+            log.submit(*[new(number + nth, options=options) for nth in range(1, 12)])
             number += 11
             for task in log.machine.ready_for(log.machine.sessions["a"], 20):
                 starts += bool(log.done(Claim("a", 1, ((task.id, 0),)), "a")[0])
     assert starts == 10
-    log.submit(new(999, terms=TaskOptions(throttle=Throttle("k", starts=10, per_ms=1_000))))
+    log.submit(new(999, options=TaskOptions(throttle=Throttle("k", starts=10, per_ms=1_000))))
     log.wait(began + 1_000 + 200 - log.elapsed)
     assert len(log.machine.ready_for(log.machine.sessions["a"], 20)) == 10
     log.machine = copy_of(log.machine)

@@ -41,7 +41,7 @@ def reason(log: LogHarness, number: int) -> str:
 def test_claim_respects_free_resources() -> None:
     log = LogHarness()
     open_peer(log, "a", resources={"cpu": 4_000, "gpu": 1_000})
-    log.submit(*[new(n, terms=TaskOptions(requires={"cpu": 1_500})) for n in (1, 2, 3)])
+    log.submit(*[new(n, options=TaskOptions(requires={"cpu": 1_500})) for n in (1, 2, 3)])
     assert [claim(log, n, "a") for n in (1, 2, 3)] == [True, True, False]
     assert log.machine.held_by("a") == {"cpu": 3_000}
     assert reason(log, 3) == "no_free_peer"
@@ -53,7 +53,7 @@ def test_claim_respects_free_resources() -> None:
 def test_claim_respects_constraints() -> None:
     log = LogHarness()
     open_peer(log, "a", region="us")
-    log.submit(new(1, terms=TaskOptions(where=IN_EU)))
+    log.submit(new(1, options=TaskOptions(where=IN_EU)))
     assert not claim(log, 1, "a")
     assert reason(log, 1) == "no_suitable_peer"
     open_peer(log, "b", region="eu")
@@ -65,14 +65,14 @@ def test_claim_respects_constraints() -> None:
 def test_oversized_task_has_no_suitable_peer() -> None:
     log = LogHarness()
     open_peer(log, "a", resources={"gpu": 1_000})
-    log.submit(new(1, terms=TaskOptions(requires={"gpu": 2_000})), new(2, handler="unknown"))
+    log.submit(new(1, options=TaskOptions(requires={"gpu": 2_000})), new(2, handler="unknown"))
     assert (reason(log, 1), reason(log, 2)) == ("no_suitable_peer", "no_suitable_peer")
 
 
 def test_reducing_capacity_keeps_running_attempts() -> None:
     log = LogHarness()
     open_peer(log, "a", resources={"cpu": 4_000})
-    log.submit(*[new(n, terms=TaskOptions(requires={"cpu": 2_000})) for n in (1, 2, 3)])
+    log.submit(*[new(n, options=TaskOptions(requires={"cpu": 2_000})) for n in (1, 2, 3)])
     assert claim(log, 1, "a")
     assert claim(log, 2, "a")
     open_peer(log, "a", resources={"cpu": 2_000})
@@ -86,7 +86,7 @@ def test_reducing_capacity_keeps_running_attempts() -> None:
 def test_closing_session_frees_resources() -> None:
     log = LogHarness()
     open_peer(log, "a", resources={"cpu": 1_000})
-    log.submit(new(1, terms=TaskOptions(requires={"cpu": 1_000})))
+    log.submit(new(1, options=TaskOptions(requires={"cpu": 1_000})))
     assert claim(log, 1, "a")
     log.done(CloseSession("a", 1), "a")
     assert log.machine.held_by("a") == {}
@@ -121,7 +121,7 @@ class Traffic:
     def submit(self, _peer: str) -> None:
         self.last += 1
         requires = {name: self.rng.choice((0, 500, 1_000, 3_000)) for name in self.rng.sample("xyz", 2)}
-        self.log.submit(new(self.last, terms=TaskOptions(requires=requires, where=self.rng.choice(((), IN_EU)))))
+        self.log.submit(new(self.last, options=TaskOptions(requires=requires, where=self.rng.choice(((), IN_EU)))))
 
     def claim(self, peer: str) -> None:
         ready = self.log.machine.ready_head(("h",), 5)

@@ -252,7 +252,7 @@ def test_low_priority_task_is_overtaken_only_for_bounded_time(priorities: list[i
 def test_policy_offset_overrides_priority() -> None:
     log = LogHarness()
     open_peer(log)
-    log.submit(new(1, priority=100), new(2, terms=TaskOptions(priority_offset_ms=2_000_000)), new(3))
+    log.submit(new(1, priority=100), new(2, options=TaskOptions(priority_offset_ms=2_000_000)), new(3))
     assert head(log.machine) == [id_of(number) for number in (2, 1, 3)]
     log.done(SetPriority(id_of(2), 0, -5))
     assert head(log.machine) == [id_of(number) for number in (1, 3, 2)]

@@ -14,11 +14,11 @@ SOON_MS = 5_000
 
 
 def due(number: int, at_deadline: str, **overrides: Any) -> NewTask:
-    return new(number, deadline_ms=START_MS + SOON_MS, terms=TaskOptions(at_deadline=at_deadline), **overrides)  # type: ignore[arg-type]
+    return new(number, deadline_ms=START_MS + SOON_MS, options=TaskOptions(at_deadline=at_deadline), **overrides)  # type: ignore[arg-type]
 
 
 def total(number: int, total_ms: int, **overrides: Any) -> NewTask:
-    return new(number, terms=TaskOptions(total_timeout_ms=total_ms), **overrides)
+    return new(number, options=TaskOptions(total_timeout_ms=total_ms), **overrides)
 
 
 def ended(log: LogHarness, number: int) -> Task:
@@ -61,7 +61,7 @@ def plans(task: Task) -> list[tuple[str, str, str]]:
 def test_deadline_and_total_timeout_record_recovery_plans() -> None:
     log = in_every_state()
     handled = TaskOptions(total_timeout_ms=SOON_MS, on_failure=HandlerCall("h", b"{}"))
-    log.submit(total(6, SOON_MS, held=True), new(7, terms=handled), due(8, "cancel", retry=Retry(1)))
+    log.submit(total(6, SOON_MS, held=True), new(7, options=handled), due(8, "cancel", retry=Retry(1)))
     log.claim(8)
     log.fail(8, retry_ms=SOON_MS)
     log.wait(SOON_MS + 100)
@@ -166,7 +166,7 @@ def test_deadlines_match_reference_model(
     for number, (at_deadline, deadline, total_ms, held, priority) in enumerate(tasks, 1):
         options = TaskOptions(at_deadline=at_deadline, total_timeout_ms=total_ms)  # type: ignore[arg-type]
         log.submit(
-            new(number, deadline_ms=deadline and START_MS + deadline, terms=options, held=held, priority=priority)
+            new(number, deadline_ms=deadline and START_MS + deadline, options=options, held=held, priority=priority)
         )
     ends: dict[int, str] = {}
     raised: set[int] = set()

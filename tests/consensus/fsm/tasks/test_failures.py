@@ -59,7 +59,7 @@ ENDINGS = st.sampled_from(
 
 @given(endings=st.lists(ENDINGS, max_size=12), has_handler=st.booleans())
 def test_failure_handling_matches_reference_model(endings: list[str], *, has_handler: bool) -> None:
-    log = begun(terms=HANDLED if has_handler else None, retry=Retry(max=1, schedule=(0,)))
+    log = begun(options=HANDLED if has_handler else None, retry=Retry(max=1, schedule=(0,)))
     phase, failures, fences = "main", 0, [0]
     for generated in endings:
         ending = generated
@@ -120,7 +120,7 @@ def test_snooze_counts_only_towards_snooze_limit(
 
 
 def test_task_can_be_cancelled_during_failure_handler() -> None:
-    log = begun(terms=HANDLED)
+    log = begun(options=HANDLED)
     log.claim(1)
     log.fail(1)
     log.claim(1)
@@ -129,7 +129,7 @@ def test_task_can_be_cancelled_during_failure_handler() -> None:
 
 
 def test_manual_retry_runs_main_handler() -> None:
-    log = begun(terms=HANDLED)
+    log = begun(options=HANDLED)
     log.claim(1)
     log.fail(1)
     log.claim(1)
@@ -142,7 +142,7 @@ def test_manual_retry_runs_main_handler() -> None:
 def test_failed_dependency_starts_failure_handler_immediately() -> None:
     log = LogHarness()
     log.open()
-    log.submit(new(1), new(2), new(3, after=(1, 2), terms=HANDLED))
+    log.submit(new(1), new(2), new(3, after=(1, 2), options=HANDLED))
     log.claim(1)
     log.fail(1)
     assert (log.state(3), log.task(3).current_handler, log.task(3).pending_dependencies) == ("ready", "g", 0)
@@ -155,7 +155,7 @@ def test_failed_dependency_starts_failure_handler_immediately() -> None:
 
 
 def test_unfinished_attempt_records_timeout_plan() -> None:
-    log = begun(timeout_ms=100, terms=HANDLED)
+    log = begun(timeout_ms=100, options=HANDLED)
     log.claim(1)
     log.machine.sessions["a"].expires_elapsed = 1 << 40
     log.wait(100 + log.machine.limits.attempt_grace_ms)

@@ -49,7 +49,7 @@ def after_failure(failure: str, action: str, *, delay_ms: int = 0) -> LogHarness
         on_failure=HandlerCall("g", b"{}"),
         precomputed_recovery=(PrecomputedRecovery(failure, action, "own", delay_ms),),  # type: ignore[arg-type]
     )
-    log.submit(new(1, after=(2,) if failure == "dependency" else (), terms=options))
+    log.submit(new(1, after=(2,) if failure == "dependency" else (), options=options))
     INJECT[failure](log)
     check_invariants(log.machine)
     return log
@@ -96,7 +96,9 @@ def test_task_submitted_after_failed_dependency_can_be_held_and_released() -> No
     log.submit(new(2))
     fail_dependency(log)
     log.submit(
-        new(1, after=(2,), terms=TaskOptions(precomputed_recovery=(PrecomputedRecovery("dependency", "hold", "own"),)))
+        new(
+            1, after=(2,), options=TaskOptions(precomputed_recovery=(PrecomputedRecovery("dependency", "hold", "own"),))
+        )
     )
     assert (log.state(1), log.task(1).reason) == ("held", "needs_intervention")
     log.done(MakeReady(id_of(1)))

@@ -250,7 +250,7 @@ def test_manual_retry_works_from_history_record() -> None:
 
 
 @pytest.mark.parametrize(
-    "change", [{"id": id_of(2)}, {"seq": 99}, {"seq": 0}, {"fence": 99}, {"attempt": 9}, {"moments": 1 << 40}]
+    "change", [{"id": id_of(2)}, {"seq": 99}, {"seq": 0}, {"fence": 99}, {"attempt": 9}, {"event_count": 1 << 40}]
 )
 def test_manual_retry_rejects_implausible_record(change: dict[str, object]) -> None:
     log = failed_once()

@@ -169,7 +169,7 @@ class Traffic:
             throttle=throttle(rng),
             **requirements(rng),
         )
-        return {"deadline_ms": rng.choice((0, self.log.wall_ms + rng.randrange(4_000))), "terms": options}
+        return {"deadline_ms": rng.choice((0, self.log.wall_ms + rng.randrange(4_000))), "options": options}
 
     def found(self) -> tuple[FinishedDependency, ...]:
         """Simulate a history lookup of recent tasks whose tombstones have expired."""

@@ -48,7 +48,7 @@ async def test_cancelled_wait_breaks_barrier(site: Site, client: AsyncClient) ->
     waiter = asyncio.create_task(client.barrier("gate", 3).wait())
     await wait_for_arrivals(site, 2)
     cancelled.cancel()
-    with pytest.raises(ConflictError, match="has left") as raised:
+    with pytest.raises(ConflictError, match="withdrew") as raised:
         await waiter
     assert raised.value.kind == "broken"
 
@@ -59,7 +59,7 @@ async def test_closing_client_of_waiting_party_breaks_barrier(site: Site, client
         await wait_for_arrivals(site, 1)
         waiter = asyncio.create_task(client.barrier("gate", 3).wait())
         await wait_for_arrivals(site, 2)
-    with pytest.raises(ConflictError, match="p has died"):
+    with pytest.raises(ConflictError, match="p lost its session"):
         await waiter
     doomed.cancel()
 

@@ -55,7 +55,7 @@ async def test_barrier_timeout_fails_all_parties(site: Site) -> None:
     for item in (first, second):
         status, problem = await item
         assert (status, problem["type"]) == (409, "urn:quorate:problem:timed_out")
-        assert "2 of 3 were there in time" in problem["detail"]
+        assert "2 of 3 parties arrived before the timeout" in problem["detail"]
 
 
 async def test_request_that_waits_for_full_timeout_gets_final_outcome(site: Site) -> None:
@@ -76,7 +76,11 @@ async def test_ended_session_breaks_barrier_and_error_names_party(site: Site) ->
     await site.http.delete(f"/v1/sessions/{session_id}")
     for item in (waiter, lost):
         status, problem = await item
-        assert (status, problem["type"], "a has died" in problem["detail"]) == (409, "urn:quorate:problem:broken", True)
+        assert (status, problem["type"], "a lost its session" in problem["detail"]) == (
+            409,
+            "urn:quorate:problem:broken",
+            True,
+        )
 
 
 async def test_double_barrier_synchronizes_entry_and_exit(site: Site) -> None:

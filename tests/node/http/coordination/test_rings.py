@@ -62,5 +62,5 @@ async def test_ring_is_not_reentrant(site: Site) -> None:
     async with AsyncClient(f"127.0.0.1:{site.port}", timeout=5) as client:
         ring = client.ring("round")
         async with ring:
-            with pytest.raises(ConflictError, match="one thing at a time"):
+            with pytest.raises(ConflictError, match="already has a request"):
                 await ring.acquire(0)

@@ -131,7 +131,7 @@ async def test_unknown_checkpoint_error_lists_available_checkpoints(site: Site) 
     save(site, task, b"1")
     status, data = await site.post(f"/v1/tasks/{task}/restore", {"checkpoint": 7})
     assert (status, data["field"]) == (404, "checkpoint")
-    assert "there are 1" in data["detail"]
+    assert "available: [1]" in data["detail"]
     for body, field in (({}, "checkpoint"), ({"checkpoint": 0}, "checkpoint"), ({"chekpoint": 1}, "chekpoint")):
         status, data = await site.post(f"/v1/tasks/{task}/restore", body)
         assert (status, data["field"]) == (400, field)
@@ -204,7 +204,7 @@ async def test_cli_supports_kv_and_checkpoint_commands(
     assert (code, "CHECKPOINT" in out) == (0, True)
     assert (await run("task", "checkpoint", "restore", task, "1"))[0] == 0
     code, out = await run("task", "checkpoint", "restore", task, "8")
-    assert (code, "there are 1" in out) == (3, True)
+    assert (code, "available: [1]" in out) == (3, True)
 
 
 async def test_kv_write_without_quorum_is_rejected(open_site: OpenSite) -> None:

@@ -145,10 +145,10 @@ async def test_explains_unmet_requirements_per_peer(site: Site) -> None:
     data = await explain(site, task)
     assert data["reason"] == "no_suitable_peer"
     assert {peer["peer"]: peer["missing"] for peer in data["peers"]} == {
-        "a": ["region = eu", "cpu 4: it has 2", "gpu 1: it has 0"],
+        "a": ["region = eu", "cpu 4: the peer has 2", "gpu 1: the peer has 0"],
         "b": ["region = eu"],
     }
-    assert "a (region = eu, cpu 4: it has 2, gpu 1: it has 0), b (region = eu)" in data["why"]
+    assert "a (region = eu, cpu 4: the peer has 2, gpu 1: the peer has 0), b (region = eu)" in data["why"]
 
 
 async def test_explains_insufficient_free_resources(site: Site) -> None:

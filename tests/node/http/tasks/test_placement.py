@@ -119,7 +119,7 @@ async def test_placement_lists_unmet_requirements_until_suitable_peer_joins(site
     status, placement = await site.get(f"/v1/tasks/{data['id']}/placement")
     assert status == 200, placement
     assert placement["recommended"] == []
-    assert placement["unsuitable"] == [{"peer": ME, "missing": ["region = eu", "gpu 1: it has 0.5"]}]
+    assert placement["unsuitable"] == [{"peer": ME, "missing": ["region = eu", "gpu 1: the peer has 0.5"]}]
     assert (placement["reason"], placement["expected_start"]) == ("no_suitable_peer", None)
     text = (await site.http.get("/metrics")).text()
     assert 'quorate_waiting_tasks{reason="no_suitable_peer"} 1.0' in await text
