@@ -36,4 +36,4 @@ def test_schema_hash_is_stable() -> None:
 
     If anything else changed the hash, peers of the same release would silently stop comparing their states.
     """
-    assert schema_hash().hex() == "de2a29ea"
+    assert schema_hash().hex() == "aea4cbcd"

@@ -50,7 +50,9 @@ def compensate_before_cancelling(patch: Patcher) -> None:
     def mutated(self: GroupIndex, group: GroupRecord) -> str:
         work = work_of(self, group)
         return (
-            "compensate" if work == "cancel" and group.phase == "compensating" and group.id in self.uncompensated else work
+            "compensate"
+            if work == "cancel" and group.phase == "compensating" and group.id in self.uncompensated
+            else work
         )
 
     patch.setattr(GroupIndex, "next_action", mutated)
