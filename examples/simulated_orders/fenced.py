@@ -8,28 +8,28 @@ import quorate
 from examples.simulated_orders.partners import partners
 
 
-@quorate.task("mended.charge")
+@quorate.task("fenced.charge")
 def charge(order: str, cents: int) -> None:
     fence = quorate.current().fence
     if not partners.bank.read(order, fence=fence):
         partners.bank.add(order, fence=fence, cents=cents)
 
 
-@quorate.task("mended.reserve")
+@quorate.task("fenced.reserve")
 def reserve(order: str) -> None:
     fence = quorate.current().fence
     if not partners.warehouse.read(order, fence=fence):
         partners.warehouse.add(order, fence=fence, pieces=1)
 
 
-@quorate.task("mended.ship")
+@quorate.task("fenced.ship")
 def ship(order: str) -> None:
     fence = quorate.current().fence
     if not partners.carrier.read(order, fence=fence):
         partners.carrier.add(order, fence=fence, parcel=order)
 
 
-@quorate.task("mended.place")
+@quorate.task("fenced.place")
 def place(order: str, cents: int) -> None:
     """Submit the three steps atomically with this task's result."""
     charged = charge.submit(order, cents)

@@ -15,7 +15,7 @@ ORDERS = [f"o-{n}" for n in range(1, 13)]
 PARTNERS = ("bank", "warehouse", "carrier")
 
 
-@pytest.fixture(params=[naive, fenced], ids=["naive", "mended"])
+@pytest.fixture(params=[naive, fenced], ids=["naive", "fenced"])
 def orders(request: pytest.FixtureRequest, cluster: Cluster) -> ModuleType:
     """Register the workflow and replace its external services with simulated ledgers."""
     for name in PARTNERS:

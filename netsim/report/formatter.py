@@ -165,7 +165,7 @@ class EventFormatter:
         """Describe a fault, such as "a partitioned from b, c"."""
         kind, amount = str(fields.get("do", "?")), fields.get("amount")
         targets = self.targets.get(str(fields.get("n")), FaultTargets((), ()))
-        on, to = (", ".join(side) or "nobody" for side in targets)
+        on, to = (", ".join(side) or "no peer" for side in targets)
         text = (not targets.to and ONE_SIDED_FAULT_TEXT.get(kind)) or FAULT_TEXT.get(
             kind, kind.replace("_", " ") + " of {on}"
         )

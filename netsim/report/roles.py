@@ -1,4 +1,4 @@
-"""Resolve the roles in a traced fault (`leader`, `follower`, `all`, `others`) to the peers that had them at the time."""
+"""Resolve the roles in a traced fault, such as `leader`, to the peers that had them at the time."""
 
 from collections.abc import Iterable
 from typing import NamedTuple

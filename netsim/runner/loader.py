@@ -60,7 +60,7 @@ _UNKNOWN = re.compile(r"^Object contains unknown field `([^`]*)`$")
 
 
 class ScenarioError(ValueError):
-    """A scenario is invalid. The message has the form `FILE, line N: field: problem. Hint.`"""
+    """A scenario is invalid. The message gives the file, line, field, problem and a hint."""
 
     def __init__(self, file: str, line: int, field: str, message: str, hint: str) -> None:
         where = f"{file}, line {line}" if line else file

@@ -63,7 +63,7 @@ def test_guarantees_hold_under_kills_freezes_partitions_and_disk_loss(tmp_path: 
         "cancelled_stays_cancelled",
     }, unexercised
     assert checks["client_history_is_linearizable"]["verdict"] == "passed"
-    assert "No promise was broken" in html.read_text("utf-8")
+    assert "All checks passed" in html.read_text("utf-8")
     assert not peer_pids(tmp_path)
     check_command = [sys.executable, "-m", "quorate.cli", "netsim", "check", str(artifacts / "history.jsonl")]
     checked = subprocess.run(

@@ -37,7 +37,7 @@ class CommitTracker:
         self._checked_to = dict.fromkeys(logs.by_host, FIRST_INDEX)
         """The last index checked on each host. Wiping the host's disk resets it."""
         for peer, log in logs.by_host.items():
-            log.machine.disk.wipe_listeners.append(partial(self._checked_to.__setitem__, peer, FIRST_INDEX))
+            log.host.disk.wipe_listeners.append(partial(self._checked_to.__setitem__, peer, FIRST_INDEX))
 
     def step(self, host: SimHost) -> None:
         now, me = self._progress.current, host.id

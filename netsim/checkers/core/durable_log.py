@@ -44,7 +44,7 @@ class DurableLog:
     """The durable log of one host."""
 
     def __init__(self, host: SimHost, listeners: list[AppendListener], commands: dict[tuple[int, int], bytes]) -> None:
-        self.machine = host
+        self.host = host
         self._commands = commands
         self.entries: dict[int, EntryDigest] = {}
         self.last = FIRST_INDEX
@@ -154,7 +154,7 @@ class DurableLog:
 
     def _rescan_files(self) -> None:
         """Detect snapshots that were renamed and segments that were removed by a batch that a crash interrupted."""
-        names = self.machine.disk.files
+        names = self.host.disk.files
         for name in names:
             index = snapshot_index(name)
             if index is not None and index not in self.snapshots:
@@ -174,10 +174,10 @@ class DurableLog:
 
     def _on_rename(self, name: str) -> None:
         index = snapshot_index(name)
-        if index is None or name not in self.machine.disk.files:
+        if index is None or name not in self.host.disk.files:
             return
         parser = SnapshotParser()
-        parser.feed(self.machine.disk.read_at(name, 0, SNAPSHOT_HEAD_BYTES))
+        parser.feed(self.host.disk.read_at(name, 0, SNAPSHOT_HEAD_BYTES))
         if parser.header is not None:
             self.snapshots[parser.header.index] = parser.header.term
             self.covered = max(self.snapshots)

@@ -93,7 +93,7 @@ class ConflictResolutionChecker(LedgerChecker):
                 raise Violation(
                     self.name,
                     (
-                        f"task {task.id} has the outcome {actual}, but {rule} should select {expected} from "
+                        f"task {task.id} has the outcome {actual}, but {rule} should choose {expected} from "
                         f"{sorted(ends)}"
                     ),
                 )

@@ -23,17 +23,17 @@ class LogMatching:
         before = log.term_at(index - 1)
         first = self._seen.get((index, term))
         if first is None or first[1] is None:
-            self._seen[index, term] = (fingerprint, before, log.machine.id)
+            self._seen[index, term] = (fingerprint, before, log.host.id)
         if first is None:
             return
         if first[0] != fingerprint:
-            raise Violation(self.name, f"entry {index} of term {term} differs between {first[2]} and {log.machine.id}")
+            raise Violation(self.name, f"entry {index} of term {term} differs between {first[2]} and {log.host.id}")
         if before is not None and first[1] is not None and before != first[1]:
             raise Violation(
                 self.name,
                 (
                     f"the predecessor of entry {index} of term {term} has term {first[1]} on {first[2]}, but "
-                    f"term {before} on {log.machine.id}"
+                    f"term {before} on {log.host.id}"
                 ),
             )
 

@@ -68,7 +68,8 @@ class VotersOverlap:
                 if rival is not None and _could_both_win(electorate, rival):
                     raise Violation(
                         self.name,
-                        f"{electorate.peer} could be elected by {electorate.needed} of {_format_voters(electorate)}, and {rival.peer} by "
+                        f"{electorate.peer} could be elected by {electorate.needed} of {_format_voters(electorate)}, "
+                        f"and {rival.peer} by "
                         f"{rival.needed} of {_format_voters(rival)}, without a common voter",
                     )
 
@@ -85,7 +86,7 @@ class VotersOverlap:
     def _would_grant_vote(self, voter: VoterDisk, last: tuple[int, int]) -> bool:
         peer, disk = voter
         log = self._logs.by_host[peer]
-        if not self._disks.has(log.machine, disk):
+        if not self._disks.has(log.host, disk):
             return False
         index = max(log.last, log.covered)
         term = log.term_at(index)
@@ -143,7 +144,7 @@ class VotersCaughtUp:
         for peer, disk in sorted(new):
             log = self._logs.by_host[peer]
             # A disk that has since been wiped cannot be checked.
-            if self._disks.has(log.machine, disk) and max(log.last, log.covered) < min_index:
+            if self._disks.has(log.host, disk) and max(log.last, log.covered) < min_index:
                 raise Violation(
                     self.name,
                     (

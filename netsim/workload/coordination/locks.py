@@ -85,10 +85,19 @@ class SimLockClient:
         self._not_held_at, self._sent_at = self._sent_at, self._host.now()
         params, acquisition = self._params, self._acquisition
         command = Acquire(
-            acquisition.kind, acquisition.namespace, acquisition.names, acquisition.session, "", f"{acquisition.session} {self._remaining}", acquisition.share,
-            acquisition.limit, acquisition.priority, round(params.wait_s * 1000), round(params.delay_s * 1000),
+            acquisition.kind,
+            acquisition.namespace,
+            acquisition.names,
+            acquisition.session,
+            "",
+            f"{acquisition.session} {self._remaining}",
+            acquisition.share,
+            acquisition.limit,
+            acquisition.priority,
+            round(params.wait_s * 1000),
+            round(params.delay_s * 1000),
             hold_ms=round(self._max_hold_s * 1000),
-        )  # fmt: skip
+        )
         self._requester.call(f"acquire {acquisition}", command, self._on_response)
 
     def _on_response(self, response: SimResponse) -> None:

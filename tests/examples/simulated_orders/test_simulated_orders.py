@@ -9,7 +9,7 @@ import pytest
 
 ROOT = Path(__file__).resolve().parents[3]
 EXAMPLE = ROOT / "examples" / "simulated_orders"
-TUTORIAL = ROOT / "docs" / "tutorial-testing.md"
+TUTORIAL = ROOT / "docs" / "tutorial" / "testing.md"
 SEEDS = 50
 FENCED_SEEDS = 10
 """The tutorial runs 50 seeds. Ten are enough here."""
@@ -25,7 +25,7 @@ def test_seed_search_finds_race_and_prints_reproduction_command() -> None:
     output = run_pytest(str(EXAMPLE), "-k", "naive and every", "--quorate-seeds", str(SEEDS), "-x")
     assert "1 failed" in output, output
     assert re.search(r"assert 2 == 1", output)
-    assert re.search(r"fault: [abc] (stopped|cut off)", output)
+    assert re.search(r"fault: [abc] (stopped|partitioned)", output)
     repeat = re.search(r"To reproduce:  pytest '(.*)' --quorate-seed (\d+)", output)
     digest = re.search(r"\(digest \w{32}\)", output)
     assert repeat is not None
@@ -40,9 +40,9 @@ def test_targeted_freeze_breaks_naive_workflow_on_every_seed() -> None:
 @pytest.mark.slow  # Simulates many clusters with faults.
 @pytest.mark.timeout(400)
 def test_fenced_workflow_passes_on_every_seed() -> None:
-    output = run_pytest(str(EXAMPLE), "-k", "mended and every", "--quorate-seeds", str(FENCED_SEEDS))
+    output = run_pytest(str(EXAMPLE), "-k", "fenced and every", "--quorate-seeds", str(FENCED_SEEDS))
     assert f"{FENCED_SEEDS} passed" in output, output
-    assert "5 passed" in run_pytest(str(EXAMPLE), "-k", "mended and frozen", "--quorate-seeds", "5")
+    assert "5 passed" in run_pytest(str(EXAMPLE), "-k", "fenced and frozen", "--quorate-seeds", "5")
 
 
 def test_tutorial_code_matches_example(tmp_path: Path) -> None:
@@ -62,4 +62,4 @@ def test_workflows_differ_only_by_fencing() -> None:
         body = (EXAMPLE / f"{name}.py").read_text("utf-8").partition("import quorate")[2]
         return re.sub(r"    fence = quorate\.current\(\)\.fence\n|, fence=fence", "", body).replace(name, "")
 
-    assert bare("mended") == bare("naive")
+    assert bare("fenced") == bare("naive")

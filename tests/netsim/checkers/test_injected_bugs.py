@@ -398,7 +398,7 @@ def test_every_checker_has_an_injected_bug() -> None:
 
 
 def test_docs_list_every_checker_with_its_bugs() -> None:
-    guide = (Path(__file__).parents[3] / "docs" / "testing.md").read_text("utf-8")
+    guide = (Path(__file__).parents[3] / "docs/concepts/simulation.md").read_text("utf-8")
     rows = re.findall(r"^\| (`[^|]*) \| [^|]* \| (`[^|]*) \|$", guide, re.MULTILINE)
     documented = {frozenset(re.findall(r"`(\w+)`", names)): set(re.findall(r"`(\w+)`", bugs)) for names, bugs in rows}
     injected = [(injected.checker, injected.bug.__name__) for injected in INJECTED_BUGS] + list(DIRECTED.items())

@@ -75,7 +75,7 @@ def test_restart_from_snapshot_reports_no_false_divergence(
 
 
 def test_idle_cluster_claims_task_together_with_its_submission() -> None:
-    """This makes a task take two commits from request to result instead of three."""
+    """A task then takes two commits from request to result instead of three."""
     world = cluster(seed=22)
     for peer_id in world.ids:
         reply = submit(world, peer_id)

@@ -250,6 +250,6 @@ def test_batch_does_not_sync_unrelated_files() -> None:
 
 
 def test_docs_list_every_fault_kind() -> None:
-    guide = (Path(__file__).parents[3] / "docs/testing.md").read_text("utf-8")
+    guide = (Path(__file__).parents[3] / "docs/guide/simulator.md").read_text("utf-8")
     table = guide.split("| `do:` |")[1].split("\n\n")[0]
     assert {kind for kind in FAULT_KINDS if f"`{kind}`" not in table} == set()
