@@ -177,7 +177,7 @@ class BenchCluster:
     def _diagnostics(self, name: str) -> str:
         """Return the tail of the peer's log and its cluster status."""
         log = self.processes.read_log(name)[-LOG_TAIL_CHARS:]
-        return f"its log ends with:\n{log}\nit sees: {self.status(name)}"
+        return f"end of the peer's log:\n{log}\npeer status: {self.status(name)}"
 
 
 def wait_until(predicate: Callable[[], object], timeout_s: float, description: str) -> float:
@@ -185,6 +185,6 @@ def wait_until(predicate: Callable[[], object], timeout_s: float, description: s
     started = time.monotonic()
     while not predicate():
         if time.monotonic() - started > timeout_s:
-            raise TimeoutError(f"not within {timeout_s:g} s: {description}")
+            raise TimeoutError(f"timed out after {timeout_s:g} s waiting for: {description}")
         time.sleep(POLL_S)
     return time.monotonic() - started

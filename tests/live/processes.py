@@ -126,7 +126,7 @@ class LiveCluster:
         """Wait for a task to finish and return it."""
         status, response = self.request(peer, "GET", f"/v1/tasks/{task}?wait={within_s:g}", timeout_s=within_s + 10.0)
         assert status == 200, (status, response)
-        assert response["ended_at"], f"not within {within_s:g} s: {response}"
+        assert response["ended_at"], f"the task did not finish within {within_s:g} s: {response}"
         return response
 
     def wait_for_tasks(self, peer: str, tasks: Iterable[str], within_s: float = 60.0) -> dict[str, Any]:
@@ -167,7 +167,7 @@ class LiveCluster:
     def _is_ready_or_dead(self, peer: str) -> bool:
         code = self.processes[peer].poll()
         if code is not None:
-            raise RuntimeError(f"peer {peer} ended with exit code {code}; its log:\n{self.log(peer)[-3000:]}")
+            raise RuntimeError(f"peer {peer} exited with code {code}; its log:\n{self.log(peer)[-3000:]}")
         return self.is_ready(peer)
 
 

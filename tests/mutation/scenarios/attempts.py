@@ -8,6 +8,7 @@ from quorate.consensus.protocol.messages import AppendEntries, Forward, HistoryR
 from quorate.consensus.protocol.ports import PeerId
 from quorate.netsim.world.workers import HANDLER
 from quorate.scheduling.model.task import NewTask, Retry, State, Succeeded, Task, TaskId
+from tests.mutation.patch import Patch
 from tests.mutation.scenarios.harness import ReplyRecorder, ScenarioCluster, require
 from tests.mutation.scenarios.interceptor import MessageInterceptor, pass_through
 
@@ -242,12 +243,19 @@ def leader_wall_clock_jumps() -> None:
     cluster = ScenarioCluster(78)
     for peer in cluster.ids:
         cluster.workers(peer).run_s, cluster.workers(peer).failure_rate = (12.0, 13.0), 0.0
-    reply = [cluster.submit(peer, [cluster.new_task(peer)]) for peer in cluster.ids]
+    replies = [cluster.submit(peer, [cluster.new_task(peer)]) for peer in cluster.ids]
     cluster.run_until(
         lambda: sum(cluster.peer(p).execution.attempts.held for p in cluster.ids) == 3, 5.0, "all attempts have started"
     )
     cluster.host(cluster.leader()).clock.wall_offset_ms += 3_600_000
-    for item in reply:
+    cluster.run(3.0)
+    # That leader transferred leadership before writing. Repeat the jump on a leader that has no transfer target.
+    leader = cluster.peer(cluster.leader())
+    with Patch() as patch:
+        patch.setattr(leader.leadership.leader.transfer_policy, "candidates", list)
+        cluster.host(leader.id).clock.wall_offset_ms += 3_600_000
+        cluster.run(3.0)
+    for item in replies:
         cluster.run_until(lambda item=item: cluster.ended_everywhere(item.task), 40.0, "the task ends")  # type: ignore[misc]
     attempts = [run.attempt for run in cluster.world.finished_attempts]
     lost = [peer for peer in cluster.ids if cluster.workers(peer).lease_losses]

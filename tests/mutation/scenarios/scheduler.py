@@ -144,7 +144,7 @@ def peer_dies_with_hold_on_loss_task() -> None:
     found = cluster.peer(submitter).machine.tasks[task.id]
     require(
         found.reason == "needs_intervention",
-        "plans_kept",
+        "recovery_decision",
         f"expected the task to be held for intervention, but it is {found.state}",
     )
     _call(cluster, submitter, MakeReady(task.id))
@@ -170,7 +170,7 @@ def task_config_changes() -> None:
         cluster.run_until(reply.answered, 10.0, "the request is answered")
         require(
             reply.done == accepted,
-            "configurations_kept",
+            "config_version",
             f"wrong outcome for config version {version} (current: {new}): {reply.outcome}",
         )
 

@@ -17,7 +17,7 @@ def one_voter_runs_previous_version() -> None:
     New commands and raising the feature level must be rejected until that voter is upgraded, and all replicas must keep
     the old behaviour. After the level is raised, the previous version must be unable to rejoin.
     """
-    cluster = ScenarioCluster(75, raises_level=False)
+    cluster = ScenarioCluster(75, auto_raise_level=False)
     older, other, *_ = cluster.ids
     _install(cluster, older, NEWEST - 1)
     for peer in cluster.ids:
