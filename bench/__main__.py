@@ -1,6 +1,6 @@
 """Run the benchmarks and compare each measurement with its target.
 
-Usage: python -m bench [CASE ...] [--quick] [-o FILE] [--directory DIRECTORY]
+Usage: python -m bench [CASE ...] [--quick] [-o FILE] [--dir DIRECTORY]
 """
 
 import os
@@ -37,48 +37,51 @@ CASES: dict[str, Case] = {
     "bulk": bulk,
     "latency": latency,
     "chain": chain,
-    "inside": log_throughput,
+    "log-throughput": log_throughput,
     "http64": http64,
     "failover": failover,
     "takeover": takeover,
     "transfer": transfer,
-    "rolling": measure_rolling_restart,
+    "rolling-restart": measure_rolling_restart,
     "replacement": replacement,
-    "growth": join,
-    "crowd": backlog,
-    "hogs": cpu_bound,
-    "order": ready_queue,
-    "prompt": start_latency,
-    "contended": contention,
+    "join": join,
+    "backlog": backlog,
+    "cpu-bound": cpu_bound,
+    "ready-queue": ready_queue,
+    "start-latency": start_latency,
+    "contention": contention,
     "locks": locks,
     "islands": islands,
-    "world": simulator,
+    "simulator": simulator,
 }
 
 
 @click.command()
 @click.argument("cases", nargs=-1, type=click.Choice(list(CASES)))
-@click.option("--quick", is_flag=True, help="Shorter runs: for a look, not for the record.")
-@click.option("-o", "--output", type=click.Path(dir_okay=False, path_type=Path), help="Also write the figures as JSON.")
+@click.option("--quick", is_flag=True, help="Use shorter, less precise runs.")
 @click.option(
-    "--folder",
+    "-o", "--output", type=click.Path(dir_okay=False, path_type=Path), help="Also write the results to this JSON file."
+)
+@click.option(
+    "--dir",
+    "directory",
     type=click.Path(exists=True, file_okay=False, path_type=Path),
     default=Path(__file__).parent,
-    help="Where the peers' data goes meanwhile: on the disk that is to be measured (default: this checkout).",
+    help="Directory for temporary peer data, on the disk under test. Defaults to bench/.",
 )
-def main(cases: tuple[str, ...], quick: bool, output: Path | None, folder: Path) -> None:
+def main(cases: tuple[str, ...], quick: bool, output: Path | None, directory: Path) -> None:
     """Run the benchmark CASES, or all cases by default."""
-    host = _describe_host(folder)
+    host = _describe_host(directory)
     for name, value in host.items():
         click.echo(f"{name:28} {value}")
     click.echo("\n" + HEADER)
     measurements: list[Measurement] = []
     for name in cases or CASES:
-        for measurement in CASES[name](BenchOptions(folder, quick)):
+        for measurement in CASES[name](BenchOptions(directory, quick)):
             measurements.append(measurement)
             click.echo(format_row(measurement))
     if output is not None:
-        report = {"machine": host, "quick": quick, "figures": [to_json(measurement) for measurement in measurements]}
+        report = {"host": host, "quick": quick, "measurements": [to_json(measurement) for measurement in measurements]}
         output.write_bytes(msgspec.json.format(msgspec.json.encode(report), indent=1))
 
 
@@ -89,7 +92,7 @@ def _describe_host(directory: Path) -> dict[str, object]:
         "cores": os.cpu_count(),
         "load average, 1 min": round(os.getloadavg()[0], 2),
         "idle cores (spinning)": round(probes.idle_cores(), 2),
-        "a Python call, ns": round(probes.call_ns(), 1),
+        "Python function call, ns": round(probes.call_ns(), 1),
         "fdatasync of 4 KiB, p50 ms": round(probes.flush_ms(directory), 3),
         "loopback round trip, p50 us": round(probes.round_trip_us(), 1),
     }

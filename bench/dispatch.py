@@ -49,7 +49,7 @@ async def measure(tasks: int, in_flight: int) -> tuple[float, float]:
 
 def main() -> None:
     tasks = int(sys.argv[1]) if len(sys.argv) > 1 else 20_000
-    print("held at once | tasks/s | CPU us a task")
+    print("   in flight | tasks/s | CPU us / task")
     for in_flight in IN_FLIGHT:
         rate, cpu_us = asyncio.run(measure(tasks, in_flight))
         print(f"{in_flight:12} | {rate:7,.0f} | {cpu_us:13.1f}")

@@ -42,7 +42,7 @@ def parse_events(lines: list[bytes]) -> list[LoggedTaskEvent]:
     for line in lines:
         field, _, value = line.decode().rstrip().partition(": ")
         if field == "event" and value != "task":
-            raise RuntimeError(f"an event of another kind among those of tasks: {value}")
+            raise RuntimeError(f"unexpected event type in the task stream: {value}")
         if field == "id":
             index, n = map(int, value.split("."))
         elif field == "data":

@@ -17,7 +17,7 @@ def hog(seconds: float) -> int:
     return count
 
 
-@quorate.task("bench.first_line")
-def first_line() -> float:
+@quorate.task("bench.timestamp")
+def timestamp() -> float:
     """Return the Unix time at which the handler started."""
     return time.time()

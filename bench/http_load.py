@@ -11,6 +11,7 @@ import re
 import sys
 import time
 from collections import Counter
+from functools import partial
 
 import msgspec
 
@@ -80,9 +81,7 @@ async def run(seconds: float, connections: int, ports: list[int]) -> dict[str, o
     for n in range(connections):
         closed = loop.create_future()
         closures.append(closed)
-        await loop.create_connection(
-            lambda closed=closed: Connection(stats, closed), "127.0.0.1", ports[n % len(ports)]
-        )  # type: ignore[misc]  # mypy: default of a lambda
+        await loop.create_connection(partial(Connection, stats, closed), "127.0.0.1", ports[n % len(ports)])
     await asyncio.gather(*closures)
     latencies = sorted(stats.latencies_s) or [0.0]
     return {
@@ -94,5 +93,5 @@ async def run(seconds: float, connections: int, ports: list[int]) -> dict[str, o
 
 
 if __name__ == "__main__":
-    told = asyncio.run(run(float(sys.argv[1]), int(sys.argv[2]), [int(port) for port in sys.argv[3:]]))
-    print(msgspec.json.encode(told).decode())
+    stats = asyncio.run(run(float(sys.argv[1]), int(sys.argv[2]), [int(port) for port in sys.argv[3:]]))
+    print(msgspec.json.encode(stats).decode())

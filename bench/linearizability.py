@@ -72,7 +72,11 @@ def print_timed(label: str, function: Callable[[], str]) -> None:
 
 def run_checker(operations: Sequence[HistoryOperation], model: SequentialModel) -> str:
     result = check(operations, model, SearchBudget(seconds=BUDGET_S))
-    part = "" if result.counterexample is None else f", shown by {len(result.counterexample.operations)} operations"
+    part = (
+        ""
+        if result.counterexample is None
+        else f", counterexample of {len(result.counterexample.operations)} operations"
+    )
     return result.result + part
 
 
@@ -91,11 +95,11 @@ def main() -> None:
         model = MODELS[generators.KINDS[kind][0]]
         operations = generate_history(kind, count // scale, processes, keys)
         print(f"{kind}: {len(operations):,} operations, {processes} processes on {keys} keys")
-        print_timed("true", partial(run_checker, operations, model))
+        print_timed("valid", partial(run_checker, operations, model))
         if keys == 1:
-            print_timed("true, search", partial(run_search, operations, model))
+            print_timed("valid, search", partial(run_search, operations, model))
         changed = with_stale_result(operations)
-        print_timed("one changed", partial(run_checker, changed, model))
+        print_timed("altered", partial(run_checker, changed, model))
 
 
 if __name__ == "__main__":

@@ -1,7 +1,7 @@
 """Benchmark measurements and their targets.
 
 Targets assume two idle cores and an fsync latency of 0.3 ms. On a slower host, "rate" and "time" targets scale with the
-available CPU or the fsync latency, whichever is worse. "computing" targets scale with CPU only. "fixed" targets, such
+available CPU or the fsync latency, whichever is worse. "cpu" targets scale with CPU only. "fixed" targets, such
 as memory sizes and timer-driven delays, do not scale.
 """
 
@@ -12,8 +12,8 @@ import msgspec
 FLUSH_MS = 0.3
 CORES = 2.0
 
-TargetScaling = Literal["rate", "computing", "time", "fixed"]
-RATES = ("rate", "computing")
+TargetScaling = Literal["rate", "cpu", "time", "fixed"]
+RATES = ("rate", "cpu")
 
 
 class HostCapacity(msgspec.Struct, frozen=True):
@@ -44,7 +44,7 @@ class Measurement(msgspec.Struct, frozen=True):
     def scaled_target(self) -> float | None:
         if self.target is None or self.kind == "fixed":
             return self.target
-        if self.kind == "computing":
+        if self.kind == "cpu":
             return self.target * min(1.0, self.host.available_cores / CORES)
         return self.target * self.host.share if self.kind == "rate" else self.target / self.host.share
 
@@ -54,7 +54,7 @@ class Measurement(msgspec.Struct, frozen=True):
         if target is None:
             return ""
         met = self.value >= target if self.kind in RATES else self.value <= target
-        return "ok" if met else "short"
+        return "ok" if met else "missed"
 
 
 def format_number(value: float | None) -> str:
@@ -66,19 +66,19 @@ def format_number(value: float | None) -> str:
 def format_row(measurement: Measurement) -> str:
     bound = "" if measurement.target is None else (">= " if measurement.kind in RATES else "<= ")
     return (
-        f"{measurement.case:9} {measurement.name:62} {format_number(measurement.value):>8} {measurement.unit:8}"
+        f"{measurement.case:15} {measurement.name:62} {format_number(measurement.value):>8} {measurement.unit:8}"
         f"{bound + format_number(measurement.target):>11} {format_number(measurement.scaled_target):>8}"
         f" {measurement.host.available_cores:6.2f} {measurement.host.flush_ms:6.2f}  {measurement.verdict}"
     )
 
 
-HEADER = f"{'case':9} {'figure':62} {'measured':>8} {'':8}{'floor':>11} {'scaled':>8} {'cores':>6} {'flush':>6}"
+HEADER = f"{'case':15} {'measurement':62} {'result':>8} {'':8}{'target':>11} {'scaled':>8} {'cores':>6} {'fsync':>6}"
 """The last two columns show the available cores and the median fsync milliseconds during the measurement."""
 
 
 def to_json(measurement: Measurement) -> dict[str, object]:
     return {
         **msgspec.to_builtins(measurement),
-        "scaled_floor": measurement.scaled_target,
+        "scaled_target": measurement.scaled_target,
         "verdict": measurement.verdict,
     }

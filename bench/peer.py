@@ -87,7 +87,11 @@ class ProposalLoad:
         self._fill()
         await self._done
         wall_s = time.perf_counter() - started
-        return {"per_s": count / wall_s, "cpu_us": (time.process_time() - cpu) / count * 1e6, "odd": self._unexpected}
+        return {
+            "per_s": count / wall_s,
+            "cpu_us": (time.process_time() - cpu) / count * 1e6,
+            "unexpected": self._unexpected,
+        }
 
     def _fill(self) -> None:
         self._fill_scheduled = False
@@ -138,7 +142,7 @@ class ControlCommands:
         if command == "snapshot":
             raft.snapshot_now()
             self._node.driver.wake()
-            return {"asked": True}
+            return {"started": True}
         return {"leader": raft.leader, "term": raft.term, "snapshots": raft.counters["snapshots_taken"]}
 
 

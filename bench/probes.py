@@ -140,4 +140,4 @@ def resident_mb(process: int) -> float:
     for line in Path(f"/proc/{process}/status").read_text().splitlines():
         if line.startswith("VmRSS:"):
             return int(line.split()[1]) * 1024 / 1e6
-    raise ValueError(f"process {process} tells no VmRSS")
+    raise ValueError(f"process {process} has no VmRSS in /proc")

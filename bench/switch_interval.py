@@ -86,7 +86,7 @@ def main() -> None:
     seconds = float(sys.argv[1]) if len(sys.argv) > 1 else 5.0
     original = sys.getswitchinterval()
     print(f"{THREADS} CPU-bound threads, {seconds:g} s each")
-    print("interval ms | timer late ms p50   p99    max | exchange ms p50   p99    max | work done")
+    print("interval ms | timer lag ms  p50   p99    max | exchange ms p50   p99    max | work done")
     reference = 0.0
     try:
         for interval_ms in INTERVALS_MS:

@@ -35,7 +35,7 @@ Severity = Literal["ok", "warning", "problem"]
 
 class Diagnostic(msgspec.Struct, frozen=True):
     level: Severity
-    what: str
+    subject: str
     """The subject of the check, such as `flush latency of data/a`."""
     detail: str
     fix: str = ""
@@ -92,13 +92,13 @@ def _check_pysyncobj() -> Diagnostic:
     except pysyncobj_adapter.UnauditedEngineError as error:
         subject, _, fix = str(error).partition("; ")
         return Diagnostic("problem", "pysyncobj", subject, fix)
-    return Diagnostic("ok", "pysyncobj", "0.3.17, byte for byte the one that was audited")
+    return Diagnostic("ok", "pysyncobj", "0.3.17, checksum matches the audited release")
 
 
 def _check_open_files(config: ClusterConfig) -> Diagnostic:
     limit, hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
     needed = 2 * config.limits.connections + SPARE_FILES
-    detail = f"{limit:,}; two ports of {config.limits.connections:,} connections need {needed:,}"
+    detail = f"the limit is {limit:,}; {config.limits.connections:,} connections on each of two ports need {needed:,}"
     if limit != resource.RLIM_INFINITY and limit < needed:
         ceiling = "any number" if hard_limit == resource.RLIM_INFINITY else f"up to {hard_limit:,}"
         fix = f"ulimit -n {needed} ({ceiling} allowed here), or lower `limits.connections`"
@@ -118,21 +118,21 @@ def _check_module(config: ClusterConfig, name: str) -> Diagnostic:
     finally:
         sys.path.remove(directory)
     if found:
-        return Diagnostic("ok", f"module {name}", f"{package} is there")
+        return Diagnostic("ok", f"module {name}", f"found {package}")
     fix = f"install it, or put it into {directory}"
-    return Diagnostic("problem", f"module {name}", f"no module {package!r} on this machine", fix)
+    return Diagnostic("problem", f"module {name}", f"cannot find module {package!r}", fix)
 
 
 def _check_plugins(config: ClusterConfig) -> Iterator[Diagnostic]:
     """Load and resolve the plugins in the same way as a starting peer."""
     try:
         found = {kind.group: plugins.load(kind) for kind in plugins.KINDS}
-    except plugins.PluginError as bad:
-        yield Diagnostic("problem", "plug-ins", str(bad), "mend or uninstall it; no peer starts here with it")
+    except plugins.PluginError as error:
+        yield Diagnostic("problem", "plugins", str(error), "fix or uninstall the plugin, which prevents startup")
         return
     for group, installed in found.items():
         if installed:
-            yield Diagnostic("ok", f"plug-ins {group}", ", ".join(installed))
+            yield Diagnostic("ok", f"plugins {group}", ", ".join(installed))
     resolvers: tuple[tuple[plugins.PluginKind, Callable[[ClusterConfig, Mapping[str, Any]], object]], ...] = (
         (plugins.STRATEGIES, resolve_placement),
         (plugins.POLICIES, resolve_policy),
@@ -151,12 +151,12 @@ def _check_files(config: ClusterConfig, peer: PeerConfig) -> Iterator[Diagnostic
     yield from (_from_problem("problem", problem) for problem in problems)
     yield from (_from_problem("warning", warning) for warning in warnings)
     if not problems:
-        detail = "certificate, key, tokens and data folder" if config.tls else "data folder"
+        detail = "certificate, key, tokens and data directory" if config.tls else "data directory"
         yield Diagnostic("ok", f"files of peer {peer.id}", f"{detail} can be used")
     mode = peer.data.stat().st_mode & 0o777 if os.path.isdir(peer.data) else 0
     if mode & 0o022:
         fix = f"chmod 700 {peer.data}"
-        yield Diagnostic("warning", f"data folder {peer.data}", f"mode {mode:04o}: others may change the log", fix)
+        yield Diagnostic("warning", f"data directory {peer.data}", f"writable by other users (mode {mode:04o})", fix)
 
 
 def _check_disk(config: ClusterConfig, peer: PeerConfig) -> Iterator[Diagnostic]:
@@ -164,11 +164,11 @@ def _check_disk(config: ClusterConfig, peer: PeerConfig) -> Iterator[Diagnostic]
     free = shutil.disk_usage(directory).free
     minimum = config.limits.free_disk_bytes
     subject = f"free space for {peer.data}"
-    detail = f"{_format_size(free)}; below {_format_size(minimum)} new tasks are refused"
+    detail = f"{_format_size(free)} free; new tasks are rejected below {_format_size(minimum)}"
     if free < minimum:
-        yield Diagnostic("problem", subject, detail, "free some, or lower `limits.free_disk_bytes`")
+        yield Diagnostic("problem", subject, detail, "free disk space, or lower `limits.free_disk_bytes`")
     elif free < 10 * minimum:
-        yield Diagnostic("warning", subject, detail, "free some")
+        yield Diagnostic("warning", subject, detail, "free disk space")
     else:
         yield Diagnostic("ok", subject, detail)
     yield _check_flush_latency(peer, directory)
@@ -180,11 +180,14 @@ def _check_flush_latency(peer: PeerConfig, directory: Path) -> Diagnostic:
         latency = measure_flush_latency(directory)
     except OSError as failure:
         return Diagnostic(
-            "problem", subject, f"cannot write in {directory}: {failure.strerror}", "give this user the folder"
+            "problem",
+            subject,
+            f"cannot write in {directory}: {failure.strerror}",
+            "make the directory writable for this user",
         )
     detail = f"p50 {latency.p50_ms:.2f} ms, p99 {latency.p99_ms:.2f} ms over {latency.flushes} flushes"
     if latency.p50_ms > SLOW_FLUSH_MS:
-        fix = "every acknowledged write waits for this: use a local SSD"
+        fix = "use a local SSD, because every write waits for a flush"
         return Diagnostic("warning", subject, f"{detail}; expected a p50 under {SLOW_FLUSH_MS:g} ms", fix)
     return Diagnostic("ok", subject, detail)
 
@@ -216,17 +219,20 @@ def _check_http_port(config: ClusterConfig, peer: PeerConfig, credentials: reach
         return Diagnostic("warning", subject, str(failure), failure.fix)
     if clock is None:
         return Diagnostic(
-            "warning", subject, "answers, but does not tell its time", "check that it is a peer of this cluster"
+            "warning", subject, "the response has no timestamp", "check that it is a peer of this cluster"
         )
     max_skew_ms = config.timeouts.max_skew_s * 1000
     min_skew_ms = max(0.0, abs(clock.ahead_ms) - clock.uncertainty_ms)
-    detail = f"reachable; its clock is {clock.ahead_ms:+.0f} ms from ours, give or take {clock.uncertainty_ms:.0f} ms"
+    detail = f"reachable; clock offset {clock.ahead_ms:+.0f} ms (+/- {clock.uncertainty_ms:.0f} ms)"
     if min_skew_ms > max_skew_ms:
-        fix = "set both clocks by NTP (e.g. chrony)"
+        fix = "synchronize both clocks with NTP"
         return Diagnostic("problem", subject, f"{detail}; expected at most {max_skew_ms:g} ms", fix)
     if min_skew_ms > max_skew_ms / 2:
         return Diagnostic(
-            "warning", subject, f"{detail}; at {max_skew_ms:g} ms it may no longer lead", "set both clocks by NTP"
+            "warning",
+            subject,
+            f"{detail}; a peer cannot lead above {max_skew_ms:g} ms",
+            "synchronize both clocks with NTP",
         )
     return Diagnostic("ok", subject, detail)
 

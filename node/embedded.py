@@ -99,7 +99,7 @@ class Peer:
             RuntimeError: The peer is not running.
         """
         if self._node is None:
-            raise RuntimeError("the peer does not run")
+            raise RuntimeError("the peer is not running; call start() first")
         return await self._node.wait_for_failure()
 
     async def __aenter__(self) -> "Peer":

@@ -72,10 +72,10 @@ def run(config: ClusterConfig, peer_id: str, *, bootstrap: bool = False) -> int:
         with asyncio.Runner(loop_factory=_loop_factory()) as runner:
             return runner.run(_run(config, peer_id, bootstrap))
     except DATA_DIRECTORY_ERRORS as error:
-        hint = f"The data folder is {config.peer(peer_id).data}; its log and snapshots are as they were."
+        hint = f"The log and snapshots in {config.peer(peer_id).data} were not modified."
         raise StartupError(peer_id, str(error), hint) from error
     except ENVIRONMENT_ERRORS as error:
-        hint = "Mend that and start it again; nothing was changed."
+        hint = "Fix the error and restart the peer. No data was modified."
         if isinstance(error, HandlerModuleError):
             hint += f" The cluster file is {Path(config.source.file).absolute()}."
         raise StartupError(peer_id, _format_error(error), hint) from error
@@ -115,7 +115,7 @@ async def _wait_for_stop_signal() -> None:
     for signum in signals:
         loop.add_signal_handler(signum, stop_requested.set)
     await stop_requested.wait()
-    log.info("stopping", hint="asked once more, the process ends at once; nothing acknowledged is lost")
+    log.info("stopping", hint="send the signal again to exit immediately; acknowledged writes are safe")
     for signum in signals:
         loop.remove_signal_handler(signum)
 
@@ -129,7 +129,9 @@ def _raise_open_file_limit(config: ClusterConfig) -> None:
     limit = needed if hard == resource.RLIM_INFINITY else min(needed, hard)
     resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, limit), hard))
     if limit < needed:
-        log.warning("few_open_files", limit=limit, needed=needed, hint="raise `ulimit -Hn`, or lower `connections`")
+        log.warning(
+            "open_file_limit_low", limit=limit, needed=needed, hint="raise `ulimit -Hn` or lower `limits.connections`"
+        )
 
 
 def _format_error(error: BaseException) -> str:

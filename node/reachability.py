@@ -47,7 +47,7 @@ def load_credentials(config: ClusterConfig, peer_id: str | None) -> ProbeCredent
     """Load the certificate of `peer_id` or, by default, of the first peer whose files are on this host."""
     if config.tls is None:
         return ProbeCredentials()
-    problem = "no certificate of a peer on this machine"
+    problem = "no peer certificate found on this host"
     for candidate in [peer_id] if peer_id is not None else [peer.id for peer in config.peers]:
         try:
             tls = ReloadableTls(config, candidate)
@@ -70,12 +70,12 @@ def probe_raft(config: ClusterConfig, peer: PeerConfig, credentials: ProbeCreden
                 identity = verify_peer(secured, config.cluster)
         except (OSError, UntrustedCertificateError) as failure:
             raise ProbeError(
-                f"the TLS handshake failed: {failure}", "give both peers certificates of one CA"
+                f"the TLS handshake failed: {failure}", "use certificates from the same CA on both peers"
             ) from failure
     if identity != CertificateIdentity("peer", peer.id):
-        message = f"answers as {identity.role} {identity.id!r}, expected peer {peer.id!r}"
-        raise ProbeError(message, "check the addresses in the cluster file, and which certificate that peer has")
-    return "reachable, with its own certificate"
+        message = f"identifies as {identity.role} {identity.id!r}, expected peer {peer.id!r}"
+        raise ProbeError(message, "check that peer's certificate and its address in the cluster file")
+    return "reachable; certificate verified"
 
 
 def probe_clock(config: ClusterConfig, peer: PeerConfig, credentials: ProbeCredentials) -> ClockOffset | None:
@@ -85,12 +85,12 @@ def probe_clock(config: ClusterConfig, peer: PeerConfig, credentials: ProbeCrede
         ProbeError: The peer is unreachable.
     """
     if config.tls is not None and credentials.http is None:
-        raise ProbeError(f"not asked: {credentials.error}", "run `quorate certs create FILE`")
+        raise ProbeError(f"not checked: {credentials.error}", "run `quorate certs create FILE`")
     sent_at_ms = time.time() * 1000
     try:
         response, body = _get(peer.http, credentials.http)
     except (OSError, http.client.HTTPException) as failure:
-        raise ProbeError(f"does not answer: {failure}", "start it, or check its address and firewall") from failure
+        raise ProbeError(f"request failed: {failure}", "start the peer, or check its address and firewall") from failure
     half_rtt_ms = (time.time() * 1000 - sent_at_ms) / 2
     return _parse_offset(response, body, sent_at_ms + half_rtt_ms, half_rtt_ms)
 
@@ -131,5 +131,5 @@ def _connect(address: Address) -> socket.socket:
     try:
         return socket.create_connection((address.host, address.port), timeout=TIMEOUT_S)
     except OSError as failure:
-        message = f"no connection: {failure.strerror or failure}"
-        raise ProbeError(message, "start it, or check its address and firewall") from failure
+        message = f"cannot connect: {failure.strerror or failure}"
+        raise ProbeError(message, "start the peer, or check its address and firewall") from failure

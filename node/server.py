@@ -172,7 +172,7 @@ class Node:
         self._call_every(POLL_INTERVAL_S, self._log_quarantine)
         self._lag.start(loop)
         for warning in self.config.warnings:
-            log.warning("config", problem=str(warning))
+            log.warning("config_warning", problem=str(warning))
         log.info(
             "started",
             peer=self.me.id,
@@ -246,9 +246,9 @@ class Node:
         return {
             "start": self.startup.check,
             "admitted": check_admitted(self.transport.rejection_reason, is_leader=self.peer.raft.leading),
-            "disk": ReadinessCheck(free >= floor, f"{free // MIB:,} MiB free, the floor is {floor // MIB:,}"),
+            "disk": ReadinessCheck(free >= floor, f"{free // MIB:,} MiB free (minimum {floor // MIB:,} MiB)"),
             "loop": ReadinessCheck(
-                lag_ms < MAX_READY_LAG_MS, f"late by {lag_ms:.0f} ms at most in the last {LAG_WINDOW_S:g} s"
+                lag_ms < MAX_READY_LAG_MS, f"maximum event-loop lag {lag_ms:.0f} ms in the last {LAG_WINDOW_S:g} s"
             ),
         }
 
@@ -331,7 +331,7 @@ class Node:
         reason = self.peer.replica.divergence.quarantined
         if reason and not self._quarantine_logged:
             self._quarantine_logged = True
-            log.error("state_differs", why=reason, hint="this peer serves nothing; see docs/operations/restarts.md")
+            log.error("state_diverged", reason=reason, hint="this peer is quarantined; see docs/operations/restarts.md")
 
     def _update_join_access(self) -> None:
         if self._tls is not None:
@@ -340,11 +340,11 @@ class Node:
     # --- Failure and shutdown ---
 
     def _on_disk_error(self, error: Exception) -> None:
-        log.error("disk_failed", error=str(error), hint="the peer stops; free or replace the disk, then start it again")
+        log.error("disk_failed", error=str(error), hint="free disk space or replace the disk, then restart the peer")
         self._fail(error)
 
     def _on_step_error(self, error: BaseException) -> None:
-        log.error("step_failed", exc_info=error, hint="this is a bug in Quorate; the peer stops, the others go on")
+        log.error("step_failed", exc_info=error, hint="this peer is stopping because of a bug in Quorate")
         self._fail(error)
 
     def _fail(self, error: BaseException) -> None:
@@ -399,7 +399,7 @@ def check_admitted(rejection_reason: str, *, is_leader: bool) -> ReadinessCheck:
     A leader always passes because it has a quorum. After a forced recovery, members of the old cluster may still reject
     it.
     """
-    return ReadinessCheck(is_leader or not rejection_reason, rejection_reason or "nobody turns this peer away")
+    return ReadinessCheck(is_leader or not rejection_reason, rejection_reason or "not rejected by other peers")
 
 
 def _recovery_log_fields(recovery: StartupRecovery) -> dict[str, object]:
@@ -409,5 +409,5 @@ def _recovery_log_fields(recovery: StartupRecovery) -> dict[str, object]:
         "last_index": recovery.last_index,
     }
     if recovery.warning:
-        fields["damage_made_good"] = recovery.warning
+        fields["repairs"] = recovery.warning
     return fields

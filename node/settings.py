@@ -77,10 +77,8 @@ def resolve_recoveries(config: ClusterConfig, installed: Mapping[str, RecoverySt
     for failure in FAILURE_TYPES:
         name = getattr(config.failing.recovery, failure)
         if name and name not in installed:
-            message = (
-                f"got {name!r}, expected one of {', '.join(installed) or 'none: no recovery plug-in is installed'}"
-            )
-            fix = "leave it out for the built-in rule, or install the package whose plug-in it is"
+            message = f"unknown recovery plugin {name!r} (installed: {', '.join(installed) or 'none'})"
+            fix = "install the plugin, or remove the key to use the built-in behavior"
             raise ConfigError([config.source.problem(f"failing.recovery.{failure}", message, fix)])
         if name:
             chosen[failure] = installed[name]
@@ -94,8 +92,8 @@ def resolve_policy(config: ClusterConfig, installed: Mapping[str, PriorityPolicy
     found = installed.get(config.policy)
     if found is not None:
         return found
-    message = f"got {config.policy!r}, expected one of {', '.join(installed) or 'none: no policy is installed'}"
-    fix = "leave it out for the built-in order, or install the package whose plug-in it is (docs/guide/plugins.md)"
+    message = f"unknown priority policy {config.policy!r} (installed: {', '.join(installed) or 'none'})"
+    fix = "install the plugin, or remove the key to use the built-in policy"
     raise ConfigError([config.source.problem("policy", message, fix)])
 
 
@@ -108,7 +106,7 @@ def resolve_placement(config: ClusterConfig, plugins: Mapping[str, Strategy]) ->
     if placement.has_strategy(strategy):
         return placement
     message = f"got {strategy!r}, expected one of {', '.join(placement.names)}"
-    fix = "name one of these, or install the package whose plug-in it is (docs/guide/plugins.md)"
+    fix = "choose one of these strategies or install the plugin"
     raise ConfigError([config.source.problem("placement.strategy", message, fix)])
 
 

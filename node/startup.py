@@ -56,7 +56,7 @@ class StartupReporter:
         status, now = self._status(), self._now()
         if status.ready:
             self._startup_s = now - self._started_at
-            log.info("serving", state=self._state, took_s=round(self._startup_s, 1))
+            log.info("serving", state=self._state, duration_s=round(self._startup_s, 1))
             return
         progress = self._progress()
         phase = self._phase(progress, now)
@@ -65,11 +65,11 @@ class StartupReporter:
         self._logged_phase, self._next_log_at = phase, now + LOG_INTERVAL_S
         if progress.snapshot_progress is not None:
             received, total = progress.snapshot_progress
-            waiting_for = f"a snapshot, {received / MB:.1f} of {total / MB:.1f} MB are here"
+            waiting_for = f"snapshot ({received / MB:.1f} of {total / MB:.1f} MB received)"
         else:
             waiting_for = "; ".join(f"{name}: {check.detail}" for name, check in status.checks.items() if not check.ok)
         lag = next((member.behind for member in status.members if member.id == status.peer), None)
-        log.info(phase, state=phase if phase == "island" else self._state, behind=lag, waits_for=waiting_for)
+        log.info(phase, state=phase if phase == "island" else self._state, lag=lag, waiting_for=waiting_for)
 
     def _phase(self, progress: CatchUpProgress, now: float) -> str:
         if progress.isolated_s is None and progress.snapshot_progress is None:
@@ -82,4 +82,4 @@ class StartupReporter:
         """The startup entry of the readiness report. It is informational and always passes."""
         if self._startup_s is None:
             return ReadinessCheck(True, f"{self._state}, {self._logged_phase.replace('_', ' ') or 'starting'}")
-        return ReadinessCheck(True, f"{self._state}, served {self._startup_s:.1f} s after its start")
+        return ReadinessCheck(True, f"{self._state}, ready after {self._startup_s:.1f} s")

@@ -22,16 +22,16 @@ def backlog(options: BenchOptions) -> Iterator[Measurement]:
     with BenchCluster(options.directory, INSTRUMENTED) as cluster, quorate.Client(cluster.urls) as client:
         with monitor_host(options.directory) as monitor:
             client.submit_stream(HELD for _ in range(LIVE))
-            yield from _measure_lag(cluster, monitor, f"loop stall while {LIVE:,} tasks are submitted")
+            yield from _measure_lag(cluster, monitor, f"event-loop lag while submitting {LIVE:,} tasks")
         time.sleep(SETTLE_S)
         memory = max(resident_mb(process.pid) for process in cluster.processes.values())
-        yield Measurement("crowd", f"{LIVE:,} live tasks, largest peer (RSS)", memory, "MB", monitor.host, 200)
+        yield Measurement("backlog", f"{LIVE:,} live tasks, largest peer (RSS)", memory, "MB", monitor.host, 200)
         with monitor_host(options.directory) as monitor:
             _snapshot_everywhere(cluster)
-            yield from _measure_lag(cluster, monitor, "loop stall while snapshots are taken")
+            yield from _measure_lag(cluster, monitor, "event-loop lag during snapshots")
         with monitor_host(options.directory) as monitor:
             _run_simultaneous_timers(client, due)
-            yield from _measure_lag(cluster, monitor, f"loop stall while {due:,} timers fall due in the same second")
+            yield from _measure_lag(cluster, monitor, f"event-loop lag while {due:,} timers fire")
         with monitor_host(options.directory) as monitor:
             follower = cluster.follower()
             cluster.kill(follower)
@@ -40,15 +40,15 @@ def backlog(options: BenchOptions) -> Iterator[Measurement]:
             wait_until(lambda: cluster.is_ready(follower), TIMEOUT_S, f"peer {follower} serving")
             duration = time.perf_counter() - started
             monitor.close()
-            yield Measurement("crowd", "restart after kill -9 to serving", duration, "s", monitor.host, 10, "time")
+            yield Measurement("backlog", "time until ready after kill -9", duration, "s", monitor.host, 10, "time")
 
 
 def _measure_lag(cluster: BenchCluster, monitor: HostMonitor, name: str) -> Iterator[Measurement]:
     lags = [cluster.control(peer, "lag") for peer in IDS]
     monitor.close()
-    yield Measurement("crowd", f"{name}, longest", max(lag["max"] for lag in lags), "ms", monitor.host, 100, "time")
-    yield Measurement("crowd", "  of it computing, longest", max(lag["busy_max"] for lag in lags), "ms", monitor.host)
-    yield Measurement("crowd", "  longest garbage collection", max(lag["gc_max"] for lag in lags), "ms", monitor.host)
+    yield Measurement("backlog", f"{name}, max", max(lag["max"] for lag in lags), "ms", monitor.host, 100, "time")
+    yield Measurement("backlog", "  longest CPU burst", max(lag["busy_max"] for lag in lags), "ms", monitor.host)
+    yield Measurement("backlog", "  longest garbage collection", max(lag["gc_max"] for lag in lags), "ms", monitor.host)
 
 
 def _snapshot_everywhere(cluster: BenchCluster) -> None:

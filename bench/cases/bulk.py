@@ -23,7 +23,7 @@ def bulk(options: BenchOptions) -> Iterator[Measurement]:
         yield Measurement(
             "bulk", f"{count:,} no-ops, submitted and awaited", count / total_s, "/s", host, 4_000, "rate"
         )
-        yield Measurement("bulk", "  of these accepted", count / submit_s, "/s", host)
+        yield Measurement("bulk", "  submission only", count / submit_s, "/s", host)
         yield Measurement(
             "bulk", "  CPU of client and three peers", monitor.own_cores * total_s / count * 1e3, "ms/task", host
         )

@@ -48,11 +48,11 @@ def _measure_priority(options: BenchOptions) -> Iterator[Measurement]:
             sent.append((response["result"] - started) * 1000)
         _require_backlog(client, "default")
     host = monitor.host
-    name = f"VIP behind {backlog:,} of 10 ms: accepted to running"
-    yield Measurement("contended", f"{name}, p50", sorted(accepted)[count // 2], "ms", host)
-    yield Measurement("contended", "  p99", sorted(accepted)[count * 99 // 100], "ms", host, 50, "time")
-    yield Measurement("contended", "  request sent to running, p50", sorted(sent)[count // 2], "ms", host)
-    yield Measurement("contended", "  p99", sorted(sent)[count * 99 // 100], "ms", host)
+    name = f"high priority behind {backlog:,} tasks: accepted to running"
+    yield Measurement("contention", f"{name}, p50", sorted(accepted)[count // 2], "ms", host)
+    yield Measurement("contention", "  p99", sorted(accepted)[count * 99 // 100], "ms", host, 50, "time")
+    yield Measurement("contention", "  request sent to running, p50", sorted(sent)[count // 2], "ms", host)
+    yield Measurement("contention", "  p99", sorted(sent)[count * 99 // 100], "ms", host)
 
 
 def _measure_fairness(options: BenchOptions) -> Iterator[Measurement]:
@@ -68,14 +68,14 @@ def _measure_fairness(options: BenchOptions) -> Iterator[Measurement]:
         _require_backlog(client, LARGE_TENANT)
         waits = rounds_waited(large_events.events(), small_events.events())
     if len(waits) < count:
-        raise RuntimeError(f"of {count} tasks of the small tenant, {len(waits)} were seen to run")
+        raise RuntimeError(f"only {len(waits)} of the small tenant's {count} tasks appeared in the event stream")
     rounds, grants = sorted(wait.rounds for wait in waits), max(wait.grants for wait in waits)
     host = monitor.host
     yield Measurement(
-        "contended", f"one task beside a tenant's {backlog:,}: rounds waited, p50", rounds[count // 2], "", host
+        "contention", f"second tenant behind {backlog:,} tasks: rounds waited, p50", rounds[count // 2], "", host
     )
-    yield Measurement("contended", "  most", rounds[-1], "", host, 2)
-    yield Measurement("contended", "  grants of others meanwhile, most", grants, "", host)
+    yield Measurement("contention", "  max", rounds[-1], "", host, 2)
+    yield Measurement("contention", "  other tasks started while waiting, max", grants, "", host)
 
 
 @contextmanager
@@ -93,7 +93,7 @@ def _saturated_cluster(
         client.pause("namespace", namespace)
         client.submit_stream({**ORDINARY, **task_fields} for _ in range(backlog))
         client.resume("namespace", namespace)
-        wait_until(lambda: _all_peers_busy(cluster), TIMEOUT_S, "all peers at work")
+        wait_until(lambda: _all_peers_busy(cluster), TIMEOUT_S, "all peers are busy")
         time.sleep(RAMP_UP_S)
         yield cluster, client
 
@@ -106,7 +106,7 @@ def _all_peers_busy(cluster: BenchCluster) -> bool:
 
 def _require_backlog(client: quorate.Client, namespace: str) -> None:
     if next(client.tasks(namespace=namespace, state="ready"), None) is None:
-        raise RuntimeError("the crowd had ended before the figure was taken")
+        raise RuntimeError("the backlog ran out before the measurement finished")
 
 
 def _round_robin_connections(cluster: BenchCluster, count: int) -> Iterator[Connection]:

@@ -33,9 +33,13 @@ def cpu_bound(options: BenchOptions) -> Iterator[Measurement]:
         for handle in handles:
             handle.cancel()
     host = monitor.host
-    yield Measurement("hogs", f"{THREADS} CPU-bound threads a peer, {seconds} s: leader changes", changes, "", host, 0)
-    yield Measurement("hogs", "  loop lag, p99 of the worst peer", max(lag["p99"] for lag in lags), "ms", host)
-    yield Measurement("hogs", "  loop lag, longest", max(lag["max"] for lag in lags), "ms", host)
+    yield Measurement(
+        "cpu-bound", f"leader changes in {seconds} s, {THREADS} CPU-bound threads per peer", changes, "", host, 0
+    )
+    yield Measurement(
+        "cpu-bound", "  event-loop lag, p99 of the worst peer", max(lag["p99"] for lag in lags), "ms", host
+    )
+    yield Measurement("cpu-bound", "  event-loop lag, max", max(lag["max"] for lag in lags), "ms", host)
 
 
 def _count_running(cluster: BenchCluster) -> int:

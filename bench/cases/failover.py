@@ -29,7 +29,7 @@ def failover(options: BenchOptions) -> Iterator[Measurement]:
             cluster.wait_until_ready()
     durations.sort()
     yield Measurement(
-        "failover", "kill -9 of the leader to the next 201, p50", durations[len(durations) // 2], "s", monitor.host
+        "failover", "write downtime after kill -9 of the leader, p50", durations[len(durations) // 2], "s", monitor.host
     )
     yield Measurement("failover", f"  longest of {len(durations)}", durations[-1], "s", monitor.host, 2.0)
 

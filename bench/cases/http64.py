@@ -23,16 +23,16 @@ def http64(options: BenchOptions) -> Iterator[Measurement]:
             stats = msgspec.json.decode(subprocess.run(command, check=True, stdout=subprocess.PIPE).stdout)
         accepted = stats["statuses"].pop("201", 0)
         if stats["statuses"]:
-            raise RuntimeError(f"answers other than 201: {stats['statuses']}")
+            raise RuntimeError(f"unexpected response statuses: {stats['statuses']}")
         host = monitor.host
         yield Measurement(
             "http64",
-            f"tasks accepted, one a request, {CONNECTIONS} connections",
+            f"tasks accepted, one per request, {CONNECTIONS} connections",
             accepted / seconds,
             "/s",
             host,
             3_000,
             "rate",
         )
-        yield Measurement("http64", "  answered within, p50", stats["p50_ms"], "ms", host)
-        yield Measurement("http64", "  answered within, p99", stats["p99_ms"], "ms", host)
+        yield Measurement("http64", "  response time, p50", stats["p50_ms"], "ms", host)
+        yield Measurement("http64", "  response time, p99", stats["p99_ms"], "ms", host)

@@ -27,24 +27,26 @@ def islands(options: BenchOptions) -> Iterator[Measurement]:
         for _ in range(tasks // BATCH_SIZE):
             status, body = cluster.request(isolated, "POST", "/v1/tasks?accept=local", {"tasks": [TASK] * BATCH_SIZE})
             if status != 202:
-                raise RuntimeError(f"a request for the outbox was answered {status}: {body!r}")
+                raise RuntimeError(f"outbox submission failed with status {status}: {body!r}")
         wait_until(
             lambda: _read_metric(cluster, isolated, "quorate_island_untold") >= tasks,
             RUN_TIMEOUT_S,
-            "the island ran all",
+            "the isolated peer has run all tasks",
         )
         ran_s = time.perf_counter() - started
         with monitor_host(options.directory) as monitor:
             for name in others:
                 cluster.start(name)
-            wait_until(lambda: _is_reconciled(cluster, isolated, tasks), RECONCILE_TIMEOUT_S, "all of it is in the log")
+            wait_until(
+                lambda: _is_reconciled(cluster, isolated, tasks), RECONCILE_TIMEOUT_S, "all results are reconciled"
+            )
         durations = _phase_durations(cluster, isolated)
     host = monitor.host
-    yield Measurement("islands", f"{tasks:,} tasks that a peer took in and ran alone", tasks / ran_s, "tasks/s", host)
-    yield Measurement("islands", "  end of the cut to the first that the log heard", durations["heard"], "s", host)
     yield Measurement(
-        "islands", "  end of the cut to all of them reconciled", durations["total"], "s", host, 10.0, "time"
+        "islands", f"{tasks:,} tasks accepted and run by an isolated peer", tasks / ran_s, "tasks/s", host
     )
+    yield Measurement("islands", "  partition healed to first upload", durations["heard"], "s", host)
+    yield Measurement("islands", "  partition healed to fully reconciled", durations["total"], "s", host, 10.0, "time")
 
 
 def _read_metric(cluster: BenchCluster, name: str, metric: str) -> float:

@@ -63,8 +63,8 @@ def join(options: BenchOptions) -> Iterator[Measurement]:
     before, during = commits.p99_ms(0.0, started), commits.p99_ms(started, voter_at)
     host = monitor.host
     yield Measurement(
-        "growth", f"a peer joins {live:,} live tasks: until it serves", ready_at - started, "s", host, 15, "time"
+        "join", f"join with {live:,} live tasks: time until ready", ready_at - started, "s", host, 15, "time"
     )
-    yield Measurement("growth", "  until it votes", voter_at - started, "s", host)
-    yield Measurement("growth", "  a commit before, p99", before, "ms", host)
-    yield Measurement("growth", "  a commit meanwhile, p99", during, "ms", host, 2 * before)
+    yield Measurement("join", "  time until voter", voter_at - started, "s", host)
+    yield Measurement("join", "  commit latency before, p99", before, "ms", host)
+    yield Measurement("join", "  commit latency during, p99", during, "ms", host, 2 * before)

@@ -46,7 +46,7 @@ def chain(options: BenchOptions) -> Iterator[Measurement]:
             duration = [_time_chain_s(connection, body) for _ in range(options.choose(10, 3))]
         yield Measurement(
             "chain",
-            f"{CHAIN_LENGTH} tasks, each after the last, median",
+            f"chain of {CHAIN_LENGTH} dependent tasks, median",
             _median(duration),
             "s",
             monitor.host,

@@ -51,19 +51,19 @@ async def lock_contention(options: BenchOptions, cluster: BenchCluster) -> list[
             await asyncio.gather(*waits)
         written = await entries() - before
     handoffs_ms = [(after - previous) * 1_000 for previous, after in pairwise(served_at)]
-    name = f"{waiters:,} come to wait for one lock: all stand in line"
+    name = f"time to enqueue {waiters:,} waiters on one lock"
     return [
         Measurement("locks", name, enqueue_s, "s", enqueue_monitor.host, 10, "time"),
-        Measurement("locks", "  memory of a peer for each", each_kb, "kB", enqueue_monitor.host),
+        Measurement("locks", "  peer memory per waiter", each_kb, "kB", enqueue_monitor.host),
         Measurement(
             "locks",
-            "  entries of the log for each, until all were served",
+            "  log entries per waiter",
             written / waiters,
             "",
             drain_monitor.host,
             2,
         ),
-        Measurement("locks", "  from one holder to the next, p50", median(handoffs_ms), "ms", drain_monitor.host),
+        Measurement("locks", "  handoff between holders, p50", median(handoffs_ms), "ms", drain_monitor.host),
         Measurement("locks", "    p99", quantiles(handoffs_ms, n=100)[98], "ms", drain_monitor.host),
     ]
 

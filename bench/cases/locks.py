@@ -49,9 +49,9 @@ def _measure_uncontended(options: BenchOptions, cluster: BenchCluster) -> Iterat
 
     with monitor_host(options.directory) as monitor:
         wrote, acquired, released = _time_interleaved(options.choose(1_000, 200), write, acquire, release)
-    yield Measurement("locks", "one committed operation (a kept value), p50", wrote, "ms", monitor.host)
-    yield Measurement("locks", "  acquire an uncontended lock, times that", acquired / wrote, "x", monitor.host, 1.5)
-    yield Measurement("locks", "  release it, times that", released / wrote, "x", monitor.host, 1.5)
+    yield Measurement("locks", "key-value write (baseline), p50", wrote, "ms", monitor.host)
+    yield Measurement("locks", "  uncontended acquire, relative to baseline", acquired / wrote, "x", monitor.host, 1.5)
+    yield Measurement("locks", "  release, relative to baseline", released / wrote, "x", monitor.host, 1.5)
 
 
 def _time_interleaved(times: int, *operations: Callable[[], None]) -> list[float]:
@@ -84,7 +84,7 @@ def _measure_etcd(options: BenchOptions) -> Iterator[Measurement]:
         with monitor_host(options.directory) as monitor:
             acquired, released = _time_interleaved(options.choose(1_000, 200), acquire, release)
     yield Measurement("locks", "etcd: acquire an uncontended lock, p50", acquired, "ms", monitor.host)
-    yield Measurement("locks", "  release it, p50", released, "ms", monitor.host)
+    yield Measurement("locks", "  release, p50", released, "ms", monitor.host)
 
 
 def _measure_keepalive(options: BenchOptions) -> Iterator[Measurement]:
@@ -93,7 +93,7 @@ def _measure_keepalive(options: BenchOptions) -> Iterator[Measurement]:
         few, many = (_make_keepalive_timer(held) for held in (1, 100))
         # Alternate the measurements so that background load affects both equally.
         ratios = [many() / few() for _ in range(options.choose(100, 20))]
-    name = f"renewing {SESSIONS:,} sessions with 100 locks each, times one lock each"
+    name = f"keepalive of {SESSIONS:,} sessions, 100 locks each relative to 1"
     yield Measurement("locks", name, median(ratios), "x", monitor.host, 1.5)
 
 

@@ -18,11 +18,11 @@ def log_throughput(options: BenchOptions) -> Iterator[Measurement]:
             cluster.control(name, "propose", WARM_UP, IN_FLIGHT)
             with monitor_host(options.directory) as monitor:
                 stats = cluster.control(name, "propose", count, IN_FLIGHT)
-            if stats["odd"]:
-                raise RuntimeError(f"{stats['odd']} operations were not decided by the log")
+            if stats["unexpected"]:
+                raise RuntimeError(f"{stats['unexpected']} commands were not committed")
             yield Measurement(
-                "inside",
-                f"operations of 100 bytes inside {role}, {IN_FLIGHT} in flight",
+                "log-throughput",
+                f"100-byte commands proposed on {role}, {IN_FLIGHT} in flight",
                 stats["per_s"],
                 "/s",
                 monitor.host,

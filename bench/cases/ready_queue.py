@@ -112,14 +112,14 @@ def ready_queue(options: BenchOptions) -> Iterator[Measurement]:
         many_claim, many_submit, many_load = measure_with_backlog(many)
         timers, released = timers_ms(), released_ms()
     host = monitor.host
-    yield Measurement("order", f"a claim beside {FEW:,} waiting", few_claim, "us", host)
-    yield Measurement("order", f"a claim beside {many:,}, times that", many_claim / few_claim, "x", host, 2.0)
-    yield Measurement("order", f"a submission beside {FEW:,} waiting", few_submit, "us", host)
-    yield Measurement("order", f"a submission beside {many:,}, times that", many_submit / few_submit, "x", host, 2.0)
-    yield Measurement("order", f"a change of a peer's load, and its next deal, beside {FEW:,}", few_load, "us", host)
-    yield Measurement("order", f"  beside {many:,}, times that", many_load / few_load, "x", host, 2.0)
-    yield Measurement("order", f"{DUE:,} timers due at once, applied", timers, "ms", host, 2_000, "time")
-    yield Measurement("order", f"{DUE:,} dependents released by one end, applied", released, "ms", host, 1_000, "time")
+    yield Measurement("ready-queue", f"claim with {FEW:,} tasks waiting", few_claim, "us", host)
+    yield Measurement("ready-queue", f"  relative cost with {many:,}", many_claim / few_claim, "x", host, 2.0)
+    yield Measurement("ready-queue", f"submission with {FEW:,} tasks waiting", few_submit, "us", host)
+    yield Measurement("ready-queue", f"  relative cost with {many:,}", many_submit / few_submit, "x", host, 2.0)
+    yield Measurement("ready-queue", f"load update and assignment with {FEW:,} tasks waiting", few_load, "us", host)
+    yield Measurement("ready-queue", f"  relative cost with {many:,}", many_load / few_load, "x", host, 2.0)
+    yield Measurement("ready-queue", f"apply time to fire {DUE:,} timers", timers, "ms", host, 2_000, "time")
+    yield Measurement("ready-queue", f"apply time to release {DUE:,} dependents", released, "ms", host, 1_000, "time")
 
 
 def timers_ms() -> float:

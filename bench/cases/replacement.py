@@ -36,15 +36,13 @@ def replacement(options: BenchOptions) -> Iterator[Measurement]:
         finally:
             load.close()
     host = monitor.host
-    yield Measurement("replacement", f"three machines replaced under {rate} tasks/s", ended - started, "s", host)
-    yield Measurement(
-        "replacement", f"  requests of {len(load.samples):,} that failed", len(load.failed), "", host, 0.0
-    )
+    yield Measurement("replacement", f"three peers replaced under {rate} tasks/s", ended - started, "s", host)
+    yield Measurement("replacement", f"  failed requests out of {len(load.samples):,}", len(load.failed), "", host, 0.0)
     for name, quantile in (("p50", 0.5), ("p99", 0.99)):
         before, during = load.percentile_ms(quantile, 0.0, started), load.percentile_ms(quantile, started, ended)
-        yield Measurement("replacement", f"  accepted before, {name}", before, "ms", host)
-        yield Measurement("replacement", f"  accepted meanwhile, {name}", during, "ms", host)
-        yield Measurement("replacement", f"    times that before, {name}", during / before, "x", host)
+        yield Measurement("replacement", f"  submit latency before, {name}", before, "ms", host)
+        yield Measurement("replacement", f"  submit latency during, {name}", during, "ms", host)
+        yield Measurement("replacement", f"    ratio, {name}", during / before, "x", host)
 
 
 def _replace(cluster: BenchCluster, client: quorate.Client, old: str, new: str) -> None:

@@ -92,12 +92,22 @@ def measure_rolling_restart(options: BenchOptions) -> Iterator[Measurement]:
             finally:
                 load.close()
     host = monitor.host
-    yield Measurement("rolling", f"three peers restarted under {rate} tasks/s", ended - started, "s", host)
-    yield Measurement("rolling", f"  requests of {len(load.samples):,} that failed", len(load.failed), "", host, 0.0)
+    yield Measurement("rolling-restart", f"three peers restarted under {rate} tasks/s", ended - started, "s", host)
+    yield Measurement(
+        "rolling-restart", f"  failed requests out of {len(load.samples):,}", len(load.failed), "", host, 0.0
+    )
     for name, quantile in (("p50", 0.5), ("p99", 0.99), ("longest", 1.0)):
         yield Measurement(
-            "rolling", f"  accepted before, {name}", load.percentile_ms(quantile, 0.0, started), "ms", host
+            "rolling-restart",
+            f"  submit latency before, {name}",
+            load.percentile_ms(quantile, 0.0, started),
+            "ms",
+            host,
         )
         yield Measurement(
-            "rolling", f"  accepted meanwhile, {name}", load.percentile_ms(quantile, started, ended), "ms", host
+            "rolling-restart",
+            f"  submit latency during, {name}",
+            load.percentile_ms(quantile, started, ended),
+            "ms",
+            host,
         )

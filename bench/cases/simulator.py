@@ -62,18 +62,18 @@ def simulator(options: BenchOptions) -> Iterator[Measurement]:
     per_core = virtual_s / sum(seed.duration_s for seed in results)
     host = monitor.host
     yield Measurement(
-        "world",
-        f"virtual seconds per second, a seed on each of {cores} cores",
+        "simulator",
+        f"virtual seconds per second on {cores} cores",
         per_core * cores,
         "",
         host,
         100,
-        "computing",
+        "cpu",
     )
-    yield Measurement("world", "  on one of them", per_core, "", host)
+    yield Measurement("simulator", "  per core", per_core, "", host)
     for label, count in (
-        ("operations answered", sum(seed.operations for seed in results)),
+        ("operations completed", sum(seed.operations for seed in results)),
         ("tasks accepted", sum(seed.tasks for seed in results)),
         ("faults", sum(seed.faults for seed in results)),
     ):
-        yield Measurement("world", f"  {label} per virtual second", count / virtual_s, "/s", host)
+        yield Measurement("simulator", f"  {label} per virtual second", count / virtual_s, "/s", host)

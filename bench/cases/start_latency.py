@@ -20,7 +20,7 @@ from bench.measurement import Measurement
 from bench.probes import monitor_host
 
 HANDLERS = ["bench.handlers"]
-TIMESTAMP_TASK = {"handler": "bench.first_line"}
+TIMESTAMP_TASK = {"handler": "bench.timestamp"}
 HEADERS = {"Content-Type": "application/json", "Prefer": "wait=30"}
 PAIR = {"tasks": [{"handler": "builtin.noop", "ref": "first"}, {**TIMESTAMP_TASK, "after": ["first"]}]}
 WARM_UP = 20
@@ -35,33 +35,33 @@ def start_latency(options: BenchOptions) -> Iterator[Measurement]:
     count = options.choose(1_000, 200)
     with BenchCluster(options.directory, modules=HANDLERS) as cluster, quorate.Client(cluster.urls) as client:
         connections = {name: http.client.HTTPConnection("127.0.0.1", cluster.ports[name]) for name in IDS}
-        for label, body in (("submitted", TIMESTAMP_TASK), ("let go by another's end", PAIR)):
+        for label, body in (("submitted", TIMESTAMP_TASK), ("dependency finished", PAIR)):
             _start_delays_ms(connections, body, WARM_UP)
             with monitor_host(options.directory) as monitor:
                 waits = _start_delays_ms(connections, body, count)
             host = monitor.host
-            yield Measurement("prompt", f"idle, {label}: ready to running, p50", waits[count // 2], "ms", host)
-            yield Measurement("prompt", "  p99", waits[count * 99 // 100], "ms", host, 10, "time")
+            yield Measurement("start-latency", f"idle, {label}: ready to running, p50", waits[count // 2], "ms", host)
+            yield Measurement("start-latency", "  p99", waits[count * 99 // 100], "ms", host, 10, "time")
         with monitor_host(options.directory) as monitor:
             due, tasks = _run_simultaneous_timers(client)
         start_delays = [timestamp - due for timestamp in tasks.values()]
         ready = [_ready_at(request_json(connections["a"], "GET", f"/v1/tasks/{task}/events")) - due for task in tasks]
         early = sum(timestamp < 0 for timestamp in start_delays + ready)
         yield Measurement(
-            "prompt",
-            f"{TIMERS:,} timers of one second: the last is ready",
+            "start-latency",
+            f"{TIMERS:,} simultaneous timers: time until all are ready",
             max(ready),
             "s",
             monitor.host,
             2,
             "time",
         )
-        yield Measurement("prompt", "  the last runs", max(start_delays), "s", monitor.host)
-        yield Measurement("prompt", "  early", early, "", monitor.host, 0)
+        yield Measurement("start-latency", "  time until all have started", max(start_delays), "s", monitor.host)
+        yield Measurement("start-latency", "  fired early", early, "", monitor.host, 0)
         with monitor_host(options.directory) as monitor:
             duration = _time_fan_out(client, connections["a"])
-        name = f"{DEPENDENTS:,} dependents of one task: from its end until the last is ready"
-        yield Measurement("prompt", name, duration, "s", monitor.host, 1, "time")
+        name = f"{DEPENDENTS:,} dependents of one task: time until all are ready"
+        yield Measurement("start-latency", name, duration, "s", monitor.host, 1, "time")
 
 
 def request_json(connection: http.client.HTTPConnection, method: str, path: str, body: object = None) -> Any:

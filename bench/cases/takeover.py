@@ -87,15 +87,15 @@ class Candidates:
             status, body = self._cluster.request(IDS[0], "GET", "/v1/elections/bench%2Ftakeover")
             return status == 200 and json.loads(body)["waiting"] == len(IDS) - 1
 
-        wait_until(all_waiting, TIMEOUT_S, "the others in line")
+        wait_until(all_waiting, TIMEOUT_S, "all standbys are waiting")
 
 
 def takeover(options: BenchOptions) -> Iterator[Measurement]:
     with BenchCluster(options.directory) as cluster, Candidates(cluster) as candidates:
         for label, signum, is_leader in (
-            ("kill -9 of the bearer and a follower", signal.SIGKILL, False),
-            ("kill -9 of the bearer and the leader", signal.SIGKILL, True),
-            ("the bearer and the leader fall silent", signal.SIGSTOP, True),
+            ("active instance and a follower killed", signal.SIGKILL, False),
+            ("active instance and the leader killed", signal.SIGKILL, True),
+            ("active instance killed, leader frozen", signal.SIGSTOP, True),
         ):
             with monitor_host(options.directory) as monitor:
                 durations = sorted(

@@ -50,7 +50,7 @@ def transfer(options: BenchOptions) -> Iterator[Measurement]:
             to = next(name for name in IDS[number % 3 :] + IDS if name != cluster.leader())
             status, body = cluster.request("a", "POST", "/v1/cluster/leader", {"to": to})
             if status != 200:
-                raise RuntimeError(f"the transfer to {to} was answered {status}: {body!r}")
+                raise RuntimeError(f"the transfer to {to} failed with status {status}: {body!r}")
             spans.append((started, time.perf_counter()))
         time.sleep(INTERVAL_S)
         for writer in writers:
@@ -60,6 +60,6 @@ def transfer(options: BenchOptions) -> Iterator[Measurement]:
         pauses = sorted(writer.longest_pause(*span) for span in spans for writer in writers)
         rejected = sum(writer.rejected for writer in writers)
     p50, p99 = pauses[len(pauses) // 2] * 1000, pauses[len(pauses) * 99 // 100] * 1000
-    yield Measurement("transfer", "pause of writes at a planned transfer, p50", p50, "ms", monitor.host)
+    yield Measurement("transfer", "write pause during leadership transfer, p50", p50, "ms", monitor.host)
     yield Measurement("transfer", f"  p99 of {len(pauses)}", p99, "ms", monitor.host, 150.0, "time")
-    yield Measurement("transfer", "  writes refused meanwhile", rejected, "", monitor.host, 0.0)
+    yield Measurement("transfer", "  rejected writes", rejected, "", monitor.host, 0.0)

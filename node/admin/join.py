@@ -27,16 +27,14 @@ from quorate.node.security import certs
 from quorate.node.security.tls import is_peer_certificate
 
 CLUSTER_FILE: Final = "cluster.yaml"
-JOIN_STATE_FILE: Final = "newcomer.json"
+JOIN_STATE_FILE: Final = "join.json"
 RAFT_PORT: Final = 7101
 HTTP_PORT: Final = 8101
 PORTS_TRIED: Final = 100
 REQUEST_TIMEOUT_S: Final = 15.0
 RETRY_INTERVAL_S: Final = 0.5
 MAX_RESPONSE_BYTES: Final = 4 * 1024 * 1024
-WRONG_PORT_HINT: Final = (
-    "name the address under `http` in the cluster file; peers talk to each other at the one under `raft`"
-)
+WRONG_PORT_HINT: Final = "check that this is the peer's `http` address, not its `raft` address"
 
 
 class JoinError(Exception):
@@ -106,17 +104,19 @@ def _join_with_retries(
             return _request_join(options, state)
         except _RetryableError as error:
             if time.monotonic() >= deadline:
-                hint = "Look whether that peer is up and has a majority, then repeat the command."
-                raise JoinError(f"{options.endpoint} cannot let this peer in: {error}", hint) from error
+                hint = "Check that the peer is running and has a quorum, then retry."
+                raise JoinError(f"timed out joining through {options.endpoint}: {error}", hint) from error
             if str(error) != last_error:
                 last_error = str(error)
-                on_retry(f"{options.endpoint} cannot let this peer in yet: {last_error}")
+                on_retry(f"cannot join through {options.endpoint} yet, retrying: {last_error}")
             time.sleep(RETRY_INTERVAL_S)
 
 
 def _existing_peer_id(directory: Path) -> str:
     if not (directory / JOIN_STATE_FILE).exists():
-        raise JoinError(f"{directory / CLUSTER_FILE} is there already, and not from joining", "Name another --folder.")
+        raise JoinError(
+            f"{directory / CLUSTER_FILE} already exists and was not created by a join", "Choose a different --dir."
+        )
     return _read_state(directory / JOIN_STATE_FILE).id
 
 
@@ -124,7 +124,7 @@ def _read_state(path: Path) -> JoinState:
     try:
         return msgspec.json.decode(path.read_bytes(), type=JoinState)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
-        raise JoinError(f"{path} is damaged", "Remove the folder, and join with another invitation.") from error
+        raise JoinError(f"{path} is corrupt", "Delete the directory and join with a new token.") from error
 
 
 def _prepare_state(options: JoinOptions) -> JoinState:
@@ -172,8 +172,8 @@ def _establish_trust(options: JoinOptions) -> ssl.SSLContext | None:
         matches = False
     if not matches:
         raise JoinError(
-            f"{options.endpoint} is no peer of the cluster that made this token: its certificate authority is another",
-            "Look at the address, and at who else may answer there. The token was not sent.",
+            f"the CA certificate of {options.endpoint} does not match the fingerprint in the join token",
+            "Check that the address belongs to the cluster that issued the token. The token was not sent.",
         )
     _write_atomically(options.directory / CERTIFICATES.ca, ca_pem, 0o644)
     tls = ssl.create_default_context(cadata=ca_pem.decode("ascii"))
@@ -187,7 +187,7 @@ def _create_signing_request(directory: Path, state: JoinState) -> str:
     if state.id and (directory / CERTIFICATES.for_peer(state.id).cert).exists():
         return ""
     key, request = certs.create_signing_request()
-    _write_atomically(directory / CERTIFICATES.ca.with_name("newcomer.key"), key, 0o600)
+    _write_atomically(directory / CERTIFICATES.ca.with_name("join.key"), key, 0o600)
     return request.decode("ascii")
 
 
@@ -195,7 +195,7 @@ def _save_bundle(directory: Path, state: JoinState, joined: _JoinResponse) -> No
     """Write the certificate, token hashes and join state, and finally the cluster file."""
     if joined.given.certificate:
         paths = CERTIFICATES.for_peer(joined.id)
-        (directory / CERTIFICATES.ca.with_name("newcomer.key")).replace(directory / paths.key)
+        (directory / CERTIFICATES.ca.with_name("join.key")).replace(directory / paths.key)
         _write_atomically(directory / paths.cert, joined.given.certificate.encode(), 0o644)
     if joined.given.tokens:
         lines = "".join(f"{name}: '{digest}'\n" for digest, name in joined.given.tokens.items())
@@ -223,7 +223,7 @@ def _call_peer(
             response = connection.getresponse()
             content = response.read(MAX_RESPONSE_BYTES)
     except UntrustedCertificateError as error:
-        raise JoinError(f"{endpoint}: {error}", "Look at the address. The token was not sent.") from error
+        raise JoinError(f"{endpoint}: {error}", "Check the address. The token was not sent.") from error
     except (http.client.HTTPException, ssl.SSLError, ConnectionResetError, BrokenPipeError) as failure:
         # A Raft port closes or resets the connection, depending on how much of the request it has read.
         raise _RetryableError(f"{str(failure) or type(failure).__name__} ({WRONG_PORT_HINT})") from failure
@@ -231,10 +231,10 @@ def _call_peer(
         raise _RetryableError(str(failure) or type(failure).__name__) from failure
     if response.status == 200:
         return content
-    reason = _problem_detail(content) or f"it answers {response.status}"
+    reason = _problem_detail(content) or f"HTTP status {response.status}"
     if response.status in (429, 503, 504):
         raise _RetryableError(reason)
-    raise JoinError(f"{endpoint} does not let this peer in: {reason}")
+    raise JoinError(f"{endpoint} rejected the join request: {reason}")
 
 
 def _connected(host: str, port: int, tls: ssl.SSLContext | None) -> http.client.HTTPConnection:
@@ -264,7 +264,9 @@ def _parse_endpoint(endpoint: str) -> tuple[str, int]:
     except ValueError:
         host = port = None
     if not host or not port:
-        raise JoinError(f"got {endpoint!r}, expected the HTTP address of a peer", "For example: --join 10.0.0.1:8101")
+        raise JoinError(
+            f"invalid peer address {endpoint!r}: expected host:port or a URL", "For example: --join 10.0.0.1:8101"
+        )
     return host, port
 
 
@@ -278,7 +280,7 @@ def _local_address(endpoint: str) -> str:
             return str(probe.getsockname()[0])
     except OSError as failure:
         raise JoinError(
-            f"{endpoint} cannot be reached: {failure.strerror or failure}", "Look at the address."
+            f"{endpoint} cannot be reached: {failure.strerror or failure}", "Check the address."
         ) from failure
 
 
@@ -291,7 +293,9 @@ def _free_port(host: str, first: int) -> int:
             except OSError:
                 continue
             return port
-    raise JoinError(f"no port from {first} to {first + PORTS_TRIED - 1} is free", "Name them: --raft, --http")
+    raise JoinError(
+        f"no port from {first} to {first + PORTS_TRIED - 1} is free", "Set the addresses with --raft and --http."
+    )
 
 
 def _format_address(host: str, port: int) -> str:

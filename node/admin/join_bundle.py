@@ -107,8 +107,10 @@ class JoinBundleIssuer:
         if not self.issues_certificates:
             raise JoinRejectedError(
                 "request",
-                f"peer {self._me.id} cannot make certificates: there is no ca.key beside its ca.pem; ask a peer "
-                "that has it, or put certificates of this peer into the folder of the newcomer first",
+                (
+                    f"peer {self._me.id} cannot issue certificates because it has no ca.key next to ca.pem; "
+                    "join through a peer that has the key, or install a certificate on the joining host first"
+                ),
             )
         addresses = (new_peer.raft, new_peer.http)
         try:

@@ -56,7 +56,7 @@ def recover(config: ClusterConfig, peer_id: str) -> None:
 def _require_identity(names: list[str], directory: object, config: ClusterConfig, peer_id: str) -> DiskIdentity:
     identity = read_identity(directory, config.cluster, peer_id) if names else None  # type: ignore[arg-type]  # An OfflineDirectory.
     if identity is None or not identity.founding:
-        raise RestoreError(f"{config.peer(peer_id).data} holds nothing of a cluster; recover a peer that was in it")
+        raise RestoreError(f"{config.peer(peer_id).data} contains no cluster data; run recovery on a former member")
     return identity
 
 
@@ -75,7 +75,7 @@ def restore(config: ClusterConfig, peer_id: str, file: Path) -> BackupContents:
     data = config.peer(peer_id).data
     with open_offline(data) as directory:
         if names := directory.names():
-            raise RestoreError(f"{data} is not empty ({names[0]} is there): move it away, or restore another peer")
+            raise RestoreError(f"{data} is not empty (found {names[0]}); move it aside or restore to another peer")
         identity = DiskIdentity(
             cluster=config.cluster,
             peer=peer_id,

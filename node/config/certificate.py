@@ -44,7 +44,7 @@ def parse_identity(uris: Sequence[str], cluster: str) -> CertificateIdentity:
     """
     identity, actual_cluster = _parse_uris(uris)
     if actual_cluster != cluster:
-        raise UntrustedCertificateError(f"got a certificate of the cluster {actual_cluster!r}, expected {cluster!r}")
+        raise UntrustedCertificateError(f"the certificate belongs to cluster {actual_cluster!r}, expected {cluster!r}")
     return identity
 
 
@@ -58,12 +58,13 @@ def _parse_uris(uris: Sequence[str]) -> tuple[CertificateIdentity, str]:
     matches = [name for name in uris if name.startswith("quorate://")]
     if len(matches) != 1:
         raise UntrustedCertificateError(
-            f"got {len(matches)} names of the form quorate://cluster/role/id in the certificate, expected 1"
+            f"the certificate has {len(matches)} URIs of the form quorate://cluster/role/id, expected 1"
         )
     match = re.fullmatch(r"quorate://([a-z0-9-]+)/(peer|client)/([a-z0-9-]+)", matches[0])
     if match is None:
         raise UntrustedCertificateError(
-            f"got the name {matches[0][:120]!r}, expected quorate://cluster/peer/id or quorate://cluster/client/name"
+            f"invalid certificate URI {matches[0][:120]!r}, expected quorate://cluster/peer/id or "
+            "quorate://cluster/client/name"
         )
     return CertificateIdentity(match[2], match[3]), match[1]
 
@@ -86,7 +87,7 @@ class CertificateBundle(msgspec.Struct, frozen=True):
     key: PrivateKeyTypes
 
 
-REISSUE_HINT = "run `quorate certs create FILE` (or `certs rotate` where a CA exists) and copy the files to this peer"
+REISSUE_HINT = "run `quorate certs create FILE` (or `certs rotate` if a CA exists) and copy the files to this peer"
 
 
 def read_bundle(ca: Path, cert: Path, key: Path) -> CertificateBundle | list[CertificateProblem]:
@@ -109,28 +110,26 @@ def validate_bundle(
     if _public_bytes(leaf.public_key()) != _public_bytes(bundle.key.public_key()):
         problems.append(
             CertificateProblem(
-                "key", "got a key that does not belong to `cert`", "give the two files that were made together"
+                "key", "the private key does not match `cert`", "use the key that was issued with the certificate"
             )
         )
     if not any(_is_issuer(issuer, leaf) for issuer in [*bundle.ca, *bundle.chain[1:]]):
-        problems.append(CertificateProblem("cert", "got a certificate that was not issued by `ca`", REISSUE_HINT))
+        problems.append(CertificateProblem("cert", "the certificate was not issued by `ca`", REISSUE_HINT))
     if now < leaf.not_valid_before_utc:
-        fix = "check this machine's clock; it may be behind"
+        fix = "check whether this host's clock is behind"
         problems.append(
             CertificateProblem(
-                "cert", f"got a certificate that is valid only from {_format_time(leaf.not_valid_before_utc)}", fix
+                "cert", f"the certificate is valid only from {_format_time(leaf.not_valid_before_utc)}", fix
             )
         )
     if now >= leaf.not_valid_after_utc:
         fix = "run `quorate certs rotate FILE` and copy the new files to this peer"
         problems.append(
-            CertificateProblem(
-                "cert", f"got a certificate that expired on {_format_time(leaf.not_valid_after_utc)}", fix
-            )
+            CertificateProblem("cert", f"the certificate expired on {_format_time(leaf.not_valid_after_utc)}", fix)
         )
     problems += _check_identity(leaf, cluster, expected)
     if expected.role == "peer" and not _allows_server_and_client_auth(leaf):
-        message = "got a certificate whose extended key usage lacks server or client authentication; a peer is both"
+        message = "the certificate's extended key usage lacks server or client authentication; a peer needs both"
         problems.append(CertificateProblem("cert", message, REISSUE_HINT))
     return problems
 
@@ -152,7 +151,7 @@ def _check_identity(leaf: x509.Certificate, cluster: str, expected: CertificateI
         message = f"got the certificate of {found.role} {found.id!r}, expected {expected.role} {expected.id!r}"
         return [
             CertificateProblem(
-                "cert", message, "give this peer its own certificate; `{id}` in the path stands for the peer's id"
+                "cert", message, "give this peer its own certificate; `{id}` in the path is replaced by the peer ID"
             )
         ]
     return []
@@ -165,7 +164,7 @@ def _read_certificates(path: Path, field: str, problems: list[CertificateProblem
     try:
         return x509.load_pem_x509_certificates(raw)
     except ValueError:
-        problems.append(CertificateProblem(field, f"got {path}, which holds no PEM certificate", REISSUE_HINT))
+        problems.append(CertificateProblem(field, f"{path} contains no PEM certificate", REISSUE_HINT))
         return []
 
 
@@ -176,10 +175,10 @@ def _read_key(path: Path, problems: list[CertificateProblem]) -> PrivateKeyTypes
     try:
         return serialization.load_pem_private_key(raw, password=None)
     except TypeError:
-        message = f"got {path}, which is encrypted; nobody is there to type a passphrase"
+        message = f"{path} is encrypted, and passphrases are not supported"
         problems.append(CertificateProblem("key", message, "store the key unencrypted with mode 0600"))
     except ValueError:
-        problems.append(CertificateProblem("key", f"got {path}, which holds no PEM private key", REISSUE_HINT))
+        problems.append(CertificateProblem("key", f"{path} contains no PEM private key", REISSUE_HINT))
     return None
 
 
@@ -188,10 +187,10 @@ def _read_file(path: Path, field: str, problems: list[CertificateProblem]) -> by
         with path.open("rb") as stream:
             return stream.read(MAX_PEM_BYTES)
     except FileNotFoundError:
-        problems.append(CertificateProblem(field, f"got {path}, which does not exist", REISSUE_HINT))
+        problems.append(CertificateProblem(field, f"{path} does not exist", REISSUE_HINT))
     except OSError as failure:
-        fix = "make it readable for the user the peer runs as"
-        problems.append(CertificateProblem(field, f"got {path}, which cannot be read: {failure.strerror}", fix))
+        fix = "make it readable for the user that runs the peer"
+        problems.append(CertificateProblem(field, f"{path} cannot be read: {failure.strerror}", fix))
     return None
 
 

@@ -33,5 +33,5 @@ def check_ownership(directory: Path, cluster: str, peer_id: str) -> str:
     except ForeignDataDirError as foreign:
         return str(foreign)
     except (OSError, msgspec.DecodeError) as error:
-        return f"the file 'identity' cannot be read ({error}); restore the data folder, or empty it and start the peer anew"
+        return f"cannot read the identity file ({error}); restore the data directory, or empty it and restart the peer"
     return ""

@@ -15,9 +15,7 @@ BreakerSeconds = Annotated[float, Meta(ge=0.1, le=86_400, description="seconds, 
 Probes = Annotated[int, Meta(ge=1, le=100, description="a whole number from 1 to 100")]
 DelaySeconds = Annotated[float, Meta(ge=0, le=31_622_400, description="seconds, at most 31,622,400")]
 Retries = Annotated[int, Meta(ge=0, le=1_000, description="a whole number from 0 to 1,000")]
-Preset = Annotated[
-    Literal["", "online", "on-premises"], Meta(description="`online` or `on-premises`, in place of a schedule")
-]
+Preset = Annotated[Literal["", "online", "on-premises"], Meta(description="`online` or `on-premises`")]
 ErrorPattern = Annotated[
     str,
     Meta(
@@ -26,7 +24,7 @@ ErrorPattern = Annotated[
     ),
 ]
 RecoveryName = Annotated[
-    str, Meta(pattern=r"^([a-z0-9][a-z0-9._-]{0,62})?\Z", description="the name of a plug-in, or nothing")
+    str, Meta(pattern=r"^([a-z0-9][a-z0-9._-]{0,62})?\Z", description="a plugin name or an empty string")
 ]
 
 

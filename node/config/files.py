@@ -21,7 +21,7 @@ def check_files(config: ClusterConfig, peer_id: str) -> tuple[list[ConfigProblem
     """Return the errors and the warnings for one peer's files."""
     if peer_id not in {peer.id for peer in config.peers}:
         listed = ", ".join(peer.id for peer in config.peers)
-        message = f"got the peer {peer_id!r}, which is not in the list"
+        message = f"peer {peer_id!r} is not in the list of peers"
         return [
             config.source.problem("peers", message, f"use one of {listed}, or add it to the list on every peer")
         ], []
@@ -54,8 +54,10 @@ def _warn_expiry(config: ClusterConfig, peer_id: str) -> Iterator[ConfigProblem]
         isinstance(result, certificate.CertificateBundle)
         and (days := certificate.days_left(result.chain[0], certificate.now_utc())) < EXPIRY_WARNING_DAYS
     ):
-        message = f"got a certificate that expires in {max(days, 0)} days"
-        yield config.source.problem("tls.cert", message, "run `quorate certs rotate FILE`; running peers notice")
+        message = f"the certificate expires in {max(days, 0)} days"
+        yield config.source.problem(
+            "tls.cert", message, "run `quorate certs rotate FILE`; peers reload the files automatically"
+        )
 
 
 def _check_tokens(config: ClusterConfig) -> Iterator[ConfigProblem]:
@@ -65,8 +67,8 @@ def _check_tokens(config: ClusterConfig) -> Iterator[ConfigProblem]:
         tokens_file.load(config.tokens.file)
     except ConfigError as error:
         details = "; ".join(str(problem) for problem in error.problems)
-        fix = "make it with `quorate tokens create CLUSTER_FILE NAME`, or remove the `tokens` section"
-        yield config.source.problem("tokens.file", f"got a file that cannot be used ({details})", fix)
+        fix = "create it with `quorate tokens create CLUSTER_FILE NAME`, or remove the `tokens` section"
+        yield config.source.problem("tokens.file", f"cannot load the token file ({details})", fix)
 
 
 def _warn_exposed_secrets(config: ClusterConfig, peer_id: str) -> Iterator[ConfigProblem]:
@@ -82,7 +84,7 @@ def _warn_file_mode(config: ClusterConfig, key: str, path: Path) -> Iterator[Con
     except OSError:
         return  # Already reported as an error.
     if mode & 0o077:
-        message = f"got {path} with mode {mode:04o}, expected 0600: others on this machine may read or change it"
+        message = f"{path} is accessible to other users (mode {mode:04o}, expected 0600)"
         yield config.source.problem(key, message, f"chmod 600 {path}")
 
 
@@ -94,17 +96,19 @@ def _check_data_directory(config: ClusterConfig, peer_id: str) -> Iterator[Confi
         yield from _check_creatable(config, key, directory)
         return
     if not os.path.isdir(directory):
-        yield config.source.problem(key, f"got {directory}, which is a file, expected a folder", "name a folder")
+        yield config.source.problem(key, f"{directory} is not a directory", "choose a different path")
     elif not os.access(directory, os.R_OK | os.W_OK | os.X_OK):
-        fix = "give it to the user the peer runs as"
-        yield config.source.problem(key, f"got {directory}, in which this user may not read and write", fix)
+        fix = "grant access to the user that runs the peer"
+        yield config.source.problem(key, f"the current user cannot read and write {directory}", fix)
     elif reason := check_ownership(directory, config.cluster, peer_id):
         message, _, fix = reason.partition("; ")
-        yield config.source.problem(key, f"got {directory}: {message}", fix)
+        yield config.source.problem(key, f"cannot use {directory}: {message}", fix)
 
 
 def _check_creatable(config: ClusterConfig, key: str, directory: Path) -> Iterator[ConfigProblem]:
     ancestor = next(parent for parent in directory.parents if os.path.exists(parent))
     if not os.path.isdir(ancestor) or not os.access(ancestor, os.W_OK | os.X_OK):
-        message = f"got {directory}, which does not exist and cannot be made in {ancestor}"
-        yield config.source.problem(key, message, "make the folder and give it to the user the peer runs as")
+        message = f"{directory} does not exist and cannot be created in {ancestor}"
+        yield config.source.problem(
+            key, message, "create the directory and make it writable for the user that runs the peer"
+        )

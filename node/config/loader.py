@@ -117,7 +117,9 @@ class _Converter:
     def convert_struct(self, kind: type[msgspec.Struct], data: YamlValue, key_path: str) -> object:
         if not isinstance(data, dict):
             return self._report(
-                key_path, f"got {_format_value(data)}, expected `key: value` lines", f"give {_format_keys(kind)}"
+                key_path,
+                f"got {_format_value(data)}, expected `key: value` lines",
+                f"use the keys {_format_keys(kind)}",
             )
         fields = {field.name: field for field in structs.fields(kind) if field.name not in INTERNAL_FIELDS}
         values: dict[str, object] = {}
@@ -133,7 +135,9 @@ class _Converter:
         for name, field in fields.items():
             key = f"{key_path}.{name}" if key_path else name
             if field.required and name not in data:
-                values[name] = self._report(key, "is missing", f"add `{name}: ...`; cluster.example.yaml shows it")
+                values[name] = self._report(
+                    key, "required key is missing", f"add `{name}: ...` as shown in cluster.example.yaml"
+                )
             elif values.get(name) is _INVALID and not field.required:
                 del values[name]
         return _INVALID if _INVALID in values.values() else kind(**values)
@@ -160,9 +164,7 @@ class _Converter:
 
     def _convert_list(self, kind: object, data: YamlValue, key: str) -> object:
         if not isinstance(data, list):
-            return self._report(
-                key, f"got {_format_value(data)}, expected a list", "write one item a line, each after `- `"
-            )
+            return self._report(key, f"got {_format_value(data)}, expected a list", "write one `- item` per line")
         items = [self._convert(kind, item, f"{key}[{index}]") for index, item in enumerate(data)]
         if key == "peers":
             self.valid_peers = [index for index, item in enumerate(items) if item is not _INVALID]
@@ -171,7 +173,7 @@ class _Converter:
     def _convert_mapping(self, name_kind: object, kind: object, data: YamlValue, key: str) -> object:
         if not isinstance(data, dict):
             return self._report(
-                key, f"got {_format_value(data)}, expected `name: value` lines", "write one name a line"
+                key, f"got {_format_value(data)}, expected `name: value` lines", "write one entry per line"
             )
         items: dict[object, object] = {}
         for name, item in data.items():
@@ -186,7 +188,7 @@ class _Converter:
             re.fullmatch(r"(\[[0-9a-fA-F:.]+\]|[A-Za-z0-9._-]+):([0-9]{1,5})", data) if isinstance(data, str) else None
         )
         if match is None or not 1 <= int(match[2]) <= 65535:
-            fix = "write a name or address and a port from 1 to 65535, e.g. 127.0.0.1:7101"
+            fix = "write a host and a port from 1 to 65535, such as 127.0.0.1:7101"
             return self._report(key, f"got {_format_value(data)}, expected host:port", fix)
         return Address(match[1].strip("[]"), int(match[2]))
 
@@ -196,7 +198,7 @@ class _Converter:
                 return self._directory / Path(data).expanduser()
         except (RuntimeError, UnicodeEncodeError):
             pass  # An unknown `~user` or a lone surrogate.
-        fix = "write a path; it counts from this file's folder"
+        fix = "write a path, either absolute or relative to this file"
         return self._report(key, f"got {_format_value(data)}, expected a path", fix)
 
     def _report_unknown_key(self, key: str, name: str, known: list[str]) -> None:
@@ -204,9 +206,9 @@ class _Converter:
         fix = (
             f"did you mean `{suggestions[0]}`? Otherwise remove the line"
             if suggestions
-            else f"remove it; known here: {', '.join(known)}"
+            else f"remove it; valid keys: {', '.join(known)}"
         )
-        self._report(key, f"got the unknown key `{name}`, expected one of this file's keys", fix)
+        self._report(key, f"unknown key `{name}`", fix)
 
     def _report(self, key: str, message: str, fix: str) -> object:
         self.problems.append(self._source.problem(key, message, fix))

@@ -27,10 +27,14 @@ KIB = 1024
 MIB = 1024 * KIB
 
 Name = Annotated[
-    str, Meta(pattern=r"^[a-z0-9][a-z0-9-]{0,30}\Z", description="1 to 31 of a-z, 0-9 and `-`, not beginning with `-`")
+    str,
+    Meta(
+        pattern=r"^[a-z0-9][a-z0-9-]{0,30}\Z",
+        description="1 to 31 lowercase letters, digits or `-`, not starting with `-`",
+    ),
 ]
 ModuleName = Annotated[
-    str, Meta(pattern=r"^[A-Za-z_]\w*(\.[A-Za-z_]\w*)*\Z", description="a module as after `import`, e.g. shop.handlers")
+    str, Meta(pattern=r"^[A-Za-z_]\w*(\.[A-Za-z_]\w*)*\Z", description="a module name, such as shop.handlers")
 ]
 Identifier = Annotated[
     str, Meta(pattern=r"^[A-Za-z0-9][A-Za-z0-9._-]{0,62}\Z", description="1 to 63 letters, digits, `.`, `_` and `-`")
@@ -47,7 +51,7 @@ Principal = Annotated[
     str,
     Meta(
         pattern=r"^(\*|anonymous|((client|peer)/)?[a-z0-9][a-z0-9-]{0,30})\Z",
-        description="the name of a token, `client/NAME` of a certificate, `anonymous`, or `*` for anybody else",
+        description="a token name, `client/NAME`, `peer/ID`, `anonymous` or `*`",
     ),
 ]
 PermissionName = Annotated[
@@ -55,9 +59,9 @@ PermissionName = Annotated[
 ]
 Count = Annotated[int, Meta(ge=1, le=1_000_000_000, description="a whole number from 1 to 1,000,000,000")]
 Threads = Annotated[int, Meta(ge=1, le=1_024, description="a whole number from 1 to 1,024")]
-Bytes = Annotated[int, Meta(ge=1 * KIB, le=1 << 40, description="a whole number of bytes from 1024 up")]
+Bytes = Annotated[int, Meta(ge=1 * KIB, le=1 << 40, description="a number of bytes, at least 1024")]
 Seconds = Annotated[float, Meta(gt=0, le=86_400, description="seconds, more than 0 and at most 86,400")]
-SecondsOrNone = Annotated[float, Meta(ge=0, le=31_536_000, description="seconds, at most 31,536,000; 0 for none")]
+SecondsOrNone = Annotated[float, Meta(ge=0, le=31_536_000, description="seconds, at most 31,536,000; 0 for no limit")]
 Milliseconds = Annotated[int, Meta(ge=1, le=60_000, description="a whole number of milliseconds from 1 to 60,000")]
 
 
@@ -65,20 +69,22 @@ ResourceName = Annotated[
     str, Meta(pattern=rf"^{resources.NAME_PATTERN.pattern}\Z", description=resources.NAME_DESCRIPTION)
 ]
 ResourceAmount = Annotated[float | str, Meta(description=resources.AMOUNT_DESCRIPTION)]
-LabelText = Annotated[str, Meta(max_length=256, description="at most 256 characters, quoted if a number")]
+LabelText = Annotated[
+    str, Meta(max_length=256, description="a string of at most 256 characters (numbers must be quoted)")
+]
 Cost = Annotated[float, Meta(ge=0, le=1_000_000_000, description="a number from 0 to 1,000,000,000")]
 Weight = Annotated[float, Meta(ge=0, le=1_000_000, description="a number from 0 to 1,000,000")]
 StrategyName = Annotated[
     str,
     Meta(
         pattern=r"^[a-z0-9][a-z0-9._-]{0,62}\Z",
-        description="spread, round-robin, load, capability, geographic, cost, or the name of a plug-in",
+        description="spread, round-robin, load, capability, geographic, cost, or the name of a plugin",
     ),
 ]
 
 
 BindHost = Annotated[
-    str, Meta(pattern=r"^([0-9.]{7,15}|[0-9a-fA-F:.]{2,45})?\Z", description="an IP address of the machine, or 0.0.0.0")
+    str, Meta(pattern=r"^([0-9.]{7,15}|[0-9a-fA-F:.]{2,45})?\Z", description="a local IP address, or 0.0.0.0")
 ]
 
 
@@ -172,7 +178,7 @@ class LimitsConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         Meta(
             ge=KIB,
             le=MAX_FRAME_BYTES // 2,
-            description=f"bytes from 1024 to {MAX_FRAME_BYTES // 2:,} (it travels as one frame)",
+            description=f"bytes from 1024 to {MAX_FRAME_BYTES // 2:,}",
         ),
     ] = 4 * MIB
     request_tasks: Annotated[int, Meta(ge=1, le=100_000, description="a whole number from 1 to 100,000")] = 10_000
@@ -263,9 +269,7 @@ class ClusterConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_
     insecure: bool = False
     builtin_shell: bool = False
     http_allow: tuple[UrlPrefix, ...] = ()
-    feature_level: Annotated[
-        Literal["automatic", "by-hand"], Meta(description="`automatic`, or `by-hand` for `quorate level raise`")
-    ] = "automatic"
+    feature_level: Annotated[Literal["automatic", "by-hand"], Meta(description="`automatic` or `manual`")] = "automatic"
     drills: DrillsConfig = DrillsConfig()
     principals: dict[Principal, PrincipalConfig] = {}
     source: ConfigSource = ConfigSource()

@@ -21,9 +21,7 @@ def load(file: Path) -> dict[str, str]:
     tokens = {str(value): name for name, value in entries.items()}
     if not problems and len(tokens) < len(entries):
         fix = "remove one of the two lines"
-        problems.append(
-            source.problem("", "got the same sha256 under two names, expected one name for each token", fix)
-        )
+        problems.append(source.problem("", "two names have the same token hash", fix))
     if problems:
         raise ConfigError(problems)
     return tokens
@@ -32,10 +30,12 @@ def load(file: Path) -> dict[str, str]:
 def _check_entry(name: str, value: YamlValue, source: ConfigSource) -> ConfigProblem | None:
     if not NAME_PATTERN.fullmatch(name):
         fix = "choose another name"
-        return source.problem(name, f"got the name {name!r}, expected 1 to 31 of a-z, 0-9 and `-`", fix)
+        return source.problem(
+            name, f"invalid token name {name!r}, expected 1 to 31 lowercase letters, digits or `-`", fix
+        )
     if not isinstance(value, str) or not _HASH.fullmatch(value):
         # The value may be a plaintext token, so keep it out of the message.
-        message = "got something else than the sha256 of a token (64 of 0-9 and a-f)"
-        fix = "make the token with `quorate tokens create CLUSTER_FILE NAME`; quote a hash of digits only"
+        message = "the value is not a SHA-256 hash (64 lowercase hex digits)"
+        fix = "create the token with `quorate tokens create CLUSTER_FILE NAME`; quote a hash that has only digits"
         return source.problem(name, message, fix)
     return None

@@ -29,7 +29,7 @@ def check_config(config: ClusterConfig) -> tuple[list[ConfigProblem], list[Confi
 def _check_peer_count(config: ClusterConfig) -> Iterator[ConfigProblem]:
     if not 1 <= len(config.peers) <= MAX_PEERS:
         message = f"got {len(config.peers)} peers, expected 1 to {MAX_PEERS}"
-        yield config.source.problem("peers", message, "list three or five")
+        yield config.source.problem("peers", message, "list three or five peers")
 
 
 def _check_retry_policy(config: ClusterConfig) -> Iterator[ConfigProblem]:
@@ -37,14 +37,14 @@ def _check_retry_policy(config: ClusterConfig) -> Iterator[ConfigProblem]:
         _ = config.failing.retry.rule
     except ValueError as error:
         field, _, message = str(error).partition(": ")
-        yield config.source.problem(f"failing.retry.{field}", message, "leave one of the two out")
+        yield config.source.problem(f"failing.retry.{field}", message, "remove one of the conflicting keys")
 
 
 def _check_unique_ids(config: ClusterConfig) -> Iterator[ConfigProblem]:
     seen: dict[str, str] = {}
     for index, peer in enumerate(config.peers):
         key = f"peers[{index}].id"
-        yield from _check_duplicate(config, seen, peer.id, key, "id", "give every peer an id of its own")
+        yield from _check_duplicate(config, seen, peer.id, key, "id", "give each peer a unique ID")
 
 
 def _check_unique_addresses(config: ClusterConfig) -> Iterator[ConfigProblem]:
@@ -52,7 +52,7 @@ def _check_unique_addresses(config: ClusterConfig) -> Iterator[ConfigProblem]:
     for key, address in _addresses(config):
         location = f"{'loopback' if address.is_loopback else address.host.lower()}:{address.port}"
         yield from _check_duplicate(
-            config, seen, location, key, "address and port", "give every raft and http address a port of its own"
+            config, seen, location, key, "address and port", "use a unique port for each raft and http address"
         )
 
 
@@ -63,7 +63,7 @@ def _check_unique_directories(config: ClusterConfig) -> Iterator[ConfigProblem]:
         host = "loopback" if peer.raft.is_loopback else peer.raft.host.lower()
         location = f"{host} {_canonical_path(peer.data)}"
         key = f"peers[{index}].data"
-        yield from _check_duplicate(config, seen, location, key, "data folder", "give every peer a folder of its own")
+        yield from _check_duplicate(config, seen, location, key, "data directory", "give each peer its own directory")
 
 
 def _check_duplicate(
@@ -74,14 +74,16 @@ def _check_duplicate(
         line = config.source.line_of(first)
         location = f"line {line}" if line else first
         shown = value.removeprefix("loopback").strip(" :")
-        yield config.source.problem(key, f"got the {label} {shown}, which is already taken in {location}", fix)
+        yield config.source.problem(key, f"{label} {shown} is already used in {location}", fix)
 
 
 def _check_routable_addresses(config: ClusterConfig) -> Iterator[ConfigProblem]:
     for key, address in _addresses(config):
         if address.host in ("0.0.0.0", "::"):
-            message = f"got {address}, expected an address at which the other peers reach this one"
-            yield config.source.problem(key, message, "write the machine's own name or address")
+            message = f"other peers cannot connect to the wildcard address {address}"
+            yield config.source.problem(
+                key, message, "use the host's name or IP address here, and set `bind` to listen on all interfaces"
+            )
 
 
 def _check_worker_bounds(config: ClusterConfig) -> Iterator[ConfigProblem]:
@@ -89,7 +91,7 @@ def _check_worker_bounds(config: ClusterConfig) -> Iterator[ConfigProblem]:
     pools += [(f"peers[{n}].workers", peer.workers) for n, peer in enumerate(config.peers) if peer.workers is not None]
     for key, pool in pools:
         if pool.max is not None and pool.min > pool.max:
-            message = f"got min {pool.min} above max {pool.max}"
+            message = f"min ({pool.min}) is greater than max ({pool.max})"
             yield config.source.problem(f"{key}.max", message, f"raise `max` to at least {pool.min} or lower `min`")
 
 
@@ -98,21 +100,25 @@ def _check_resources_and_labels(config: ClusterConfig) -> Iterator[ConfigProblem
         key = f"peers[{index}].resources"
         if len(peer.resources) > MAX_RESOURCES - 2:
             message = f"got {len(peer.resources)} resources, expected at most {MAX_RESOURCES - 2}"
-            yield config.source.problem(key, message, "leave out what no task requires")
+            yield config.source.problem(key, message, "remove unused resources")
         for name, amount in peer.resources.items():
             try:
                 parse_amount(name, amount)
             except InvalidAmountError as error:
-                yield config.source.problem(f"{key}.{name}", str(error), "write e.g. 4, 1.5, or for memory 16GiB")
+                yield config.source.problem(
+                    f"{key}.{name}", str(error), "write a number such as 4 or 1.5, or a memory size such as 16GiB"
+                )
         if len(peer.labels) > MAX_LABELS:
             message = f"got {len(peer.labels)} labels, expected at most {MAX_LABELS}"
-            yield config.source.problem(f"peers[{index}].labels", message, "leave out what no task asks for")
+            yield config.source.problem(f"peers[{index}].labels", message, "remove unused labels")
 
 
 def _check_weights(config: ClusterConfig) -> Iterator[ConfigProblem]:
     weights = config.placement.weights
     if not (weights.capability or weights.performance or weights.availability):
-        yield config.source.problem("placement.weights", "got 0 for all, expected one above", "remove the section")
+        yield config.source.problem(
+            "placement.weights", "all weights are 0", "set a positive weight or remove the section"
+        )
 
 
 def _check_limits(config: ClusterConfig) -> Iterator[ConfigProblem]:
@@ -121,13 +127,15 @@ def _check_limits(config: ClusterConfig) -> Iterator[ConfigProblem]:
         value = getattr(limits, name)
         if value > limits.request_bytes:
             message = f"got {value:,}, expected at most request_bytes ({limits.request_bytes:,})"
-            yield config.source.problem(f"limits.{name}", message, "raise `request_bytes` or lower this")
+            yield config.source.problem(f"limits.{name}", message, "raise `request_bytes` or lower this limit")
     if limits.request_tasks > limits.live_tasks:
         message = f"got {limits.request_tasks:,}, expected at most live_tasks ({limits.live_tasks:,})"
-        yield config.source.problem("limits.request_tasks", message, "raise `live_tasks` or lower this")
+        yield config.source.problem("limits.request_tasks", message, "raise `live_tasks` or lower this limit")
     if limits.connections_per_address > limits.connections:
         message = f"got {limits.connections_per_address:,}, expected at most connections ({limits.connections:,})"
-        yield config.source.problem("limits.connections_per_address", message, "raise `connections` or lower this")
+        yield config.source.problem(
+            "limits.connections_per_address", message, "raise `connections` or lower this limit"
+        )
 
 
 def _check_timeouts(config: ClusterConfig) -> Iterator[ConfigProblem]:
@@ -138,7 +146,7 @@ def _check_timeouts(config: ClusterConfig) -> Iterator[ConfigProblem]:
         yield config.source.problem("timeouts.election_min_ms", message, fix)
     if timeouts.election_max_ms <= timeouts.election_min_ms:
         message = f"got {timeouts.election_max_ms}, expected more than election_min_ms ({timeouts.election_min_ms})"
-        fix = f"raise it, best to {2 * timeouts.election_min_ms}; the range is what keeps two peers from campaigning at once"
+        fix = f"raise it to {2 * timeouts.election_min_ms} to avoid split votes"
         yield config.source.problem("timeouts.election_max_ms", message, fix)
     if timeouts.session_ttl_s <= 2 * timeouts.session_renew_s:
         message = f"got {timeouts.session_ttl_s:g}, expected more than two renewals ({2 * timeouts.session_renew_s:g})"
@@ -154,10 +162,10 @@ def _check_tls_required(config: ClusterConfig) -> Iterator[ConfigProblem]:
     for key, address in (*_addresses(config), *binds):
         if not address.is_loopback:
             fix = (
-                "add a `tls` section as in cluster.example.yaml and run `quorate certs create FILE`;"
-                " `insecure: true` is the only way round, for networks where everybody may do everything"
+                "add a `tls` section as in cluster.example.yaml and run `quorate certs create FILE`, or "
+                "set `insecure: true` on a fully trusted network"
             )
-            yield config.source.problem(key, f"got {address}, which others can reach, without `tls`", fix)
+            yield config.source.problem(key, f"cannot use the non-loopback address {address} without `tls`", fix)
 
 
 def _check_queue_policies(config: ClusterConfig) -> Iterator[ConfigProblem]:
@@ -171,49 +179,47 @@ def _check_queue_policies(config: ClusterConfig) -> Iterator[ConfigProblem]:
 def _warn_even_voters(config: ClusterConfig) -> Iterator[ConfigProblem]:
     count = len(config.peers)
     if count and count % 2 == 0:
-        message = f"got {count} peers, an even number: {count} survive no more failures than {count - 1}"
-        yield config.source.problem("peers", message, f"list {count - 1} or {count + 1}")
+        message = f"{count} peers tolerate no more failures than {count - 1}"
+        yield config.source.problem("peers", message, f"list {count - 1} or {count + 1} peers")
 
 
 def _warn_single_peer(config: ClusterConfig) -> Iterator[ConfigProblem]:
     if len(config.peers) == 1:
-        yield config.source.problem("peers", "got one peer: when it is down, so is the cluster", "list three")
+        yield config.source.problem("peers", "a single peer provides no fault tolerance", "list three peers")
 
 
 def _warn_short_session_ttl(config: ClusterConfig) -> Iterator[ConfigProblem]:
     timeouts = config.timeouts
     minimum_s = timeouts.session_renew_s + 2 * timeouts.election_max_ms / 1000
     if timeouts.session_ttl_s <= minimum_s:
-        message = (
-            f"got {timeouts.session_ttl_s:g}, which an election may outlast (renewal and two elections: {minimum_s:g})"
-        )
-        fix = "raise it above that; otherwise a change of leader can take running tasks from live peers"
+        message = f"a TTL of {timeouts.session_ttl_s:g} s may expire during a leader election"
+        fix = "raise it above {minimum_s:g} s (one renewal and two elections) so that healthy peers keep their tasks"
         yield config.source.problem("timeouts.session_ttl_s", message, fix)
 
 
 def _warn_narrow_election_range(config: ClusterConfig) -> Iterator[ConfigProblem]:
     timeouts = config.timeouts
     if timeouts.election_min_ms < timeouts.election_max_ms < 1.5 * timeouts.election_min_ms:
-        message = f"got {timeouts.election_max_ms}, close to election_min_ms ({timeouts.election_min_ms})"
-        fix = f"raise it, best to {2 * timeouts.election_min_ms}; peers that campaign at once split the votes"
+        message = f"{timeouts.election_max_ms} is too close to election_min_ms ({timeouts.election_min_ms})"
+        fix = f"raise it to {2 * timeouts.election_min_ms} to avoid split votes"
         yield config.source.problem("timeouts.election_max_ms", message, fix)
 
 
 def _warn_insecure(config: ClusterConfig) -> Iterator[ConfigProblem]:
     if config.insecure:
-        message = "got true: whoever reaches an address of a peer may do everything, run code included"
+        message = "any host that can reach a peer has full access and can run handlers"
         yield config.source.problem("insecure", message, "set up `tls` and remove the line")
 
 
 def _warn_shell_enabled(config: ClusterConfig) -> Iterator[ConfigProblem]:
     if config.builtin_shell:
-        message = "got true: whoever may submit a task may run any command as the peer's user"
-        yield config.source.problem("builtin_shell", message, "remove the line unless that is wanted")
+        message = "any principal that can submit tasks may run any command as the peer's user"
+        yield config.source.problem("builtin_shell", message, "remove the line unless this is intended")
 
 
 def _warn_drills_enabled(config: ClusterConfig) -> Iterator[ConfigProblem]:
     if config.drills.allowed:
-        message = "got true: whoever runs `quorate netsim live --cluster` on a peer's machine may freeze that peer"
+        message = "`quorate netsim live --cluster` may freeze peers of this cluster"
         yield config.source.problem("drills.allowed", message, "remove the line when drills are over")
 
 
@@ -221,8 +227,8 @@ def _check_leader_regions(config: ClusterConfig) -> Iterator[ConfigProblem]:
     known = sorted({peer.region for peer in config.peers if peer.region})
     for region in config.leader.regions:
         if region not in known:
-            message = f"got {region!r}, expected some of {', '.join(known) or 'none: no peer names a region'}"
-            yield config.source.problem("leader.regions", message, "write the `region` of a peer")
+            message = f"no peer is in region {region!r} (known regions: {', '.join(known) or 'none'})"
+            yield config.source.problem("leader.regions", message, "use the `region` of a listed peer")
 
 
 _ERROR_CHECKS: tuple[ConfigCheck, ...] = (

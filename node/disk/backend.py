@@ -40,6 +40,6 @@ def resolve_storage(config: ClusterConfig, installed: Mapping[str, StorageFactor
     found = installed.get(config.storage)
     if found is not None:
         return found
-    message = f"got {config.storage!r}, expected one of {', '.join(installed) or 'none: no storage is installed'}"
-    fix = "leave it out for the data folder, or install the package whose plug-in it is (docs/guide/plugins.md)"
+    message = f"unknown storage plugin {config.storage!r} (installed: {', '.join(installed) or 'none'})"
+    fix = "install the plugin, or remove the key to use the data directory"
     raise ConfigError([config.source.problem("storage", message, fix)])

@@ -130,7 +130,7 @@ class DirectoryDisk:
         self._pending_bytes += batch.size_bytes
         if self._pending_bytes > MAX_PENDING_BYTES:
             waiting, limit = self._pending_bytes >> 20, MAX_PENDING_BYTES >> 20
-            message = f"the disk does not keep up: {waiting} MiB wait to be flushed (limit {limit} MiB)"
+            message = f"the disk is too slow: {waiting} MiB are waiting to be flushed (limit {limit} MiB)"
             self._fail(OSError(errno.EBUSY, message, str(self._directory)))
         elif not self._in_flight:
             self._start_flush()
@@ -229,7 +229,7 @@ class DirectoryDisk:
                 return
             except Exception as error:  # noqa: BLE001 - otherwise the peer would wait forever for the flush
                 self._call_on_loop(
-                    self._fail, OSError(errno.EIO, f"the flusher failed: {error!r}", str(self._directory))
+                    self._fail, OSError(errno.EIO, f"the flusher thread failed: {error!r}", str(self._directory))
                 )
                 return
             self._call_on_loop(self._complete_flush)
@@ -274,5 +274,5 @@ def _appends_to(ops: Sequence[DiskOp]) -> str:
 
 def _validate_name(name: str) -> str:
     if not name or "/" in name or "\0" in name or name in (".", "..") or name.startswith(_RESERVED_NAMES):
-        raise ValueError(f"{name!r} is not a plain file name of the data folder")
+        raise ValueError(f"{name!r} is reserved or is not a plain file name")
     return name

@@ -41,8 +41,7 @@ class DirectoryLock:
             os.close(self._descriptor)
             owner = f"process {holder}" if holder else "another process"
             raise DirectoryInUseError(
-                f"data folder {directory} is in use by {owner}: one folder belongs to one running peer. "
-                "Stop that process, or give this peer a folder of its own"
+                f"data directory {directory} is in use by {owner}; stop that process or use a different directory"
             ) from None
         except OSError:
             os.close(self._descriptor)

@@ -31,7 +31,7 @@ class OfflineDirectory:
             return file.read(size)
 
     def submit(self, ticket: int, ops: Sequence[DiskOp]) -> None:
-        raise AssertionError(f"a folder at rest flushes nothing behind anybody's back: {ticket}, {len(ops)} operations")
+        raise AssertionError(f"an offline directory requires execute(), not submit(): ticket {ticket}, {len(ops)} ops")
 
     def free_bytes(self) -> int:
         space = os.statvfs(self._directory)

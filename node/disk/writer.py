@@ -160,7 +160,7 @@ class DirectoryWriter:
             while data:
                 written = self._files.pwrite(descriptor, data, offset)
                 if written == 0:
-                    raise OSError(errno.EIO, "the write took no bytes")
+                    raise OSError(errno.EIO, "no bytes were written")
                 offset += written
                 data = data[written:]
         except OSError as error:

@@ -21,7 +21,7 @@ def build_barrier_arrival(attempt: Attempt, namespace: str, name: str, fields: M
     request = _validate(name, {**fields, "party": fields["party"] or attempt.task}, BarrierArriveRequest)
     if request.style == "double":
         raise InvalidEffectError(
-            "style", "who enters a double barrier has to leave it, and the attempt has ended by then"
+            "style", "a double barrier cannot be staged, because the attempt ends before it could leave"
         )
     timeout_ms, retention_ms = round(request.timeout * 1000), round(request.keep * 1000)
     return StagedArrival(
@@ -58,8 +58,6 @@ def _validate(name: str, fields: Mapping[str, Any], request_type: type[Any]) -> 
         msgspec.convert(name, PrimitiveName)
         return decode(msgspec.json.encode(fields), request_type)
     except msgspec.ValidationError:
-        raise InvalidEffectError(
-            "name", f"got {str(name)[:100]!r}, expected 1 to 256 characters, none of control"
-        ) from None
+        raise InvalidEffectError("name", f"got {str(name)[:100]!r}, expected 1 to 256 non-control characters") from None
     except ProblemError as problem:
         raise InvalidEffectError(problem.field, problem.detail) from None

@@ -52,9 +52,9 @@ def noop(*_args: Any, **_kwargs: Any) -> None:
 def sleep(seconds: object) -> None:
     """Sleep for `seconds`, or until the attempt is cancelled. Raises ValueError for an invalid duration."""
     if isinstance(seconds, bool) or not isinstance(seconds, int | float) or not math.isfinite(seconds) or seconds < 0:
-        raise ValueError(f"seconds: got {seconds!r}, expected a number from 0 up")
+        raise ValueError(f"seconds: got {seconds!r}, expected a non-negative number")
     if not current().sleep(seconds):
-        raise InterruptedError(f"told to stop: {current().stop_reason}")
+        raise InterruptedError(f"interrupted: {current().stop_reason}")
 
 
 def fail(message: str = "failed on request", type: str = "Failure", times: object = None) -> dict[str, int]:  # noqa: A002 - public argument name
@@ -86,7 +86,7 @@ def run_command(command: str) -> dict[str, Any]:
         finally:
             _kill_group(process)
         if code is None:
-            raise InterruptedError(f"told to stop: {context.stop_reason}")
+            raise InterruptedError(f"interrupted: {context.stop_reason}")
         stdout, stderr = _read_tail(out), _read_tail(err)
     if code != 0:
         raise ShellCommandError(code, stderr)

@@ -95,7 +95,7 @@ class HttpCaller:
         for prefix in self._allow:
             if target[:3] == prefix[:3] and _is_under(target.path, prefix.path):
                 return target
-        raise UrlNotAllowedError(f"{url!r} is under no prefix of `http_allow` in the cluster file of this peer")
+        raise UrlNotAllowedError(f"URL {url!r} is not allowed; add its prefix to `http_allow` in the cluster file")
 
 
 def _send_request(
@@ -143,23 +143,23 @@ def _read_body(context: Context, response: http.client.HTTPResponse) -> bytes:
         parts.append(chunk)
         size += len(chunk)
         if size > BODY_MAX_BYTES:
-            raise ResponseTooLargeError(f"the answer is longer than {BODY_MAX_BYTES} bytes")
+            raise ResponseTooLargeError(f"the response body exceeds {BODY_MAX_BYTES} bytes")
         if context.stop_reason or context.deadline.remaining_s == 0:
-            raise TimeoutError("the attempt was over before the answer was")
+            raise TimeoutError("the attempt timed out or was cancelled while reading the response")
     return b"".join(parts)
 
 
 def _parse_url(url: str) -> ParsedUrl:
     """Parse a URL. Raises ValueError if different parsers could resolve it to different targets."""
     if not isinstance(url, str):
-        raise ValueError(f"url: got {url!r}, expected text")
+        raise ValueError(f"url: got {url!r}, expected a string")
     if any(ord(character) <= 32 or ord(character) == 127 for character in url) or "\\" in url or "#" in url:
         raise ValueError(f"url: {url!r} has spaces, control characters, a backslash or a fragment")
     parts = urlsplit(url)
     if parts.scheme not in PORTS or not parts.hostname:
         raise ValueError(f"url: got {url!r}, expected http://host/... or https://host/...")
     if "@" in parts.netloc:
-        raise ValueError("url: no user or password in it, please; use headers")
+        raise ValueError("url: must not contain credentials; pass them in `headers`")
     return ParsedUrl(parts.scheme, parts.hostname, parts.port or PORTS[parts.scheme], _validate_path(parts))
 
 
@@ -167,7 +167,7 @@ def _validate_path(parts: SplitResult) -> str:
     path = parts.path or "/"
     decoded = unquote(unquote(path))
     if any(segment in {".", ".."} for segment in decoded.replace("\\", "/").split("/")):
-        raise ValueError(f"url: the path {path!r} has steps upwards")
+        raise ValueError(f"url: the path {path!r} must not contain `.` or `..` segments")
     return path
 
 

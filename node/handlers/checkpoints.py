@@ -32,5 +32,5 @@ def latest_valid_checkpoint(
         state = msgspec.json.decode(checkpoint.state)
         if check is None or check(state):
             return ValidCheckpoint(checkpoint.number, state)
-        reject(checkpoint.number, f"refused by {getattr(check, '__qualname__', 'its check')}")
+        reject(checkpoint.number, f"rejected by {getattr(check, '__qualname__', 'the validator')}")
     return None

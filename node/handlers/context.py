@@ -517,7 +517,7 @@ class Context:
             expect_success(self.channel.call(RejectCheckpoint(self.task, self.raw_fence, number, reason)))
         except OperationTimeoutError:
             # This is safe to ignore: a later attempt validates the checkpoint again.
-            self.log.warning("checkpoint_rejection_not_recorded", checkpoint=number, why=reason)
+            self.log.warning("checkpoint_rejection_not_recorded", checkpoint=number, reason=reason)
 
     # --- Staged effects ---
 
@@ -574,6 +574,6 @@ def current() -> Context:
     context = _CURRENT.get(None)
     if context is None:
         raise NoContextError(
-            "quorate.current() was called outside a handler (or in a thread the handler started: pass the context on)"
+            "quorate.current() was called outside a handler; if the handler started this thread, pass the context to it"
         )
     return context

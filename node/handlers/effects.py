@@ -53,8 +53,8 @@ class StagedHandle:
             RuntimeError: Always. The task does not exist until the current attempt has finished.
         """
         raise RuntimeError(
-            f"task {self.id} is submitted with the success of the attempt that asked for it: its result cannot be"
-            f" awaited inside (asked to wait {timeout} s); return first, or let a further task come `after` it"
+            f"cannot wait for staged task {self.id} (timeout={timeout}), which is created only after this "
+            "handler returns; submit another task that lists it in `after` instead"
         )
 
     def __repr__(self) -> str:
@@ -145,7 +145,7 @@ class EffectBuffer:
     ) -> TaskId:
         if isinstance(handler, str):
             if args and kwargs:
-                raise InvalidEffectError("args", "a task carries positions or keywords, not both; use keywords")
+                raise InvalidEffectError("args", "pass either positional or keyword arguments, not both")
             request: dict[str, Any] = {"handler": handler, "args": list(args) if args else dict(kwargs)}
         else:
             request = handler.request(*args, **kwargs)
@@ -181,7 +181,7 @@ class EffectBuffer:
     def event(self, name: str, data: Any) -> None:
         check_identifier("name", name)
         if self._events >= EVENTS_MAX:
-            raise InvalidEffectError("events", f"an attempt may tell {EVENTS_MAX} events, and this one has")
+            raise InvalidEffectError("events", f"an attempt can stage at most {EVENTS_MAX} events")
         encoded = b"" if data is None else encode_json("data", data, EVENT_MAX_BYTES)
         self._stage(CustomEvent(name, encoded.decode()), "events", len(encoded))
         self._events += 1
@@ -206,11 +206,11 @@ class EffectBuffer:
 
     def _check_count(self, field: str) -> None:
         if len(self.tasks) + len(self.effects) >= STAGED_MAX:
-            raise InvalidEffectError(field, f"an attempt may stage {STAGED_MAX:,} operations, and this one has")
+            raise InvalidEffectError(field, f"an attempt can stage at most {STAGED_MAX:,} effects")
 
     def _reserve_bytes(self, field: str, size: int) -> None:
         if self._size_bytes + size > STAGED_MAX_BYTES:
-            raise InvalidEffectError(field, f"what an attempt stages may take {STAGED_MAX_BYTES:,} bytes together")
+            raise InvalidEffectError(field, f"an attempt can stage at most {STAGED_MAX_BYTES:,} bytes in total")
         self._size_bytes += size
 
     def _build_task(self, body: bytes, group: str) -> NewTask:
@@ -241,7 +241,7 @@ class EffectBuffer:
                 ),
             )
             if request.ref is not None:
-                raise InvalidEffectError("ref", "tasks submitted one by one are named by `handle.id`")
+                raise InvalidEffectError("ref", "not supported for staged tasks; refer to them by `handle.id`")
             if not group:
                 return admit_task(request, "", submitter, {}, self._next_id)
             if request.config is None and defaults.configured is not None and defaults.configured.config.active:
@@ -266,7 +266,7 @@ def encode_json(field: str, value: Any, max_bytes: int) -> bytes:
     try:
         encoded = msgspec.json.encode(value)
     except (TypeError, ValueError, OverflowError, RecursionError) as error:
-        raise InvalidEffectError(field, f"not JSON: {error}") from error
+        raise InvalidEffectError(field, f"not JSON-serializable: {error}") from error
     if len(encoded) > max_bytes:
         raise InvalidEffectError(field, f"got {len(encoded):,} bytes as JSON, expected at most {max_bytes:,}")
     return encoded
@@ -285,7 +285,7 @@ def check_identifier(field: str, value: Any) -> None:
 def check_version(expect: Any) -> None:
     if expect is not None and (isinstance(expect, bool) or not isinstance(expect, int) or not 0 <= expect < 1 << 48):
         raise InvalidEffectError(
-            "expect", f"got {expect!r}, expected a version, 0 for `not there`, or None for whichever"
+            "expect", f"got {expect!r}, expected a version, 0 (the key must not exist) or None (any version)"
         )
 
 
@@ -297,7 +297,7 @@ def _encode_request(request: dict[str, Any], namespace: str) -> bytes:
     try:
         return msgspec.json.encode(body)
     except (TypeError, ValueError, OverflowError, RecursionError) as error:
-        raise InvalidEffectError("args", f"not JSON: {error}") from error
+        raise InvalidEffectError("args", f"not JSON-serializable: {error}") from error
 
 
 def verify_child_effects(

@@ -156,7 +156,7 @@ class AttemptLock:
         while not fences:
             if self._context.stop_reason:
                 self._withdraw(command)
-                detail = f"the attempt is to stop, and waits no longer for {command.kind} {command.names[0]!r}"
+                detail = f"the attempt was stopped while waiting for {command.kind} {command.names[0]!r}"
                 raise OperationFailedError(self._context.stop_reason, detail)
             with contextlib.suppress(OperationTimeoutError):  # The request is idempotent, so retry it.
                 if request:
@@ -173,7 +173,7 @@ class AttemptLock:
         except OperationFailedError as error:
             if error.reason == "abandoned":
                 raise OperationFailedError(
-                    "held", f"{command.kind} {command.names[0]!r} was not free before the wait was over"
+                    "held", f"timed out waiting for {command.kind} {command.names[0]!r}"
                 ) from None
             raise
 
@@ -214,9 +214,7 @@ def build_acquire(
         msgspec.convert(first, PrimitiveName)
         request, parsed = parse_acquire(kind, msgspec.json.encode(fields))
     except msgspec.ValidationError:
-        raise InvalidEffectError(
-            "name", f"got {first[:100]!r}, expected 1 to 256 characters, none of control"
-        ) from None
+        raise InvalidEffectError("name", f"got {first[:100]!r}, expected 1 to 256 non-control characters") from None
     except ProblemError as problem:
         raise InvalidEffectError(problem.field, problem.detail) from None
     return build_acquire(

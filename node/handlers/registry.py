@@ -25,7 +25,7 @@ class HandlerModuleError(Exception):
 
     def __init__(self, module: str, problem: str, file: str = "", line: int = 0) -> None:
         location = f" ({file}, line {line})" if file else ""
-        super().__init__(f"handlers of module {module!r}: {problem}{location}")
+        super().__init__(f"cannot load handler module {module!r}: {problem}{location}")
         self.module = module
         self.file = file
         self.line = line
@@ -52,13 +52,13 @@ class HandlerRegistry:
         """
         added = handler.handler if isinstance(handler, HandlerDefinition) else handler
         if not isinstance(added, Handler):
-            raise TypeError(f"got {added!r}, expected a function under `@quorate.task(...)`")
+            raise TypeError(f"got {added!r}, expected a function decorated with `@quorate.task(...)`")
         _check_importable(added)
         existing = self._handlers.setdefault(added.name, {}).setdefault(added.version, added)
         if existing is not added:
             raise DuplicateHandlerError(
-                f"two handlers are named {added.name!r}: at {existing.source_location} and at {added.source_location}; rename one of them, or"
-                " give it another `version`"
+                f"two handlers are named {added.name!r}: at {existing.source_location} and at "
+                f"{added.source_location}; rename one or give it a different `version`"
             )
 
     def load(self, module: str) -> None:
@@ -71,7 +71,7 @@ class HandlerRegistry:
         found = list(_find_handlers(_import_module(module)))
         if not found:
             raise HandlerModuleError(
-                module, "it holds none; write `@quorate.task(...)` above a function, or take it off the list"
+                module, ("no handlers found; decorate a function with `@quorate.task(...)` or remove it from `modules`")
             )
         for declared in found:
             self.add(declared)
@@ -108,8 +108,8 @@ def _check_importable(handler: Handler) -> None:
     function = handler.function
     if function.__module__ == "__main__" or "<locals>" in function.__qualname__:
         raise ValueError(
-            f"handler {handler.name!r} at {handler.source_location} wants isolation='process', but a child process cannot"
-            " import it: move it to the top level of a module of its own"
+            f"handler {handler.name!r} at {handler.source_location} uses isolation='process', but a child "
+            "process cannot import it; define it at the top level of an importable module"
         )
 
 
@@ -126,8 +126,7 @@ def _module_error(module: str, error: BaseException) -> HandlerModuleError:
     if isinstance(error, ModuleNotFoundError) and error.name is not None and f"{module}.".startswith(f"{error.name}."):
         return HandlerModuleError(
             module,
-            f"there is no module {error.name!r} on the import path; put it beside the cluster file, or its folder into"
-            " PYTHONPATH",
+            (f"no module {error.name!r} on the import path; put it next to the cluster file or add it to PYTHONPATH"),
         )
     if isinstance(error, SyntaxError):
         return HandlerModuleError(module, problem, error.filename or "", error.lineno or 0)

@@ -48,7 +48,7 @@ class NullChannel:
     """The channel of a context that is not attached to a peer."""
 
     def call(self, request: RpcRequest) -> RpcResponse:
-        return Unknown(f"no peer listens to {type(request).__name__} here")
+        return Unknown(f"cannot send {type(request).__name__}: the context is not attached to a peer")
 
 
 def null_listener(request: RpcRequest, reply: Callable[[RpcResponse], None]) -> None:
@@ -70,7 +70,7 @@ class EventLoopChannel:
             self._loop.call_soon_threadsafe(self.listener, request, response.set_result)
             return response.result(RPC_TIMEOUT_S + GRACE_S)
         except TimeoutError:
-            return Unknown("the peer did not answer in time")
+            return Unknown("the peer did not respond in time")
         except RuntimeError:
             return Unknown("the peer has stopped")
 
@@ -98,8 +98,8 @@ def to_error(response: RpcResponse) -> OperationFailedError:
         case Refused(reason, detail=detail):
             return OperationFailedError(reason, detail)
         case Unknown(detail):
-            return OperationTimeoutError("unknown", detail or "no answer from the cluster in time")
-    return OperationFailedError("malformed", f"got {type(response).__name__}, expected another kind of answer")
+            return OperationTimeoutError("unknown", detail or "the cluster did not respond in time")
+    return OperationFailedError("malformed", f"unexpected response type {type(response).__name__}")
 
 
 _TRANSIENT_REASONS = frozenset({"no_quorum", "overloaded", "window", "quarantined", "superseded"})

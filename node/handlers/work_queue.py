@@ -55,4 +55,4 @@ def _take_item(context: WorkQueueContext, finished: int) -> tuple[str, str]:
             number, value = expect_success(response)
             return number, value
         if not context.sleep(MAX_BACKOFF_S):
-            raise OperationFailedError("stopped", "the attempt was told to stop while it waited for an item")
+            raise OperationFailedError("stopped", "the attempt was stopped while waiting for a work item")

@@ -62,8 +62,8 @@ class HistoryError(Exception):
 
 def corruption_error(path: Path, detail: object) -> HistoryError:
     return HistoryError(
-        f"{path} is damaged ({detail}): stop this peer, delete {path.name}, {path.name}-wal and {path.name}-shm, "
-        f"and start it again; it then fetches the history from another peer"
+        f"{path} is corrupt ({detail}); stop the peer, delete {path.name}, {path.name}-wal and "
+        f"{path.name}-shm, and restart it so that it fetches the history from another peer"
     )
 
 
@@ -72,9 +72,7 @@ def translate_error(path: Path, error: sqlite3.Error) -> HistoryError:
     if isinstance(error, sqlite3.OperationalError) and "full" in str(error):
         return HistoryError(f"{path}: {error}; free some space and start the peer again")
     if isinstance(error, sqlite3.OperationalError) and any(word in str(error) for word in _ENVIRONMENT_ERRORS):
-        return HistoryError(
-            f"{path}: {error}; history cannot go on, see that the disk is sound and start the peer again"
-        )
+        return HistoryError(f"{path}: {error}; check the disk and restart the peer")
     return corruption_error(path, error)
 
 
@@ -118,20 +116,18 @@ def _connect(path: Path) -> sqlite3.Connection:
         connection.execute("PRAGMA temp_store = MEMORY")
         return connection
     except sqlite3.Error as error:
-        raise HistoryError(f"{path} cannot be opened: {error}; check the folder and its permissions") from error
+        raise HistoryError(f"{path} cannot be opened: {error}; check the directory and its permissions") from error
 
 
 def _check_format(connection: sqlite3.Connection, path: Path) -> None:
     if _query_int(connection, "PRAGMA application_id") != _APPLICATION_ID:
-        raise HistoryError(
-            f"{path} is an SQLite file of another program: move it away, Quorate keeps its history there"
-        )
+        raise HistoryError(f"{path} is an SQLite database of another program; move it out of the data directory")
     version = abs(_query_int(connection, "PRAGMA user_version"))
     if version > FORMAT:
         raise HistoryError(
-            f"{path} was written by a newer version of Quorate (format {version}, this one knows up to {FORMAT}): start "
-            f"that version again; or delete {path.name}, {path.name}-wal and {path.name}-shm, and this peer fetches "
-            f"the history from another one"
+            f"{path} has unsupported format {version} (expected {FORMAT}); run the Quorate version that "
+            f"wrote it, or delete {path.name}, {path.name}-wal and {path.name}-shm to fetch the history "
+            "from another peer"
         )
 
 

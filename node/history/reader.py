@@ -88,7 +88,7 @@ class HistoryReader:
 
     def _decode_record(self, crc: int, record: bytes) -> Task:
         if zlib.crc32(record) != crc:
-            raise corruption_error(self._path, "a record with a wrong checksum")
+            raise corruption_error(self._path, "record checksum mismatch")
         try:
             return _decode(record)
         except msgspec.DecodeError as error:

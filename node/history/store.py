@@ -216,7 +216,7 @@ class SqliteHistory:
     def _enqueue(self, change: _PendingChange) -> None:
         if len(self._buffer) + len(change.rows) > MAX_BACKLOG_ROWS:
             self._fail(
-                HistoryError(f"{self._path}: {len(self._buffer)} rows wait to be written: the disk does not keep up")
+                HistoryError(f"{self._path}: the disk is too slow; {len(self._buffer)} rows are not yet written")
             )
         if self._failure is not None:
             return
@@ -284,7 +284,7 @@ class SqliteHistory:
         if stored_id is not None and stored_id != row.id:
             raise corruption_error(
                 self._path,
-                f"its row {row.end_seq} is task {stored_id}, the log says {row.id}: it belongs to another log",
+                f"it belongs to another log: row {row.end_seq} is task {stored_id}, expected {row.id}",
             )
 
     # --- Background threads ---

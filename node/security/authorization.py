@@ -35,10 +35,16 @@ class Permissions(msgspec.Struct, frozen=True):
         A `namespace` of None is not checked.
         """
         if permission not in self.granted:
-            return f"principal {principal!r} has not the right `{permission}`, only {', '.join(sorted(self.granted)) or 'none'}"
+            return (
+                f"permission denied: principal {principal!r} needs {permission!r} (granted: "
+                f"{', '.join(sorted(self.granted)) or 'none'})"
+            )
         if self.namespaces is not None and namespace is not None and namespace not in self.namespaces:
             allowed = ", ".join(sorted(self.namespaces)) or "none"
-            return f"principal {principal!r} may not {permission} in namespace {namespace!r}, only in {allowed}"
+            return (
+                f"permission denied: principal {principal!r} may not {permission} in namespace {namespace!r} "
+                f"(allowed: {allowed})"
+            )
         return ""
 
 

@@ -48,10 +48,8 @@ def certificate_directory(config: ClusterConfig) -> Path:
         return Path(config.source.file).absolute().parent / "certs"
     directory = config.tls.ca.parent
     if config.tls != default_paths(directory):
-        message = f"got ca {config.tls.ca}, cert {config.tls.cert}, key {config.tls.key}"
-        fix = (
-            "write ca: DIR/ca.pem, cert: DIR/{id}.pem, key: DIR/{id}.key, or make the certificates with your own tools"
-        )
+        message = f"unsupported file layout: ca {config.tls.ca}, cert {config.tls.cert}, key {config.tls.key}"
+        fix = "write ca: DIR/ca.pem, cert: DIR/{id}.pem, key: DIR/{id}.key, or issue the certificates yourself"
         raise ConfigError([config.source.problem("tls", message, fix)])
     return directory
 
@@ -75,8 +73,8 @@ def create(config: ClusterConfig, directory: Path) -> list[Path]:
     existing = [path.name for path in files if path.exists()]
     if existing:
         raise CertsError(
-            f"{directory} already holds {', '.join(existing)}, and certificates are never overwritten;"
-            " use `quorate certs rotate` for new ones of the same CA, or another folder"
+            f"{directory} already contains {', '.join(existing)}; use `quorate certs rotate` to renew the "
+            "certificates, or choose a different directory"
         )
     directory.mkdir(mode=0o700, parents=True, exist_ok=True)
     for path, content in files.items():
@@ -94,8 +92,8 @@ def rotate(config: ClusterConfig, directory: Path) -> list[Path]:
     ca, ca_key = _read_ca(directory)
     if ca.subject != _ca_name(config.cluster):
         raise CertsError(
-            f"the CA in {directory} is {ca.subject.rfc4514_string()!r}, not that of the cluster {config.cluster!r};"
-            " name the folder with this cluster's certificates"
+            f"the CA in {directory} ({ca.subject.rfc4514_string()}) does not belong to cluster "
+            f"{config.cluster!r}; use the directory with this cluster's certificates"
         )
     files = _issue_all(config, directory, ca, ca_key)
     for path, content in files.items():
@@ -118,9 +116,9 @@ def issue(cluster: str, directory: Path, peer_id: str, addresses: Iterable[Addre
         is_signed = csr.is_signature_valid
         key = csr.public_key()
     except (ValueError, TypeError, UnsupportedAlgorithm) as error:
-        raise CertsError("got no certificate signing request in PEM") from error
+        raise CertsError("the certificate signing request is not valid PEM") from error
     if not is_signed or not isinstance(key, ec.EllipticCurvePublicKey) or not isinstance(key.curve, ec.SECP256R1):
-        raise CertsError("got a request without a valid signature by a P-256 key")
+        raise CertsError("the certificate signing request must be signed with a P-256 key")
     return _pem(
         _create_leaf(cluster, CertificateIdentity("peer", peer_id), subject_alt_names(addresses), key, ca, ca_key)
     )
@@ -151,8 +149,8 @@ def _check_names(config: ClusterConfig) -> None:
     for peer in config.peers:
         if peer.id in ("ca", ADMIN):
             raise CertsError(
-                f"a peer is called {peer.id!r}, and so is a file that is made here; give the peer another id,"
-                " or make the certificates with your own tools"
+                f"peer ID {peer.id!r} conflicts with a generated file name; rename the peer or issue the "
+                "certificates yourself"
             )
 
 
@@ -172,9 +170,9 @@ def _issue_all(
     return files
 
 
-def subject_alt_names(at: Iterable[Address]) -> list[x509.GeneralName]:
+def subject_alt_names(advertised: Iterable[Address]) -> list[x509.GeneralName]:
     """Return the host names for a peer's certificate. One loopback address implies all loopback names."""
-    addresses = tuple(at)
+    addresses = tuple(advertised)
     hosts = {address.host: None for address in addresses}
     if any(address.is_loopback for address in addresses):
         hosts |= {"localhost": None, "127.0.0.1": None, "::1": None}
@@ -258,12 +256,12 @@ def _read_ca(directory: Path) -> tuple[x509.Certificate, ec.EllipticCurvePrivate
         key = serialization.load_pem_private_key((directory / "ca.key").read_bytes(), password=None)
     except OSError as failure:
         raise CertsError(
-            f"{failure.filename} cannot be read: {failure.strerror}; name the folder that `certs create` wrote"
+            f"{failure.filename} cannot be read: {failure.strerror}; use the directory that `certs create` wrote"
         ) from failure
     except (ValueError, TypeError) as error:
-        raise CertsError(f"ca.pem or ca.key in {directory} is damaged; restore them from a copy") from error
+        raise CertsError(f"ca.pem or ca.key in {directory} is corrupt; restore both from a backup") from error
     if not isinstance(key, ec.EllipticCurvePrivateKey) or ca.public_key() != key.public_key():
-        raise CertsError(f"ca.key in {directory} does not belong to ca.pem; restore the two that were made together")
+        raise CertsError(f"ca.key in {directory} does not belong to ca.pem; restore both from a backup")
     return ca, key
 
 

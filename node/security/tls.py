@@ -52,7 +52,7 @@ def is_peer_certificate(certificate: Mapping[str, Any]) -> bool:
 
 def _certificate_identity(certificate: Mapping[str, Any], cluster: str) -> CertificateIdentity:
     if not certificate:
-        raise UntrustedCertificateError("got no certificate, expected one of this cluster")
+        raise UntrustedCertificateError("the remote side presented no certificate")
     return parse_identity(_uris(certificate), cluster)
 
 
@@ -145,9 +145,9 @@ class ReloadableTls:
             self._validate_files()
             self._current = self._load()
         except (OSError, UntrustedCertificateError) as failure:  # Includes ssl.SSLError.
-            log.warning("tls.new_files_refused", cert=str(self._files.cert), why=str(failure))
+            log.warning("tls.reload_failed", cert=str(self._files.cert), reason=str(failure))
         else:
-            log.info("tls.new_files_taken", cert=str(self._files.cert))
+            log.info("tls.reloaded", cert=str(self._files.cert))
 
     def _validate_files(self) -> None:
         bundle = certificate.read_bundle(self._files.ca, self._files.cert, self._files.key)

@@ -37,21 +37,21 @@ def create(file: Path, name: str) -> str:
         ConfigError: The existing file is invalid.
     """
     if not NAME_PATTERN.fullmatch(name):
-        raise TokensError(f"got the name {name!r}, expected 1 to 31 of a-z, 0-9 and `-`; choose such a name")
+        raise TokensError(f"invalid token name {name!r}, expected 1 to 31 lowercase letters, digits or `-`")
     # The temporary file also acts as a lock against concurrent writers.
     temporary = file.with_name(file.name + ".new")
     file.parent.mkdir(parents=True, exist_ok=True)
     try:
         descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
     except FileExistsError:
-        raise TokensError(f"{temporary} exists: somebody else is adding a token; remove it if nobody is") from None
+        raise TokensError(f"another process is adding a token; if not, delete the stale file {temporary}") from None
     try:
         with os.fdopen(descriptor, "w", encoding="utf-8") as stream:
             names = {known: digest for digest, known in load(file).items()} if file.exists() else {}
             if name in names:
-                raise TokensError(f"{file} has a token named {name!r}; remove its line first, or choose another name")
+                raise TokensError(f"{file} already has a token named {name!r}; remove it or choose another name")
             token = PREFIX + secrets.token_urlsafe(32)
-            stream.write("# name: sha256 of the token. Removing a line withdraws the token.\n")
+            stream.write("# name: SHA-256 hash of the token. Delete a line to revoke its token.\n")
             stream.writelines(f"{known}: {digest}\n" for known, digest in {**names, name: hash_token(token)}.items())
             stream.flush()
             os.fsync(descriptor)
@@ -109,9 +109,9 @@ class ReloadableTokens(Mapping[str, str]):
         try:
             self._tokens = load(self._file)
         except ConfigError as error:
-            log.warning("tokens.new_file_refused", file=str(self._file), why=str(error))
+            log.warning("tokens.reload_failed", file=str(self._file), reason=str(error))
         else:
-            log.info("tokens.new_file_taken", file=str(self._file), tokens=len(self._tokens))
+            log.info("tokens.reloaded", file=str(self._file), tokens=len(self._tokens))
 
 
 def _stat_file(file: Path) -> tuple[int, int, int]:

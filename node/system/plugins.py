@@ -18,7 +18,7 @@ from quorate.scheduling.model.handler import signature_of
 from quorate.scheduling.placement.strategies import BUILT_IN
 
 NAME_PATTERN: Final = re.compile(r"[a-z0-9][a-z0-9._-]{0,62}", re.ASCII)
-NAME_DESCRIPTION: Final = "1 to 63 of a-z, 0-9, `.`, `_` and `-`, beginning with a letter or digit"
+NAME_DESCRIPTION: Final = "1 to 63 lowercase letters, digits, `.`, `_` or `-`, starting with a letter or digit"
 MAX_PLUGINS: Final = 100
 """Limit per entry point group, because plugin names are replicated with the peer's session."""
 
@@ -44,15 +44,15 @@ class PluginKind(NamedTuple):
 STRATEGIES: Final = PluginKind(
     group="quorate.strategies",
     description="a placement strategy",
-    parameters=("the task wanted", "the candidates", "the weights"),
+    parameters=("request", "candidates", "weights"),
     reserved_names=frozenset(BUILT_IN),
 )
 
 
 POLICIES: Final = PluginKind(
     group="quorate.policies",
-    description="a policy of order",
-    parameters=("the facts of a task",),
+    description="a priority policy",
+    parameters=("priority inputs",),
     reserved_names=frozenset({"built-in"}),
     method="priority_offset_ms",
 )
@@ -61,7 +61,7 @@ POLICIES: Final = PluginKind(
 RECOVERIES: Final = PluginKind(
     group="quorate.recoveries",
     description="a recovery strategy",
-    parameters=("the case of a failed attempt",),
+    parameters=("failure context",),
     reserved_names=frozenset({"built-in"}),
     method="decide",
 )
@@ -69,14 +69,14 @@ RECOVERIES: Final = PluginKind(
 
 STORAGES: Final = PluginKind(
     group="quorate.storages",
-    description="a storage",
+    description="a storage backend",
     parameters=(
-        "the data folder",
-        "the event loop",
-        "what to call when tickets are durable",
-        "what to call when it fails",
+        "directory",
+        "loop",
+        "on_flushed",
+        "on_failed",
     ),
-    reserved_names=frozenset({"folder"}),
+    reserved_names=frozenset({"directory"}),
 )
 
 
@@ -96,22 +96,25 @@ def load_entry_points(kind: PluginKind, candidates: Iterable[EntryPoint]) -> dic
         first = by_name.setdefault(entry_point.name, entry_point)
         if first is not entry_point and first.value != entry_point.value:
             raise PluginError(
-                f"{kind.group} {entry_point.name!r} is offered by {_package_name(first)} ({first.value}) and by {_package_name(entry_point)} "
-                f"({entry_point.value}); uninstall one of them"
+                f"{kind.group} {entry_point.name!r} is registered by both {_package_name(first)} "
+                f"({first.value}) and {_package_name(entry_point)} ({entry_point.value}); uninstall one "
+                "of them"
             )
     if len(by_name) > MAX_PLUGINS:
-        raise PluginError(f"{kind.group}: got {len(by_name)} plug-ins, expected at most {MAX_PLUGINS}; uninstall some")
+        raise PluginError(f"{kind.group}: got {len(by_name)} plugins, expected at most {MAX_PLUGINS}; uninstall some")
     return {name: _load_plugin(kind, by_name[name]) for name in sorted(by_name)}
 
 
 def _check_name(kind: PluginKind, entry_point: EntryPoint) -> None:
     if not NAME_PATTERN.fullmatch(entry_point.name):
         raise PluginError(
-            f"{kind.group}: {_package_name(entry_point)} offers {entry_point.name!r}; a name is {NAME_DESCRIPTION}"
+            f"{kind.group}: {_package_name(entry_point)} registers the invalid name {entry_point.name!r}; "
+            f"use {NAME_DESCRIPTION}"
         )
     if entry_point.name in kind.reserved_names:
         raise PluginError(
-            f"{kind.group}: {_package_name(entry_point)} offers {entry_point.name!r}, which is built in; it needs another name"
+            f"{kind.group}: {_package_name(entry_point)} registers {entry_point.name!r}, which is built "
+            "in; rename the plugin"
         )
 
 
@@ -120,11 +123,11 @@ def _load_plugin(kind: PluginKind, entry_point: EntryPoint) -> Any:
     try:
         plugin = entry_point.load()
     except Exception as error:
-        raise PluginError(f"{label} cannot be loaded: {type(error).__name__}: {error}; mend or uninstall it") from error
+        raise PluginError(f"{label} cannot be loaded: {type(error).__name__}: {error}; fix or uninstall it") from error
     function = getattr(plugin, kind.method, None) if kind.method else plugin
     if not callable(function):
         expected = f"an object with the method {kind.method!r}" if kind.method else "a function"
-        raise PluginError(f"{label} is {type(plugin).__name__}; {kind.description} is {expected}")
+        raise PluginError(f"{label} has type {type(plugin).__name__}; {kind.description} must be {expected}")
     if not _accepts_arguments(function, len(kind.parameters)):
         raise PluginError(
             f"{label} cannot be called with {len(kind.parameters)} arguments: {', '.join(kind.parameters)}"

@@ -29,7 +29,7 @@ def append_frame(chunks: list[bytes], frame: bytes, compress_above_bytes: int) -
     """Append an encoded frame to `chunks` and return its size. Raises ValueError above MAX_FRAME_BYTES."""
     size = len(frame)
     if size > MAX_FRAME_BYTES:
-        raise ValueError(f"a frame of {size} bytes, at most {MAX_FRAME_BYTES} can be sent")
+        raise ValueError(f"frame too large: {size} bytes, expected at most {MAX_FRAME_BYTES}")
     flag = _PLAIN
     if size > compress_above_bytes:
         deflated = _compress(frame)
@@ -69,7 +69,7 @@ class FrameReader:
             while end - start >= HEADER.size:
                 size, flag = HEADER.unpack_from(view, start)
                 if size > MAX_FRAME_BYTES or flag > _DEFLATED:
-                    raise WireError("bad_frame", f"a frame header of {size} bytes with flag {flag}")
+                    raise WireError("bad_frame", f"invalid frame header: size {size}, flag {flag}")
                 body = start + HEADER.size
                 if body + size > end:
                     self._needed_bytes = HEADER.size + size
@@ -95,7 +95,7 @@ def _decompress(payload: bytes) -> bytes:
     try:
         frame = inflater.decompress(payload, MAX_FRAME_BYTES)
     except zlib.error as error:
-        raise WireError("bad_frame", f"a payload that does not inflate: {error}") from None
+        raise WireError("bad_frame", f"cannot decompress frame: {error}") from None
     if not inflater.eof or inflater.unused_data:
-        raise WireError("bad_frame", f"a payload that inflates to more than {MAX_FRAME_BYTES} bytes, or is cut short")
+        raise WireError("bad_frame", f"frame is malformed or decompresses to more than {MAX_FRAME_BYTES} bytes")
     return frame

@@ -38,7 +38,7 @@ def encode_hello(hello: Hello) -> bytes:
     """Encode a handshake. Raises ValueError if it exceeds MAX_HELLO_BYTES."""
     encoded = _encode(hello)
     if len(encoded) > MAX_HELLO_BYTES:
-        raise ValueError(f"a hello of {len(encoded)} bytes, at most {MAX_HELLO_BYTES} are read")
+        raise ValueError(f"handshake too large: {len(encoded)} bytes, expected at most {MAX_HELLO_BYTES}")
     return MAGIC + _LENGTH.pack(len(encoded)) + encoded
 
 
@@ -63,16 +63,16 @@ class HandshakeReader:
             return None
         (size,) = _LENGTH.unpack_from(self._buffer, len(MAGIC))
         if size > MAX_HELLO_BYTES:
-            raise WireError("bad_hello", f"a hello of {size} bytes, expected at most {MAX_HELLO_BYTES}")
+            raise WireError("bad_hello", f"handshake too large: {size} bytes, expected at most {MAX_HELLO_BYTES}")
         end = _HEADER_BYTES + size
         if len(self._buffer) < end:
             return None
         try:
             hello = _decode(self._buffer[_HEADER_BYTES:end])
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
-            raise WireError("bad_hello", f"a hello that does not decode: {error}") from None
+            raise WireError("bad_hello", f"cannot decode handshake: {error}") from None
         if isinstance(hello, HandshakeRejection):
-            raise WireError("turned_away", f"it says: {hello.reason}")
+            raise WireError("rejected_by_peer", f"rejected by remote peer: {hello.reason}")
         return hello, bytes(self._buffer[end:])
 
 
@@ -86,22 +86,24 @@ def validate_hello(remote: Hello, local: Hello, expected_peer: PeerId | None, ce
         certificate_peer: The ID in the remote certificate, or None without TLS.
     """
     if remote.cluster != local.cluster:
-        raise WireError("wrong_cluster", f"it belongs to cluster {remote.cluster!r}, this peer to {local.cluster!r}")
+        raise WireError("wrong_cluster", f"remote peer is in cluster {remote.cluster!r}, expected {local.cluster!r}")
     if remote.version != local.version:
-        raise WireError("wrong_version", f"it speaks version {remote.version}, this peer {local.version}")
+        raise WireError(
+            "wrong_version", f"remote peer uses protocol version {remote.version}, expected {local.version}"
+        )
     if remote.peer == local.peer:
-        raise WireError("own_id", f"it calls itself {remote.peer!r}, which is this peer's own id: is an address wrong?")
+        raise WireError("own_id", f"remote peer uses this peer's ID {remote.peer!r}; check the peer addresses")
     if expected_peer not in (None, remote.peer):
-        raise WireError("unknown_peer", f"it calls itself {remote.peer!r}, and {expected_peer!r} was expected there")
+        raise WireError("unknown_peer", f"remote peer identifies as {remote.peer!r}, expected {expected_peer!r}")
     if certificate_peer is not None and certificate_peer != remote.peer:
         raise WireError(
-            "wrong_certificate", f"it calls itself {remote.peer!r} but shows the certificate of {certificate_peer!r}"
+            "wrong_certificate", f"remote peer claims ID {remote.peer!r} but has a certificate for {certificate_peer!r}"
         )
 
 
 def _wrong_protocol_error(prefix: bytes) -> WireError:
     if prefix.startswith(_HTTP_METHODS):
-        return WireError("http", "an HTTP request: this is the port between peers, HTTP is served on the other one")
+        return WireError("http", "received an HTTP request on the Raft port; use the peer's `http` address")
     if prefix.startswith(_TLS_HANDSHAKE):
-        return WireError("tls", "a TLS handshake: this peer has no TLS configured between peers")
-    return WireError("garbage", f"expected a hello, got {prefix!r}")
+        return WireError("tls", "received a TLS handshake, but TLS is not configured on this peer")
+    return WireError("garbage", f"expected a Quorate handshake, got {prefix!r}")

@@ -74,7 +74,7 @@ class PeerListener:
         if failure is not None and (not self._sockets or failure.errno == errno.EADDRINUSE):
             self.close()
             in_use = failure.errno == errno.EADDRINUSE
-            hint = "another process has it: stop that one, or give this peer another `raft` port" if in_use else ""
+            hint = "stop the other process or choose a different `raft` port" if in_use else ""
             raise OSError(failure.errno, f"cannot listen on {host}:{port}: {failure.strerror}; {hint}".rstrip("; "))
         return int(self._sockets[0].getsockname()[1])
 
@@ -120,10 +120,12 @@ class PeerListener:
         with suppress(OSError):  # If the socket is already closed, `_open` handles it.
             configure_keepalive(sock, self._settings.ack_timeout_s)
         connection = InboundConnection(self, address)
-        slot = self._limiter.acquire(address, lambda: self.reject(connection, "crowded_out", "newer ones came"))
+        slot = self._limiter.acquire(
+            address, lambda: self.reject(connection, "evicted", "too many pending connections")
+        )
         timeout_s = self._settings.handshake_timeout_s
-        detail = f"no hello within {timeout_s:g} s"
-        deadline = self._loop.call_later(timeout_s, self.reject, connection, "silent", detail)
+        detail = f"no handshake within {timeout_s:g} s"
+        deadline = self._loop.call_later(timeout_s, self.reject, connection, "handshake_timeout", detail)
         self._pending[connection] = (slot, deadline)
         connection.setup_task = self._loop.create_task(self._open(connection, sock))
         connection.setup_task.add_done_callback(lambda setup_task: self._on_opened(setup_task, connection, sock))
@@ -137,7 +139,7 @@ class PeerListener:
                 lambda: connection, sock, ssl=self._tls.server, ssl_handshake_timeout=self._settings.handshake_timeout_s
             )
         except (OSError, TimeoutError) as error:  # Includes ssl.SSLError.
-            self.reject(connection, "tls_failed", f"no TLS handshake: {error}")
+            self.reject(connection, "tls_failed", f"TLS handshake failed: {error}")
 
     def _on_opened(self, setup_task: asyncio.Task[None], connection: InboundConnection, sock: socket.socket) -> None:
         if not setup_task.cancelled() and setup_task.exception() is None:
@@ -152,7 +154,7 @@ class PeerListener:
             return None
         peer = self._tls.verify(transport.get_extra_info("ssl_object"))
         if peer is None:
-            raise WireError("wrong_certificate", "its certificate is not that of a peer of this cluster")
+            raise WireError("wrong_certificate", "the remote certificate does not belong to a peer of this cluster")
         return peer
 
     def admit(self, connection: InboundConnection, hello: Hello, certificate: PeerId | None) -> bytes:
@@ -160,11 +162,11 @@ class PeerListener:
         handshake.validate_hello(hello, local, None, certificate)
         older = self._established.get(hello.peer)
         if older is not None and older.hello is not None and _is_outdated(hello, older.hello):
-            raise WireError("outdated", f"a newer life of {hello.peer!r} is connected")
+            raise WireError("outdated", f"a newer incarnation of {hello.peer!r} is already connected")
         reason = self._callbacks.on_hello(hello)
         if reason is not None:
             connection.send_and_close(handshake.encode_rejection(reason))
-            raise WireError("refused", reason)
+            raise WireError("rejected", reason)
         if older is not None:
             older.close()
         self._release_slot(connection)

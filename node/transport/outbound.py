@@ -109,7 +109,7 @@ class OutboundLink:
                 await self._run_connection()
             except (OSError, TimeoutError, WireError) as error:
                 self.rejection_reason = (
-                    str(error) if isinstance(error, WireError) and error.code == "turned_away" else ""
+                    str(error) if isinstance(error, WireError) and error.code == "rejected_by_peer" else ""
                 )
                 self._log_error(f"{type(error).__name__}: {error}")
                 self._addresses = (*self._addresses[1:], self._addresses[0])
@@ -154,7 +154,7 @@ class OutboundLink:
             connection.abort()
             raise
         self._connection = None
-        log.info("transport.disconnected", peer=self.peer, why=connection.close_reason)
+        log.info("transport.disconnected", peer=self.peer, reason=connection.close_reason)
         self._callbacks.on_disconnected(self.peer)
 
     async def _dial(self, connection: "OutboundConnection") -> None:
@@ -170,7 +170,7 @@ class OutboundLink:
         if message != self._logged_error:
             self._logged_error = message
             host, port = self._address
-            log.warning("transport.unreachable", peer=self.peer, address=f"{host}:{port}", why=message)
+            log.warning("transport.unreachable", peer=self.peer, address=f"{host}:{port}", reason=message)
 
 
 class OutboundConnection(asyncio.Protocol):
@@ -258,7 +258,7 @@ class OutboundConnection(asyncio.Protocol):
             return
         sent = self._written_bytes - self._transport.get_write_buffer_size()
         if sent == previously_sent:
-            self._fail(f"it took nothing for {self._settings.ack_timeout_s:g} s")
+            self._fail(f"remote peer read no data for {self._settings.ack_timeout_s:g} s")
             return
         self._stall_timer = self._loop.call_later(self._settings.ack_timeout_s, self._watch_progress, sent)
 
@@ -270,18 +270,18 @@ class OutboundConnection(asyncio.Protocol):
         configure_keepalive(transport.get_extra_info("socket"), self._settings.ack_timeout_s)
         peername = transport.get_extra_info("peername")
         if peername is None:  # The connection was reset before this callback ran.
-            self._fail("it was gone as soon as it was connected to")
+            self._fail("connection reset immediately after connecting")
             return
         self.remote_ip = str(peername[0])
         if ipaddress.ip_address(self.remote_ip.partition("%")[0]).is_loopback:
             self._compress_above_bytes = self._settings.buffer_bytes
         timeout_s = self._settings.handshake_timeout_s
-        self._deadline = self._loop.call_later(timeout_s, self._fail, f"it said no hello within {timeout_s:g} s")
+        self._deadline = self._loop.call_later(timeout_s, self._fail, f"no handshake within {timeout_s:g} s")
         self._transport.write(handshake.encode_hello(self._callbacks.hello()))
 
     def data_received(self, data: bytes) -> None:
         if self.handshake_done.done():
-            self._fail("it spoke where only this peer speaks")
+            self._fail("unexpected data on a send-only connection")
             return
         try:
             read = self._reader.feed(data)
@@ -291,7 +291,7 @@ class OutboundConnection(asyncio.Protocol):
             handshake.validate_hello(remote, self._callbacks.hello(), self._peer, self._certificate())
             rejection = self._callbacks.on_hello(remote)
             if rejection is not None or rest:
-                raise WireError("refused", rejection or "it spoke where only this peer speaks")
+                raise WireError("rejected", rejection or "unexpected data on a send-only connection")
         except WireError as error:
             self._fail(str(error), error.code)
             return
@@ -301,11 +301,11 @@ class OutboundConnection(asyncio.Protocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._mark_closed(
-            f"{type(exc).__name__}: {exc}" if exc is not None else "it closed the connection; its log may say why"
+            f"{type(exc).__name__}: {exc}" if exc is not None else "closed by the remote peer; check its log"
         )
 
     def abort(self) -> None:
-        self._mark_closed("given up")
+        self._mark_closed("aborted locally")
         if self._transport is not None:
             self._transport.abort()
 
@@ -325,7 +325,7 @@ class OutboundConnection(asyncio.Protocol):
             return None
         peer = self._tls.verify(self._transport.get_extra_info("ssl_object"))
         if peer is None:
-            raise WireError("wrong_certificate", "its certificate is not that of a peer of this cluster")
+            raise WireError("wrong_certificate", "the remote certificate does not belong to a peer of this cluster")
         return peer
 
     def _fail(self, reason: str, code: str = "unreachable") -> None:

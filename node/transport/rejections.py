@@ -31,4 +31,4 @@ class RejectionLog:
         self._logged[key] = now
         if len(self._logged) > MAX_TRACKED:
             self._logged.popitem(last=False)
-        log.warning("transport.refused", address=address, why=code, detail=detail)
+        log.warning("transport.rejected", address=address, reason=code, detail=detail)

@@ -22,5 +22,5 @@ def decode_arguments(args: bytes, results: Mapping[TaskId, bytes]) -> Arguments:
     if RESULT_MARKER in args:
         value = fill_results(value, {task: msgspec.json.decode(result) for task, result in results.items()})
     if not isinstance(value, dict | list):
-        raise BadArguments(f"args: expected an object (keywords) or an array (positions), got {type(value).__name__}")
+        raise BadArguments(f"args: expected a JSON object or array, got {type(value).__name__}")
     return cast("Arguments", value)

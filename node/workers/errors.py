@@ -38,7 +38,7 @@ def _message(exception: BaseException) -> str:
         return str(exception)
     # A user-defined `__str__` can raise anything.
     except Exception as error:  # noqa: BLE001
-        return f"(its message could not be made: {type(error).__name__})"
+        return f"(str() of the exception raised {type(error).__name__})"
 
 
 def exception_class_names(exception: BaseException) -> tuple[str, ...]:

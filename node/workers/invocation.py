@@ -108,9 +108,9 @@ def _encode_result(value: Any, handler: Handler, max_bytes: int) -> bytes | Task
         result = ENCODER.encode(value)
     # Encoding a user-defined value can raise anything.
     except Exception as error:  # noqa: BLE001
-        problem = f"{handler.name} returned a {type(value).__name__} that JSON cannot carry: {error}"
+        problem = f"{handler.name} returned a {type(value).__name__} that is not JSON-serializable: {error}"
         return TaskError("ResultNotSerializable", problem[:500].encode("utf-8", "backslashreplace").decode())
     if len(result) > max_bytes:
-        problem = f"the result of {handler.name} is {len(result)} bytes as JSON, at most {max_bytes}"
-        return TaskError("ResultTooLarge", f"{problem}: store it, return a reference")
+        problem = f"the result of {handler.name} is {len(result)} bytes as JSON (limit {max_bytes})"
+        return TaskError("ResultTooLarge", f"{problem}; store it externally and return a reference")
     return result

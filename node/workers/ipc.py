@@ -79,7 +79,7 @@ def read_frame(fd: int, decode: Callable[[bytes], T]) -> T | None:
         return None
     size = int.from_bytes(header)
     if size > FRAME_MAX_BYTES:
-        raise msgspec.DecodeError(f"a frame of {size} bytes, at most {FRAME_MAX_BYTES}")
+        raise msgspec.DecodeError(f"frame too large: {size} bytes, expected at most {FRAME_MAX_BYTES}")
     body = _read_exactly(fd, size)
     return None if body is None else decode(body)
 

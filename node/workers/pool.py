@@ -303,13 +303,13 @@ class WorkerPool:
             return
         self._saturated = saturated
         if not saturated:
-            log.info("workers_recovered", written_off=self._threads.abandoned)
+            log.info("workers_recovered", abandoned_threads=self._threads.abandoned)
             return
         log.error(
             "workers_saturated",
-            written_off=self._threads.abandoned,
+            abandoned_threads=self._threads.abandoned,
             limit=MAX_ABANDONED_THREADS,
-            advice="handlers ignore their timeout: watch quorate.current().cancelled, or declare isolation='process'",
+            hint="handlers are ignoring timeouts; check quorate.current().cancelled or use isolation='process'",
         )
         self._return_queued((self._threads, self._processes), "saturated")
 
@@ -337,7 +337,7 @@ class WorkerPool:
     def _time_out(self, job: WorkerJob) -> None:
         job.context.cancelled.set("timeout")
         self._kill_later(job)
-        error = TaskError("TimeoutError", f"{job.handler.name} did not end within its {job.timeout_s:g} s")
+        error = TaskError("TimeoutError", f"{job.handler.name} timed out after {job.timeout_s:g} s")
         self._report_early(job, Failed(error, round(job.timeout_s * 1000)))
 
     def _kill_later(self, job: WorkerJob) -> None:

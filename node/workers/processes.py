@@ -63,7 +63,7 @@ class ChildProcess:
             start_new_session=True,
         )
         if self._process.stdin is None or self._process.stdout is None:
-            raise ChildDiedError("no pipes")
+            raise ChildDiedError("the pipes could not be opened")
         self._write_fd, self._read_fd = self._process.stdin.fileno(), self._process.stdout.fileno()
         os.set_blocking(self._write_fd, False)
         try:
@@ -75,10 +75,10 @@ class ChildProcess:
     def _initialize(self, init: InitChild) -> None:
         self._write(encode_frame(init))
         if not _is_ready(self._read_fd, select.POLLIN, START_TIMEOUT_S):
-            raise ChildDiedError(f"it was not ready within {START_TIMEOUT_S:.0f} s")
+            raise ChildDiedError(f"startup timed out after {START_TIMEOUT_S:.0f} s")
         message = read_frame(self._read_fd, decode_from_child)
         if not isinstance(message, ChildReady):
-            raise ChildDiedError(f"it did not start: {self._describe_exit()}")
+            raise ChildDiedError(f"startup failed: {self._describe_exit()}")
         if message.problem:
             raise ChildDiedError(message.problem)
 
@@ -180,7 +180,7 @@ class ChildProcess:
         self._kill_group()
         code = self._process.wait()
         if code < 0:
-            return f"the handler's process was ended by {signal.Signals(-code).name}"
+            return f"the handler's process was killed by {signal.Signals(-code).name}"
         return f"the handler's process ended with exit code {code}"
 
 
@@ -198,7 +198,7 @@ class ProcessRunner:
             if self._child is None:
                 self._child = ChildProcess(self._modules(), self._result_max_bytes, self._staging)
         except (OSError, ChildDiedError) as error:
-            return Failed(TaskError("ProcessDied", f"no child process for {job.handler.name}: {error}"))
+            return Failed(TaskError("ProcessDied", f"cannot start a process for {job.handler.name}: {error}"))
         if job.context.cancelled:
             return Returned(job.context.cancelled.reason)
         try:

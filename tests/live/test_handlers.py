@@ -85,7 +85,7 @@ def test_staged_task_respects_configured_args_limit(peers: LiveCluster) -> None:
     info = peers.wait_for_task("a", peers.submit("a", "mine.staged", args={"big": 9_000}))
     assert info["state"] == "succeeded", info
     info = peers.wait_for_task("a", peers.submit("a", "mine.staged", args={"big": 11_000}))
-    assert (info["state"], info["error"]["type"]) == ("failed", "StagingRefused")
+    assert (info["state"], info["error"]["type"]) == ("failed", "InvalidEffectError")
     assert "10,000" in info["error"]["message"]
 
 

@@ -176,11 +176,11 @@ def test_diverged_peer_is_quarantined_and_recovers_after_wipe(tmp_path: Path) ->
         cluster.start("c", env={"ODD": "1"})
         cluster.wait_until_ready("a", "b")
         eventually(
-            lambda: try_submit(cluster, "a") and "state_differs" in cluster.log("c"), 60.0, "c says so in its log"
+            lambda: try_submit(cluster, "a") and "state_diverged" in cluster.log("c"), 60.0, "c says so in its log"
         )
         assert not cluster.is_ready("c")
         assert_other_peers_serve(cluster, without="c")
-        assert [cluster.log(peer).count("state_differs") for peer in "abc"] == [0, 0, 1]
+        assert [cluster.log(peer).count("state_diverged") for peer in "abc"] == [0, 0, 1]
         cluster.kill("c")
         (cluster.directory / "data" / "c").rename(cluster.directory / "data" / "c.old")
         cluster.start("c")

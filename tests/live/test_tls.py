@@ -166,7 +166,7 @@ def test_certificate_rotation_needs_no_restart_or_election(secured: TlsCluster) 
     secured.kill(follower)
     secured.start(follower)
     eventually(lambda: secured.is_ready(follower), START_TIMEOUT_S, secured.log(follower))
-    assert not re.search("Traceback|new_files_refused", "".join(map(secured.log, secured.ids)))
+    assert not re.search("Traceback|reload_failed", "".join(map(secured.log, secured.ids)))
 
 
 def serial(cluster: TlsCluster, peer: str) -> object:
@@ -188,7 +188,7 @@ def test_invalid_certificate_prevents_startup_but_not_running_peer(secured: TlsC
         assert result.returncode == 1
         assert "tls" in result.stderr
         assert "Traceback" not in result.stderr
-        eventually(lambda: secured.is_ready("c") and "new_files_refused" in secured.log("c"), 20.0, "it is told")
+        eventually(lambda: secured.is_ready("c") and "reload_failed" in secured.log("c"), 20.0, "it is told")
     finally:
         pem.write_bytes(good)
 

@@ -39,7 +39,7 @@ def plaintext_config(directory: Path) -> ClusterConfig:
 
 
 def found(findings: list[Diagnostic], subject: str) -> Diagnostic:
-    (finding,) = [item for item in findings if item.what.startswith(subject)]
+    (finding,) = [item for item in findings if item.subject.startswith(subject)]
     assert finding.detail
     assert bool(finding.fix) == (finding.level != "ok"), "what is wrong has a fix, what is right needs none"
     return finding
@@ -101,17 +101,17 @@ def test_example_config_has_no_problems(tmp_path: Path) -> None:
     findings = doctor.diagnose(path)
     assert [finding for finding in findings if finding.level == "problem"] == []
     for subject in ("cluster file", "Python", "pysyncobj", "open-file limit", "files of peer b", "flush latency of"):
-        assert any(finding.what.startswith(subject) for finding in findings), subject
+        assert any(finding.subject.startswith(subject) for finding in findings), subject
     assert sorted(item.name for item in tmp_path.iterdir()) == ["cluster.yaml"], "the doctor leaves nothing behind"
 
 
 def test_plugins_are_listed_and_validated(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     points = {plugins.STRATEGIES.group: [EntryPoint("mine", f"{__name__}:found", plugins.STRATEGIES.group)]}
     monkeypatch.setattr(plugins, "entry_points", lambda group: points.get(group, []))
-    diagnostic = found(doctor.check(plaintext_config(tmp_path)), "plug-ins")
+    diagnostic = found(doctor.check(plaintext_config(tmp_path)), "plugins")
     assert (diagnostic.level, "cannot be called with 3 arguments" in diagnostic.detail) == ("problem", True)
     points[plugins.STRATEGIES.group] = [EntryPoint("mine", "quorate.scheduling.placement.strategies:load", "")]
-    assert found(doctor.check(plaintext_config(tmp_path)), "plug-ins quorate.strategies").detail == "mine"
+    assert found(doctor.check(plaintext_config(tmp_path)), "plugins quorate.strategies").detail == "mine"
 
 
 @pytest.mark.parametrize(
@@ -125,7 +125,7 @@ def test_plugins_are_listed_and_validated(tmp_path: Path, monkeypatch: pytest.Mo
 )
 def test_missing_configured_plugin_is_a_problem(tmp_path: Path, key: str, named: dict[str, object]) -> None:
     findings = doctor.check(structs.replace(plaintext_config(tmp_path), **named))
-    (finding,) = [finding for finding in findings if key in finding.what]
+    (finding,) = [finding for finding in findings if key in finding.subject]
     assert (finding.level, "'nowhere'" in finding.detail) == ("problem", True)
 
 
@@ -134,7 +134,7 @@ def test_config_errors_become_diagnostics(tmp_path: Path) -> None:
     path.write_text("cluster: shop\npeeers: []\n")
     findings = doctor.diagnose(path)
     assert [finding.level for finding in findings] == ["problem", "problem"]
-    assert findings[1].what == f"{path}:2 peeers"
+    assert findings[1].subject == f"{path}:2 peeers"
     assert "did you mean `peers`?" in findings[1].fix
 
 
@@ -146,13 +146,13 @@ def test_config_warnings_become_diagnostics(tmp_path: Path) -> None:
 
 def test_unknown_peer_id_is_a_problem(tmp_path: Path) -> None:
     findings = doctor.check(plaintext_config(tmp_path), "z")
-    assert "got the peer 'z'" in found(findings, "configuration").detail
+    assert "peer 'z' is not in the list" in found(findings, "configuration").detail
 
 
 def test_missing_certificates_are_problems(tmp_path: Path) -> None:
     findings = doctor.check(cluster(tmp_path), "a")
     problems = [finding for finding in findings if finding.level == "problem"]
-    assert [finding.what for finding in problems] == [
+    assert [finding.subject for finding in problems] == [
         "configuration tls.ca",
         "configuration tls.cert",
         "configuration tls.key",
@@ -208,14 +208,14 @@ def test_world_writable_data_directory_is_a_warning(tmp_path: Path) -> None:
     directory = config.peers[0].data
     directory.mkdir(parents=True)
     directory.chmod(0o777)
-    finding = found(doctor.check(config, "a"), "data folder")
+    finding = found(doctor.check(config, "a"), "data directory")
     assert finding.level == "warning"
     assert finding.fix == f"chmod 700 {directory}"
 
 
 def test_unreachable_peer_is_a_warning(tmp_path: Path) -> None:
     findings = doctor.check(plaintext_config(tmp_path), "a")
-    assert {item.what[:12] for item in findings if item.what.startswith("peer ")} == {
+    assert {item.subject[:12] for item in findings if item.subject.startswith("peer ")} == {
         "peer b, Raft",
         "peer b, HTTP",
         "peer c, Raft",
@@ -231,7 +231,7 @@ def test_clock_skew_is_reported(tmp_path: Path, ahead_s: float, level: str) -> N
         findings = doctor.check(with_address(plaintext_config(tmp_path), 1, http=address), "a")
     finding = found(findings, "peer b, HTTP")
     assert finding.level == level
-    assert "its clock is" in finding.detail
+    assert "clock offset" in finding.detail
 
 
 @pytest.mark.parametrize("body", [b"", b"{}", b"[]", b'{"wall_ms": "x"}', b'{"wall_ms": null}', b"\xff" * 100])
@@ -285,7 +285,7 @@ def test_tls_probe_accepts_expected_peer(tmp_path: Path) -> None:
     tls = ReloadableTls(config, "b")
     with raft_port(tls.raft_server) as raft, stub_http_server(_wall_ms_now, context=tls.http_server) as http:
         findings = doctor.check(with_address(config, 1, raft=raft, http=http), "a")
-    assert found(findings, "peer b, Raft").detail == "reachable, with its own certificate"
+    assert found(findings, "peer b, Raft").detail == "reachable; certificate verified"
     assert found(findings, "peer b, HTTP").level == "ok"
 
 
@@ -294,7 +294,7 @@ def test_tls_probe_detects_wrong_peer(tmp_path: Path) -> None:
     certs.create(config, tmp_path)
     with raft_port(ReloadableTls(config, "c").raft_server) as raft:
         findings = doctor.check(with_address(config, 1, raft=raft), "a")
-    assert "answers as peer 'c', expected peer 'b'" in found(findings, "peer b, Raft").detail
+    assert "identifies as peer 'c', expected peer 'b'" in found(findings, "peer b, Raft").detail
 
 
 def test_tls_probe_detects_untrusted_certificate(tmp_path: Path) -> None:

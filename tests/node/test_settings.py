@@ -110,5 +110,5 @@ def test_priority_policy_is_resolved_by_name() -> None:
     assert resolve_policy(CONFIG, installed) is None
     configured = structs.replace(CONFIG, policy="last-first")
     assert resolve_policy(configured, installed) is installed["last-first"]
-    with pytest.raises(ConfigError, match=r"policy: got 'last-first', expected one of none: no policy is installed"):
+    with pytest.raises(ConfigError, match=r"policy: unknown priority policy 'last-first' \(installed: none\)"):
         resolve_policy(configured, {})

@@ -44,7 +44,7 @@ async def test_startup_phases_are_logged_until_ready() -> None:
     peer.status = replace(peer.status, checks={})
     assert peer.logs_after(1.0) == ["serving restarted"]
     assert peer.logs_after(100.0) == []
-    assert "served 1" in peer.reporter.check.detail
+    assert "ready after 1" in peer.reporter.check.detail
 
 
 async def test_snapshot_download_progress_is_logged() -> None:
@@ -53,4 +53,4 @@ async def test_snapshot_download_progress_is_logged() -> None:
     with capture_logs() as lines:
         peer.reporter.poll()
     assert lines[0]["event"] == "catching_up"
-    assert lines[0]["waits_for"] == "a snapshot, 3.0 of 12.0 MB are here"
+    assert lines[0]["waiting_for"] == "snapshot (3.0 of 12.0 MB received)"

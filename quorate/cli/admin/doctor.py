@@ -31,7 +31,7 @@ def doctor(file: Path, peer_id: str | None, output: str | None) -> None:
     else:
         for finding in findings:
             word, colour = MARKS[finding.level]
-            click.echo(f"{click.style(f'{word:<8}', fg=colour)} {finding.what}: {finding.detail}")
+            click.echo(f"{click.style(f'{word:<8}', fg=colour)} {finding.subject}: {finding.detail}")
             if finding.fix:
                 click.echo(f"{'':<8} {finding.fix}")
     problems = sum(finding.level == "problem" for finding in findings)

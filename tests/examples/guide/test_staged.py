@@ -53,9 +53,9 @@ def test_permissions_are_enforced(tmp_path: Path) -> None:
         results = principals.run(first, second)
     assert results == [
         "kept",
-        "namespace: principal 'shop' may not submit in namespace 'default', only in shop",
-        "403 namespace: principal 'shop' may not submit in namespace 'default', only in shop",
-        "403 principal: principal 'reader' has not the right `submit`, only read",
-        "403 principal: principal 'reader' has not the right `submit`, only read",
+        "namespace: permission denied: principal 'shop' may not submit in namespace 'default' (allowed: shop)",
+        "403 namespace: permission denied: principal 'shop' may not submit in namespace 'default' (allowed: shop)",
+        "403 principal: permission denied: principal 'reader' needs 'submit' (granted: read)",
+        "403 principal: permission denied: principal 'reader' needs 'submit' (granted: read)",
         "hello",
     ]

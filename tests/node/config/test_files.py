@@ -86,9 +86,9 @@ def test_all_missing_files_are_reported_together(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("name", "line", "key", "got"),
     [
-        ("ca.pem", CA_LINE, "tls.ca", "holds no PEM certificate"),
-        ("a.pem", CERT_LINE, "tls.cert", "holds no PEM certificate"),
-        ("a.key", KEY_LINE, "tls.key", "holds no PEM private key"),
+        ("ca.pem", CA_LINE, "tls.ca", "contains no PEM certificate"),
+        ("a.pem", CERT_LINE, "tls.cert", "contains no PEM certificate"),
+        ("a.key", KEY_LINE, "tls.key", "contains no PEM private key"),
     ],
 )
 @pytest.mark.parametrize(
@@ -142,7 +142,7 @@ def test_certificate_of_another_cluster_is_rejected(file: Path) -> None:
     file.write_text(FILE.replace("cluster: shop", "cluster: mall"))
     problem = problem_of(file)
     assert (problem.line, problem.key) == (CERT_LINE, "tls.cert")
-    assert "certificate of the cluster 'shop', expected 'mall'" in problem.message
+    assert "belongs to cluster 'shop', expected 'mall'" in problem.message
 
 
 def test_certificate_from_another_ca_is_rejected(file: Path, tmp_path: Path) -> None:
@@ -158,7 +158,7 @@ def test_mismatched_private_key_is_rejected(file: Path) -> None:
     copy_certificates(file, ("b.key", "a.key"))
     problem = problem_of(file)
     assert (problem.line, problem.key) == (KEY_LINE, "tls.key")
-    assert "does not belong to `cert`" in problem.message
+    assert "does not match `cert`" in problem.message
 
 
 @pytest.mark.parametrize(
@@ -204,7 +204,7 @@ def test_invalid_token_file_is_reported(file: Path) -> None:
     (file.parent / "tokens.yaml").write_text("ci: not-a-hash\n")
     problem = problem_of(file)
     assert (problem.line, problem.key) == (TOKENS_LINE, "tokens.file")
-    assert "something else than the sha256" in problem.message
+    assert "not a SHA-256 hash" in problem.message
 
 
 def test_data_path_must_be_a_directory(file: Path) -> None:
@@ -212,14 +212,14 @@ def test_data_path_must_be_a_directory(file: Path) -> None:
     (file.parent / "data" / "a").touch()
     problem = problem_of(file)
     assert (problem.line, problem.key) == (3, "peers[0].data")
-    assert "which is a file, expected a folder" in problem.message
+    assert "is not a directory" in problem.message
 
 
 def test_uncreatable_data_directory_is_reported(file: Path) -> None:
     (file.parent / "data").touch()
     problem = problem_of(file, "b")
     assert (problem.line, problem.key) == (4, "peers[1].data")
-    assert "cannot be made" in problem.message
+    assert "cannot be created" in problem.message
 
 
 def create_data_directory(directory: Path, cluster: str, peer: str) -> Path:
@@ -290,4 +290,4 @@ def test_unwritable_data_directory_is_reported(file: Path) -> None:
     directory.mkdir(parents=True, mode=0o500)
     problem = problem_of(file)
     assert problem.key == "peers[0].data"
-    assert "may not read and write" in problem.message
+    assert "cannot read and write" in problem.message

@@ -101,7 +101,7 @@ def test_ipv6_address_in_brackets(tmp_path: Path) -> None:
     [
         # --- keys and types
         ("cluster: shop", "cluster: shop\nlimts: {}", 2, "limts", "unknown key `limts`", "did you mean `limits`?"),
-        ("cluster: shop", "cluster: shop\nxyzzy: 1", 2, "xyzzy", "unknown key `xyzzy`", "known here: cluster, peers"),
+        ("cluster: shop", "cluster: shop\nxyzzy: 1", 2, "xyzzy", "unknown key `xyzzy`", "valid keys: cluster, peers"),
         ("    data: data/b", "    data: data/b\n    regoin: x", 11, "peers[1].regoin", "unknown key", "`region`"),
         ("cluster: shop", "cluster: shop\nlimits: {args_byte: 9}", 2, "limits.args_byte", "unknown", "`args_bytes`"),
         ("cluster: shop", "cluster: shop\nsource: x", 2, "source", "unknown key `source`", "remove the line"),
@@ -115,7 +115,7 @@ def test_ipv6_address_in_brackets(tmp_path: Path) -> None:
         ),
         ("cluster: shop\n", "", 1, "cluster", "is missing", "add `cluster: ...`"),
         ("    data: data/b\n", "", 7, "peers[1].data", "is missing", "add `data: ...`"),
-        ("cluster: shop", "cluster: Shop", 1, "cluster", "got 'Shop', expected 1 to 31 of a-z", "write 1 to 31"),
+        ("cluster: shop", "cluster: Shop", 1, "cluster", "got 'Shop', expected 1 to 31 lowercase", "write 1 to 31"),
         ("cluster: shop", 'cluster: "shop\\n"', 1, "cluster", "got 'shop\\n', expected 1 to 31", "write"),
         ("cluster: shop", "cluster:", 1, "cluster", "got nothing, expected", "write"),
         ("cluster: shop", "cluster: shop\nlimits: 5", 2, "limits", "got 5, expected `key: value`", "`args_bytes`"),
@@ -134,7 +134,7 @@ def test_ipv6_address_in_brackets(tmp_path: Path) -> None:
         ("cluster: shop", "cluster: shop\ntimeouts: {stop_s: 1.0e999}", 2, "timeouts.stop_s", "got inf", "seconds"),
         ("cluster: shop", "cluster: shop\ntimeouts: {stop_s: -1}", 2, "timeouts.stop_s", "got -1", "more than 0"),
         ("cluster: shop", "cluster: shop\ninsecure: 1", 2, "insecure", "got 1, expected true or false", "true or"),
-        ("cluster: shop", "cluster: shop\nmodules: x", 2, "modules", "got 'x', expected a list", "one item a line"),
+        ("cluster: shop", "cluster: shop\nmodules: x", 2, "modules", "got 'x', expected a list", "`- item` per line"),
         ("cluster: shop", "cluster: shop\nmodules:\n- ok\n- a b", 4, "modules[1]", "got 'a b'", "shop.handlers"),
         (
             "cluster: shop",
@@ -159,17 +159,17 @@ def test_ipv6_address_in_brackets(tmp_path: Path) -> None:
         ("    data: data/a", '    data: "\\ud800"', 6, "peers[0].data", "expected a path", "write a path"),
         ("127.0.0.1:7101", "127.0.0.1", 4, "peers[0].raft", "got '127.0.0.1', expected host:port", "127.0.0.1:7101"),
         ("127.0.0.1:7101", "127.0.0.1:70000", 4, "peers[0].raft", "expected host:port", "a port from 1 to 65535"),
-        ("127.0.0.1:7101", "0.0.0.0:7101", 4, "peers[0].raft", "at which the other peers reach", "own name or address"),
+        ("127.0.0.1:7101", "0.0.0.0:7101", 4, "peers[0].raft", "wildcard address", "name or IP address"),
         ("  - id: b", "  - just text\n  - id: b", 7, "peers[1]", "got 'just text'", "`id`, `raft`"),
         ("data: data/a", "data: data/a\n    resources: {cpu: -1}", 7, "peers[0].resources.cpu", "'-1'", "write"),
         ("data: data/a", "data: data/a\n    resources: {cpu: 4GiB}", 7, "peers[0].resources.cpu", "'4GiB'", "write"),
         ("data: data/a", "data: data/a\n    resources: {GPU: 1}", 7, "peers[0].resources.GPU", "'GPU'", "a-z"),
-        ("data: data/a", "data: data/a\n    resources: [cpu]", 7, "peers[0].resources", "a list", "name a line"),
+        ("data: data/a", "data: data/a\n    resources: [cpu]", 7, "peers[0].resources", "a list", "entry per line"),
         ("data: data/a", "data: data/a\n    labels: {zone: 1}", 7, "peers[0].labels.zone", "got 1", "quoted"),
         ("data: data/a", "data: data/a\n    cost: -1", 7, "peers[0].cost", "got -1", "a number from 0"),
         # --- conflicts between peers
-        ("id: b", "id: a", 7, "peers[1].id", "got the id a, which is already taken in line 3", "an id of its own"),
-        ("127.0.0.1:8102", "localhost:7101", 9, "peers[1].http", "port 7101, which is already taken in line 4", "own"),
+        ("id: b", "id: a", 7, "peers[1].id", "id a is already used in line 3", "a unique ID"),
+        ("127.0.0.1:8102", "localhost:7101", 9, "peers[1].http", "port 7101 is already used in line 4", "unique"),
         (
             "    data: data/b",
             "    data: data/b\n    bind: 0.0.0.0",
@@ -178,7 +178,7 @@ def test_ipv6_address_in_brackets(tmp_path: Path) -> None:
             "without `tls`",
             "add a `tls`",
         ),
-        ("data: data/b", "data: ./data/c/../a", 10, "peers[1].data", "already taken in line 6", "a folder of its own"),
+        ("data: data/b", "data: ./data/c/../a", 10, "peers[1].data", "already used in line 6", "its own directory"),
         ("id: b", "id: B", 7, "peers[1].id", "got 'B', expected 1 to 31", "write 1 to 31"),
         # --- cross-field checks
         (
@@ -186,7 +186,7 @@ def test_ipv6_address_in_brackets(tmp_path: Path) -> None:
             "cluster: shop\nworkers: {min: 9, max: 3}",
             2,
             "workers.max",
-            "min 9 above max 3",
+            "min (9) is greater than max (3)",
             "at least 9",
         ),
         (
@@ -194,10 +194,17 @@ def test_ipv6_address_in_brackets(tmp_path: Path) -> None:
             "cluster: shop\nworkers: {min: 20, max: 16}",
             2,
             "workers.max",
-            "min 20 above max 16",
+            "min (20) is greater than max (16)",
             "lower `min`",
         ),
-        ("cluster: shop", "cluster: shop\nleader: {regions: [mars]}", 2, "leader.regions", "got 'mars'", "`region` of"),
+        (
+            "cluster: shop",
+            "cluster: shop\nleader: {regions: [mars]}",
+            2,
+            "leader.regions",
+            "region 'mars'",
+            "`region` of",
+        ),
         ("cluster: shop", "cluster: shop\nplacement: {strategy: Best}", 2, "placement.strategy", "got 'Best'", "write"),
         (
             "cluster: shop",
@@ -212,7 +219,7 @@ def test_ipv6_address_in_brackets(tmp_path: Path) -> None:
             "cluster: shop\nplacement: {weights: {capability: 0, performance: 0, availability: 0}}",
             2,
             "placement.weights",
-            "got 0 for all",
+            "all weights are 0",
             "remove",
         ),
         (
@@ -261,7 +268,7 @@ def test_ipv6_address_in_brackets(tmp_path: Path) -> None:
             3,
             "timeouts.election_max_ms",
             "got 600, expected more than election_min_ms (600)",
-            "best to 1200",
+            "raise it to 1200",
         ),
         (
             "cluster: shop",
@@ -277,7 +284,7 @@ def test_ipv6_address_in_brackets(tmp_path: Path) -> None:
             "10.0.0.3:8103",
             13,
             "peers[2].http",
-            "10.0.0.3:8103, which others can reach",
+            "non-loopback address 10.0.0.3:8103",
             "certs create",
         ),
         (
@@ -286,7 +293,7 @@ def test_ipv6_address_in_brackets(tmp_path: Path) -> None:
             12,
             "peers[2].raft",
             "without `tls`",
-            "`insecure: true` is the only way round",
+            "set `insecure: true`",
         ),
         ("cluster: shop", "cluster: shop\ntls: {ca: ca.pem}", 2, "tls.cert", "is missing", "add `cert: ...`"),
         ("cluster: shop", "cluster: shop\ntls:\n  ca: x\n  cert: y", 2, "tls.key", "is missing", "add `key: ...`"),
@@ -381,13 +388,13 @@ def warnings_of(directory: Path, text: str) -> list[ConfigProblem]:
 @pytest.mark.parametrize(
     ("text", "line", "key", "got", "fix"),
     [
-        (VALID[: VALID.index("  - id: c")], 2, "peers", "got 2 peers, an even number", "list 1 or 3"),
-        (VALID[: VALID.index("  - id: b")], 2, "peers", "got one peer", "list three"),
-        (VALID + "insecure: true\n", 15, "insecure", "may do everything", "set up `tls`"),
-        (VALID + "drills: {allowed: true}\n", 15, "drills.allowed", "may freeze that peer", "when drills are over"),
+        (VALID[: VALID.index("  - id: c")], 2, "peers", "2 peers tolerate no more failures", "list 1 or 3"),
+        (VALID[: VALID.index("  - id: b")], 2, "peers", "a single peer", "list three"),
+        (VALID + "insecure: true\n", 15, "insecure", "has full access", "set up `tls`"),
+        (VALID + "drills: {allowed: true}\n", 15, "drills.allowed", "may freeze peers", "when drills are over"),
         (VALID + "builtin_shell: true\n", 15, "builtin_shell", "may run any command", "remove the line"),
-        (VALID + "timeouts: {session_ttl_s: 3}\n", 15, "timeouts.session_ttl_s", "outlast", "raise it"),
-        (VALID + "timeouts: {election_max_ms: 700}\n", 15, "timeouts.election_max_ms", "close to", "best to 1200"),
+        (VALID + "timeouts: {session_ttl_s: 3}\n", 15, "timeouts.session_ttl_s", "may expire", "raise it"),
+        (VALID + "timeouts: {election_max_ms: 700}\n", 15, "timeouts.election_max_ms", "close to", "raise it to 1200"),
     ],
 )
 def test_risky_setting_causes_warning(tmp_path: Path, text: str, line: int, key: str, got: str, fix: str) -> None:

@@ -41,5 +41,5 @@ def test_storage_plugin_persists_wal_across_restart(alone: LiveCluster) -> None:
 
 def test_unknown_storage_plugin_is_rejected(alone: LiveCluster) -> None:
     alone.file.write_text(alone.file.read_text() + "\nstorage: nowhere\n")
-    with pytest.raises(ConfigError, match="expected one of elsewhere"), quorate.Peer(alone.file, "a"):
+    with pytest.raises(ConfigError, match="installed: elsewhere"), quorate.Peer(alone.file, "a"):
         pass

@@ -276,7 +276,7 @@ async def test_pending_bytes_limit_fails_the_disk(threaded: DiskHarness, monkeyp
     threaded.disk.submit(1, [Write("a", 0, bytes(800))])
     threaded.disk.submit(2, [Write("a", 800, bytes(800))])
     await wait_until(lambda: threaded.failures)
-    assert "does not keep up" in str(threaded.failures[0])
+    assert "too slow" in str(threaded.failures[0])
     threaded.files.gate.set()
     threaded.disk.close()
     assert threaded.tickets == []
@@ -307,7 +307,7 @@ async def test_free_bytes_matches_file_system(shell: DiskHarness, tmp_path: Path
 
 
 async def test_directory_lock_is_exclusive(shell: DiskHarness, tmp_path: Path) -> None:
-    with pytest.raises(DirectoryInUseError, match=f"process {os.getpid()}.*folder of its own"):
+    with pytest.raises(DirectoryInUseError, match=f"process {os.getpid()}.*different directory"):
         DiskHarness(tmp_path, RecordingFileSystem(), None)
     await shell.run(Write("a", 0, b"still works"))
     assert shell.disk.read("a") == b"still works"

@@ -94,7 +94,7 @@ def test_shell_reports_output_and_exit_code() -> None:
     result = value_of(run(registry, "builtin.shell", {"command": "echo out; echo err >&2"}))
     assert result == {"code": 0, "stdout": "out\n", "stderr": "err\n"}
     failed = run(registry, "builtin.shell", {"command": "echo why >&2; exit 3"})
-    assert error_type(failed) == "CommandFailed"
+    assert error_type(failed) == "ShellCommandError"
     assert isinstance(failed, Failed)
     assert (failed.error.code, failed.error.message) == ("3", "why\n")
 
@@ -175,8 +175,8 @@ def test_http_sends_request_with_task_id_as_idempotency_key(
 @pytest.mark.parametrize(
     ("path", "error"),
     [
-        ("/v10", "UrlNotAllowed"),
-        ("/", "UrlNotAllowed"),
+        ("/v10", "UrlNotAllowedError"),
+        ("/", "UrlNotAllowedError"),
         ("/v1/../secret", "ValueError"),
         ("/v1/%2e%2e/secret", "ValueError"),
         ("/v1/..%2fsecret", "ValueError"),
@@ -204,10 +204,10 @@ def test_http_rejects_other_origins_and_credentials_in_url(
         "ftp://a/",
     ):
         assert error_type(run(builtin_registry(f"{url}/v1/"), "builtin.http", {"url": other})) in {
-            "UrlNotAllowed",
+            "UrlNotAllowedError",
             "ValueError",
         }
-    assert error_type(run(builtin_registry(), "builtin.http", {"url": f"{url}/v1/"})) == "UrlNotAllowed"
+    assert error_type(run(builtin_registry(), "builtin.http", {"url": f"{url}/v1/"})) == "UrlNotAllowedError"
     assert not server.seen
 
 
@@ -225,7 +225,9 @@ def test_http_fails_on_error_status_and_does_not_follow_redirects(site: tuple[st
 
 def test_http_rejects_oversized_response(site: tuple[str, type[StubHandler]]) -> None:
     url, _ = site
-    assert error_type(run(builtin_registry(f"{url}/"), "builtin.http", {"url": f"{url}/large"})) == "AnswerTooLarge"
+    assert (
+        error_type(run(builtin_registry(f"{url}/"), "builtin.http", {"url": f"{url}/large"})) == "ResponseTooLargeError"
+    )
 
 
 async def test_http_request_is_aborted_on_cancellation(site: tuple[str, type[StubHandler]]) -> None:

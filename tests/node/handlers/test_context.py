@@ -115,7 +115,7 @@ def test_staged_task_can_depend_on_another_staged_task(context: Context) -> None
 
 
 def test_waiting_for_staged_task_raises(context: Context) -> None:
-    with pytest.raises(RuntimeError, match="awaited inside"):
+    with pytest.raises(RuntimeError, match="cannot wait for staged task"):
         context.submit("t.add", a=1).result(timeout=5)
 
 
@@ -151,7 +151,7 @@ def test_submit_rejects_invalid_arguments(context: Context) -> None:
         assert caught.value.field == "args"
     with pytest.raises(InvalidEffectError, match="handler"):
         context.submit("no spaces")
-    with pytest.raises(InvalidEffectError, match="positions or keywords"):
+    with pytest.raises(InvalidEffectError, match="positional or keyword"):
         context.submit("t.add", 1, b=2)
     assert context.staged == ()
 
@@ -161,7 +161,7 @@ def test_total_size_of_staged_tasks_is_limited(context: Context) -> None:
     fit = STAGED_MAX_BYTES // 200_050
     for _ in range(fit):
         context.submit("t.show", value=value)
-    with pytest.raises(InvalidEffectError, match="together"):
+    with pytest.raises(InvalidEffectError, match="in total"):
         context.submit("t.show", value=value)
     assert len(context.staged) == fit
 

@@ -110,7 +110,7 @@ def test_event_count_is_limited(context: Context) -> None:
 def test_total_effect_size_is_limited() -> None:
     context = Context(make_attempt("t.add"), StagingSettings(value_max_bytes=3 * 1024 * 1024))
     context.put("a", "x" * (3 * 1024 * 1024 - 10))
-    with pytest.raises(InvalidEffectError, match="4,194,304 bytes together"):
+    with pytest.raises(InvalidEffectError, match="4,194,304 bytes in total"):
         context.put("b", "x" * (3 * 1024 * 1024 - 10))
 
 

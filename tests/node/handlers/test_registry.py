@@ -89,7 +89,7 @@ def test_missing_or_empty_module_is_rejected(write: Write) -> None:
     registry = HandlerRegistry()
     with pytest.raises(HandlerModuleError, match="no module 'missingx' on the import path"):
         registry.load("missingx.deep")
-    with pytest.raises(HandlerModuleError, match=r"it holds none.*@quorate\.task"):
+    with pytest.raises(HandlerModuleError, match=r"no handlers found.*@quorate\.task"):
         registry.load(empty)
 
 
@@ -112,7 +112,7 @@ def test_process_isolation_requires_importable_handler() -> None:
 def test_undecorated_function_is_rejected() -> None:
     registry = HandlerRegistry()
     with pytest.raises(
-        TypeError, match=r"got <built-in function len>, expected a function under `@quorate.task\(...\)`"
+        TypeError, match=r"got <built-in function len>, expected a function decorated with `@quorate.task\(...\)`"
     ):
         registry.add(len)  # type: ignore[arg-type]  # Deliberately invalid.
     assert not registry.names()

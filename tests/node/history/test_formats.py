@@ -76,6 +76,6 @@ def test_unsupported_format_is_rejected_and_left_unchanged(tmp_path: Path) -> No
     connection.execute(f"PRAGMA user_version = {FORMAT + 1}")
     connection.close()
     before = path.read_bytes()
-    with pytest.raises(HistoryError, match=r"newer version of Quorate .* start that version again; or delete"):
+    with pytest.raises(HistoryError, match=r"unsupported format .* version that wrote it, or delete"):
         open_for_writing(path)
     assert path.read_bytes() == before

@@ -185,7 +185,7 @@ async def test_corrupt_database_is_kept_and_missing_one_is_recreated(shelf: Hist
     shelf.open().close()
     shelf.file.write_bytes(b"this is no database" * 1000)
     before = shelf.file.read_bytes()
-    with pytest.raises(HistoryError, match=rf"{FILE_NAME} is damaged.*delete.*fetches the history from another peer"):
+    with pytest.raises(HistoryError, match=rf"{FILE_NAME} is corrupt.*delete.*fetches the history from another peer"):
         shelf.open()
     assert shelf.file.read_bytes() == before
     for name in os.listdir(shelf.directory):

@@ -60,7 +60,7 @@ def test_private_keys_have_mode_0600(tmp_path: Path) -> None:
 
 def test_create_never_overwrites_files(tmp_path: Path) -> None:
     (tmp_path / "b.key").write_text("precious")
-    with pytest.raises(certs.CertsError, match=r"already holds b\.key.*certs rotate"):
+    with pytest.raises(certs.CertsError, match=r"already contains b\.key.*certs rotate"):
         certs.create(cluster(tmp_path), tmp_path)
     assert contents(tmp_path) == {"b.key": b"precious"}
 
@@ -77,7 +77,7 @@ def test_rotate_replaces_everything_except_ca(tmp_path: Path) -> None:
 def test_rotate_rejects_ca_of_another_cluster(tmp_path: Path) -> None:
     with_certificates(tmp_path, name="mall")
     before = contents(tmp_path)
-    with pytest.raises(certs.CertsError, match="not that of the cluster 'shop'"):
+    with pytest.raises(certs.CertsError, match="does not belong to cluster 'shop'"):
         certs.rotate(cluster(tmp_path), tmp_path)
     assert contents(tmp_path) == before
 
@@ -86,8 +86,8 @@ def test_rotate_rejects_ca_of_another_cluster(tmp_path: Path) -> None:
     ("name", "content", "told"),
     [
         ("ca.key", None, r"ca\.key cannot be read: No such file"),
-        ("ca.key", b"nonsense", "damaged"),
-        ("ca.pem", b"nonsense", "damaged"),
+        ("ca.key", b"nonsense", "corrupt"),
+        ("ca.pem", b"nonsense", "corrupt"),
     ],
 )
 def test_rotate_rejects_missing_or_corrupt_ca(tmp_path: Path, name: str, content: bytes | None, told: str) -> None:
@@ -111,7 +111,7 @@ def test_rotate_rejects_mismatched_ca_key(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("taken", ["ca", "admin"])
 def test_create_rejects_reserved_peer_ids(tmp_path: Path, taken: str) -> None:
-    with pytest.raises(certs.CertsError, match=f"called '{taken}'"):
+    with pytest.raises(certs.CertsError, match=f"peer ID '{taken}'"):
         certs.create(cluster(tmp_path, ids=(taken,)), tmp_path)
     assert contents(tmp_path) == {}
 
@@ -125,7 +125,7 @@ def test_certificate_directory_follows_tls_section(tmp_path: Path) -> None:
     assert certs.certificate_directory(without_tls) == tmp_path / "certs"
     assert config.tls is not None
     other = structs.replace(config, tls=structs.replace(config.tls, key=tmp_path / "else" / "{id}.key"))
-    with pytest.raises(ConfigError, match=r"tls: got ca .*Fix: write ca: DIR/ca\.pem"):
+    with pytest.raises(ConfigError, match=r"tls: unsupported file layout: ca .*Fix: write ca: DIR/ca\.pem"):
         certs.certificate_directory(other)
 
 

@@ -53,7 +53,7 @@ def test_concurrent_token_creation_is_rejected(tmp_path: Path) -> None:
     create(file, "ci")
     before = file.read_bytes()
     (tmp_path / "tokens.yaml.new").touch()
-    with pytest.raises(TokensError, match="somebody else is adding a token"):
+    with pytest.raises(TokensError, match="another process is adding a token"):
         create(file, "other")
     assert file.read_bytes() == before
     assert (tmp_path / "tokens.yaml.new").exists()
@@ -62,11 +62,11 @@ def test_concurrent_token_creation_is_rejected(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("content", "line", "got"),
     [
-        ("ci: quorate_secret-by-mistake\n", 1, "something else than the sha256"),
-        ("# x\nci: 1234\n", 2, "something else than the sha256"),
-        (f"CI: {'a' * 64}\n", 1, "got the name 'CI'"),
+        ("ci: quorate_secret-by-mistake\n", 1, "not a SHA-256 hash"),
+        ("# x\nci: 1234\n", 2, "not a SHA-256 hash"),
+        (f"CI: {'a' * 64}\n", 1, "invalid token name 'CI'"),
         (f"ci: {'a' * 64}\nci: {'b' * 64}\n", 2, "twice"),
-        (f"ci: {'a' * 64}\nme: {'a' * 64}\n", 1, "the same sha256 under two names"),
+        (f"ci: {'a' * 64}\nme: {'a' * 64}\n", 1, "the same token hash"),
         ("- ci\n", 1, "no mapping"),
     ],
 )

@@ -10,7 +10,7 @@ import structlog
 from quorate.node.system.logs import configure_embedded_logging
 configure_embedded_logging()
 log = structlog.get_logger("quorate.peer")
-log.info("serving", took_s=1)
+log.info("serving", duration_s=1)
 log.warning("unreachable", peer="b")
 """
 
@@ -25,7 +25,7 @@ def run_host(setup: str) -> tuple[str, str]:
 def test_embedded_peer_logs_through_standard_logging() -> None:
     assert run_host("") == ("", "unreachable peer=b\n")
     setup = "logging.basicConfig(level=logging.INFO, format='%(name)s %(levelname)s %(message)s')"
-    assert run_host(setup) == ("", "quorate.peer INFO serving took_s=1\nquorate.peer WARNING unreachable peer=b\n")
+    assert run_host(setup) == ("", "quorate.peer INFO serving duration_s=1\nquorate.peer WARNING unreachable peer=b\n")
 
 
 def test_existing_structlog_configuration_is_kept() -> None:

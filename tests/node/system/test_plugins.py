@@ -56,13 +56,13 @@ def test_plugin_kind_can_require_a_method() -> None:
 @pytest.mark.parametrize(
     ("points", "words"),
     [
-        ([point("Mine", "good")], "a name is 1 to 63 of a-z"),
+        ([point("Mine", "good")], "use 1 to 63 lowercase"),
         ([point("spread", "good")], "which is built in"),
         ([point("mine", "good"), point("mine", "another")], "uninstall one of them"),
         ([point("mine", "missing")], "cannot be loaded: AttributeError"),
         ([EntryPoint("mine", "no.such.module:f", STRATEGIES.group)], "cannot be loaded: ModuleNotFoundError"),
-        ([point("mine", "NUMBER")], "is int; a placement strategy is a function"),
-        ([point("mine", "too_few")], "cannot be called with 3 arguments: the task wanted, the candidates, the weights"),
+        ([point("mine", "NUMBER")], "has type int; a placement strategy must be a function"),
+        ([point("mine", "too_few")], "cannot be called with 3 arguments: request, candidates, weights"),
         ([point(f"n{n}", "good") for n in range(101)], "expected at most 100"),
     ],
 )

@@ -141,9 +141,9 @@ async def test_new_connection_replaces_previous_one(ports: dict[str, int]) -> No
         (b"GET /v1/tasks HTTP/1.1\r\nHost: x\r\n\r\n", "http"),
         (bytes(range(256)) * 4096, "garbage"),
         (encode_hello(Hello(1, "other", "", "a", "d", 1, {}, 0)), "wrong_cluster"),
-        (encode_hello(Hello(1, "shop", "", "zed", "d", 1, {}, 0)), "refused"),
+        (encode_hello(Hello(1, "shop", "", "zed", "d", 1, {}, 0)), "rejected"),
         (encode_hello(Hello(1, "shop", "", "a", "d", 1, {}, 0)) + b"\xff" * 100, "bad_frame"),
-        (b"", "silent"),
+        (b"", "handshake_timeout"),
     ],
 )
 async def test_invalid_connections_are_closed_and_counted(ports: dict[str, int], words: bytes, code: str) -> None:
@@ -165,7 +165,7 @@ async def test_on_hello_callback_can_reject_peer(ports: dict[str, int]) -> None:
     a, b = TransportHarness("a", ports), TransportHarness("b", ports)
     b.reject_with = "another founding"
     async with running(a, b):
-        await wait_until(lambda: b.transport.rejections["refused"] >= 2)
+        await wait_until(lambda: b.transport.rejections["rejected"] >= 2)
         assert a.events == b.events == []
 
 
@@ -179,7 +179,7 @@ async def test_peer_connects_during_connection_flood(ports: dict[str, int]) -> N
             await wait_until(lambda: a.sends_to("b") and b.sends_to("a"))
             a.transport.send("b", b"through")
             await wait_until(lambda: b.frames == [("a", b"through")])
-            await wait_until(lambda: b.transport.rejections["crowded_out"] >= 2000 - MAX_PER_PEER_ADDRESS)
+            await wait_until(lambda: b.transport.rejections["evicted"] >= 2000 - MAX_PER_PEER_ADDRESS)
             assert a.events == ["+b"]
         for _, writer in silent:
             writer.close()
@@ -188,7 +188,7 @@ async def test_peer_connects_during_connection_flood(ports: dict[str, int]) -> N
 async def test_port_in_use_is_reported(ports: dict[str, int]) -> None:
     a, second = TransportHarness("a", ports), TransportHarness("a", ports)
     async with running(a):
-        with pytest.raises(OSError, match=rf"cannot listen on 127.0.0.1:{ports['a']}.*another process has it"):
+        with pytest.raises(OSError, match=rf"cannot listen on 127.0.0.1:{ports['a']}.*stop the other process"):
             await second.transport.start()
 
 
@@ -201,7 +201,7 @@ async def test_rejection_is_logged_once_per_address(ports: dict[str, int], capsy
             await read_until_closed(reader)
             writer.close()
         assert b.transport.rejections["http"] == 5
-    assert capsys.readouterr().err.count("transport.refused") == 1
+    assert capsys.readouterr().err.count("transport.rejected") == 1
 
 
 async def test_reset_right_after_connect_fails_handshake(
@@ -218,6 +218,6 @@ async def test_reset_right_after_connect_fails_handshake(
         settings, TransportHarness("a", ports).callbacks, "b", ("127.0.0.1", ports["b"]), None
     )
     await asyncio.get_running_loop().create_connection(lambda: connection, sock=dialled)
-    with pytest.raises(WireError, match="gone as soon as"):
+    with pytest.raises(WireError, match="reset immediately"):
         await asyncio.wait_for(connection.handshake_done, 3)
     assert connection.lost.is_set()

@@ -74,6 +74,8 @@ async def test_plaintext_and_idle_connections_do_not_block_peers(tmp_path: Path,
         silent = [await asyncio.open_connection("127.0.0.1", ports["b"]) for _ in range(300)]
         async with running(a):
             await wait_until(lambda: a.sends_to("b") and b.sends_to("a"))
-            await wait_until(lambda: b.transport.rejections["crowded_out"] + b.transport.rejections["silent"] == 300)
+            await wait_until(
+                lambda: b.transport.rejections["evicted"] + b.transport.rejections["handshake_timeout"] == 300
+            )
         for _, writer in [(reader, plain), *silent]:
             writer.close()

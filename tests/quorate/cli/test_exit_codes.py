@@ -181,7 +181,7 @@ def test_wait_timeout_exits_7(run: Run, cluster: FakeCluster) -> None:
 def test_join_requires_token_and_valid_address(run: Run, tmp_path: Path) -> None:
     assert "member join-token create" in run("peer", "--join", "10.0.0.1:8101").error
     result = run("peer", "--join", "nowhere", "--token", "t", "--dir", str(tmp_path / "new"))
-    assert (result.code, "got 'nowhere', expected the HTTP address" in result.error) == (1, True)
+    assert (result.code, "invalid peer address 'nowhere'" in result.error) == (1, True)
     assert not (tmp_path / "new").exists()
 
 
