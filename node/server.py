@@ -359,13 +359,13 @@ class Node:
     async def stop(self) -> None:
         """Finish or requeue running tasks, close the session, transfer leadership and release all resources."""
         self._stopping = True
-        stop_s = self.config.timeouts.stop_s
+        shutdown_s = self.config.timeouts.shutdown_s
         if not self._failure.done():
             self.peer.replica.stopping = True
-            await self.pool.stop(stop_s * 0.6)
-            await self._close_session(stop_s * 0.3)
+            await self.pool.stop(shutdown_s * 0.6)
+            await self._close_session(shutdown_s * 0.3)
         self._lag.stop()
-        await self.http.stop(stop_s * 0.1)
+        await self.http.stop(shutdown_s * 0.1)
         self.driver.stop()
         await self.transport.close()
         self.history.close()

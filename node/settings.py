@@ -57,9 +57,9 @@ def peer_settings(
         max_skew_ms=int(timeouts.max_skew_s * 1000),
         leadership=LeadershipSettings(
             regions=config.leader.regions,
-            slow_flush_ms=config.leader.slow_disk_ms,
-            loop_lag_ms=config.leader.late_loop_ms,
-            min_tenure_s=config.leader.rest_s,
+            slow_flush_ms=config.leader.max_fsync_ms,
+            loop_lag_ms=config.leader.max_loop_lag_ms,
+            min_tenure_s=config.leader.min_tenure_s,
         ),
         replace_voter_after_s=config.voters.replace_after_s,
         limits=config.replicated_limits,
@@ -75,11 +75,11 @@ def resolve_recoveries(config: ClusterConfig, installed: Mapping[str, RecoverySt
     """Map failure types to their configured recovery plugins. Raises ConfigError if one is not installed."""
     chosen: dict[str, RecoveryStrategy] = {}
     for failure in FAILURE_TYPES:
-        name = getattr(config.failing.recovery, failure)
+        name = getattr(config.failures.recovery, failure)
         if name and name not in installed:
             message = f"unknown recovery plugin {name!r} (installed: {', '.join(installed) or 'none'})"
             fix = "install the plugin, or remove the key to use the built-in behavior"
-            raise ConfigError([config.source.problem(f"failing.recovery.{failure}", message, fix)])
+            raise ConfigError([config.source.problem(f"failures.recovery.{failure}", message, fix)])
         if name:
             chosen[failure] = installed[name]
     return chosen
@@ -87,14 +87,14 @@ def resolve_recoveries(config: ClusterConfig, installed: Mapping[str, RecoverySt
 
 def resolve_policy(config: ClusterConfig, installed: Mapping[str, PriorityPolicy]) -> PriorityPolicy | None:
     """Return the configured priority policy, if any. Raises ConfigError if it is not installed."""
-    if config.policy is None:
+    if config.priority_policy is None:
         return None
-    found = installed.get(config.policy)
+    found = installed.get(config.priority_policy)
     if found is not None:
         return found
-    message = f"unknown priority policy {config.policy!r} (installed: {', '.join(installed) or 'none'})"
+    message = f"unknown priority policy {config.priority_policy!r} (installed: {', '.join(installed) or 'none'})"
     fix = "install the plugin, or remove the key to use the built-in policy"
-    raise ConfigError([config.source.problem("policy", message, fix)])
+    raise ConfigError([config.source.problem("priority_policy", message, fix)])
 
 
 def resolve_placement(config: ClusterConfig, plugins: Mapping[str, Strategy]) -> PlacementPolicy:
@@ -147,7 +147,7 @@ def http_settings(
         placement=peer.placement,
         request_timeout_s=config.timeouts.request_s,
         attempt_timeout_s=config.timeouts.attempt_s,
-        retry=config.failing.retry.rule,
+        retry=config.failures.retry.rule,
         queues=config.queues,
         handlers={declared.name: declared for declared in handlers},
         host_names=frozenset(peer.http.host.lower() for peer in config.peers),
@@ -178,10 +178,10 @@ def staging_settings(config: ClusterConfig) -> StagingSettings:
     return StagingSettings(
         args_max_bytes=config.limits.args_bytes,
         attempt_timeout_ms=round(config.timeouts.attempt_s * 1000),
-        value_max_bytes=config.limits.value_bytes,
+        value_max_bytes=config.limits.kv_value_bytes,
         checkpoint_max_bytes=config.limits.checkpoint_bytes,
         principals=principal_permissions(config),
-        retry=config.failing.retry.rule,
+        retry=config.failures.retry.rule,
         queues=config.queues,
     )
 
@@ -195,6 +195,6 @@ def _to_permissions(principal: PrincipalConfig) -> Permissions:
     return Permissions(
         None if principal.namespaces is None else frozenset(principal.namespaces),
         PERMISSIONS
-        if principal.may is None
-        else frozenset(permission for permission in PERMISSIONS if permission in principal.may),
+        if principal.permissions is None
+        else frozenset(permission for permission in PERMISSIONS if permission in principal.permissions),
     )

@@ -32,9 +32,13 @@ class RetryConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Default retry policy, used when neither the task, its handler nor its namespace sets one."""
 
     max: Retries = 0
+    """Maximum number of retries after handler errors."""
     schedule: tuple[DelaySeconds, ...] = ()
+    """Delay before each retry, in seconds. By default, delays double from 1 second up to 300."""
     preset: Preset = ""
+    """A predefined retry schedule to use instead of `schedule`."""
     on: tuple[ErrorPattern, ...] = ()
+    """Errors to retry, as `Class` or `Class:code`. By default, all errors are retried."""
 
     @property
     def rule(self) -> Retry | None:
@@ -47,43 +51,66 @@ class HandlerBreakerConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=Tr
     """Default circuit breaker for handlers that do not declare their own."""
 
     enabled: bool = False
+    """Whether the circuit breaker is active."""
     failures: Failures = 5
+    """Minimum number of failed attempts in the window for the circuit to open."""
     percent: Percent = 50
+    """Minimum percentage of failed attempts in the window for the circuit to open."""
     window_s: BreakerSeconds = 60.0
+    """Length of the window in which attempts are counted, in seconds."""
     open_s: BreakerSeconds = 30.0
+    """Seconds that the circuit stays open before it allows probe attempts."""
     probes: Probes = 1
+    """Number of successful probe attempts that close the circuit."""
 
 
 class PeerBreakerConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Circuit breaker that stops assigning tasks to a peer where attempts fail more often than on other peers."""
 
     enabled: bool = True
+    """Whether the circuit breaker is active."""
     failures: Failures = DEFAULT_PEER_RULE.failures
+    """Minimum number of failed attempts in the window for the circuit to open."""
     percent: Percent = DEFAULT_PEER_RULE.percent
+    """Minimum percentage of failed attempts in the window for the circuit to open."""
     window_s: BreakerSeconds = DEFAULT_PEER_RULE.window_ms / 1000
+    """Length of the window in which attempts are counted, in seconds."""
     open_s: BreakerSeconds = DEFAULT_PEER_RULE.open_ms / 1000
+    """Seconds that the circuit stays open before it allows probe attempts."""
     probes: Probes = DEFAULT_PEER_RULE.probes
+    """Number of successful probe attempts that close the circuit."""
 
 
 class RecoveryConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Recovery plugin for each failure type. An empty name selects the built-in behavior."""
 
     handler_error: RecoveryName = ""
+    """Plugin for exceptions raised by a handler."""
     timeout: RecoveryName = ""
+    """Plugin for attempts that time out."""
     resources: RecoveryName = ""
+    """Plugin for attempts that run out of resources."""
     peer_lost: RecoveryName = ""
+    """Plugin for attempts lost with their peer. It is called in advance, when the task is submitted."""
     dependency: RecoveryName = ""
+    """Plugin for failed dependencies. It is called in advance, when the task is submitted."""
     poison: RecoveryName = ""
+    """Plugin for tasks that reach `limits.poison_limit`. It is called in advance, when the task is submitted."""
     deadline: RecoveryName = ""
+    """Plugin for missed deadlines. It is called in advance, when the task is submitted."""
 
 
 class FailuresConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Cluster-wide defaults for failure handling."""
 
     retry: RetryConfig = RetryConfig()
+    """Default retry policy."""
     handler_breaker: HandlerBreakerConfig = HandlerBreakerConfig()
+    """Default circuit breaker for each handler."""
     peer_breaker: PeerBreakerConfig = PeerBreakerConfig()
+    """Circuit breaker for each peer."""
     recovery: RecoveryConfig = RecoveryConfig()
+    """Recovery plugins by failure type."""
 
 
 def breaker_rule(config: HandlerBreakerConfig | PeerBreakerConfig) -> BreakerRule | None:

@@ -74,6 +74,7 @@ LabelText = Annotated[
 ]
 Cost = Annotated[float, Meta(ge=0, le=1_000_000_000, description="a number from 0 to 1,000,000,000")]
 Weight = Annotated[float, Meta(ge=0, le=1_000_000, description="a number from 0 to 1,000,000")]
+PluginName = Annotated[str, Meta(pattern=r"^[a-z0-9][a-z0-9._-]{0,62}\Z", description="the name of a plugin")]
 StrategyName = Annotated[
     str,
     Meta(
@@ -112,7 +113,9 @@ class WorkersConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Size of the thread pool that runs handlers. The pool grows and shrinks with the load."""
 
     min: Threads = 2
+    """Minimum number of threads."""
     max: Threads | None = None
+    """Maximum number of threads. Defaults to 8 per CPU and at least 16, limited by the available memory."""
 
     def effective_max(self, host_default: int) -> int:
         return max(self.min, host_default) if self.max is None else self.max
@@ -122,16 +125,27 @@ class PeerConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """One member of the cluster."""
 
     id: Name
+    """Unique peer ID. It is stored in the data directory and cannot change later."""
     raft: Address
+    """Address (`host:port`) that other peers connect to."""
     http: Address
+    """Address (`host:port`) that clients connect to."""
     data: Path
+    """Directory for this peer's write-ahead log, snapshots and task history."""
     bind: BindHost = ""
+    """IP address to listen on, such as 0.0.0.0 in a container. Defaults to the hosts in `raft` and `http`."""
     region: Region = ""
+    """Region name, used for task placement and by `leader.regions`."""
     capabilities: tuple[Identifier, ...] = ()
+    """Free-form tags that tasks can require, such as `gpu`."""
     workers: WorkersConfig | None = None
+    """Overrides the top-level `workers` section for this peer."""
     resources: dict[ResourceName, ResourceAmount] = {}
+    """Amounts of resources that tasks can reserve. `cpu` (cores) and `memory` (bytes) default to the host's."""
     labels: dict[Identifier, LabelText] = {}
+    """Key-value labels that placement constraints can match."""
     cost: Cost = 0.0
+    """Relative cost of running a task on this peer, used by the `cost` strategy."""
 
     def bind_address(self, address: Address) -> Address:
         """Return the local address to listen on for an advertised address."""
@@ -142,37 +156,49 @@ class WeightsConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Relative weights of the components of a peer's placement score."""
 
     capability: Weight = 0.5
+    """Weight of how well the peer matches the task's preferences."""
     performance: Weight = 0.3
+    """Weight of the peer's success rate and speed."""
     availability: Weight = 0.2
+    """Weight of the peer's free capacity."""
 
 
 class PlacementConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Default placement for tasks that do not choose a strategy."""
 
     strategy: StrategyName = "spread"
+    """Default placement strategy."""
     weights: WeightsConfig = WeightsConfig()
+    """Weights of the placement score."""
 
 
 class LeaderConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Conditions for automatic leadership transfer."""
 
     regions: tuple[Identifier, ...] = ()
-    slow_disk_ms: Milliseconds = 100
-    late_loop_ms: Milliseconds = 200
-    rest_s: Annotated[float, Meta(ge=5, le=86_400, description="seconds from 5 to 86,400")] = 30.0
+    """Preferred regions for the leader, best first. By default, the leader can be in any region."""
+    max_fsync_ms: Milliseconds = 100
+    """Sustained fsync latency, in milliseconds, at which leadership moves to a healthier peer."""
+    max_loop_lag_ms: Milliseconds = 200
+    """Sustained event-loop lag, in milliseconds, at which leadership moves to a healthier peer."""
+    min_tenure_s: Annotated[float, Meta(ge=5, le=86_400, description="seconds from 5 to 86,400")] = 30.0
+    """Minimum seconds that a peer leads before it transfers leadership because of its health or region."""
 
 
 class VotersConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Automatic replacement of offline voters."""
 
     replace_after_s: Annotated[float, Meta(ge=0, le=31_536_000, description="seconds, 0 for never")] = 0.0
+    """Seconds after which an offline voter is demoted and a non-voter is promoted. 0 disables this."""
 
 
 class LimitsConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Size and count limits. For limits on replicated state, the leader's values apply to the whole cluster."""
 
     args_bytes: Bytes = 256 * KIB
+    """Maximum size of a task's JSON arguments, in bytes."""
     result_bytes: Bytes = 256 * KIB
+    """Maximum size of a task's JSON result, in bytes."""
     request_bytes: Annotated[
         int,
         Meta(
@@ -181,47 +207,79 @@ class LimitsConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
             description=f"bytes from 1024 to {MAX_FRAME_BYTES // 2:,}",
         ),
     ] = 4 * MIB
+    """Maximum size of an HTTP request body, in bytes. Larger requests get status 413."""
     request_tasks: Annotated[int, Meta(ge=1, le=100_000, description="a whole number from 1 to 100,000")] = 10_000
+    """Maximum number of tasks in one atomic request. Larger requests get status 413."""
     live_tasks: Count = 1_000_000
+    """Maximum number of unfinished tasks. Further submissions get status 429."""
     live_bytes: Bytes = 1024 * MIB
-    value_bytes: Bytes = 256 * KIB
-    value_keys: Count = 100_000
-    values_bytes: Bytes = 256 * MIB
+    """Maximum total bytes of unfinished tasks' arguments and of the results that they depend on."""
+    kv_value_bytes: Bytes = 256 * KIB
+    """Maximum size of one JSON value in the key-value store, in bytes."""
+    kv_keys: Count = 100_000
+    """Maximum number of keys per namespace in the key-value store."""
+    kv_total_bytes: Bytes = 256 * MIB
+    """Maximum total size of the key-value store, in bytes."""
     checkpoint_bytes: Bytes = 256 * KIB
-    checkpoints_kept: Annotated[int, Meta(ge=1, le=100, description="a whole number from 1 to 100")] = 3
-    checkpoints_bytes: Bytes = 256 * MIB
+    """Maximum size of one JSON checkpoint, in bytes."""
+    checkpoints_per_task: Annotated[int, Meta(ge=1, le=100, description="a whole number from 1 to 100")] = 3
+    """Number of recent checkpoints retained for each task."""
+    checkpoint_total_bytes: Bytes = 256 * MIB
+    """Maximum total size of all checkpoints, in bytes. Those of finished tasks are evicted first."""
     poison_limit: Annotated[int, Meta(ge=1, le=1_000, description="a whole number from 1 to 1,000")] = 5
+    """Number of peer failures during a task's attempts after which the task is quarantined."""
     history_rows: Count = 1_000_000
+    """Maximum number of finished tasks to retain. A task's idempotency key expires with it."""
     history_days: Annotated[float, Meta(gt=0, le=3_650, description="days, more than 0 and at most 3,650")] = 7.0
+    """Days for which finished tasks are retained."""
     connections: Annotated[int, Meta(ge=16, le=1_000_000, description="a whole number from 16 to 1,000,000")] = 2_000
+    """Maximum number of open HTTP connections per peer."""
     connections_per_address: Count = 100
+    """Maximum number of HTTP connections from one IP address that have not yet authenticated."""
     pre_auth_s: Annotated[float, Meta(gt=0, le=60, description="seconds, more than 0 and at most 60")] = 5.0
+    """Seconds that a new connection on either port has to authenticate before it is closed."""
     header_bytes: Annotated[int, Meta(ge=KIB, le=MIB, description="bytes from 1024 to 1,048,576")] = 32 * KIB
+    """Maximum size of an HTTP request's headers, in bytes."""
     free_disk_bytes: Annotated[int, Meta(ge=0, le=1 << 50, description="a whole number of bytes")] = 64 * MIB
+    """Minimum free space on the data disk, in bytes. Below it, the peer rejects new tasks."""
 
 
 class TimeoutsConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Raft, session, attempt and request timing."""
 
     heartbeat_ms: Milliseconds = 100
+    """Milliseconds between the leader's heartbeats."""
     election_min_ms: Milliseconds = 600
+    """Minimum election timeout, in milliseconds. It must be longer than three heartbeats."""
     election_max_ms: Milliseconds = 1_200
+    """Maximum election timeout, in milliseconds. Twice the minimum is recommended."""
     session_ttl_s: Seconds = 5.0
+    """Seconds without a keepalive after which a peer's session expires and its tasks are reassigned."""
     session_renew_s: Seconds = 1.0
+    """Seconds between a peer's session keepalives. It must be less than half of `session_ttl_s`."""
     clock_rate_percent: Annotated[float, Meta(gt=0, le=50, description="percent, more than 0 and at most 50")] = 5.0
+    """Maximum drift between the clock rates of two hosts, in percent. Lease safety depends on it."""
     max_skew_s: Seconds = 2.0
+    """Seconds by which a peer's wall clock may differ from the others before it stops leading."""
     attempt_s: SecondsOrNone = 300.0
+    """Default timeout of one task attempt, in seconds. 0 disables it."""
     attempt_grace_s: Seconds = 5.0
+    """Seconds after an attempt's timeout at which the cluster revokes it if its peer has not reported it."""
     request_s: Seconds = 10.0
-    stop_s: Seconds = 10.0
+    """Timeout in seconds for HTTP requests without a `Quorate-Timeout` header."""
+    shutdown_s: Seconds = 10.0
+    """Seconds allowed for a graceful shutdown. Handlers get 60% of it before their tasks are requeued."""
 
 
 class TlsConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Mutual TLS for the Raft and HTTP ports. `quorate certs create` generates the files."""
 
     ca: Path
+    """Path of the CA certificate (PEM)."""
     cert: Path
+    """Path of the peer's certificate (PEM). `{id}` is replaced by the peer ID."""
     key: Path
+    """Path of the peer's unencrypted private key (PEM). `{id}` is replaced by the peer ID."""
 
     def for_peer(self, peer_id: str) -> "TlsConfig":
         """Return a copy with `{id}` replaced by the peer ID."""
@@ -232,48 +290,76 @@ class TokensConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Bearer token authentication for the HTTP API."""
 
     file: Path
+    """Path of the file with the token hashes, which `quorate tokens create` writes."""
 
 
 class PrincipalConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Access rules for one principal (an authenticated caller)."""
 
     namespaces: tuple[Identifier, ...] | None = None
-    may: tuple[PermissionName, ...] | None = None
+    """Namespaces that the principal can access. Defaults to all."""
+    permissions: tuple[PermissionName, ...] | None = None
+    """Permissions that the principal has. Defaults to all."""
 
 
 class DrillsConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Fault injection that `quorate netsim live --cluster` may perform on this cluster. Peers ignore this section."""
 
     allowed: bool = False
-    restarted: bool = False
+    """Allow drills, which submit test tasks and temporarily freeze peers."""
+    auto_restart: bool = False
+    """Declare that a supervisor restarts peers that exit, which allows drills to kill them."""
 
 
 class ClusterConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """The contents of a cluster file. A configuration built in code must be passed through `validate` before use."""
 
     cluster: Name
+    """Cluster name. It is stored in certificates and data directories and cannot change later."""
     peers: tuple[PeerConfig, ...]
+    """The initial members, at most 15. Three peers tolerate one failure, and five tolerate two."""
     modules: tuple[ModuleName, ...] = ()
+    """Modules whose `@quorate.task` functions become handlers. The cluster file's directory is searched first."""
     workers: WorkersConfig = WorkersConfig()
+    """Size of each peer's handler thread pool."""
     placement: PlacementConfig = PlacementConfig()
+    """Default task placement."""
     leader: LeaderConfig = LeaderConfig()
+    """Automatic leadership transfer."""
     voters: VotersConfig = VotersConfig()
-    failing: FailuresConfig = FailuresConfig()
+    """Automatic replacement of offline voters."""
+    failures: FailuresConfig = FailuresConfig()
+    """Default retry policy, circuit breakers and recovery plugins."""
     queues: dict[Identifier, IslandRule] = {}
-    policy: StrategyName | None = None
-    storage: StrategyName | None = None
+    """Default behavior of tasks in a minority partition, by queue name."""
+    priority_policy: PluginName | None = None
+    """Name of a plugin that orders ready tasks. Defaults to the built-in policy."""
+    storage: PluginName | None = None
+    """Name of a plugin that stores the write-ahead log and snapshots. Defaults to the data directory."""
     limits: LimitsConfig = LimitsConfig()
+    """Size and count limits."""
     timeouts: TimeoutsConfig = TimeoutsConfig()
+    """Raft, session, attempt and request timing."""
     tls: TlsConfig | None = None
+    """Mutual TLS. It is required if any address is not a loopback address."""
     tokens: TokensConfig | None = None
+    """Bearer tokens for HTTP clients that have no certificate."""
     insecure: bool = False
+    """Allow non-loopback addresses without TLS. Any host that can reach a peer then has full access."""
     builtin_shell: bool = False
+    """Enable the `builtin.shell` handler, which runs arbitrary commands as the peer's user."""
     http_allow: tuple[UrlPrefix, ...] = ()
-    feature_level: Annotated[Literal["automatic", "by-hand"], Meta(description="`automatic` or `manual`")] = "automatic"
+    """URL prefixes that the `builtin.http` handler may call."""
+    feature_level: Annotated[Literal["automatic", "manual"], Meta(description="`automatic` or `manual`")] = "automatic"
+    """Whether new features activate once all voters are upgraded, or after `quorate cluster level raise`."""
     drills: DrillsConfig = DrillsConfig()
+    """Fault injection allowed on this cluster."""
     principals: dict[Principal, PrincipalConfig] = {}
+    """Access rules by principal. Unlisted principals use the `*` entry, or have full access without one."""
     source: ConfigSource = ConfigSource()
+    """The file and line numbers that this configuration came from. Set by the loader."""
     warnings: tuple[ConfigProblem, ...] = ()
+    """Warnings to log at every start. Set by the loader."""
 
     def peer(self, peer_id: str) -> PeerConfig:
         """Return a peer's entry. Raises KeyError if the ID is not listed."""
@@ -306,15 +392,15 @@ class ClusterConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_
             poison_limit=self.limits.poison_limit,
             history_rows=self.limits.history_rows,
             history_ms=round(self.limits.history_days * 24 * 3600 * 1000),
-            value_bytes=self.limits.value_bytes,
-            value_keys=self.limits.value_keys,
-            values_bytes=self.limits.values_bytes,
+            value_bytes=self.limits.kv_value_bytes,
+            value_keys=self.limits.kv_keys,
+            values_bytes=self.limits.kv_total_bytes,
             checkpoint_bytes=self.limits.checkpoint_bytes,
-            checkpoints_kept=self.limits.checkpoints_kept,
-            checkpoints_bytes=self.limits.checkpoints_bytes,
+            checkpoints_kept=self.limits.checkpoints_per_task,
+            checkpoints_bytes=self.limits.checkpoint_total_bytes,
             attempt_grace_ms=round(self.timeouts.attempt_grace_s * 1000),
-            handler_breaker=breaker_rule(self.failing.handler_breaker),
-            peer_breaker=breaker_rule(self.failing.peer_breaker),
+            handler_breaker=breaker_rule(self.failures.handler_breaker),
+            peer_breaker=breaker_rule(self.failures.peer_breaker),
         )
 
 

@@ -34,10 +34,10 @@ def _check_peer_count(config: ClusterConfig) -> Iterator[ConfigProblem]:
 
 def _check_retry_policy(config: ClusterConfig) -> Iterator[ConfigProblem]:
     try:
-        _ = config.failing.retry.rule
+        _ = config.failures.retry.rule
     except ValueError as error:
         field, _, message = str(error).partition(": ")
-        yield config.source.problem(f"failing.retry.{field}", message, "remove one of the conflicting keys")
+        yield config.source.problem(f"failures.retry.{field}", message, "remove one of the conflicting keys")
 
 
 def _check_unique_ids(config: ClusterConfig) -> Iterator[ConfigProblem]:

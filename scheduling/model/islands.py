@@ -20,9 +20,13 @@ class IslandRule(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown
     """The partition options of a task, handler or queue. None means that an option is unset."""
 
     on_partition: OnPartition | None = None
+    """Whether a task that is running when its peer loses the quorum stops, finishes its attempt or continues."""
     island: Literal["wait", "run"] | None = None
+    """Whether a task submitted in a minority partition waits for a quorum or runs there."""
     on_conflict: OnConflict | None = None
+    """How to choose the result if the task ran on both sides of a partition."""
     merge: Name | None = None
+    """Name of the handler that combines both results if `on_conflict` is `merge`."""
 
 
 EMPTY_ISLAND_RULE = IslandRule()

@@ -204,7 +204,7 @@ def test_drill_freezes_peers_and_leaves_cluster_healthy(drillable: LiveCluster) 
 def test_drill_rejects_forbidden_faults_and_unhealthy_cluster(drillable: LiveCluster) -> None:
     file = str(drillable.file)
     for options, expected in (
-        (["--faults", "kill"], "`drills.restarted: true`"),
+        (["--faults", "kill"], "`drills.auto_restart: true`"),
         (["--faults", "partition"], "not available in a drill"),
         (["--keep", "somewhere"], "a drill starts no peers"),
     ):

@@ -41,7 +41,7 @@ def peers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LiveCluster]:
     """Start a cluster in which only peer b has the handler `mine.special`."""
     directory = tmp_path_factory.mktemp("handlers")
     (directory / "mine.py").write_text(HANDLERS)
-    cluster = LiveCluster(directory, more="modules: [mine]\nlimits: {args_bytes: 10000}\ntimeouts: {stop_s: 3}\n")
+    cluster = LiveCluster(directory, more="modules: [mine]\nlimits: {args_bytes: 10000}\ntimeouts: {shutdown_s: 3}\n")
     cluster.start("a", "c")
     cluster.start("b", env={"ONLY_HERE": "b"})
     try:

@@ -118,9 +118,9 @@ def test_plugins_are_listed_and_validated(tmp_path: Path, monkeypatch: pytest.Mo
     ("key", "named"),
     [
         ("placement.strategy", {"placement": PlacementConfig("nowhere")}),
-        ("policy", {"policy": "nowhere"}),
+        ("priority_policy", {"priority_policy": "nowhere"}),
         ("storage", {"storage": "nowhere"}),
-        ("failing.recovery.peer_lost", {"failing": FailuresConfig(recovery=RecoveryConfig(peer_lost="nowhere"))}),
+        ("failures.recovery.peer_lost", {"failures": FailuresConfig(recovery=RecoveryConfig(peer_lost="nowhere"))}),
     ],
 )
 def test_missing_configured_plugin_is_a_problem(tmp_path: Path, key: str, named: dict[str, object]) -> None:

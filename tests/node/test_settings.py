@@ -35,7 +35,7 @@ from quorate.scheduling.policy.priority import PriorityInputs
 PEER = PeerConfig("a", Address("127.0.0.1", 7101), Address("127.0.0.1", 8101), Path("data"))
 CONFIG = ClusterConfig(cluster="parts", peers=(PEER,))
 
-READ_WHILE_RUNNING = {"result_bytes": "the worker pool", "stop_s": "stopping"}
+READ_WHILE_RUNNING = {"result_bytes": "the worker pool", "shutdown_s": "stopping"}
 """Keys that are read directly at run time and tested with their component."""
 
 
@@ -108,7 +108,7 @@ class LastFirst:
 def test_priority_policy_is_resolved_by_name() -> None:
     installed = {"last-first": LastFirst()}
     assert resolve_policy(CONFIG, installed) is None
-    configured = structs.replace(CONFIG, policy="last-first")
+    configured = structs.replace(CONFIG, priority_policy="last-first")
     assert resolve_policy(configured, installed) is installed["last-first"]
     with pytest.raises(ConfigError, match=r"policy: unknown priority policy 'last-first' \(installed: none\)"):
         resolve_policy(configured, {})

@@ -97,7 +97,7 @@ class PeerSupervisor:
         self._print("Stopping all peers. Press Ctrl-C again to kill them.")
         self._stopping.set()
         with contextlib.suppress(KeyboardInterrupt):
-            if self._processes.terminate_all(self._config.timeouts.stop_s + KILL_AFTER_S):
+            if self._processes.terminate_all(self._config.timeouts.shutdown_s + KILL_AFTER_S):
                 return ExitCode.SUCCESS
         self._print("Killing the peers that did not stop in time. No acknowledged writes are lost.")
         return ExitCode.INTERRUPTED

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 PEERS, SECONDS, RATE, DRILL_RATE = 3, 60.0, 20.0, 5.0
 PARTITION_S = 20.0
 APPLICATION, ORDERS_APPLICATION = "quorate.cli.netsim.live_handlers", "quorate.cli.netsim.live_orders"
-ALLOWED, RESTARTED = "drills.allowed", "drills.restarted"
+ALLOWED, RESTARTED = "drills.allowed", "drills.auto_restart"
 
 
 @click.command(epilog=examples("netsim live --seconds 30 --faults kill,partition"))
@@ -228,11 +228,11 @@ def _allowed_faults(config: ClusterConfig, file: Path, faults: str | None) -> tu
         message = f"Cluster {config.cluster} does not allow drills: {file} does not set `{ALLOWED}: true`."
         hint = "To allow them, add `drills: {allowed: true}` to the file. The cluster was not changed."
         raise CommandError(message, hint, ExitCode.REJECTED)
-    if faults is not None and "kill" in faults.split(",") and not config.drills.restarted:
+    if faults is not None and "kill" in faults.split(",") and not config.drills.auto_restart:
         message = f"A drill cannot kill peers of {config.cluster}: {file} does not set `{RESTARTED}: true`."
         hint = "Set it only if a supervisor restarts killed peers. The cluster was not changed."
         raise CommandError(message, hint, ExitCode.REJECTED)
-    possible = ("freeze", "kill") if config.drills.restarted else ("freeze",)
+    possible = ("freeze", "kill") if config.drills.auto_restart else ("freeze",)
     return _parse_faults(faults, possible, "this fault is not available in a drill")
 
 

@@ -33,7 +33,7 @@ EXAMPLE = Path(__file__).resolve().parents[3] / "cluster.example.yaml"
 def example_keys() -> set[str]:
     """Return all keys in the example, including commented ones, except the sample principal name."""
     keys = re.findall(r"^[ #-]*([a-z_]+):(?!//)", EXAMPLE.read_text("utf-8"), re.MULTILINE)
-    return set(keys) - {"true", "shop"}
+    return set(keys) - {"shop"}
 
 
 def test_example_loads_without_warnings() -> None:
