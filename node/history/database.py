@@ -9,8 +9,6 @@ Invariants:
 import sqlite3
 from pathlib import Path
 
-from quorate.node.history.migrating import migrate
-
 FILE_NAME = "history.sqlite"
 FORMAT = 2
 
@@ -19,7 +17,7 @@ _MIN_SQLITE = (3, 35, 0)  # Required for multiple ON CONFLICT clauses.
 
 _ENVIRONMENT_ERRORS = ("disk I/O", "locked", "readonly", "unable to open", "interrupted", "out of memory")
 
-_ROWS_SCHEMA = """
+_SCHEMA = """
 CREATE TABLE ended (
     end_seq INTEGER PRIMARY KEY,
     id TEXT NOT NULL,
@@ -48,12 +46,10 @@ CREATE INDEX ended_by_error ON ended (error, seq) WHERE error <> '';
 CREATE TABLE label (name TEXT, value TEXT, seq INTEGER, PRIMARY KEY (name, value, seq)) WITHOUT ROWID;
 CREATE INDEX label_by_seq ON label (seq);
 CREATE TRIGGER unlabel AFTER DELETE ON ended WHEN old.labelled BEGIN DELETE FROM label WHERE seq = old.seq; END;
-"""
-"""All columns are derived from `record`. Increase `FORMAT` when the schema changes."""
-_SCHEMA = f"""{_ROWS_SCHEMA}
 CREATE TABLE span (first INTEGER PRIMARY KEY, last INTEGER NOT NULL);
 CREATE TABLE progress (name TEXT PRIMARY KEY, value INTEGER NOT NULL);
 """
+"""The other columns of `ended` are derived from `record`. Increase `FORMAT` when the schema changes."""
 
 
 class HistoryError(Exception):
@@ -92,7 +88,6 @@ def open_for_writing(path: Path) -> sqlite3.Connection:
                 f"BEGIN; {_SCHEMA} PRAGMA application_id = {_APPLICATION_ID}; PRAGMA user_version = {FORMAT}; COMMIT;"
             )
         _check_format(connection, path)
-        migrate(connection, _ROWS_SCHEMA, FORMAT)
     except sqlite3.Error as error:
         connection.close()
         raise translate_error(path, error) from error
@@ -122,8 +117,8 @@ def _connect(path: Path) -> sqlite3.Connection:
 def _check_format(connection: sqlite3.Connection, path: Path) -> None:
     if _query_int(connection, "PRAGMA application_id") != _APPLICATION_ID:
         raise HistoryError(f"{path} is an SQLite database of another program; move it out of the data directory")
-    version = abs(_query_int(connection, "PRAGMA user_version"))
-    if version > FORMAT:
+    version = _query_int(connection, "PRAGMA user_version")
+    if version != FORMAT:
         raise HistoryError(
             f"{path} has unsupported format {version} (expected {FORMAT}); run the Quorate version that "
             f"wrote it, or delete {path.name}, {path.name}-wal and {path.name}-shm to fetch the history "
