@@ -13,12 +13,12 @@ from email.utils import parsedate_to_datetime
 
 import msgspec
 
+from quorate.node.admin.http_client import HttpReply, send_request
 from quorate.node.config import Address, ClusterConfig, PeerConfig
 from quorate.node.config.certificate import CertificateIdentity, UntrustedCertificateError
 from quorate.node.security.tls import ReloadableTls, verify_peer
 
 TIMEOUT_S = 2.0
-MAX_ANSWER_BYTES = 1024 * 1024
 
 
 class ProbeError(Exception):
@@ -88,32 +88,18 @@ def probe_clock(config: ClusterConfig, peer: PeerConfig, credentials: ProbeCrede
         raise ProbeError(f"not checked: {credentials.error}", "run `quorate certs create FILE`")
     sent_at_ms = time.time() * 1000
     try:
-        response, body = _get(peer.http, credentials.http)
-    except (OSError, http.client.HTTPException) as failure:
+        response = send_request(
+            peer.http, credentials.http, "GET", "/v1/cluster?consistency=stale", timeout_s=TIMEOUT_S
+        )
+    except (OSError, http.client.HTTPException, UntrustedCertificateError) as failure:
         raise ProbeError(f"request failed: {failure}", "start the peer, or check its address and firewall") from failure
     half_rtt_ms = (time.time() * 1000 - sent_at_ms) / 2
-    return _parse_offset(response, body, sent_at_ms + half_rtt_ms, half_rtt_ms)
+    return _parse_offset(response, sent_at_ms + half_rtt_ms, half_rtt_ms)
 
 
-def _get(address: Address, context: ssl.SSLContext | None) -> tuple[http.client.HTTPResponse, bytes]:
-    connection = (
-        http.client.HTTPConnection(address.host, address.port, timeout=TIMEOUT_S)
-        if context is None
-        else http.client.HTTPSConnection(address.host, address.port, timeout=TIMEOUT_S, context=context)
-    )
+def _parse_offset(response: HttpReply, local_ms: float, half_rtt_ms: float) -> ClockOffset | None:
     try:
-        connection.request("GET", "/v1/cluster?consistency=stale")
-        response = connection.getresponse()
-        return response, response.read(MAX_ANSWER_BYTES)
-    finally:
-        connection.close()
-
-
-def _parse_offset(
-    response: http.client.HTTPResponse, body: bytes, local_ms: float, half_rtt_ms: float
-) -> ClockOffset | None:
-    try:
-        status = json.loads(body)
+        status = json.loads(response.body)
         remote_ms = float(status["wall_ms"])
     except (ValueError, TypeError, KeyError):
         pass

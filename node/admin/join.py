@@ -7,24 +7,23 @@ Invariants:
 """
 
 import http.client
-import json
 import os
 import secrets
 import socket
 import ssl
 import time
 from collections.abc import Callable, Mapping
-from contextlib import closing
 from pathlib import Path
 from typing import Any, Final
 from urllib.parse import urlsplit
 
 import msgspec
 
+from quorate.node.admin.http_client import send_request
 from quorate.node.admin.join_bundle import CERTIFICATES, TOKENS, JoinBundle
+from quorate.node.config import Address
 from quorate.node.config.certificate import UntrustedCertificateError
 from quorate.node.security import certs
-from quorate.node.security.tls import is_peer_certificate
 
 CLUSTER_FILE: Final = "cluster.yaml"
 JOIN_STATE_FILE: Final = "join.json"
@@ -33,7 +32,6 @@ HTTP_PORT: Final = 8101
 PORTS_TRIED: Final = 100
 REQUEST_TIMEOUT_S: Final = 15.0
 RETRY_INTERVAL_S: Final = 0.5
-MAX_RESPONSE_BYTES: Final = 4 * 1024 * 1024
 WRONG_PORT_HINT: Final = "check that this is the peer's `http` address, not its `raft` address"
 
 
@@ -135,7 +133,7 @@ def _prepare_state(options: JoinOptions) -> JoinState:
     else:
         host = _local_address(options.endpoint)
         raft, http = _free_port(host, RAFT_PORT), _free_port(host, HTTP_PORT)
-        state = JoinState(secrets.token_urlsafe(32), _format_address(host, raft), _format_address(host, http))
+        state = JoinState(secrets.token_urlsafe(32), str(Address(host, raft)), str(Address(host, http)))
     state = JoinState(state.secret, options.raft or state.raft, options.http or state.http, options.id or state.id)
     options.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
     _write_atomically(path, msgspec.json.encode(state), 0o600)
@@ -215,13 +213,10 @@ def _call_peer(
     endpoint: str, tls: ssl.SSLContext | None, method: str, path: str, body: Mapping[str, Any] | None
 ) -> bytes:
     """Send a request and return the body of a 200 response. Raises _RetryableError or JoinError otherwise."""
-    host, port = _parse_endpoint(endpoint)
+    address = Address(*_parse_endpoint(endpoint))
+    headers = {"Content-Type": "application/json", "Quorate-Timeout": "10"} if body is not None else {}
     try:
-        with closing(_connected(host, port, tls)) as connection:
-            headers = {"Content-Type": "application/json", "Quorate-Timeout": "10"} if body is not None else {}
-            connection.request(method, path, None if body is None else json.dumps(body), headers)
-            response = connection.getresponse()
-            content = response.read(MAX_RESPONSE_BYTES)
+        response = send_request(address, tls, method, path, timeout_s=REQUEST_TIMEOUT_S, body=body, headers=headers)
     except UntrustedCertificateError as error:
         raise JoinError(f"{endpoint}: {error}", "Check the address. The token was not sent.") from error
     except (http.client.HTTPException, ssl.SSLError, ConnectionResetError, BrokenPipeError) as failure:
@@ -230,24 +225,11 @@ def _call_peer(
     except OSError as failure:
         raise _RetryableError(str(failure) or type(failure).__name__) from failure
     if response.status == 200:
-        return content
-    reason = _problem_detail(content) or f"HTTP status {response.status}"
+        return response.body
+    reason = _problem_detail(response.body) or f"HTTP status {response.status}"
     if response.status in (429, 503, 504):
         raise _RetryableError(reason)
     raise JoinError(f"{endpoint} rejected the join request: {reason}")
-
-
-def _connected(host: str, port: int, tls: ssl.SSLContext | None) -> http.client.HTTPConnection:
-    """To a peer, if anything about that is to be checked. Raises Untrusted."""
-    if tls is None:
-        return http.client.HTTPConnection(host, port, timeout=REQUEST_TIMEOUT_S)
-    connection = http.client.HTTPSConnection(host, port, timeout=REQUEST_TIMEOUT_S, context=tls)
-    connection.connect()
-    is_peer = tls.verify_mode is ssl.CERT_NONE or is_peer_certificate(connection.sock.getpeercert() or {})
-    if not is_peer:
-        connection.close()
-        raise UntrustedCertificateError("got a certificate that is not a peer's")
-    return connection
 
 
 def _problem_detail(content: bytes) -> str:
@@ -296,10 +278,6 @@ def _free_port(host: str, first: int) -> int:
     raise JoinError(
         f"no port from {first} to {first + PORTS_TRIED - 1} is free", "Set the addresses with --raft and --http."
     )
-
-
-def _format_address(host: str, port: int) -> str:
-    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
 def _write_atomically(path: Path, content: bytes, mode: int) -> None:
