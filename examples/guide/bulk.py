@@ -25,9 +25,9 @@ def run(client: quorate.Client) -> dict[str, Any]:
         "matched": preview.matched,
         "reprioritized": urgent.done,
         "cancelled": cancelled.done,
-        "priorities of what was left": left,
-        "forgotten": purged.done,
-        "still there": len(list(client.tasks(queue="guide"))),
+        "remaining priorities": left,
+        "purged": purged.done,
+        "remaining": len(list(client.tasks(queue="guide"))),
     }
 
 

@@ -20,13 +20,13 @@ def import_rows(rows: int, fail_at: int) -> dict[str, int]:
     """Import rows and save a checkpoint after each one. The first attempt fails partway."""
     context = quorate.current()
     state = context.restored or {"done": 0, "sum": 0}
-    begun_at = state["done"]
-    for row in range(begun_at, rows):
+    started_at = state["done"]
+    for row in range(started_at, rows):
         if row == fail_at and context.attempt == 1:
-            raise ConnectionError("the source went away")
+            raise ConnectionError("lost the connection to the source")
         state = {"done": row + 1, "sum": state["sum"] + row}
         context.checkpoint(state)
-    return {"begun_at": begun_at, "sum": state["sum"]}
+    return {"started_at": started_at, "sum": state["sum"]}
 
 
 HANDLERS = (import_rows,)
@@ -41,9 +41,9 @@ def run(client: quorate.Client) -> dict[str, Any]:
     client.restore(once.id, saved[-1].checkpoint)
     client.retry(once.id)
     return {
-        "went on": first,
+        "resumed": first,
         "saved": [item.state["done"] for item in saved],
-        "sent back": client.handle(once.token).result(timeout=30),
+        "restored": client.handle(once.token).result(timeout=30),
     }
 
 

@@ -1,8 +1,8 @@
-# One peer, for the programs of the guide that bring their own handlers (docs/guide/README.md):
+# A single-peer cluster for the guide's examples, which embed the peer:
 #
 #   python -m examples.guide.failures examples/guide/cluster.yaml a
 #
-# A real cluster has three peers: cluster.example.yaml.
+# For a cluster of three peers, see cluster.example.yaml.
 cluster: guide
 peers:
   - id: a

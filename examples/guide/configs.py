@@ -22,7 +22,7 @@ def out_of_range(client: quorate.Client) -> str:
         client.configs.put("nightly", retries=11)
     except quorate.RequestRejectedError as error:
         return str(error)
-    return "taken"
+    return "accepted"
 
 
 def run(client: quorate.Client) -> dict[str, Any]:

@@ -33,8 +33,8 @@ def run(client: quorate.Client) -> dict[str, Any]:
     given_up = client.options(total_timeout=2).submit(patient)
     cancelled, failed = late.exception(timeout=30), given_up.exception(timeout=30)
     return {
-        "at its deadline": (type(cancelled).__name__, late.info().reason),
-        "in total": (type(failed).__name__, (given_up.info().error or {})["type"]),
+        "deadline": (type(cancelled).__name__, late.info().reason),
+        "total timeout": (type(failed).__name__, (given_up.info().error or {})["type"]),
         "escalated": urgent.info().priority,
     }
 

@@ -31,12 +31,12 @@ def ship(order: str) -> str:
     raise quorate.Fail(f"{order} has no address", code="ADDRESS")
 
 
-@quorate.task("guide.tell-customer")
-def tell_customer(order: str) -> str:
+@quorate.task("guide.notify-customer")
+def notify_customer(order: str) -> str:
     """Handle the failure of another task. The error is available in the context."""
     failure = quorate.current().failure
     assert failure is not None
-    return f"told the customer of {order}: {failure.message} ({failure.code})"
+    return f"notified the customer of {order}: {failure.message} ({failure.code})"
 
 
 @quorate.task("guide.watch")
@@ -48,13 +48,13 @@ def watch() -> str:
     return f"seen at attempt {context.attempt}"
 
 
-HANDLERS = (charge, ship, tell_customer, watch)
+HANDLERS = (charge, ship, notify_customer, watch)
 
 
 def run(client: quorate.Client) -> list[Any]:
     """Run each handler and return the outcomes."""
     paid = client.submit(charge, "o-1").result(timeout=30)
-    shipped = client.submit(ship.options(on_failure=tell_customer.request("o-1")), "o-1")
+    shipped = client.submit(ship.options(on_failure=notify_customer.request("o-1")), "o-1")
     shipped.exception(timeout=30)
     failed = shipped.info()
     seen = client.submit(watch).result(timeout=30)

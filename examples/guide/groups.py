@@ -38,7 +38,7 @@ def refund(order: str, payment: str | None) -> str:
 
 @quorate.task("groups.ship")
 def ship(order: str) -> None:
-    raise RuntimeError(f"nobody can reach the warehouse for {order}")
+    raise RuntimeError(f"cannot reach the warehouse for {order}")
 
 
 @quorate.task("groups.split")
@@ -110,12 +110,12 @@ HANDLERS: list[TaskFunction[..., Any]] = [fetch, total, sum_up, charge, refund, 
 def main() -> None:
     file, peer_id = sys.argv[1:]
     with quorate.Peer(file, peer_id, HANDLERS) as peer, quorate.Client([peer.url]) as client:
-        print("in turn:", sequential_steps(client))
+        print("sequential:", sequential_steps(client))
         print("pipeline:", pipeline(client))
         print("map and reduce:", map_and_reduce(client))
         print("worker pool:", pool_of_workers(client))
         print("saga:", order_saga(client, "o-1").outcome)
-        print("grown to:", open_group(client).members)
+        print("open group size:", open_group(client).members)
 
 
 if __name__ == "__main__":

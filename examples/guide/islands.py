@@ -45,7 +45,7 @@ def run(client: quorate.Client) -> dict[str, Any]:
         client.outbox.put(book.options(island="run").request("12"))
     except quorate.RequestRejectedError as error:
         results["refused"] = error.field
-    return {**results, "cut off together with": client.island}
+    return {**results, "island peers": client.island}
 
 
 def main() -> None:

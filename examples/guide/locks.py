@@ -65,10 +65,10 @@ def run(client: quorate.Client, ledger: Path) -> dict[str, Any]:
         fences = list(pool.map(deposit, [1, 2, 3, 4]))
     return {
         "balance": balance(ledger),
-        "with the first fence again": add(ledger, 100, min(fences)),
-        "while somebody holds the books": while_locked(client, lambda: client.run(close_books, "monday")),
+        "stale token accepted": add(ledger, 100, min(fences)),
+        "while locked": while_locked(client, lambda: client.run(close_books, "monday")),
         "later": client.run(close_books, "monday"),
-        "a third of two permits": exceed_permits(client),
+        "third permit": exceed_permits(client),
         "leader": elect_leader(client),
     }
 

@@ -20,7 +20,7 @@ def assign_shards(client: quorate.Client, names: Sequence[str]) -> dict[str, lis
     found: dict[str, list[str]] = {name: [] for name in names}
     for shard in SHARDS:
         member = quorate.owner_of(shard, members)
-        assert member is not None, "somebody is there"
+        assert member is not None, "the group has members"
         found[member.owner].append(shard)
     for grant in joined:
         grant.release()
@@ -42,7 +42,7 @@ def run(client: quorate.Client) -> dict[str, float]:
     return {
         "stayed": stayed,
         "moved to the third": len(three["w3"]),
-        "seconds for 15 deeds": time_rate_limited_calls(client, 15),
+        "seconds for 15 permits": time_rate_limited_calls(client, 15),
     }
 
 

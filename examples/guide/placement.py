@@ -22,7 +22,7 @@ def run(client: quorate.Client) -> dict[str, Any]:
     return {
         "regions": sorted({region_of(client, handle.future().result().peer) for handle in constrained}),
         "licences held by": sorted({handle.future().result().peer for handle in licensed}),
-        "rather in": region_of(client, preferred.future().result().peer),
+        "preferred region": region_of(client, preferred.future().result().peer),
         "reason": reason,
         "lacking": {peer["peer"]: peer["missing"] for peer in unsuitable},
     }

@@ -16,7 +16,7 @@ def reach(namespace: str) -> str:
         quorate.current().put("note", "hello", namespace=namespace)
     except ValueError as error:
         return str(error)
-    return "kept"
+    return "stored"
 
 
 HANDLERS = (reach,)

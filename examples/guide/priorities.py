@@ -11,7 +11,7 @@ import quorate
 
 def start_order(client: quorate.Client) -> list[str]:
     """Return the reason the tasks waited, followed by the order in which they started."""
-    client.pause("queue", "default/door", reason="until all stand there")
+    client.pause("queue", "default/door", reason="wait until all tasks are queued")
     plain = client.submit_task({"handler": "builtin.echo", "args": ["plain"], "queue": "door"})
     urgent = client.submit_task({"handler": "builtin.echo", "args": ["urgent"], "queue": "door", "priority": 50})
     needed = client.submit_task({"handler": "builtin.echo", "args": ["needed"], "queue": "door"})
@@ -49,7 +49,7 @@ def exceed_quota(client: quorate.Client) -> str:
             impatient.submit_task({"handler": "builtin.noop", "namespace": "guest"})
         except quorate.RequestRejectedError as error:
             return str(error)
-    return "taken"
+    return "accepted"
 
 
 def run(client: quorate.Client) -> dict[str, Any]:

@@ -22,7 +22,7 @@ def price_2(item: str) -> str:
 
 @quorate.task("guide.price", version="3")
 def price_3(item: str) -> str:
-    raise ValueError(f"nobody has tried this one before, and surely not with {item}")
+    raise ValueError(f"this broken version cannot price {item}")
 
 
 HANDLERS = (price, price_2, price_3)

@@ -33,7 +33,7 @@ def run(client: quorate.Client) -> dict[str, Any]:
     client.schedules.remove("often")
     return {
         "every night at": sorted({item.local[11:16] for item in upcoming}),
-        "odd nights": [item.note for item in upcoming if item.note],
+        "daylight-saving changes": [item.note for item in upcoming if item.note],
         "triggered": done,
         "fired": paused.fired >= 2,
         "paused": (paused.paused, paused.next),

@@ -19,7 +19,7 @@ def deposit(account: str, cents: int) -> int:
     context.submit("builtin.echo", text=f"{account} has {new} cents")
     context.event("deposited", {"cents": cents})
     if cents < 0:
-        raise ValueError("nobody deposits less than nothing")
+        raise ValueError("a deposit cannot be negative")
     return new
 
 

@@ -19,13 +19,23 @@ from examples.orders.generator import generate
 from examples.orders.order import Order, read_ndjson, write_ndjson
 from examples.orders.retail import read_retail
 
+INTRODUCTION = """\
+[bold]Quorate demo: order processing on three peers[/]
+
+Each sale is a saga of three tasks: pay, reserve stock and ship. If a step
+fails permanently, the earlier steps are undone. The demo injects three faults:
+
+  1. The payment gateway goes down.
+  2. The leader is killed.
+  3. Another peer is frozen until its lease expires.
+
+A final audit compares the orders with the payment, stock and shipping records.
+"""
 MIN_ORDERS = 300
 """With fewer orders, the work would finish before a fault could interrupt it."""
 
 
-@click.command(
-    help="Orders through three peers, with the leader killed and another peer frozen; then the books are checked."
-)
+@click.command(help="Process orders on three peers, kill the leader, freeze another peer, and audit the results.")
 @click.option(
     "--orders",
     "count",
@@ -33,14 +43,14 @@ MIN_ORDERS = 300
     default=5_000,
     show_default=True,
     envvar="ORDERS",
-    help="How many to generate.",
+    help="Number of orders to generate.",
 )
 @click.option(
     "--input",
     "source",
     type=click.Path(path_type=Path, exists=True, dir_okay=False),
     envvar="INPUT",
-    help='Instead: orders as NDJSON, or the UCI "Online Retail" CSV, per item or per invoice.',
+    help="Read orders from an NDJSON file or from the UCI Online Retail CSV file instead.",
 )
 @click.option(
     "--seed",
@@ -48,36 +58,36 @@ MIN_ORDERS = 300
     default=2011,
     show_default=True,
     envvar="SEED",
-    help="Of the orders and of the gateway's faults.",
+    help="Seed for the orders and the gateway's faults.",
 )
-@click.option("--no-key-check", is_flag=True, help="The gateway ignores idempotency keys: the books must fail.")
+@click.option("--no-key-check", is_flag=True, help="Ignore idempotency keys in the gateway, which fails the audit.")
 @click.option(
-    "--data-folder",
+    "--data-dir",
     type=click.Path(path_type=Path, file_okay=False),
-    help="Where everything is written; empty or new. Default: a temporary folder.",
+    help="New or empty directory for data and logs (default: a temporary directory).",
 )
-@click.option("--keep", is_flag=True, help="Leave the folder behind also when all is well.")
-def main(count: int, source: Path | None, seed: int, no_key_check: bool, data_folder: Path | None, keep: bool) -> None:
+@click.option("--keep", is_flag=True, help="Keep the data directory after a successful run.")
+def main(count: int, source: Path | None, seed: int, no_key_check: bool, data_dir: Path | None, keep: bool) -> None:
     # Treat SIGTERM like Ctrl-C, so that child processes are stopped first.
     signal.signal(signal.SIGTERM, lambda *_: signal.raise_signal(signal.SIGINT))
     console = Console()
-    directory = _prepare_directory(data_folder)
+    directory = _prepare_directory(data_dir)
     try:
         submissions = _load_orders(console, source, count, seed)
         (directory / "orders.ndjson").write_bytes(b"".join(write_ndjson(submissions)))
         result = _run_demo(console, submissions, directory, seed, key_check=not no_key_check)
     except KeyboardInterrupt:
-        console.print(f"\nStopped before the end, and with it every peer. What was written is in {directory}")
+        console.print(f"\nThe demo was interrupted, and all peers were stopped. Data and logs are in {directory}")
         sys.exit(130)
     except (DemoError, ValueError, OSError) as error:
         console.print(f"[bold red]The demo failed:[/] {error}", highlight=False)
-        console.print(f"Everything that was written is in {directory}", highlight=False)
+        console.print(f"Data and logs are in {directory}", highlight=False)
         sys.exit(1)
-    print_results(console, result.findings)
-    ok = all(check.ok for check in result.findings)
+    print_results(console, result.checks)
+    ok = all(check.ok for check in result.checks)
     console.print(_summary(result), highlight=False)
     if keep or not ok:
-        console.print(f"Ledger, shelves, parcels, attempts and logs are in {directory}", highlight=False)
+        console.print(f"Data and logs are in {directory}", highlight=False)
     else:
         shutil.rmtree(directory)
     sys.exit(0 if ok else 1)
@@ -88,7 +98,7 @@ def _prepare_directory(requested: Path | None) -> Path:
         return Path(tempfile.mkdtemp(prefix="quorate-orders-"))
     requested.mkdir(parents=True, exist_ok=True)
     if any(requested.iterdir()):
-        raise click.BadParameter(f"{requested} is not empty; the demo starts from nothing", param_hint="--data-folder")
+        raise click.BadParameter(f"{requested} is not empty; choose a new or empty directory", param_hint="--data-dir")
     return requested.resolve()
 
 
@@ -101,7 +111,7 @@ def _load_orders(console: Console, source: Path | None, count: int, seed: int) -
     submissions, anomalies = read_retail(source)
     print_anomalies(console, anomalies)
     if not submissions:
-        raise ValueError(f"{source}: no orders in it")
+        raise ValueError(f"{source} contains no orders")
     return submissions
 
 
@@ -109,16 +119,13 @@ def _run_demo(console: Console, submissions: list[Order], directory: Path, seed:
     orders = {order.number: order for order in submissions}
     steps = sum(expectation_of(order, obstacle_of(seed, order)).attempted for order in orders.values())
     vips = sum(order.vip for order in orders.values())
+    console.print(INTRODUCTION, highlight=False)
     console.print(
-        f"{len(orders):,} orders ({vips:,} of VIPs, {len(submissions) - len(orders):,} submitted again), "
-        f"{steps:,} steps" + ("" if key_check else "; the gateway does not look at idempotency keys"),
-        highlight=False,
-    )
-    console.print(
-        "A sale is a saga of steps (pay, reserve, ship), and each step is a task; what cannot be sent is undone. "
-        "Three equal peers share them. First the payment gateway is down for a while, at a third of the orders the "
-        "peer that leads is killed (kill -9), at half of them another is frozen (SIGSTOP). Then the books are checked "
-        "against records that the cluster does not keep.",
+        (
+            f"Workload: {len(orders):,} orders ({vips:,} VIP), {len(submissions) - len(orders):,} duplicate "
+            f"submissions, {steps:,} tasks to run"
+        )
+        + ("" if key_check else "; the gateway ignores idempotency keys"),
         highlight=False,
     )
     display = open_display(console, len(orders), steps)
@@ -139,15 +146,15 @@ def _first_error(group: BaseExceptionGroup[BaseException]) -> BaseException:
 
 
 def _summary(result: DemoResult) -> str:
-    failed = [check.name for check in result.findings if not check.ok]
+    failed = [check.name for check in result.checks if not check.ok]
     rate = result.steps / result.seconds
-    return f"{result.steps:,} steps in {result.seconds:.1f} s ({rate:,.0f} a second). " + _verdict(failed)
+    return f"Processed {result.steps:,} tasks in {result.seconds:.1f} s ({rate:,.0f} per second).\n" + _verdict(failed)
 
 
 def _verdict(failed: list[str]) -> str:
     if failed:
-        return f"The books do NOT balance: {', '.join(failed)}."
-    return "The books balance."
+        return f"The audit FAILED: {', '.join(failed)}."
+    return "The books balance. No order was lost, charged twice or left half done."
 
 
 if __name__ == "__main__":

@@ -4,7 +4,7 @@ A handler can run more than once, so each one is idempotent and keeps no state i
 idempotency key. The warehouse and the carrier deduplicate by order number and reject stale fencing tokens. A
 compensation works even if its step had no effect, and it blocks late attempts of that step.
 
-The `because` argument is the ID of the record that the previous step created, such as a receipt. A compensation
+The `previous_id` argument is the ID of the record that the previous step created, such as a receipt. A compensation
 receives the record ID of the step that it undoes, or None if that step returned no result.
 """
 
@@ -32,74 +32,76 @@ REFUNDS = quorate.Breaker(failures=2, percent=50, window_ms=1_000, open_ms=1_000
 def pay(order: str, cents: int) -> dict[str, str]:
     """Charge the customer."""
     with _attempt(Step.PAY, order):
-        return {"told": request_payment(open_shop().gateway, "/charges", order, cents, because="")}
+        return {"record_id": request_payment(open_shop().gateway, "/charges", order, cents, previous_id="")}
 
 
 @quorate.task("orders.void", breaker=REFUNDS)
-def void(order: str, cents: int, because: str | None) -> dict[str, str]:
+def void(order: str, cents: int, previous_id: str | None) -> dict[str, str]:
     """Compensate `pay`: refund any charge and block later ones."""
     with _attempt(Step.VOID, order):
-        return {"told": request_payment(open_shop().gateway, "/voids", order, cents, because or "")}
+        return {"record_id": request_payment(open_shop().gateway, "/voids", order, cents, previous_id or "")}
 
 
 @quorate.task("orders.reserve")
-def reserve(order: str, warehouse: str, quantity: int, because: str) -> dict[str, str]:
+def reserve(order: str, warehouse: str, quantity: int, previous_id: str) -> dict[str, str]:
     """Take the goods off the shelf."""
-    return _move(Step.RESERVE, order, warehouse, -quantity, because)
+    return _move(Step.RESERVE, order, warehouse, -quantity, previous_id)
 
 
 @quorate.task("orders.put_back")
-def put_back(order: str, warehouse: str, quantity: int, because: str | None) -> dict[str, str]:
+def put_back(order: str, warehouse: str, quantity: int, previous_id: str | None) -> dict[str, str]:
     """Compensate `reserve`: return the goods to stock. This step does not need a robot."""
     with _attempt(Step.PUT_BACK, order) as fence:
         record_id = open_shop().inventory.undo(
-            Step.PUT_BACK, Step.RESERVE, order, warehouse, quantity, because or "", fence
+            Step.PUT_BACK, Step.RESERVE, order, warehouse, quantity, previous_id or "", fence
         )
-        return {"told": record_id}
+        return {"record_id": record_id}
 
 
 @quorate.task("orders.ship")
-def ship(order: str, country: str, because: str) -> dict[str, str]:
+def ship(order: str, country: str, previous_id: str) -> dict[str, str]:
     """Send the parcel to the customer."""
-    return _send(Step.SHIP, order, country, because)
+    return _send(Step.SHIP, order, country, previous_id)
 
 
 @quorate.task("orders.sign")
-def sign(order: str, country: str, because: str) -> dict[str, str]:
+def sign(order: str, country: str, previous_id: str) -> dict[str, str]:
     """Get the customer's signature for an expensive parcel."""
-    return _send(Step.SIGN, order, country, because)
+    return _send(Step.SIGN, order, country, previous_id)
 
 
 @quorate.task("orders.recall")
-def recall(order: str, country: str, because: str | None) -> dict[str, str]:
+def recall(order: str, country: str, previous_id: str | None) -> dict[str, str]:
     """Compensate `ship`: recall the parcel."""
     with _attempt(Step.RECALL, order) as fence:
-        return {"told": open_shop().shipping.undo(Step.RECALL, Step.SHIP, order, country, because or "", fence)}
+        return {
+            "record_id": open_shop().shipping.undo(Step.RECALL, Step.SHIP, order, country, previous_id or "", fence)
+        }
 
 
 @quorate.task("orders.collect")
 def collect(order: str, country: str) -> dict[str, str]:
     """Collect the goods of a cancelled order from the customer."""
-    return _send(Step.COLLECT, order, country, because="")
+    return _send(Step.COLLECT, order, country, previous_id="")
 
 
 @quorate.task("orders.restock")
-def restock(order: str, warehouse: str, quantity: int, because: str) -> dict[str, str]:
+def restock(order: str, warehouse: str, quantity: int, previous_id: str) -> dict[str, str]:
     """Add returned goods to the stock."""
-    return _move(Step.RESTOCK, order, warehouse, quantity, because)
+    return _move(Step.RESTOCK, order, warehouse, quantity, previous_id)
 
 
 @quorate.task("orders.refund", breaker=REFUNDS)
-def refund(order: str, cents: int, because: str) -> dict[str, str]:
+def refund(order: str, cents: int, previous_id: str) -> dict[str, str]:
     """Refund a cancelled order."""
     with _attempt(Step.REFUND, order):
-        return {"told": request_payment(open_shop().gateway, "/refunds", order, cents, because)}
+        return {"record_id": request_payment(open_shop().gateway, "/refunds", order, cents, previous_id)}
 
 
 @quorate.task("orders.write_off")
 def write_off(order: str, warehouse: str, quantity: int) -> dict[str, str]:
     """Take lost or damaged goods off the shelf."""
-    return _move(Step.WRITE_OFF, order, warehouse, -quantity, because="")
+    return _move(Step.WRITE_OFF, order, warehouse, -quantity, previous_id="")
 
 
 @quorate.task("orders.report")
@@ -123,16 +125,16 @@ def add_up(results: list[Sales]) -> Sales:
     return add(results)
 
 
-def _move(step: Step, order: str, warehouse: str, change: int, because: str) -> dict[str, str]:
+def _move(step: Step, order: str, warehouse: str, change: int, previous_id: str) -> dict[str, str]:
     with _attempt(step, order) as fence:
         time.sleep(PICKING_S)
-        return {"told": open_shop().inventory.move(step, order, warehouse, change, because, fence)}
+        return {"record_id": open_shop().inventory.move(step, order, warehouse, change, previous_id, fence)}
 
 
-def _send(step: Step, order: str, country: str, because: str) -> dict[str, str]:
+def _send(step: Step, order: str, country: str, previous_id: str) -> dict[str, str]:
     with _attempt(step, order) as fence:
         time.sleep(LABEL_S)
-        return {"told": open_shop().shipping.send(step, order, country, because, fence)}
+        return {"record_id": open_shop().shipping.send(step, order, country, previous_id, fence)}
 
 
 @contextmanager

@@ -64,12 +64,11 @@ class Order(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=False):
             raise ValueError(f"order number {self.number!r}: expected 1 to 64 letters, digits, `.`, `_` and `-`")
         if self.quantity <= 0:
             raise ValueError(
-                f"order {self.number}: quantity is {self.quantity}, expected 1 or more: `kind` says which way they go"
+                f"order {self.number}: quantity is {self.quantity}, expected 1 or more; use `kind` for returns"
             )
         if self.amount_cents < 0:
             raise ValueError(
-                f"order {self.number}: amount_cents is {self.amount_cents}, "
-                "expected 0 or more: `kind` says which way it goes"
+                f"order {self.number}: amount_cents is {self.amount_cents}, expected 0 or more; use `kind` for refunds"
             )
 
 
@@ -107,4 +106,4 @@ def read_ndjson(lines: Iterable[bytes]) -> Iterator[Order]:
         try:
             yield decoder.decode(line)
         except (msgspec.DecodeError, ValueError) as error:
-            raise ValueError(f"line {number} is no order: {error}") from error
+            raise ValueError(f"line {number} is not a valid order: {error}") from error

@@ -45,7 +45,7 @@ class Anomalies:
     def describe(self) -> list[tuple[str, int, str]]:
         """Return an (anomaly, count, handling) tuple for each row of the report."""
         return [
-            ("rows read", self.rows, "as the file has them"),
+            ("rows read", self.rows, "total"),
             (
                 "rows with a C number",
                 self.cancelled_rows,
@@ -54,20 +54,19 @@ class Anomalies:
             (
                 "invoices listed twice",
                 self.listed_twice,
-                "one invoice over the turn of a minute: parts added, submitted twice under one key",
+                "split at a minute boundary: merged, then submitted twice with one key",
             ),
-            ("rows that repeat a row", self.identical_rows, "counted once in the order, submitted again under its key"),
-            ("item lines that repeat a line", self.identical_items, "kept: the same thing scanned twice"),
+            ("duplicate rows", self.identical_rows, "counted once in the order, submitted again under its key"),
+            ("duplicate item lines", self.identical_items, "kept: the same item was scanned twice"),
             (
                 "rows without a customer",
                 self.blank_rows,
-                f"{self.without_customer:,} orders served as bought without an account, never VIP",
+                f"{self.without_customer:,} guest orders, never VIP",
             ),
             (
                 "rows with a zero price",
                 self.zero_price_rows,
-                f"{self.free_of_charge:,} orders free of charge (the gateway must not hear of them),"
-                f" {self.write_offs:,} write-offs",
+                (f"{self.free_of_charge:,} free orders without a payment step, {self.write_offs:,} write-offs"),
             ),
             ("write-offs (negative, zero price)", self.write_offs, "taken off the shelf, not paid, not shipped"),
             (
@@ -75,9 +74,9 @@ class Anomalies:
                 self.american_dates,
                 "read as month first, with or without leading zeros",
             ),
-            ("bookkeeping (A numbers: bad debt)", self.bookkeeping, "set aside: no goods, no order"),
-            ("contradictory invoices", self.contradictory, "set aside: sign, number and price do not fit together"),
-            ("unreadable rows", self.unreadable, "set aside: " + ("; ".join(self.unreadable_examples) or "none")),
+            ("bookkeeping (A numbers: bad debt)", self.bookkeeping, "skipped: not an order"),
+            ("contradictory invoices", self.contradictory, "skipped: number, quantity and price are inconsistent"),
+            ("unreadable rows", self.unreadable, "skipped: " + ("; ".join(self.unreadable_examples) or "none")),
         ]
 
 
@@ -148,7 +147,7 @@ def _rows(table: "csv.DictReader[str]", anomalies: Anomalies) -> Iterator[_Row]:
 
 def _reason(error: Exception) -> str:
     # The message of a Decimal error is an unreadable list of signal classes.
-    return "UnitPrice is no number" if isinstance(error, InvalidOperation) else str(error)
+    return "UnitPrice is not a number" if isinstance(error, InvalidOperation) else str(error)
 
 
 def _row(record: dict[str, Any], anomalies: Anomalies) -> _Row:

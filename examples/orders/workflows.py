@@ -53,7 +53,7 @@ def saga_of(order: Order) -> dict[str, Any]:
     for step in steps_of(order):
         task = _task(step, order, before) | {"ref": str(step)}
         if step in COMPENSATIONS:
-            args = _args(step, order) | {"because": {"$result": str(step), "path": "told"}}
+            args = _args(step, order) | {"previous_id": {"$result": str(step), "path": "record_id"}}
             task["compensate"] = {"handler": f"orders.{COMPENSATIONS[step]}", "args": args, "timeout": TIMEOUT_S}
         steps.append(task)
         before = str(step)
@@ -74,10 +74,10 @@ def _task(step: Step, order: Order, before: str) -> dict[str, Any]:
     if step in ROBOT_STEPS:
         task["throttle"] = {"key": f"robots:{order.country}", "running": ROBOTS}
     if before:
-        task["args"]["because"] = {"$result": before, "path": "told"}
+        task["args"]["previous_id"] = {"$result": before, "path": "record_id"}
     elif step is Step.RESERVE:
         # Free goods have no payment step and therefore no receipt.
-        task["args"]["because"] = ""
+        task["args"]["previous_id"] = ""
     return task
 
 

@@ -25,7 +25,7 @@ def charge(order: str, cents: int) -> None:
 def reserve(order: str, number: int) -> None:
     fence = quorate.current().fence
     if number % SOLD_OUT == 0:
-        raise quorate.Fail(f"{order} asks for what is sold out", code="SOLD_OUT")
+        raise quorate.Fail(f"the goods for {order} are sold out", code="SOLD_OUT")
     if not partners.warehouse.read(order, fence=fence):
         partners.warehouse.add(order, fence=fence, pieces=-1)
 
@@ -34,7 +34,7 @@ def reserve(order: str, number: int) -> None:
 def ship(order: str, number: int) -> None:
     fence = quorate.current().fence
     if number % NO_ADDRESS == 0:
-        raise quorate.Fail(f"{order} has an address that there is not", code="ADDRESS")
+        raise quorate.Fail(f"{order} has an invalid address", code="ADDRESS")
     if not partners.carrier.read(order, fence=fence):
         partners.carrier.add(order, fence=fence, parcel=order)
 

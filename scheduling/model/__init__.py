@@ -1,0 +1,1 @@
+"""The data model: tasks, options, states, handlers, groups, effects, IDs and timestamps."""

@@ -103,7 +103,7 @@ def find_mismatch(signature: Signature, args: Sequence[Any] | Mapping[str, Any])
         return _find_keyword_mismatch(signature, args)
     given = len(args)
     if given > len(signature.positional) and not signature.var_positional:
-        return ArgumentMismatch("", f"got {given} positions, expected at most {len(signature.positional)}")
+        return ArgumentMismatch("", f"got {given}  positional arguments, expected at most {len(signature.positional)}")
     filled = signature.positional[:given]
     missing = [name for name in signature.required if name not in filled]
     return ArgumentMismatch(missing[0], _describe_missing(signature, missing)) if missing else None
@@ -125,6 +125,6 @@ def _describe_missing(signature: Signature, missing: list[str]) -> str:
 
 def _describe_parameters(signature: Signature) -> str:
     names = dict.fromkeys((*signature.positional, *signature.named))
-    described = [name if name in signature.required else f"{name} (may be left out)" for name in names]
-    more = ["any further name"] if signature.var_keyword else []
+    described = [name if name in signature.required else f"{name} (optional)" for name in names]
+    more = ["any other keyword"] if signature.var_keyword else []
     return ", ".join(described[:16] + more) or "no arguments"

@@ -17,7 +17,7 @@ from quorate.scheduling.model.rollout import FIRST_VERSION, VERSION_DESCRIPTION,
 from quorate.scheduling.model.task import Retry
 
 NAME_PATTERN = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.:/-]{0,127}")
-NAME_DESCRIPTION = "1 to 128 of letters, digits and _ . : / -, beginning with a letter, a digit or _"
+NAME_DESCRIPTION = "1 to 128 letters, digits or `_.:/-`, starting with a letter, a digit or `_`"
 TIMEOUT_MAX_S = 366 * 24 * 3600.0
 PRIORITY_LIMIT = 100
 
@@ -76,7 +76,7 @@ class Handler:
         if not callable(self.function):
             raise ValueError(f"handler {self.name!r}: expected a function, got {type(self.function).__name__}")
         if inspect.isgeneratorfunction(self.function) or inspect.isasyncgenfunction(self.function):
-            raise ValueError(f"handler {self.name!r} is a generator: nobody would run it; return a list instead")
+            raise ValueError(f"handler {self.name!r} is a generator, which is not supported; return a list instead")
         if self.timeout_s is not None and not 0 <= self.timeout_s <= TIMEOUT_MAX_S:
             raise ValueError(f"timeout of handler {self.name!r} is {self.timeout_s!r}: expected seconds, or 0 for none")
         if self.isolation not in get_args(Isolation):
@@ -104,14 +104,16 @@ class Handler:
             raise ValueError(f"check of handler {self.name!r} is {self.checkpoint_check!r}: expected a function")
         interval_s = self.checkpoint_interval_s
         if interval_s is not None and not 0 < interval_s <= TIMEOUT_MAX_S:
-            raise ValueError(f"checkpoint_interval of handler {self.name!r} is {interval_s!r}: expected seconds over 0")
+            raise ValueError(
+                f"checkpoint_interval of handler {self.name!r} is {interval_s!r}: expected a positive number"
+            )
 
     @property
     def source_location(self) -> str:
         """The function's `file:line` for error messages, or its module if it has no source code."""
         code = getattr(inspect.unwrap(self.function), "__code__", None)
         if code is None:
-            return str(getattr(self.function, "__module__", "unknown place"))
+            return str(getattr(self.function, "__module__", "unknown location"))
         return f"{code.co_filename}:{code.co_firstlineno}"
 
     def check_arguments(self, arguments: Arguments) -> None:

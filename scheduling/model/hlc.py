@@ -45,7 +45,7 @@ def parse_rfc3339(text: str) -> int:
         parsed = datetime.fromisoformat(text.upper())
         wall_ms = (parsed - EPOCH) // timedelta(milliseconds=1)
     except (ValueError, OverflowError) as error:
-        raise ValueError(f"{text!r} is not a time of the calendar: {error}") from None
+        raise ValueError(f"{text!r} is not a valid date and time: {error}") from None
     if wall_ms < 0:
         raise ValueError(f"{text!r} is before 1970")
     return wall_ms

@@ -61,18 +61,18 @@ def resolve_island_options(
     may_run_twice = idempotent or compensation is not None
     if task_rule.island == "run" and not may_run_twice:
         problem = (
-            "got `run`, and its handler is not declared idempotent: nothing keeps it from running here and there;"
-            " declare `idempotent=True`, or say with `compensate` how it is undone"
+            "`run` can execute the task on both sides of a partition, but its handler is not declared "
+            "idempotent; declare `idempotent=True` or set `compensate`"
         )
         raise InvalidIslandRuleError("island", problem)
     merge = _first_set([rule.merge for rule in rules])
     on_conflict: OnConflict = _first_set([rule.on_conflict for rule in rules]) or "keep_majority"
     if on_conflict == "merge" and merge is None:
-        raise InvalidIslandRuleError("merge", "`on_conflict` is `merge`: name the handler that makes one result of two")
+        raise InvalidIslandRuleError("merge", "a merge handler is required when `on_conflict` is `merge`")
     if on_conflict == "compensate" and compensation is None:
-        raise InvalidIslandRuleError("compensate", "`on_conflict` is `compensate`: say how it is undone")
+        raise InvalidIslandRuleError("compensate", "a compensation is required when `on_conflict` is `compensate`")
     if task_rule.merge is not None and on_conflict != "merge":
-        raise InvalidIslandRuleError("merge", f"it counts only if `on_conflict` is `merge`, which is `{on_conflict}`")
+        raise InvalidIslandRuleError("merge", f"a merge handler requires `on_conflict: merge`, got `{on_conflict}`")
     options = IslandOptions(
         on_partition=_first_set([rule.on_partition for rule in rules]) or "stop",
         run=may_run_twice and _first_set([rule.island for rule in rules]) == "run",
@@ -86,7 +86,7 @@ def resolve_island_options(
 def check_handler_rule(rule: IslandRule, *, idempotent: bool) -> None:
     """Raise `InvalidIslandRuleError` if a handler's partition options are inconsistent."""
     if rule.island == "run" and not idempotent:
-        raise InvalidIslandRuleError("island", "got `run` without `idempotent=True`: it may run here and there")
+        raise InvalidIslandRuleError("island", "`run` requires `idempotent=True`, because the task may run twice")
     _check_common(rule)
 
 
@@ -98,12 +98,10 @@ def check_queue_rule(rule: IslandRule) -> None:
 def _check_common(rule: IslandRule) -> None:
     if rule.on_conflict == "compensate":
         raise InvalidIslandRuleError(
-            "on_conflict", "got `compensate`: how it is undone, each task says itself; say both there"
+            "on_conflict", "`compensate` can be set only on a task, together with its compensation"
         )
     if (rule.on_conflict == "merge") != (rule.merge is not None):
-        raise InvalidIslandRuleError(
-            "merge", "`on_conflict: merge` and the name of the handler that merges belong together"
-        )
+        raise InvalidIslandRuleError("merge", "`on_conflict: merge` and a `merge` handler must be set together")
 
 
 def _first_set(values: Sequence[T | None]) -> T | None:

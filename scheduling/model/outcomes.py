@@ -55,7 +55,7 @@ class RetryAfter(Exception):
     """
 
     def __init__(self, seconds: float, message: str = "", code: str | int = "") -> None:
-        super().__init__(message or f"asked to come back in {seconds:g} s")
+        super().__init__(message or f"retry requested in {seconds:g} s")
         self.seconds = _validate_delay(seconds)
         self.code = str(code)
 

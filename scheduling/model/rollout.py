@@ -17,7 +17,7 @@ RolloutState = Literal["in_progress", "promoted", "rolled_back"]
 FIRST_VERSION: Final = "1"
 """The version of a handler that does not declare one."""
 VERSION_PATTERN: Final = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.+-]{0,31}", re.ASCII)
-VERSION_DESCRIPTION: Final = "1 to 32 of letters, digits and _ . + -, beginning with a letter, a digit or _"
+VERSION_DESCRIPTION: Final = "1 to 32 letters, digits or `_.+-`, starting with a letter, a digit or `_`"
 FULL_SHARE: Final = 10_000
 """Shares are measured in hundredths of a percent."""
 OFF, ON = "off", "on"

@@ -1,0 +1,1 @@
+"""Rules for where a task runs: constraints, resources, scores and strategies."""

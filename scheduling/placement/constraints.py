@@ -161,7 +161,7 @@ def _parse_attribute(attribute: str, value: Any) -> list[Constraint]:
         if not value:
             raise InvalidConstraintError(attribute, f"got no operator, expected one of {', '.join(_OPERATORS)}")
         return [item for operator in sorted(value) for item in _parse_operator(attribute, operator, value[operator])]
-    raise InvalidConstraintError(attribute, "expected a text, a list of texts, or an object of operators")
+    raise InvalidConstraintError(attribute, "expected a string, a list of strings, or an object of operators")
 
 
 def _require_capabilities(field: str, values: Sequence[Any]) -> list[Constraint]:
@@ -177,17 +177,17 @@ def _parse_operator(attribute: str, operator: str, value: Any) -> list[Constrain
         )
     if known in _LIST_OPERATORS:
         if not isinstance(value, list):
-            raise InvalidConstraintError(field, "expected a list of texts")
+            raise InvalidConstraintError(field, "expected a list of strings")
         return [Constraint(attribute, known, _validate_strings(field, value))]
     if attribute == CAPABILITY and known == "=" and isinstance(value, list):
         return _require_capabilities(field, value)
     if known not in COMPARISON_OPERATORS:
         return [Constraint(attribute, known, (_validate_string(field, value),))]
     if attribute in (CAPABILITY, PEER, REGION):
-        raise InvalidConstraintError(field, f"{attribute} has no size; only labels are compared by {operator}")
+        raise InvalidConstraintError(field, f"only labels are compared with {operator}; use = or != for {attribute}")
     text = str(value) if isinstance(value, int | float) and not isinstance(value, bool) else value
     if not isinstance(text, str) or parse_decimal(text) is None:
-        raise InvalidConstraintError(field, "expected a number of at most 15 digits before and 9 behind the point")
+        raise InvalidConstraintError(field, "expected a number with at most 15 integer digits and 9 decimal places")
     return [Constraint(attribute, known, (text,))]
 
 
@@ -199,7 +199,7 @@ def _validate_strings(field: str, values: Sequence[Any]) -> tuple[str, ...]:
 
 def _validate_string(field: str, value: Any) -> str:
     if not isinstance(value, str) or not VALUE_PATTERN.fullmatch(value):
-        raise InvalidConstraintError(field, "expected a text of 1 to 256 characters without control characters")
+        raise InvalidConstraintError(field, "expected a string of 1 to 256 characters without control characters")
     return value
 
 
@@ -235,5 +235,5 @@ def _add_expression(document: dict[str, Any], attribute: str, operator: str, val
         by_operator["="] = [*by_operator.get("=", ()), *values]
         return
     if operator in by_operator:
-        raise InvalidConstraintError(attribute, f"{operator} stands twice; put | between alternatives")
+        raise InvalidConstraintError(attribute, f"{operator} is given more than once; separate alternatives with |")
     by_operator[operator] = values if operator in _LIST_OPERATORS else values[0]

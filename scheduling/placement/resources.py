@@ -14,8 +14,10 @@ SCALE: Final = 1_000
 MAX_AMOUNT: Final = (1 << 56) - 1
 MAX_RESOURCES: Final = 16
 NAME_PATTERN: Final = re.compile(r"[a-z0-9][a-z0-9._-]{0,62}", re.ASCII)
-NAME_DESCRIPTION: Final = "1 to 63 of a-z, 0-9, `.`, `_` and `-`"
-AMOUNT_DESCRIPTION: Final = "a number from 0 with at most 3 digits behind the point; memory in bytes, or like 2GiB"
+NAME_DESCRIPTION: Final = "1 to 63 characters from a-z, 0-9, `.`, `_` and `-`"
+AMOUNT_DESCRIPTION: Final = (
+    "a non-negative number with at most 3 decimal places (for memory, bytes or a size such as 2GiB)"
+)
 
 _SIZE: Final = re.compile(r"(?P<number>[0-9]{1,15}(\.[0-9]{1,3})?) ?(?P<unit>KiB|MiB|GiB|TiB|kB|MB|GB|TB|B)?", re.ASCII)
 _UNITS: Final = {

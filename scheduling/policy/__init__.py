@@ -1,0 +1,1 @@
+"""Rules for retries, recovery, priority, dependencies, group modes, votes, deadlocks and leases."""

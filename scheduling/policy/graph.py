@@ -106,7 +106,7 @@ def _look_up_result(reference: "ResultReference", results: Mapping[str, Json]) -
     name = reference.name
     if name not in results:
         raise MissingResult(
-            f"$result: task {name} has no result here; only tasks named in `after` that succeeded have one"
+            f"$result: task {name} has no result available; it must be listed in `after` and must have succeeded"
         )
     return _follow_path(results[name], name, reference.path)
 

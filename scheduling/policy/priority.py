@@ -96,7 +96,9 @@ def evaluate_policy(policy: PriorityPolicy, inputs: PriorityInputs) -> int:
     """Call a custom policy and clamp its offset. Raises `TypeError` if the policy does not return an integer."""
     offset_ms = policy.priority_offset_ms(inputs)
     if not isinstance(offset_ms, int):
-        raise TypeError(f"policy {type(policy).__name__}: priority_offset_ms returned {offset_ms!r}, expected whole ms")
+        raise TypeError(
+            f"policy {type(policy).__name__}: priority_offset_ms returned {offset_ms!r}, expected an integer"
+        )
     return max(-MAX_OFFSET_MS, min(MAX_OFFSET_MS, offset_ms))
 
 

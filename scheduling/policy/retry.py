@@ -45,7 +45,7 @@ def resolve_retry(retry: Retry) -> Retry:
     if preset is None:
         raise ValueError(f"preset: got {retry.preset!r}, expected one of {', '.join(sorted(PRESETS))}")
     if retry.schedule and retry.schedule != preset.schedule:
-        raise ValueError("schedule: a preset has its own; send one of the two")
+        raise ValueError("schedule: cannot be combined with a preset; set only one of them")
     return msgspec.structs.replace(preset, max=retry.max or preset.max, on=retry.on)
 
 

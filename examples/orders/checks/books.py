@@ -82,7 +82,7 @@ class Books(msgspec.Struct, frozen=True, dict=True):
     closing_stock: Mapping[str, int]
     movements: tuple[Movement, ...]
     parcels: tuple[Parcel, ...]
-    answers: Mapping[str, tuple[TaskRecord, ...]]
+    tasks_by_peer: Mapping[str, tuple[TaskRecord, ...]]
     """The tasks that each peer reports, by peer ID."""
     sagas: tuple[SagaRecord, ...]
     begun: tuple[AttemptStart, ...]
@@ -98,7 +98,7 @@ class Books(msgspec.Struct, frozen=True, dict=True):
     @property
     def tasks(self) -> tuple[TaskRecord, ...]:
         """The tasks that the first peer reports. `peers_agree` checks that the others report the same."""
-        return next(iter(self.answers.values()), ())
+        return next(iter(self.tasks_by_peer.values()), ())
 
     @cached_property
     def expectations(self) -> Mapping[str, Expectation]:

@@ -25,22 +25,25 @@ def money_moved_once(books: Books) -> CheckResult:
     moved: dict[tuple[TransferKind, str], list[int]] = defaultdict(list)
     for line in books.ledger:
         if line.outcome is LedgerOutcome.MOVED:
-            moved[line.motion, line.order].append(line.cents)
+            moved[line.transfer, line.order].append(line.cents)
     problems = [f"{number}: no {transfer}" for transfer, number in sorted(owed.keys() - moved.keys())]
     for (transfer, number), sums in moved.items():
         due = owed.get((transfer, number))
         if due is None:
-            problems.append(f"{number}: {transfer} of {sums[0]} cents that nobody owed")
+            problems.append(f"{number}: unexpected {transfer} of {sums[0]} cents")
         elif len(sums) > 1:
-            problems.append(f"{number}: {len(sums)} times {transfer}")
+            problems.append(f"{number}: {transfer} made {len(sums)} times")
         elif sums[0] != due:
             problems.append(f"{number}: {transfer} of {sums[0]} cents, owed {due}")
     outcomes = Counter(line.outcome for line in books.ledger)
     return check_result(
-        "money moved once",
+        "payments made once",
         problems,
-        f"{len(books.ledger):,} requests: {outcomes[LedgerOutcome.MOVED]:,} moved money, "
-        f"{outcomes[LedgerOutcome.REPEATED]:,} repeats, {outcomes[LedgerOutcome.REFUSED]:,} failed",
+        (
+            f"{len(books.ledger):,} gateway requests: {outcomes[LedgerOutcome.MOVED]:,} applied, "
+            f"{outcomes[LedgerOutcome.REPEATED]:,} deduplicated, {outcomes[LedgerOutcome.REFUSED]:,} failed "
+            "and retried"
+        ),
     )
 
 
@@ -53,7 +56,7 @@ def goods_moved_once(books: Books) -> CheckResult:
     ]
     moved = ((record.number, record.warehouse, record.step, record.change) for record in books.movements)
     return check_result(
-        "goods moved once", _compare(expected, moved, "movement"), f"{len(books.movements):,} movements"
+        "stock moved once", _compare(expected, moved, "movement"), f"{len(books.movements):,} movements"
     )
 
 
@@ -68,7 +71,7 @@ def stock_adds_up(books: Books) -> CheckResult:
         for warehouse in sorted(due.keys() | books.closing_stock.keys())
         if books.closing_stock.get(warehouse, 0) != due[warehouse]
     ]
-    return check_result("shelves add up", problems, f"{len(due):,} warehouses")
+    return check_result("stock levels match", problems, f"{len(due):,} warehouses")
 
 
 def parcels_sent_once(books: Books) -> CheckResult:
@@ -84,8 +87,10 @@ def parcels_sent_once(books: Books) -> CheckResult:
     return check_result(
         "parcels sent once",
         problems,
-        f"{steps[Step.SHIP]:,} out, {steps[Step.SIGN]:,} of them signed for, {steps[Step.RECALL]:,} recalled; "
-        f"{steps[Step.COLLECT]:,} collected",
+        (
+            f"{steps[Step.SHIP]:,} shipped, {steps[Step.SIGN]:,} signed for, {steps[Step.RECALL]:,} recalled, "
+            f"{steps[Step.COLLECT]:,} returned"
+        ),
     )
 
 
@@ -94,7 +99,7 @@ def sales_are_atomic(books: Books) -> CheckResult:
     balance: dict[str, Counter[str]] = defaultdict(Counter)
     for line in books.ledger:
         if line.outcome is LedgerOutcome.MOVED:
-            balance[line.order]["cents"] += line.cents if line.motion is TransferKind.CHARGE else -line.cents
+            balance[line.order]["cents"] += line.cents if line.transfer is TransferKind.CHARGE else -line.cents
     for movement in books.movements:
         balance[movement.number]["units"] -= movement.change
     for parcel in books.parcels:
@@ -110,22 +115,24 @@ def sales_are_atomic(books: Books) -> CheckResult:
         elif not any(has.values()):
             undone += 1
         else:
-            problems.append(f"{order.number} stands half: {', '.join(f'{has[kind]} {kind}' for kind in whole)}")
+            problems.append(
+                f"{order.number} is partially complete: {', '.join(f'{has[kind]} {kind}' for kind in whole)}"
+            )
     if not done or not undone:
-        problems.append(f"{done:,} orders done and {undone:,} undone: nothing to tell them apart by")
-    return check_result("never half", problems, f"{done:,} sales done, {undone:,} undone")
+        problems.append(f"expected both outcomes, got {done:,} completed and {undone:,} compensated sales")
+    return check_result("sales are all-or-nothing", problems, f"{done:,} completed, {undone:,} fully undone")
 
 
 def sagas_ended(books: Books) -> CheckResult:
     """Check that every retained saga ended with the expected outcome."""
-    problems = [] if books.sagas else ["no saga to look at"]
+    problems = [] if books.sagas else ["no sagas were found"]
     ends = Counter(saga.outcome for saga in books.sagas)
     for saga in books.sagas:
         expectation = books.expectations.get(saga.number)
         due = "done" if expectation is not None and expectation.fails is None else "compensated"
         if saga.outcome != due:
-            problems.append(f"{saga.number}: its saga has ended {saga.outcome or 'not at all'}, expected {due}")
-    return check_result("sagas ended", problems, f"{ends['done']:,} done, {ends['compensated']:,} undone")
+            problems.append(f"{saga.number}: the saga is {saga.outcome or 'unfinished'}, expected {due}")
+    return check_result("sagas finished", problems, f"{ends['done']:,} completed, {ends['compensated']:,} compensated")
 
 
 def steps_in_order(books: Books) -> CheckResult:
@@ -146,13 +153,11 @@ def steps_in_order(books: Books) -> CheckResult:
             named = evidence.get((UNDOES.get(after, before), number), first)
             if then.at_ns < first.at_ns:
                 problems.append(f"{number}: {after} came {(first.at_ns - then.at_ns) / 1e6:.1f} ms before {before}")
-            elif then.because != named.record_id:
-                problems.append(
-                    f"{number}: {after} was told {then.because!r}, but what it follows told {named.record_id!r}"
-                )
+            elif then.previous_id != named.record_id:
+                problems.append(f"{number}: {after} received {then.previous_id!r}, expected {named.record_id!r}")
     if followed == 0:
         problems.append("no order with two steps to compare")
-    return check_result("steps in order", problems, f"{followed:,} pairs of steps")
+    return check_result("steps ran in order", problems, f"{followed:,} pairs of steps")
 
 
 def _compare(expected: Iterable[tuple[object, ...]], found: Iterable[tuple[object, ...]], kind: str) -> list[str]:
@@ -160,7 +165,7 @@ def _compare(expected: Iterable[tuple[object, ...]], found: Iterable[tuple[objec
     due, actual = Counter(expected), Counter(found)
     problems = [f"{key[0]}: no {kind} {_describe(key)}" for key in due - actual]
     problems += [
-        f"{key[0]}: {kind} {_describe(key)} {'again' if key in due else 'that nobody ordered'}" for key in actual - due
+        f"{key[0]}: {'duplicate' if key in due else 'unexpected'} {kind} {_describe(key)}" for key in actual - due
     ]
     return problems
 

@@ -15,7 +15,7 @@ UNDOES = {compensation: step for step, compensation in COMPENSATIONS.items()}
 class Evidence(NamedTuple):
     at_ns: int
     record_id: str
-    because: str
+    previous_id: str
 
 
 def evidence_of(books: Books) -> dict[tuple[Step, str], Evidence]:
@@ -25,14 +25,14 @@ def evidence_of(books: Books) -> dict[tuple[Step, str], Evidence]:
     for line in books.ledger:
         if line.outcome in (LedgerOutcome.MOVED, LedgerOutcome.VOIDED):
             name = (_step_of(line, by_number.get(line.order)), line.order)
-            evidence.setdefault(name, Evidence(line.at_ns, line.receipt, line.because))
+            evidence.setdefault(name, Evidence(line.at_ns, line.receipt, line.previous_id))
     records: tuple[Movement | Parcel, ...] = (*books.movements, *books.parcels)
     for record in records:
-        evidence.setdefault((record.step, record.number), Evidence(record.at_ns, record.id, record.because))
+        evidence.setdefault((record.step, record.number), Evidence(record.at_ns, record.id, record.previous_id))
     return evidence
 
 
 def _step_of(line: LedgerLine, order: Order | None) -> Step:
-    if line.motion is TransferKind.CHARGE:
+    if line.transfer is TransferKind.CHARGE:
         return Step.PAY
     return Step.VOID if order is None or order.kind is Kind.SALE else Step.REFUND

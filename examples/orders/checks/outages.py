@@ -22,9 +22,7 @@ def breaker_worked(books: Books) -> CheckResult:
         if not any(line.at_ns > outage.ends_ns and line.outcome is LedgerOutcome.MOVED for line in books.ledger):
             problems.append("no money moved after the outage")
     tries = sum(outage.seen.count("half_open") for outage in books.outages)
-    return check_result(
-        "breaker worked", problems, f"opened, tried {tries} times half-open, and closed when the gateway was back"
-    )
+    return check_result("circuit breaker recovered", problems, f"opened, probed the gateway {tries} times, then closed")
 
 
 def gateway_protected(books: Books) -> CheckResult:
@@ -34,15 +32,15 @@ def gateway_protected(books: Books) -> CheckResult:
     for outage in books.outages:
         rejected = [line for line in books.ledger if _is_during(line, outage)]
         if not rejected:
-            problems.append("nobody came during the outage: nothing is shown")
+            problems.append("the gateway received no requests during the outage")
         late = sum(line.at_ns >= outage.began_ns + TRIPPED_WITHIN_NS for line in rejected)
         before, probes = before + len(rejected) - late, probes + late
         left_s = -(-(outage.ends_ns - outage.began_ns - TRIPPED_WITHIN_NS) // SECOND_NS)
         allowed = PROBES_PER_S * (left_s + 1)
         if late > allowed:
-            problems.append(f"{late} requests when the outage was two seconds old, expected at most {allowed} probes")
+            problems.append(f"{late} requests after the outage's first two seconds, expected at most {allowed} probes")
     return check_result(
-        "gateway spared", problems, f"{before:,} requests until the breakers opened, then {probes:,} probes"
+        "gateway protected", problems, f"{before:,} requests until the breakers opened, then {probes:,} probes"
     )
 
 

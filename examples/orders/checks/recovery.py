@@ -18,8 +18,8 @@ _TIME = re.compile(r"[-0-9]{10}[ T][:.,0-9]{8,}Z? *")
 def check_recovery(incidents: Sequence[Incident], begun: Sequence[AttemptStart]) -> list[CheckResult]:
     """Check that both faults interrupted work, that failover was fast, and that both peers rejoined."""
     return [
-        _check_interrupted_work(incidents, "killed", "kill hit running work"),
-        _check_interrupted_work(incidents, "frozen", "freeze hit running work"),
+        _check_interrupted_work(incidents, "killed", "kill interrupted work"),
+        _check_interrupted_work(incidents, "frozen", "freeze interrupted work"),
         _check_failover(incidents),
         *(_check_rejoined(incidents, begun, kind) for kind in ("killed", "frozen")),
     ]
@@ -27,7 +27,7 @@ def check_recovery(incidents: Sequence[Incident], begun: Sequence[AttemptStart])
 
 def logs_clean(logs: Mapping[str, Sequence[str]]) -> CheckResult:
     """Check that no log contains an error or a traceback, and that no peer's log is empty."""
-    name = "logs clean"
+    name = "no errors logged"
     silent = sorted(process for process, lines in logs.items() if not lines and process != "gateway")
     if silent:
         return CheckResult(name, ok=False, detail=f"nothing was logged by {', '.join(silent)}")
@@ -48,33 +48,31 @@ def _check_interrupted_work(incidents: Sequence[Incident], kind: str, name: str)
     hits = [incident.running for incident in incidents if incident.kind == kind]
     if not hits:
         return CheckResult(name, ok=False, detail=f"no peer was {kind}")
-    repeated = f", after {len(hits) - 1} that hit fewer" if len(hits) > 1 else ""
-    return CheckResult(
-        name, ok=max(hits) >= MIN_INTERRUPTED_ATTEMPTS, detail=f"{max(hits)} attempts cut short{repeated}"
-    )
+    repeated = f" (repeated {len(hits) - 1} times)" if len(hits) > 1 else ""
+    return CheckResult(name, ok=max(hits) >= MIN_INTERRUPTED_ATTEMPTS, detail=f"{max(hits)} running tasks{repeated}")
 
 
 def _check_failover(incidents: Sequence[Incident]) -> CheckResult:
-    name = "led again after the kill"
+    name = "leader failover time"
     times = [incident.failover_s for incident in incidents if incident.kind == "killed"]
     if not times:
         return CheckResult(name, ok=False, detail="no peer was killed")
     if None in times:
-        return CheckResult(name, ok=False, detail="no write was acknowledged any more")
+        return CheckResult(name, ok=False, detail="no write was acknowledged after the kill")
     worst = max(seconds for seconds in times if seconds is not None)
-    return CheckResult(name, ok=worst <= MAX_FAILOVER_S, detail=f"{worst:.2f} s (at most {MAX_FAILOVER_S:g} s)")
+    return CheckResult(name, ok=worst <= MAX_FAILOVER_S, detail=f"{worst:.2f} s (limit: {MAX_FAILOVER_S:g} s)")
 
 
 def _check_rejoined(incidents: Sequence[Incident], begun: Sequence[AttemptStart], kind: str) -> CheckResult:
     """Check that the peer became ready and then actually ran tasks."""
-    name = f"{kind} peer back by itself"
+    name = f"{kind} peer rejoined"
     of_kind = [incident for incident in incidents if incident.kind == kind]
     if not of_kind:
         return CheckResult(name, ok=False, detail=f"no peer was {kind}")
     last = of_kind[-1]
     if last.rejoin_s is None:
-        return CheckResult(name, ok=False, detail=f"{last.peer} never said that it was ready")
+        return CheckResult(name, ok=False, detail=f"peer {last.peer} never became ready")
     ready_ns = last.returned_ns + int(last.rejoin_s * 1e9)
     attempts = sum(start.peer == last.peer and start.at_ns > ready_ns for start in begun)
-    detail = f"{last.peer} ready after {last.rejoin_s:.1f} s, then ran {attempts:,} attempts"
+    detail = f"peer {last.peer} was ready after {last.rejoin_s:.1f} s and ran {attempts:,} more attempts"
     return CheckResult(name, ok=attempts > 0, detail=detail)

@@ -27,18 +27,18 @@ def throttle_respected(books: Books) -> CheckResult:
         interrupted_ns = interruptions[start.pid][index] if index < len(interruptions[start.pid]) else 0
         until_ns = min(filter(None, (end_ns, interrupted_ns)), default=0)
         if not until_ns:
-            problems.append(f"{start.number}/{start.step} with fence {start.fence} never let go of its robot")
+            problems.append(f"{start.number}/{start.step} with fence {start.fence} never finished")
             continue
         changes[warehouses.get(start.number, "")] += [(start.at_ns, 1), (until_ns, -1)]
     peak = {warehouse: _peak_concurrency(deltas) for warehouse, deltas in changes.items()}
     problems += [
-        f"{warehouse}: {count} at once, it has {ROBOTS}" for warehouse, count in peak.items() if count > ROBOTS
+        f"{warehouse}: {count} concurrent tasks, limit {ROBOTS}" for warehouse, count in peak.items() if count > ROBOTS
     ]
     if max(peak.values(), default=0) < ROBOTS:
-        problems.append(
-            f"at most {max(peak.values(), default=0)} robots were at work at once: nothing held anybody back"
-        )
-    return check_result("robots enough", problems, f"at most {ROBOTS} at once in each of {len(peak):,} warehouses")
+        problems.append(f"the limit was never reached: peak concurrency was {max(peak.values(), default=0)}")
+    return check_result(
+        "throttle respected", problems, f"at most {ROBOTS} concurrent tasks in each of {len(peak):,} warehouses"
+    )
 
 
 def _peak_concurrency(changes: list[tuple[int, int]]) -> int:

@@ -15,20 +15,20 @@ def sales_add_up(books: Books) -> CheckResult:
         if step in (Step.PAY, Step.VOID, Step.REFUND)
     )
     by_ledger = add(
-        single_transfer(line.motion.value, line.cents) for line in books.ledger if line.outcome is LedgerOutcome.MOVED
+        single_transfer(line.transfer.value, line.cents) for line in books.ledger if line.outcome is LedgerOutcome.MOVED
     )
     problems = [
-        f"{source} say {_describe(due)}, the map-reduce {_describe(books.sales)}"
-        for source, due in (("the orders", by_orders), ("the lines of the ledger", by_ledger))
+        f"{source} total {_describe(due)}, but the map-reduce returned {_describe(books.sales)}"
+        for source, due in (("the orders", by_orders), ("the ledger entries", by_ledger))
         if books.sales != due
     ]
-    return check_result("sales add up", problems, _describe(by_ledger))
+    return check_result("sales totals match", problems, _describe(by_ledger))
 
 
 def _describe(sales: Sales | None) -> str:
     if sales is None:
         return "nothing"
     return (
-        f"{sales['charged'] / 100:,.2f} charged in {sales['charges']:,} parts, "
-        f"{sales['refunded'] / 100:,.2f} given back in {sales['refunds']:,}"
+        f"{sales['charged'] / 100:,.2f} in {sales['charges']:,} charges, {sales['refunded'] / 100:,.2f} "
+        f"in {sales['refunds']:,} refunds"
     )

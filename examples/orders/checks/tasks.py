@@ -24,10 +24,12 @@ def accepted_once(books: Books) -> CheckResult:
     problems += [f"{number}/{kind} accepted but never ordered" for kind, number in sorted(ids.keys() - expected)]
     sagas, repeats = sum(kind == SAGA for kind, _ in ids), len(books.acknowledged) - len(ids)
     return check_result(
-        "accepted once",
+        "orders accepted once",
         problems,
-        f"{sagas:,} sagas and {len(ids) - sagas:,} tasks of {len(books.orders):,} orders; "
-        f"{repeats:,} repeats were told the first id",
+        (
+            f"{len(books.orders):,} orders ({sagas:,} sagas); {repeats:,} duplicate sagas and tasks got their "
+            "original ID"
+        ),
     )
 
 
@@ -40,14 +42,14 @@ def _submitted(books: Books) -> set[tuple[str, str]]:
 
 def nothing_missing(books: Books) -> CheckResult:
     """Check that every peer reports exactly the expected tasks, in their expected final states."""
-    problems = [] if books.answers else ["no peer was asked"]
-    for peer, tasks in books.answers.items():
-        problems += [f"{problem}, says {peer}" for problem in _missing(books, tasks)]
+    problems = [] if books.tasks_by_peer else ["no peer was asked"]
+    for peer, tasks in books.tasks_by_peer.items():
+        problems += [f"peer {peer}: {problem}" for problem in _missing(books, tasks)]
     failed = sum(task.state == "failed" for task in books.tasks)
     return check_result(
-        "nothing missing",
+        "no task lost",
         problems,
-        f"{len(books.tasks):,} tasks, {failed:,} of them failed as they had to, say {join_names(sorted(books.answers))}",
+        f"{len(books.tasks):,} tasks on every peer, including {failed:,} planned failures",
     )
 
 
@@ -76,14 +78,14 @@ def _missing(books: Books, tasks: Iterable[TaskRecord]) -> Iterator[str]:
 
 def peers_agree(books: Books) -> CheckResult:
     """Check that all peers report the same state, attempt, fencing token, result and times for every task."""
-    by_peer = {peer: {task.id: task for task in tasks} for peer, tasks in books.answers.items()}
+    by_peer = {peer: {task.id: task for task in tasks} for peer, tasks in books.tasks_by_peer.items()}
     problems = [] if len(by_peer) > 1 else [f"{len(by_peer)} peers were asked, nothing to compare"]
     for (left, first), (right, second) in pairwise(by_peer.items()):
         for task_id in sorted(first.keys() | second.keys()):
             mine, other = first.get(task_id), second.get(task_id)
             if mine != other:
                 problems.append(f"task {task_id}: {left} says {_describe(mine)}, {right} says {_describe(other)}")
-    return check_result("peers agree", problems, f"{join_names(sorted(by_peer))} tell the same, field by field")
+    return check_result("peers agree", problems, f"peers {join_names(sorted(by_peer))} report identical tasks")
 
 
 def _describe(task: TaskRecord | None) -> str:
@@ -109,7 +111,7 @@ def fences_increase(books: Books) -> CheckResult:
                     f"attempt {right.attempt} has {right.fence}"
                 )
     return check_result(
-        "fences rise", problems, f"{len(books.begun):,} attempts, {retries:,} of them not the first of their step"
+        "fencing tokens increase", problems, f"{len(books.begun):,} attempts, including {retries:,} retries"
     )
 
 
@@ -120,16 +122,16 @@ def results_match_records(books: Books) -> CheckResult:
         name = (start.step, start.number)
         last[name] = max((start.attempt, start.fence), last.get(name, (0, 0)))
     evidence = evidence_of(books)
-    problems = [] if books.tasks else ["no task to look at"]
+    problems = [] if books.tasks else ["no tasks were found"]
     for task in books.tasks:
         name = (task.step, task.number)
         if name in last and last[name] != (task.attempt, task.fence):
             problems.append(
-                f"{task.number}/{task.step}: attempt {task.attempt} with fence {task.fence} counts, "
-                f"the last that began was {last[name][0]} with {last[name][1]}"
+                f"{task.number}/{task.step}: attempt {task.attempt} (fence {task.fence}) was committed, "
+                f"but the last attempt was {last[name][0]} (fence {last[name][1]})"
             )
         if name in evidence and evidence[name].record_id != task.record_id:
             problems.append(
-                f"{task.number}/{task.step} tells {task.record_id!r}, the records {evidence[name].record_id!r}"
+                f"{task.number}/{task.step} returned {task.record_id!r}, expected {evidence[name].record_id!r}"
             )
-    return check_result("results are true", problems, f"{len(books.tasks):,} results name what is in the records")
+    return check_result("results match records", problems, f"{len(books.tasks):,} tasks compared")

@@ -18,16 +18,15 @@ def vips_ahead(books: Books) -> CheckResult:
         waits[number in vip_orders].append(wait_ms)
     if not waits[True] or not waits[False]:
         return CheckResult(
-            "VIPs ahead",
+            "VIP orders prioritized",
             ok=False,
             detail=f"nothing to compare: {len(waits[True])} steps of VIPs, {len(waits[False])} of others",
         )
     vip_ms, other_ms = median(waits[True]), median(waits[False])
     return CheckResult(
-        "VIPs ahead",
+        "VIP orders prioritized",
         ok=vip_ms <= MAX_VIP_WAIT_RATIO * other_ms,
-        detail=f"median wait for a robot {vip_ms:,.0f} ms against {other_ms:,.0f} ms"
-        f" ({len(waits[True]):,} and {len(waits[False]):,} steps)",
+        detail=f"median queue time {vip_ms:,.0f} ms for VIP orders, {other_ms:,.0f} ms for others",
     )
 
 

@@ -1,0 +1,1 @@
+"""The demo's driver: setup, order submission, fault injection and output."""

@@ -24,7 +24,7 @@ SALES_SHARDS = 64
 class FinalState(msgspec.Struct, frozen=True):
     """The cluster's state at the end of the demo."""
 
-    answers: dict[str, tuple[TaskRecord, ...]]
+    tasks_by_peer: dict[str, tuple[TaskRecord, ...]]
     sagas: tuple[SagaRecord, ...]
     report_tasks: tuple[ReportTask, ...]
     sales: Sales | None
@@ -111,7 +111,7 @@ def _report(task: dict[str, Any]) -> ReportTask:
 
 
 def _record_id(result: Any) -> str:
-    record_id = result.get("told") if isinstance(result, dict) else None
+    record_id = result.get("record_id") if isinstance(result, dict) else None
     return record_id if isinstance(record_id, str) else ""
 
 

@@ -27,7 +27,7 @@ from examples.orders.shop.inventory import Inventory
 from examples.orders.shop.reports import Reports
 from examples.orders.shop.services import (
     ATTEMPTS,
-    FOLDER_VARIABLE,
+    DIRECTORY_VARIABLE,
     GATEWAY_VARIABLE,
     INVENTORY,
     PEER_VARIABLE,
@@ -46,7 +46,7 @@ class DemoEnvironment:
     """The files and processes of one run of the demo."""
 
     def __init__(self, directory: Path, members: tuple[DemoPeer, ...], processes: ProcessLauncher, seed: int) -> None:
-        self.folder = directory
+        self.directory = directory
         self.processes = processes
         self._members = members
         self._seed = seed
@@ -61,7 +61,7 @@ class DemoEnvironment:
         opening = Counter({order.country: 0 for order in orders})
         for order in orders:
             opening[order.country] += max(0, -stock_change(order))
-        inventory, shipping = Inventory(self.folder / INVENTORY), Shipping(self.folder / SHIPPING)
+        inventory, shipping = Inventory(self.directory / INVENTORY), Shipping(self.directory / SHIPPING)
         inventory.initialize(
             opening, [number for number, obstacle in self.obstacles.items() if obstacle is Obstacle.SOLD_OUT]
         )
@@ -74,8 +74,8 @@ class DemoEnvironment:
         )
         inventory.close()
         shipping.close()
-        Reports(self.folder / REPORTS).close()
-        (self.folder / ATTEMPTS).mkdir()
+        Reports(self.directory / REPORTS).close()
+        (self.directory / ATTEMPTS).mkdir()
         return dict(opening)
 
     async def start_gateway(self, *, key_check: bool) -> None:
@@ -93,19 +93,19 @@ class DemoEnvironment:
                 except aiohttp.ClientError:
                     return False
 
-            await self.wait_until(is_live, "the gateway answers")
+            await self.wait_until(is_live, "the gateway is ready")
 
     async def start_peers(self, peers: ClusterApi, display: Display) -> None:
         write_cluster_file(self._cluster_file, self._members)
         for member in self._members:
             pid = self.start_peer(member.id)
-            display.log(f"peer {member.id} at http://{member.http} (process {pid})")
+            display.log(f"Started peer {member.id} at http://{member.http} (process {pid}).")
         for member in self._members:
             await self.wait_until(partial(peers.ready, member.id), f"peer {member.id} is ready")
 
     def start_peer(self, peer: str) -> int:
         environment = {
-            FOLDER_VARIABLE: str(self.folder),
+            DIRECTORY_VARIABLE: str(self.directory),
             GATEWAY_VARIABLE: f"127.0.0.1:{self._gateway_port}",
             PEER_VARIABLE: peer,
         }
@@ -117,9 +117,7 @@ class DemoEnvironment:
         """Raise `DemoError` with the end of its log if a process has exited unexpectedly."""
         for name, code in self.processes.exited().items():
             if name not in except_for:
-                raise DemoError(
-                    f"{name} ended by itself with exit code {code}:\n{_tail(self.processes.log_path(name))}"
-                )
+                raise DemoError(f"{name} exited unexpectedly with code {code}:\n{_tail(self.processes.log_path(name))}")
 
     async def wait_until(self, condition: Callable[[], Coroutine[Any, Any, bool]], description: str) -> None:
         deadline = time.monotonic() + READY_WITHIN_S
@@ -127,7 +125,7 @@ class DemoEnvironment:
             self.expect_alive(except_for=frozenset())
             if time.monotonic() > deadline:
                 raise DemoError(
-                    f"not within {READY_WITHIN_S:g} s: {description}; the logs are in {self.folder / 'logs'}"
+                    f"timed out after {READY_WITHIN_S:g} s waiting until {description}; see {self.directory / 'logs'}"
                 )
             await asyncio.sleep(POLL_INTERVAL_S)
 
@@ -151,8 +149,8 @@ class DemoEnvironment:
         final_state: FinalState,
     ) -> Books:
         attempts.follow()
-        inventory, shipping = Inventory(self.folder / INVENTORY), Shipping(self.folder / SHIPPING)
-        reports = Reports(self.folder / REPORTS)
+        inventory, shipping = Inventory(self.directory / INVENTORY), Shipping(self.directory / SHIPPING)
+        reports = Reports(self.directory / REPORTS)
         try:
             return Books(
                 orders=orders,
@@ -163,7 +161,7 @@ class DemoEnvironment:
                 closing_stock=inventory.stock(),
                 movements=tuple(inventory.movements()),
                 parcels=tuple(shipping.parcels()),
-                answers=final_state.answers,
+                tasks_by_peer=final_state.tasks_by_peer,
                 sagas=final_state.sagas,
                 begun=tuple(attempts.starts),
                 ended=tuple(attempts.ends),

@@ -71,7 +71,7 @@ class FaultInjector:
             self.incidents.append(incident)
             if incident.running >= MIN_INTERRUPTED_ATTEMPTS:
                 return
-            self._log(f"only {incident.running} attempts were running: once more")
+            self._log(f"Only {incident.running} tasks were interrupted, so the fault is repeated.")
 
     async def freeze_another(self, submit_more: Callable[[], None]) -> None:
         """Freeze a peer that was not killed, preferably a follower.
@@ -87,7 +87,7 @@ class FaultInjector:
             self.incidents.append(incident)
             if incident.running >= MIN_INTERRUPTED_ATTEMPTS:
                 return
-            self._log(f"only {incident.running} attempts were running: once more")
+            self._log(f"Only {incident.running} tasks were interrupted, so the fault is repeated.")
 
     async def _kill(self, peer: str) -> Incident:
         pid = self._processes[peer].pid
@@ -97,17 +97,17 @@ class FaultInjector:
         self.down.add(peer)
         self._processes.kill(peer)
         running = self._running(pid)
-        self._log(f"kill -9 of {peer}, the leader, in the middle of {running} attempts")
+        self._log(f"[bold]Fault 2:[/] kill -9 of the leader, peer {peer}, with {running} tasks running.")
         failover_s = await self._probe.measure_failover(at_s, FAILOVER_TIMEOUT_S)
         if failover_s is None:
-            self._log(f"no write was acknowledged for {FAILOVER_TIMEOUT_S:g} s")
+            self._log(f"No write was acknowledged for {FAILOVER_TIMEOUT_S:g} s.")
         else:
-            self._log(f"writes again {failover_s:.2f} s after the kill; {await self._peers.leader()} leads now")
+            self._log(f"Peer {await self._peers.leader()} is the new leader. Writes resumed after {failover_s:.2f} s.")
         await asyncio.sleep(DOWN_S)
         returned_ns = time.monotonic_ns()
         self._start_peer(peer)
         self.down.discard(peer)
-        self._log(f"{peer} is started again, on the data that it left behind")
+        self._log(f"Restarting peer {peer} from its data directory.")
         rejoin_s = await self._wait_until_ready(peer, returned_ns)
         return Incident("killed", peer, running, failover_s, rejoin_s, returned_ns, pid, at_ns)
 
@@ -118,14 +118,14 @@ class FaultInjector:
         at_s = at_ns / 1e9
         self._processes.freeze(peer)
         running = self._running(pid)
-        self._log(f"{peer} frozen (SIGSTOP) in the middle of {running} attempts")
+        self._log(f"[bold]Fault 3:[/] peer {peer} is frozen (SIGSTOP) with {running} tasks running.")
         failover_s = await self._probe.measure_failover(at_s, FAILOVER_TIMEOUT_S)
         if failover_s is not None:
-            self._log(f"the others go on: a write was acknowledged {failover_s:.2f} s later")
+            self._log(f"The other peers continue: the next write took {failover_s:.2f} s.")
         await asyncio.sleep(max(0.0, at_s + FROZEN_S - time.monotonic()))
         returned_ns = time.monotonic_ns()
         self._processes.thaw(peer)
-        self._log(f"{peer} let go on (SIGCONT); what it was doing has been given to others meanwhile")
+        self._log(f"Resuming peer {peer}. Its lease expired, so its tasks were reassigned.")
         rejoin_s = await self._wait_until_ready(peer, returned_ns)
         return Incident("frozen", peer, running, failover_s, rejoin_s, returned_ns, pid, at_ns)
 
@@ -146,7 +146,7 @@ class FaultInjector:
         while time.monotonic() < since_s + REJOIN_TIMEOUT_S:
             if await self._peers.ready(peer):
                 seconds = time.monotonic() - since_s
-                self._log(f"{peer} says it is ready, {seconds:.1f} s later")
+                self._log(f"Peer {peer} rejoined the cluster after {seconds:.1f} s.")
                 return seconds
             await asyncio.sleep(0.05)
         return None

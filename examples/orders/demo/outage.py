@@ -13,6 +13,11 @@ DURATION_S = 6
 CLOSED_WITHIN_S = 15.0
 POLL_INTERVAL_S = 0.02
 WATCHED = "orders.pay"
+STATE_MESSAGES = {
+    "open": "The circuit breaker opened. Payment tasks now wait in the queue.",
+    "half_open": "The breaker sends one probe request per second.",
+    "closed": "A probe succeeded. The breaker closed and payments resume.",
+}
 
 
 async def gateway_outage(gateway: str, peers: ClusterApi, log: Callable[[str], None]) -> Outage:
@@ -23,14 +28,15 @@ async def gateway_outage(gateway: str, peers: ClusterApi, log: Callable[[str], N
     ):
         period = await response.json()
     began_ns, ends_ns = int(period["began_ns"]), int(period["ends_ns"])
-    log(f"the gateway answers 503 to everybody, for {DURATION_S} s")
+    log(f"[bold]Fault 1:[/] the payment gateway returns 503 for {DURATION_S} s.")
     seen: list[str] = []
     peer = next(iter(peers.base))
     while time.monotonic_ns() < ends_ns + CLOSED_WITHIN_S * 1e9:
         state = await peers.breaker(peer, WATCHED)
         if state and state != (seen[-1] if seen else "closed"):
             seen.append(state)
-            log(f"the circuit breaker of {WATCHED} is {state.replace('_', '-')}")
+            if seen.count(state) == 1:
+                log(STATE_MESSAGES[state])
         if time.monotonic_ns() > ends_ns and seen and seen[-1] == "closed":
             break
         await asyncio.sleep(POLL_INTERVAL_S)

@@ -6,7 +6,7 @@ from typing import Protocol
 from rich.console import Console
 from rich.progress import BarColumn, MofNCompleteColumn, Progress, TaskID, TextColumn, TimeElapsedColumn
 
-LINE_EVERY_S = 2.0
+LINE_EVERY_S = 5.0
 
 
 class Display(Protocol):
@@ -27,7 +27,7 @@ def open_display(console: Console, orders: int, steps: int) -> Display:
 class Bars:
     def __init__(self, console: Console, orders: int, steps: int) -> None:
         self._progress = Progress(
-            TextColumn("{task.description:<10}"),
+            TextColumn("{task.description:<11}"),
             BarColumn(bar_width=40),
             MofNCompleteColumn(),
             TimeElapsedColumn(),
@@ -35,8 +35,8 @@ class Bars:
         )
         self._rows: tuple[TaskID, ...] = (
             self._progress.add_task("submitted", total=orders),
-            self._progress.add_task("orders", total=orders),
-            self._progress.add_task("steps", total=steps),
+            self._progress.add_task("orders done", total=orders),
+            self._progress.add_task("tasks done", total=steps),
         )
         self._progress.start()
 
@@ -66,8 +66,8 @@ class Lines:
             return
         self._next_s = time.monotonic() + LINE_EVERY_S
         self.log(
-            f"submitted {orders_submitted:,}/{self._orders:,}  orders done {orders_done:,}/{self._orders:,}"
-            f"  steps done {steps_done:,}/{self._steps:,}"
+            f"  orders: {orders_submitted:,} submitted, {orders_done:,}/{self._orders:,} done; tasks: "
+            f"{steps_done:,}/{self._steps:,} done"
         )
 
     def close(self) -> None:

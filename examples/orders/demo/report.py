@@ -10,20 +10,20 @@ from examples.orders.retail import Anomalies
 
 
 def print_anomalies(console: Console, anomalies: Anomalies) -> None:
-    table = Table(title="What is odd in the file, and what is done about it", title_justify="left")
-    table.add_column("found")
+    table = Table(title="Irregularities in the input file", title_justify="left")
+    table.add_column("irregularity")
     table.add_column("count", justify="right")
-    table.add_column("handled")
+    table.add_column("handling")
     for anomaly, count, handled in anomalies.describe():
         table.add_row(anomaly, f"{count:,}", handled)
     console.print(table)
 
 
 def print_results(console: Console, results: Sequence[CheckResult]) -> None:
-    table = Table(title="The books", title_justify="left")
+    table = Table(title="Audit", title_justify="left")
     table.add_column("check")
-    table.add_column("")
-    table.add_column("figures")
+    table.add_column("result")
+    table.add_column("details")
     for result in results:
         table.add_row(result.name, "[green]ok[/]" if result.ok else "[bold red]FAILED[/]", result.detail)
     console.print(table)

@@ -44,7 +44,7 @@ TO_FREEZE = 0.17
 class DemoResult(msgspec.Struct, frozen=True):
     """The check results and throughput of a run."""
 
-    findings: list[CheckResult]
+    checks: list[CheckResult]
     steps: int
     seconds: float
     """Time from the first submission until the last order finished."""
@@ -65,14 +65,14 @@ async def run(submissions: list[Order], directory: Path, seed: int, display: Dis
             began_s = time.monotonic()
             await scenario.run()
             seconds = time.monotonic() - began_s
-            display.log("summing up the day, and asking every peer what became of every task")
+            display.log("All orders are done. Totaling the sales and collecting records.")
             final_state = await close_the_day(peers)
         # Read the records while the peers still run, so that the audit includes any late writes.
         books = environment.books(
             orders, opening, scenario.acknowledged, scenario.attempts, scenario.incidents, scenario.outages, final_state
         )
-    findings = [*check(books), *check_recovery(scenario.incidents, books.begun), logs_clean(environment.logs())]
-    return DemoResult(findings, steps=len(books.tasks), seconds=seconds)
+    checks = [*check(books), *check_recovery(scenario.incidents, books.begun), logs_clean(environment.logs())]
+    return DemoResult(checks, steps=len(books.tasks), seconds=seconds)
 
 
 class _Scenario:
@@ -96,7 +96,7 @@ class _Scenario:
         self._environment = environment
         self._display = display
         self._probe = Probe(peers)
-        self.attempts = AttemptReader(environment.folder / ATTEMPTS)
+        self.attempts = AttemptReader(environment.directory / ATTEMPTS)
         self._submission = Submission(peers, submissions, lambda: self._orders_done)
         self.outages: list[Outage] = []
         self._peers = peers
@@ -151,5 +151,5 @@ class _Scenario:
             if len(done) != steps_before or self._orders_done == len(self._last_steps):
                 progress_s, steps_before = now_s, len(done)
             if now_s - progress_s > STUCK_AFTER_S:
-                raise DemoError(f"nothing was done for {STUCK_AFTER_S:g} s, with {self._orders_done:,} orders done")
+                raise DemoError(f"no progress for {STUCK_AFTER_S:g} s after {self._orders_done:,} orders")
             await asyncio.sleep(POLL_INTERVAL_S)

@@ -1,0 +1,1 @@
+"""A simulated, unreliable payment gateway and its client."""

@@ -17,7 +17,7 @@ class PaymentRefused(Exception):
     """The gateway definitely rejected the request. Retrying will not help."""
 
 
-def request_payment(address: str, path: str, order: str, cents: int, because: str) -> str:
+def request_payment(address: str, path: str, order: str, cents: int, previous_id: str) -> str:
     """Post to `/charges`, `/refunds` or `/voids` and return the receipt.
 
     The order number and the path form the idempotency key.
@@ -26,7 +26,7 @@ def request_payment(address: str, path: str, order: str, cents: int, because: st
         GatewayDown: The gateway returned 5xx, dropped the connection or timed out.
         PaymentRefused: The gateway returned any other error.
     """
-    body = json.dumps({"order": order, "cents": cents, "because": because})
+    body = json.dumps({"order": order, "cents": cents, "previous_id": previous_id})
     headers = {"Content-Type": "application/json", "Idempotency-Key": f"{order}{path}"}
     return str(_request(address, "POST", path, body, headers)["receipt"])
 

@@ -20,19 +20,19 @@ class Fault(StrEnum):
     """The gateway responds slowly, but within the client's timeout."""
     STALL = "stall"
     """The gateway charges, but responds only after the client has timed out."""
-    LOST_ANSWER = "lost_answer"
+    LOST_RESPONSE = "lost_response"
     """The gateway charges, then drops the connection."""
     OUTAGE = "outage"
     """The gateway returns 503 for all requests. The demo triggers this fault explicitly."""
 
 
-# The fraction of requests with each fault. STALL and LOST_ANSWER cause double charges without idempotency keys.
+# The fraction of requests with each fault. STALL and LOST_RESPONSE cause double charges without idempotency keys.
 FAULT_RATES = {
     Fault.ERROR: 0.03,
     Fault.BUSY: 0.03,
     Fault.SLOW: 0.10,
     Fault.STALL: 0.005,
-    Fault.LOST_ANSWER: 0.02,
+    Fault.LOST_RESPONSE: 0.02,
 }
 USUAL_S = (0.030, 0.080)
 SLOW_S = (0.080, 0.180)

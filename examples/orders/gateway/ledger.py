@@ -31,11 +31,11 @@ class LedgerOutcome(StrEnum):
 
 class LedgerLine(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     at_ns: int
-    motion: TransferKind
+    transfer: TransferKind
     key: str
     order: str
     cents: int
-    because: str
+    previous_id: str
     """The record ID from the previous step, or "" for the first step."""
     outcome: LedgerOutcome
     fault: Fault

@@ -29,11 +29,11 @@ OUTAGE_MAX_S = 3_600
 class PaymentRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     order: str
     cents: int
-    because: str = ""
+    previous_id: str = ""
 
 
 class _Payment(msgspec.Struct, frozen=True):
-    motion: TransferKind
+    transfer: TransferKind
     request: PaymentRequest
     receipt: str
 
@@ -87,17 +87,17 @@ class Gateway:
     async def _void(self, request: web.Request) -> web.StreamResponse:
         return await self._serve(request, TransferKind.REFUND, voids=True)
 
-    async def _serve(self, request: web.Request, motion: TransferKind, *, voids: bool = False) -> web.StreamResponse:
+    async def _serve(self, request: web.Request, transfer: TransferKind, *, voids: bool = False) -> web.StreamResponse:
         key = request.headers.get("Idempotency-Key", "")
         try:
             payment = msgspec.json.decode(await request.read(), type=PaymentRequest)
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
-            return web.json_response({"detail": f"no payment: {error}"}, status=400)
+            return web.json_response({"detail": f"invalid payment request: {error}"}, status=400)
         if not key or payment.cents <= 0:
             return web.json_response({"detail": "expected an Idempotency-Key header and cents above 0"}, status=400)
         plan = self._plan_fault(key)
         # Decide and record without awaiting, so that two requests with the same key cannot both be treated as new.
-        line, status = self._decide(motion, key, payment, plan, voids=voids)
+        line, status = self._decide(transfer, key, payment, plan, voids=voids)
         self._ledger.write(line)
         return await self._respond(request, line, status, plan)
 
@@ -108,16 +108,16 @@ class Gateway:
         return plan_fault(self._seed, key, request_number)
 
     def _decide(
-        self, motion: TransferKind, key: str, payment: PaymentRequest, plan: FaultPlan, *, voids: bool
+        self, transfer: TransferKind, key: str, payment: PaymentRequest, plan: FaultPlan, *, voids: bool
     ) -> tuple[LedgerLine, int]:
         def line(outcome: LedgerOutcome, receipt: str) -> LedgerLine:
             return LedgerLine(
                 time.monotonic_ns(),
-                motion,
+                transfer,
                 key,
                 payment.order,
                 payment.cents,
-                payment.because,
+                payment.previous_id,
                 outcome,
                 plan.fault,
                 receipt,
@@ -128,37 +128,39 @@ class Gateway:
         if plan.fault in (Fault.BUSY, Fault.OUTAGE):
             return line(LedgerOutcome.REFUSED, ""), 503
         previous = self._payments.get(key) if self._key_check else None
-        if previous is not None and (previous.motion, previous.request) != (motion, payment):
+        if previous is not None and (previous.transfer, previous.request) != (transfer, payment):
             return line(LedgerOutcome.REFUSED, ""), 422
         if previous is not None:
             return line(LedgerOutcome.REPEATED, previous.receipt), 200
-        if motion is TransferKind.CHARGE and payment.order in self._voided:
+        if transfer is TransferKind.CHARGE and payment.order in self._voided:
             return line(LedgerOutcome.REFUSED, ""), 409
         self._receipts += 1
-        moved = self._payments[key] = _Payment(motion, payment, f"{motion}-{self._receipts}")
+        moved = self._payments[key] = _Payment(transfer, payment, f"{transfer}-{self._receipts}")
         if voids:
             self._voided.add(payment.order)
             if payment.order not in self._charged:
                 return line(LedgerOutcome.VOIDED, moved.receipt), 201
-        if motion is TransferKind.CHARGE:
+        if transfer is TransferKind.CHARGE:
             self._charged.add(payment.order)
-        self._transfers.append((payment.order, single_transfer(motion.value, payment.cents)))
+        self._transfers.append((payment.order, single_transfer(transfer.value, payment.cents)))
         return line(LedgerOutcome.MOVED, moved.receipt), 201
 
     async def _respond(
         self, request: web.Request, line: LedgerLine, status: int, plan: FaultPlan
     ) -> web.StreamResponse:
         await asyncio.sleep(plan.delay_s)
-        if plan.fault is Fault.LOST_ANSWER and request.transport is not None:
+        if plan.fault is Fault.LOST_RESPONSE and request.transport is not None:
             request.transport.abort()
         if line.outcome is LedgerOutcome.REFUSED:
-            return web.json_response({"detail": f"{line.motion} refused"}, status=status)
+            return web.json_response({"detail": f"{line.transfer} refused"}, status=status)
         return web.json_response({"receipt": line.receipt}, status=status)
 
 
 @click.command(help="Serve the demo's payment gateway on 127.0.0.1.")
 @click.option("--port", type=click.IntRange(1, 65_535), required=True)
-@click.option("--ledger", "path", type=click.Path(path_type=Path, dir_okay=False), required=True, help="A new file.")
+@click.option(
+    "--ledger", "path", type=click.Path(path_type=Path, dir_okay=False), required=True, help="Ledger file to create."
+)
 @click.option("--seed", type=int, default=2011, show_default=True)
 @click.option(
     "--no-key-check", is_flag=True, help="Charge again on every repeat, as a gateway without idempotency keys would."

@@ -22,9 +22,9 @@ def part_of(order: str, of: int) -> int:
     return crc32(order.encode()) % of
 
 
-def single_transfer(motion: Literal["charge", "refund"], cents: int) -> Sales:
+def single_transfer(transfer: Literal["charge", "refund"], cents: int) -> Sales:
     """Return the totals for a single charge or refund."""
-    if motion == "charge":
+    if transfer == "charge":
         return {"charges": 1, "charged": cents, "refunds": 0, "refunded": 0}
     return {"charges": 0, "charged": 0, "refunds": 1, "refunded": cents}
 

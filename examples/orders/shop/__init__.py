@@ -1,0 +1,1 @@
+"""The shop's external state: inventory, shipping, reports and the attempt log."""

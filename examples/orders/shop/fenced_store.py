@@ -74,8 +74,7 @@ class FencedStore:
             ).fetchone()
             if row is not None and row[0] > fence:
                 raise StaleFenceError(
-                    f"{step} of {number}: came with fence {fence}, but {row[0]} was here before: "
-                    "the task has a newer holder"
+                    f"{step} of {number} is stale: it has fence {fence}, but {row[0]} was already used"
                 )
             connection.execute("INSERT OR REPLACE INTO fences VALUES (?, ?, ?)", (step, number, fence))
             yield connection

@@ -18,7 +18,7 @@ _SCHEMA = (
     "CREATE TABLE IF NOT EXISTS stock (warehouse TEXT PRIMARY KEY, on_hand INTEGER NOT NULL CHECK (on_hand >= 0))"
     " WITHOUT ROWID",
     "CREATE TABLE IF NOT EXISTS movements (id INTEGER PRIMARY KEY, number TEXT NOT NULL, step TEXT NOT NULL,"
-    " warehouse TEXT NOT NULL, change INTEGER NOT NULL, because TEXT NOT NULL, fence INTEGER NOT NULL,"
+    " warehouse TEXT NOT NULL, change INTEGER NOT NULL, previous_id TEXT NOT NULL, fence INTEGER NOT NULL,"
     " at_ns INTEGER NOT NULL, UNIQUE (number, step))",
     "CREATE TABLE IF NOT EXISTS sold_out (number TEXT PRIMARY KEY) WITHOUT ROWID",
 )
@@ -30,7 +30,7 @@ class Movement(msgspec.Struct, frozen=True):
     step: Step
     warehouse: str
     change: int
-    because: str
+    previous_id: str
     """The receipt or parcel ID from the previous step, or "" for the first step."""
     fence: int
     at_ns: int
@@ -57,7 +57,7 @@ class Inventory:
             connection.executemany("INSERT INTO sold_out VALUES (?)", ((number,) for number in sold_out))
             connection.executemany("INSERT INTO stock VALUES (?, ?)", stock.items())
 
-    def move(self, step: Step, number: str, warehouse: str, change: int, because: str, fence: int) -> str:
+    def move(self, step: Step, number: str, warehouse: str, change: int, previous_id: str, fence: int) -> str:
         """Move goods and return the movement's ID. A repeated call returns the original ID.
 
         Raises:
@@ -71,16 +71,18 @@ class Inventory:
             if existing:
                 return existing
             if connection.execute("SELECT 1 FROM sold_out WHERE number = ?", (number,)).fetchone() is not None:
-                raise SoldOut(f"order {number}: what it asks for is sold out")
-            return _move(connection, step, number, warehouse, change, because, fence)
+                raise SoldOut(f"order {number}: the goods are sold out")
+            return _move(connection, step, number, warehouse, change, previous_id, fence)
 
-    def undo(self, step: Step, undone: Step, number: str, warehouse: str, change: int, because: str, fence: int) -> str:
+    def undo(
+        self, step: Step, undone: Step, number: str, warehouse: str, change: int, previous_id: str, fence: int
+    ) -> str:
         """Reverse and block the step `undone`. Return the new movement's ID, or "" if there was nothing to reverse."""
         with self._store.compensation(step, undone, number, fence) as connection:
             existing = _find_movement(connection, step, number)
             if existing or not _find_movement(connection, undone, number):
                 return existing
-            return _move(connection, step, number, warehouse, change, because, fence)
+            return _move(connection, step, number, warehouse, change, previous_id, fence)
 
     def stock(self) -> dict[str, int]:
         with self._store.transaction() as connection:
@@ -89,7 +91,7 @@ class Inventory:
     def movements(self) -> list[Movement]:
         with self._store.transaction() as connection:
             rows = connection.execute(
-                "SELECT id, number, step, warehouse, change, because, fence, at_ns FROM movements ORDER BY id"
+                "SELECT id, number, step, warehouse, change, previous_id, fence, at_ns FROM movements ORDER BY id"
             ).fetchall()
         return [Movement(f"movement-{row[0]}", row[1], Step(row[2]), *row[3:]) for row in rows]
 
@@ -101,7 +103,7 @@ def _find_movement(connection: sqlite3.Connection, step: Step, number: str) -> s
 
 
 def _move(
-    connection: sqlite3.Connection, step: Step, number: str, warehouse: str, change: int, because: str, fence: int
+    connection: sqlite3.Connection, step: Step, number: str, warehouse: str, change: int, previous_id: str, fence: int
 ) -> str:
     found = connection.execute(
         "UPDATE stock SET on_hand = on_hand + ? WHERE warehouse = ?", (change, warehouse)
@@ -109,7 +111,7 @@ def _move(
     if found == 0:
         raise NoSuchWarehouse(f"order {number}: no warehouse {warehouse!r}")
     row = connection.execute(
-        "INSERT INTO movements (number, step, warehouse, change, because, fence, at_ns) VALUES (?, ?, ?, ?, ?, ?, ?)",
-        (number, step, warehouse, change, because, fence, time.monotonic_ns()),
+        "INSERT INTO movements (number, step, warehouse, change, previous_id, fence, at_ns) VALUES (?, ?, ?, ?, ?, ?, ?)",
+        (number, step, warehouse, change, previous_id, fence, time.monotonic_ns()),
     )
     return f"movement-{row.lastrowid}"

@@ -13,7 +13,7 @@ from examples.orders.shop.inventory import Inventory
 from examples.orders.shop.reports import Reports
 from examples.orders.shop.shipping import Shipping
 
-FOLDER_VARIABLE = "ORDERS_FOLDER"
+DIRECTORY_VARIABLE = "ORDERS_DIRECTORY"
 GATEWAY_VARIABLE = "ORDERS_GATEWAY"
 PEER_VARIABLE = "ORDERS_PEER"
 ATTEMPTS, INVENTORY, SHIPPING, REPORTS = "attempts", "inventory.sqlite", "shipping.sqlite", "reports.sqlite"
@@ -21,7 +21,7 @@ ATTEMPTS, INVENTORY, SHIPPING, REPORTS = "attempts", "inventory.sqlite", "shippi
 
 class Shop:
     def __init__(self) -> None:
-        directory = Path(os.environ[FOLDER_VARIABLE])
+        directory = Path(os.environ[DIRECTORY_VARIABLE])
         self.gateway = os.environ[GATEWAY_VARIABLE]
         self.attempts = AttemptLog(directory / ATTEMPTS, os.environ[PEER_VARIABLE])
         self.inventory = Inventory(directory / INVENTORY)

@@ -15,7 +15,7 @@ from examples.orders.shop.fenced_store import FencedStore, PermanentError
 
 _SCHEMA = (
     "CREATE TABLE IF NOT EXISTS parcels (id INTEGER PRIMARY KEY, number TEXT NOT NULL, step TEXT NOT NULL,"
-    " country TEXT NOT NULL, because TEXT NOT NULL, fence INTEGER NOT NULL, at_ns INTEGER NOT NULL,"
+    " country TEXT NOT NULL, previous_id TEXT NOT NULL, fence INTEGER NOT NULL, at_ns INTEGER NOT NULL,"
     " UNIQUE (number, step))",
     "CREATE TABLE IF NOT EXISTS refusals (number TEXT, step TEXT, PRIMARY KEY (number, step)) WITHOUT ROWID",
 )
@@ -27,7 +27,7 @@ class Parcel(msgspec.Struct, frozen=True):
     step: Step
     """SHIP sends the parcel, SIGN confirms its delivery, and RECALL and COLLECT return it to the shop."""
     country: str
-    because: str
+    previous_id: str
     """The record ID from the previous step, or "" for the first step."""
     fence: int
     at_ns: int
@@ -49,7 +49,7 @@ class Shipping:
         with self._store.transaction() as connection:
             connection.executemany("INSERT INTO refusals VALUES (?, ?)", refusals)
 
-    def send(self, step: Step, number: str, country: str, because: str, fence: int) -> str:
+    def send(self, step: Step, number: str, country: str, previous_id: str, fence: int) -> str:
         """Record a carrier step and return the parcel ID. A repeated call returns the original ID.
 
         Raises:
@@ -63,15 +63,15 @@ class Shipping:
             refused = connection.execute("SELECT 1 FROM refusals WHERE number = ? AND step = ?", (number, step))
             if refused.fetchone() is not None:
                 raise Undeliverable(f"order {number}: the carrier cannot {step} it")
-            return _send(connection, step, number, country, because, fence)
+            return _send(connection, step, number, country, previous_id, fence)
 
-    def undo(self, step: Step, undone: Step, number: str, country: str, because: str, fence: int) -> str:
+    def undo(self, step: Step, undone: Step, number: str, country: str, previous_id: str, fence: int) -> str:
         """Reverse and block the step `undone`. Return the ID of the return parcel, or "" if nothing was sent."""
         with self._store.compensation(step, undone, number, fence) as connection:
             existing = _find_parcel(connection, step, number)
             if existing or not _find_parcel(connection, undone, number):
                 return existing
-            return _send(connection, step, number, country, because, fence)
+            return _send(connection, step, number, country, previous_id, fence)
 
     def count(self) -> int:
         """Return the number of parcels shipped so far."""
@@ -82,7 +82,7 @@ class Shipping:
     def parcels(self) -> list[Parcel]:
         with self._store.transaction() as connection:
             rows = connection.execute(
-                "SELECT id, number, step, country, because, fence, at_ns FROM parcels ORDER BY id"
+                "SELECT id, number, step, country, previous_id, fence, at_ns FROM parcels ORDER BY id"
             ).fetchall()
         return [Parcel(f"parcel-{row[0]}", row[1], Step(row[2]), *row[3:]) for row in rows]
 
@@ -93,9 +93,9 @@ def _find_parcel(connection: sqlite3.Connection, step: Step, number: str) -> str
     return "" if row is None else f"parcel-{row[0]}"
 
 
-def _send(connection: sqlite3.Connection, step: Step, number: str, country: str, because: str, fence: int) -> str:
+def _send(connection: sqlite3.Connection, step: Step, number: str, country: str, previous_id: str, fence: int) -> str:
     row = connection.execute(
-        "INSERT INTO parcels (number, step, country, because, fence, at_ns) VALUES (?, ?, ?, ?, ?, ?)",
-        (number, step, country, because, fence, time.monotonic_ns()),
+        "INSERT INTO parcels (number, step, country, previous_id, fence, at_ns) VALUES (?, ?, ?, ?, ?, ?)",
+        (number, step, country, previous_id, fence, time.monotonic_ns()),
     )
     return f"parcel-{row.lastrowid}"

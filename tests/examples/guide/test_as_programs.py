@@ -22,8 +22,8 @@ def test_example_runs_with_embedded_peer(tmp_path: Path) -> None:
     run = [sys.executable, "-m", "examples.guide.groups", str(file), "a"]
     output = subprocess.run(run, cwd=ROOT, capture_output=True, text=True, timeout=60, check=True).stdout
     printed = [line for line in output.splitlines() if not line.startswith("20")]  # Log lines start with the year.
-    expected = ["in turn: 11", "pipeline: [11, 12]", "map and reduce: 15", "worker pool: 145", "saga: compensated"]
-    assert printed == [*expected, "grown to: 5"]
+    expected = ["sequential: 11", "pipeline: [11, 12]", "map and reduce: 15", "worker pool: 145", "saga: compensated"]
+    assert printed == [*expected, "open group size: 5"]
 
 
 def test_every_example_is_documented() -> None:

@@ -21,9 +21,9 @@ def test_bulk_example(client: quorate.Client) -> None:
         "matched": 5,
         "reprioritized": 3,
         "cancelled": 5,
-        "priorities of what was left": [50, 50, 50],
-        "forgotten": 8,
-        "still there": 0,
+        "remaining priorities": [50, 50, 50],
+        "purged": 8,
+        "remaining": 0,
     }
 
 

@@ -23,7 +23,7 @@ def test_failures_example_retries_handles_and_snoozes(client: quorate.Client) ->
     paid, error, handled, seen = failures.run(client)
     assert (paid, seen) == ("o-1 is paid", "seen at attempt 3")
     assert (error["type"], error["message"], error["code"]) == ("Fail", "o-1 has no address", "ADDRESS")
-    assert handled == "told the customer of o-1: o-1 has no address (ADDRESS)"
+    assert handled == "notified the customer of o-1: o-1 has no address (ADDRESS)"
 
 
 def test_open_breaker_holds_task_until_probe_succeeds(client: quorate.Client) -> None:

@@ -12,9 +12,9 @@ def test_locks_example(tmp_path: Path) -> None:
     with quorate.Peer(cluster.file, "a", locks.HANDLERS) as peer, quorate.Client([peer.url]) as client:
         assert locks.run(client, tmp_path / "ledger.db") == {
             "balance": 10,
-            "with the first fence again": False,
-            "while somebody holds the books": "held",
+            "stale token accepted": False,
+            "while locked": "held",
             "later": "closed",
-            "a third of two permits": "held",
+            "third permit": "held",
             "leader": "10.0.0.7:80",
         }

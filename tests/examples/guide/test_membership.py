@@ -24,4 +24,4 @@ def test_membership_example_and_commands(tmp_path: Path) -> None:
     assert codes == [0, 4], "the second would have to wait a minute"
     assert results["stayed"] + results["moved to the third"] == len(membership.SHARDS)
     assert results["moved to the third"] > 0
-    assert results["seconds for 15 deeds"] >= 0.19, "five at once, ten at fifty a second"
+    assert results["seconds for 15 permits"] >= 0.19, "five at once, ten at fifty a second"

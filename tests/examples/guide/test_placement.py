@@ -46,7 +46,7 @@ def test_placement_example(client: quorate.Client) -> None:
     assert example.run(client) == {
         "regions": ["eu-west"],
         "licences held by": ["a"],
-        "rather in": "eu-central",
+        "preferred region": "eu-central",
         "reason": "no_suitable_peer",
         "lacking": {
             "a": ["licences 50: the peer has 3"],

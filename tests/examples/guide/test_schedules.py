@@ -26,15 +26,15 @@ def client(tmp_path_factory: pytest.TempPathFactory) -> Iterator[quorate.Client]
 def test_schedules_example(client: quorate.Client) -> None:
     results = schedules.run(client)
     assert results["every night at"] == ["02:30", "03:00"], "once a year the clock jumps over it"
-    assert len(results["odd nights"]) == 2
+    assert len(results["daylight-saving changes"]) == 2
     assert results["triggered"] == "the report of Berlin"
     assert (results["fired"], results["paused"], results["left"]) == (True, (True, None), ["nightly"])
 
 
 def test_deadline_cancels_or_escalates_and_total_timeout_fails(client: quorate.Client) -> None:
     assert deadlines.run(client) == {
-        "at its deadline": ("TaskCancelled", "deadline"),
-        "in total": ("TaskFailed", "TotalTimeout"),
+        "deadline": ("TaskCancelled", "deadline"),
+        "total timeout": ("TaskFailed", "TotalTimeout"),
         "escalated": 100,
     }
 
@@ -44,7 +44,7 @@ def test_islands_example_accepts_only_tasks_safe_to_run_twice(client: quorate.Cl
         "counted": ("taken", "finish", "run", "keep_latest"),
         "booked": ("taken", "stop", "run", "compensate"),
         "refused": "island",
-        "cut off together with": (),
+        "island peers": (),
     }
 
 

@@ -32,9 +32,9 @@ def test_concurrent_deposits_commit_and_failed_deposit_has_no_effect(client: quo
 
 def test_import_resumes_from_latest_or_chosen_checkpoint(client: quorate.Client) -> None:
     assert checkpoints.run(client) == {
-        "went on": {"begun_at": 6, "sum": 45},
+        "resumed": {"started_at": 6, "sum": 45},
         "saved": [6, 5, 4],
-        "sent back": {"begun_at": 4, "sum": 45},
+        "restored": {"started_at": 4, "sum": 45},
     }
 
 
@@ -50,7 +50,7 @@ def test_permissions_are_enforced(tmp_path: Path) -> None:
     ):
         results = principals.run(first, second)
     assert results == [
-        "kept",
+        "stored",
         "namespace: permission denied: principal 'shop' may not submit in namespace 'default' (allowed: shop)",
         "403 namespace: permission denied: principal 'shop' may not submit in namespace 'default' (allowed: shop)",
         "403 principal: permission denied: principal 'reader' needs 'submit' (granted: read)",

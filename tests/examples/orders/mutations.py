@@ -17,7 +17,7 @@ def charge_of(books: Books, number: str) -> LedgerLine:
 
 
 def find_transfer(books: Books, order: Order, kind: TransferKind) -> LedgerLine:
-    return next(line for line in books.ledger if (line.order, line.motion) == (order.number, kind))
+    return next(line for line in books.ledger if (line.order, line.transfer) == (order.number, kind))
 
 
 def without_line(books: Books, gone: LedgerLine) -> Books:
@@ -39,8 +39,8 @@ def without_parcel(books: Books, order: Order, step: Step) -> Books:
 
 
 def with_tasks_on_all_peers(books: Books, *tasks: TaskRecord) -> Books:
-    return msgspec.structs.replace(books, answers=dict.fromkeys(books.answers, tasks))
+    return msgspec.structs.replace(books, tasks_by_peer=dict.fromkeys(books.tasks_by_peer, tasks))
 
 
 def with_tasks_on_one_peer(books: Books, *tasks: TaskRecord) -> Books:
-    return msgspec.structs.replace(books, answers={**books.answers, "b": tasks})
+    return msgspec.structs.replace(books, tasks_by_peer={**books.tasks_by_peer, "b": tasks})

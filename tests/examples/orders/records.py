@@ -59,28 +59,28 @@ class _Writer:
         before, at_ms = "", 0
         for step in (*expectation.done, *filter(None, [expectation.fails]), *expectation.compensations):
             undoes = {Step.VOID: Step.PAY, Step.PUT_BACK: Step.RESERVE, Step.RECALL: Step.SHIP}.get(step)
-            because = before if undoes is None else record_ids[undoes]
+            previous_id = before if undoes is None else record_ids[undoes]
             failed = step is expectation.fails
             ready_ms, at_ms, self._fence = at_ms, at_ms + STEP_MS, self._fence + 1
-            before = record_ids[step] = "" if failed else self._record(order, expectation, step, because, at_ms)
+            before = record_ids[step] = "" if failed else self._record(order, expectation, step, previous_id, at_ms)
             self._task(order, step, "failed" if failed else "succeeded", ready_ms, at_ms, before)
         for step in expectation.skipped:
             self.tasks.append(TaskRecord(f"id-{order.number}-{step}", step, order.number, "failed", 0, 0, 0, 0, ""))
 
-    def _record(self, order: Order, expectation: Expectation, step: Step, because: str, at_ms: int) -> str:
+    def _record(self, order: Order, expectation: Expectation, step: Step, previous_id: str, at_ms: int) -> str:
         number, fence, at_ns = order.number, self._fence, at_ms * 1_000_000
         if step in TRANSFERS:
             record_id, cents = f"receipt-{fence}", order.amount_cents
             line = LedgerLine(
-                at_ns, TRANSFERS[step], number, number, cents, because, LedgerOutcome.MOVED, Fault.NONE, record_id
+                at_ns, TRANSFERS[step], number, number, cents, previous_id, LedgerOutcome.MOVED, Fault.NONE, record_id
             )
             self.ledger.append(line)
         elif step in goods_moved(order, expectation):
             record_id, change = f"movement-{fence}", goods_moved(order, expectation)[step]
-            self.movements.append(Movement(record_id, number, step, order.country, change, because, fence, at_ns))
+            self.movements.append(Movement(record_id, number, step, order.country, change, previous_id, fence, at_ns))
         else:
             record_id = f"parcel-{fence}"
-            self.parcels.append(Parcel(record_id, number, step, order.country, because, fence, at_ns))
+            self.parcels.append(Parcel(record_id, number, step, order.country, previous_id, fence, at_ns))
         return record_id
 
     def _task(self, order: Order, step: Step, state: str, ready_ms: int, at_ms: int, record_id: str) -> None:
@@ -96,7 +96,9 @@ class _Writer:
 
 
 def _sales(ledger: list[LedgerLine]) -> Sales:
-    return add(single_transfer(line.motion.value, line.cents) for line in ledger if line.outcome is LedgerOutcome.MOVED)
+    return add(
+        single_transfer(line.transfer.value, line.cents) for line in ledger if line.outcome is LedgerOutcome.MOVED
+    )
 
 
 def balanced_books() -> Books:
@@ -123,7 +125,7 @@ def balanced_books() -> Books:
         closing_stock=closing,
         movements=tuple(writer.movements),
         parcels=tuple(writer.parcels),
-        answers=dict.fromkeys(("a", "b", "c"), tasks),
+        tasks_by_peer=dict.fromkeys(("a", "b", "c"), tasks),
         sagas=tuple(
             SagaRecord(saga_id(order.number), order.number, "compensated" if order.number in OBSTACLES else "done")
             for order in ORDERS

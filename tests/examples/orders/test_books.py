@@ -36,11 +36,11 @@ def other_fence_on_one_peer(books: Books) -> Books:
 
 
 def one_peer_queried(books: Books) -> Books:
-    return msgspec.structs.replace(books, answers={"a": books.tasks})
+    return msgspec.structs.replace(books, tasks_by_peer={"a": books.tasks})
 
 
 def no_peer_queried(books: Books) -> Books:
-    return msgspec.structs.replace(books, answers={})
+    return msgspec.structs.replace(books, tasks_by_peer={})
 
 
 def failed_task(books: Books) -> Books:
@@ -156,7 +156,7 @@ def shipped_before_reserved(books: Books) -> Books:
 
 def shipped_on_another_reservation(books: Books) -> Books:
     parcels = tuple(
-        msgspec.structs.replace(parcel, because="movement-other") if parcel.number == GIFT.number else parcel
+        msgspec.structs.replace(parcel, previous_id="movement-other") if parcel.number == GIFT.number else parcel
         for parcel in books.parcels
     )
     return msgspec.structs.replace(books, parcels=parcels)
@@ -192,37 +192,37 @@ def no_vips(books: Books) -> Books:
 @pytest.mark.parametrize(
     ("plant", "seen_by"),
     [
-        (without_task, {"nothing missing"}),
-        (without_task_on_one_peer, {"nothing missing", "peers agree"}),
+        (without_task, {"no task lost"}),
+        (without_task_on_one_peer, {"no task lost", "peers agree"}),
         (other_fence_on_one_peer, {"peers agree"}),
         (one_peer_queried, {"peers agree"}),
-        (no_peer_queried, {"nothing missing", "peers agree", "results are true", "VIPs ahead"}),
-        (earlier_attempt_counted, {"results are true"}),
-        (result_without_record, {"results are true"}),
-        (failed_task, {"nothing missing"}),
-        (unexpected_task, {"nothing missing"}),
-        (task_twice, {"nothing missing"}),
-        (acknowledged_id_lost, {"nothing missing"}),
-        (repeat_made_a_second_task, {"accepted once", "nothing missing"}),
-        (never_acknowledged, {"accepted once"}),
-        (charged_twice, {"money moved once", "never half", "sales add up"}),
-        (refunded_twice, {"money moved once", "sales add up"}),
-        (never_charged, {"money moved once", "never half", "sales add up", "steps in order"}),
-        (only_refused, {"money moved once", "never half", "sales add up", "steps in order"}),
-        (wrong_sum, {"money moved once", "never half", "sales add up"}),
-        (charged_for_a_gift, {"money moved once", "never half", "sales add up"}),
-        (moved_twice, {"goods moved once", "never half"}),
-        (never_moved, {"goods moved once"}),
-        (shelf_short, {"shelves add up"}),
-        (sent_twice, {"parcels sent once", "never half"}),
-        (never_sent, {"parcels sent once", "never half", "steps in order"}),
-        (shipped_before_reserved, {"steps in order"}),
-        (shipped_on_another_reservation, {"steps in order"}),
-        (fence_decreased, {"fences rise", "results are true"}),
-        (one_attempt_on_two_peers, {"fences rise"}),
-        (nothing_logged, {"fences rise", "robots enough", "VIPs ahead"}),
-        (vips_waited, {"VIPs ahead"}),
-        (no_vips, {"VIPs ahead"}),
+        (no_peer_queried, {"no task lost", "peers agree", "results match records", "VIP orders prioritized"}),
+        (earlier_attempt_counted, {"results match records"}),
+        (result_without_record, {"results match records"}),
+        (failed_task, {"no task lost"}),
+        (unexpected_task, {"no task lost"}),
+        (task_twice, {"no task lost"}),
+        (acknowledged_id_lost, {"no task lost"}),
+        (repeat_made_a_second_task, {"orders accepted once", "no task lost"}),
+        (never_acknowledged, {"orders accepted once"}),
+        (charged_twice, {"payments made once", "sales are all-or-nothing", "sales totals match"}),
+        (refunded_twice, {"payments made once", "sales totals match"}),
+        (never_charged, {"payments made once", "sales are all-or-nothing", "sales totals match", "steps ran in order"}),
+        (only_refused, {"payments made once", "sales are all-or-nothing", "sales totals match", "steps ran in order"}),
+        (wrong_sum, {"payments made once", "sales are all-or-nothing", "sales totals match"}),
+        (charged_for_a_gift, {"payments made once", "sales are all-or-nothing", "sales totals match"}),
+        (moved_twice, {"stock moved once", "sales are all-or-nothing"}),
+        (never_moved, {"stock moved once"}),
+        (shelf_short, {"stock levels match"}),
+        (sent_twice, {"parcels sent once", "sales are all-or-nothing"}),
+        (never_sent, {"parcels sent once", "sales are all-or-nothing", "steps ran in order"}),
+        (shipped_before_reserved, {"steps ran in order"}),
+        (shipped_on_another_reservation, {"steps ran in order"}),
+        (fence_decreased, {"fencing tokens increase", "results match records"}),
+        (one_attempt_on_two_peers, {"fencing tokens increase"}),
+        (nothing_logged, {"fencing tokens increase", "throttle respected", "VIP orders prioritized"}),
+        (vips_waited, {"VIP orders prioritized"}),
+        (no_vips, {"VIP orders prioritized"}),
     ],
     ids=lambda value: value.__name__ if callable(value) else "",
 )
@@ -231,8 +231,8 @@ def test_injected_error_fails_exactly_the_expected_checks(plant: Callable[[Books
 
 
 def test_failed_check_names_the_order() -> None:
-    finding = next(record for record in check(charged_twice(balanced_books())) if record.name == "money moved once")
-    assert finding.detail == f"{SALE.number}: 2 times charge"
+    finding = next(record for record in check(charged_twice(balanced_books())) if record.name == "payments made once")
+    assert finding.detail == f"{SALE.number}: charge made 2 times"
 
 
 def test_wait_time_ends_at_first_attempt() -> None:

@@ -76,7 +76,7 @@ def refunded_before_the_goods_were_back(books: Books) -> Books:
 
 def refund_of_another_charge(books: Books) -> Books:
     line = find_transfer(books, NO_ADDRESS, TransferKind.REFUND)
-    return with_line(without_line(books, line), msgspec.structs.replace(line, because="receipt-other"))
+    return with_line(without_line(books, line), msgspec.structs.replace(line, previous_id="receipt-other"))
 
 
 def nothing_undone(books: Books) -> Books:
@@ -89,8 +89,8 @@ def nothing_undone(books: Books) -> Books:
         "ledger": tuple(line for line in books.ledger if line.order in numbers),
         "movements": tuple(record for record in books.movements if record.number in numbers),
         "parcels": tuple(record for record in books.parcels if record.number in numbers),
-        "answers": {
-            peer: tuple(task for task in tasks if task.number in numbers) for peer, tasks in books.answers.items()
+        "tasks_by_peer": {
+            peer: tuple(task for task in tasks if task.number in numbers) for peer, tasks in books.tasks_by_peer.items()
         },
         "sagas": tuple(saga for saga in books.sagas if saga.number in numbers),
         "begun": tuple(record for record in books.begun if record.number in numbers),
@@ -99,8 +99,8 @@ def nothing_undone(books: Books) -> Books:
     sales = {"charges": 0, "charged": 0, "refunds": 0, "refunded": 0}
     for line in left.ledger:
         if line.outcome is LedgerOutcome.MOVED:
-            sales[f"{line.motion}s"] += 1
-            sales["charged" if line.motion is TransferKind.CHARGE else "refunded"] += line.cents
+            sales[f"{line.transfer}s"] += 1
+            sales["charged" if line.transfer is TransferKind.CHARGE else "refunded"] += line.cents
     return msgspec.structs.replace(left, sales=sales)
 
 
@@ -150,22 +150,25 @@ def hopeless_step_succeeded(books: Books) -> Books:
 @pytest.mark.parametrize(
     ("plant", "seen_by"),
     [
-        (never_refunded, {"money moved once", "never half", "sales add up", "steps in order"}),
-        (refunded_twice_what_was_undone, {"money moved once", "never half", "sales add up"}),
-        (refunded_though_it_was_sent, {"money moved once", "never half", "sales add up"}),
-        (half_the_money_back, {"money moved once", "never half", "sales add up"}),
-        (goods_never_back, {"goods moved once", "never half", "steps in order"}),
-        (goods_back_twice, {"goods moved once", "never half"}),
-        (parcel_never_recalled, {"parcels sent once", "never half", "steps in order"}),
-        (sent_though_sold_out, {"parcels sent once", "never half", "results are true"}),
-        (refunded_before_the_goods_were_back, {"steps in order"}),
-        (refund_of_another_charge, {"steps in order"}),
-        (nothing_undone, {"never half"}),
-        (saga_parked, {"sagas ended"}),
-        (saga_undone_for_nothing, {"sagas ended"}),
-        (sagas_forgotten, {"sagas ended"}),
-        (compensation_failed, {"nothing missing"}),
-        (hopeless_step_succeeded, {"nothing missing"}),
+        (
+            never_refunded,
+            {"payments made once", "sales are all-or-nothing", "sales totals match", "steps ran in order"},
+        ),
+        (refunded_twice_what_was_undone, {"payments made once", "sales are all-or-nothing", "sales totals match"}),
+        (refunded_though_it_was_sent, {"payments made once", "sales are all-or-nothing", "sales totals match"}),
+        (half_the_money_back, {"payments made once", "sales are all-or-nothing", "sales totals match"}),
+        (goods_never_back, {"stock moved once", "sales are all-or-nothing", "steps ran in order"}),
+        (goods_back_twice, {"stock moved once", "sales are all-or-nothing"}),
+        (parcel_never_recalled, {"parcels sent once", "sales are all-or-nothing", "steps ran in order"}),
+        (sent_though_sold_out, {"parcels sent once", "sales are all-or-nothing", "results match records"}),
+        (refunded_before_the_goods_were_back, {"steps ran in order"}),
+        (refund_of_another_charge, {"steps ran in order"}),
+        (nothing_undone, {"sales are all-or-nothing"}),
+        (saga_parked, {"sagas finished"}),
+        (saga_undone_for_nothing, {"sagas finished"}),
+        (sagas_forgotten, {"sagas finished"}),
+        (compensation_failed, {"no task lost"}),
+        (hopeless_step_succeeded, {"no task lost"}),
     ],
     ids=lambda value: value.__name__ if callable(value) else "",
 )

@@ -51,7 +51,7 @@ def test_demo_passes_audit_and_cleans_up(tmp_path: Path) -> None:
     assert "The books balance." in demo.stdout
     assert len(re.findall(r"│ ok +│", demo.stdout)) >= CHECKS, demo.stdout
     assert "kill -9 of" in demo.stdout
-    assert "frozen (SIGSTOP) in the middle" in demo.stdout
+    assert "frozen (SIGSTOP) with" in demo.stdout
     assert list(tmp_path.iterdir()) == []
     expect_gone(demo.stdout)
 
@@ -78,6 +78,6 @@ def test_interrupted_demo_stops_its_processes(tmp_path: Path, number: signal.Sig
         demo.send_signal(number)
         output += demo.stdout.read()
     assert demo.returncode == STOPPED
-    assert "Stopped before the end" in output
+    assert "The demo was interrupted" in output
     assert "Traceback" not in output
     expect_gone(output)

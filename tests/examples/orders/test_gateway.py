@@ -97,7 +97,7 @@ async def test_failed_request_is_recorded_but_not_charged(
 async def test_retry_after_lost_response_returns_original_receipt(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(gateway_server, "plan_fault", scripted(Fault.LOST_ANSWER))
+    monkeypatch.setattr(gateway_server, "plan_fault", scripted(Fault.LOST_RESPONSE))
     async with gateway_client(tmp_path / "ledger") as post:
         with pytest.raises(aiohttp.ServerDisconnectedError):
             await post()
@@ -158,7 +158,7 @@ async def test_void_refunds_charge_once(tmp_path: Path, monkeypatch: pytest.Monk
         again = await post(key="1001/voids", where="/voids")
     assert (first[0], again[0], first[1]) == (201, 200, again[1])
     moved = [
-        (line.motion, line.cents) for line in read_ledger(tmp_path / "ledger") if line.outcome is LedgerOutcome.MOVED
+        (line.transfer, line.cents) for line in read_ledger(tmp_path / "ledger") if line.outcome is LedgerOutcome.MOVED
     ]
     assert moved == [(TransferKind.CHARGE, 2_500), (TransferKind.REFUND, 2_500)]
 
@@ -200,7 +200,9 @@ async def test_statement_shards_add_up_to_ledger(tmp_path: Path, monkeypatch: py
         parts = [await asyncio.to_thread(fetch_statement, address, part, 7) for part in range(7)]
     ledger.close()
     lines = read_ledger(tmp_path / "ledger")
-    moved = add(single_transfer(line.motion.value, line.cents) for line in lines if line.outcome is LedgerOutcome.MOVED)
+    moved = add(
+        single_transfer(line.transfer.value, line.cents) for line in lines if line.outcome is LedgerOutcome.MOVED
+    )
     assert add(parts) == moved
     assert (moved["charges"], moved["refunds"]) == (30, 20)
     assert sum(part["charges"] > 0 for part in parts) > 1

@@ -23,12 +23,12 @@ ORDERS = tuple(Order(str(number), "2011-01-04T09:00", None, "France", 1, 100 + n
 def pay_until_answered(address: str, order: Order) -> str:
     while True:
         try:
-            return request_payment(address, "/charges", order.number, order.amount_cents, because="")
+            return request_payment(address, "/charges", order.number, order.amount_cents, previous_id="")
         except GatewayDown:
             continue
 
 
-def answers(port: int) -> bool:
+def is_live(port: int) -> bool:
     connection = http.client.HTTPConnection("127.0.0.1", port, timeout=1)
     try:
         connection.request("GET", "/livez")
@@ -46,7 +46,7 @@ def books_after_paying(directory: Path, *, key_check: bool) -> tuple[CheckResult
         processes.start(
             "gateway", gateway_command(port, ledger, seed=5, key_check=key_check), env=child_environment({})
         )
-        eventually(lambda: answers(port), within_s=20, what="the gateway answers")
+        eventually(lambda: is_live(port), within_s=20, what="the gateway answers")
         with ThreadPoolExecutor(32) as pool:
             list(pool.map(lambda order: pay_until_answered(f"127.0.0.1:{port}", order), ORDERS))
     books = msgspec.structs.replace(balanced_books(), orders=ORDERS, ledger=tuple(read_ledger(ledger)))
@@ -62,4 +62,4 @@ def test_with_the_key_check_every_order_is_charged_once(tmp_path: Path) -> None:
 def test_audit_detects_double_charges_without_key_check(tmp_path: Path) -> None:
     finding, _ = books_after_paying(tmp_path, key_check=False)
     assert not finding.ok
-    assert "times charge" in finding.detail
+    assert "charge made" in finding.detail

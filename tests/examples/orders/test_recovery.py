@@ -16,8 +16,8 @@ WORKED = [
 ]
 
 
-def failed(mishaps: list[Incident], begun: list[AttemptStart]) -> set[str]:
-    return {finding.name for finding in check_recovery(mishaps, begun) if not finding.ok}
+def failed(incidents: list[Incident], begun: list[AttemptStart]) -> set[str]:
+    return {finding.name for finding in check_recovery(incidents, begun) if not finding.ok}
 
 
 def test_successful_recovery_passes() -> None:
@@ -29,28 +29,28 @@ def test_repeated_fault_uses_highest_interruption_count() -> None:
 
 
 @pytest.mark.parametrize(
-    ("mishaps", "begun", "seen"),
+    ("incidents", "begun", "seen"),
     [
-        ([msgspec.structs.replace(KILL, running=4), FREEZE], WORKED, {"kill hit running work"}),
-        ([KILL, msgspec.structs.replace(FREEZE, running=4)], WORKED, {"freeze hit running work"}),
-        ([msgspec.structs.replace(KILL, failover_s=2.1), FREEZE], WORKED, {"led again after the kill"}),
-        ([msgspec.structs.replace(KILL, failover_s=None), FREEZE], WORKED, {"led again after the kill"}),
-        ([msgspec.structs.replace(KILL, failover_s=2.1), KILL, FREEZE], WORKED, {"led again after the kill"}),
-        ([msgspec.structs.replace(KILL, rejoin_s=None), FREEZE], WORKED, {"killed peer back by itself"}),
-        ([KILL, FREEZE], WORKED[1:], {"killed peer back by itself"}),
-        ([KILL, FREEZE], WORKED[:1], {"frozen peer back by itself"}),
-        ([KILL], WORKED, {"freeze hit running work", "frozen peer back by itself"}),
+        ([msgspec.structs.replace(KILL, running=4), FREEZE], WORKED, {"kill interrupted work"}),
+        ([KILL, msgspec.structs.replace(FREEZE, running=4)], WORKED, {"freeze interrupted work"}),
+        ([msgspec.structs.replace(KILL, failover_s=2.1), FREEZE], WORKED, {"leader failover time"}),
+        ([msgspec.structs.replace(KILL, failover_s=None), FREEZE], WORKED, {"leader failover time"}),
+        ([msgspec.structs.replace(KILL, failover_s=2.1), KILL, FREEZE], WORKED, {"leader failover time"}),
+        ([msgspec.structs.replace(KILL, rejoin_s=None), FREEZE], WORKED, {"killed peer rejoined"}),
+        ([KILL, FREEZE], WORKED[1:], {"killed peer rejoined"}),
+        ([KILL, FREEZE], WORKED[:1], {"frozen peer rejoined"}),
+        ([KILL], WORKED, {"freeze interrupted work", "frozen peer rejoined"}),
     ],
 )
 def test_incomplete_recovery_fails_expected_checks(
-    mishaps: list[Incident], begun: list[AttemptStart], seen: set[str]
+    incidents: list[Incident], begun: list[AttemptStart], seen: set[str]
 ) -> None:
-    assert failed(mishaps, begun) == seen
+    assert failed(incidents, begun) == seen
 
 
 def test_attempts_before_restart_do_not_prove_rejoin() -> None:
     early = [msgspec.structs.replace(start, at_ns=1) for start in WORKED]
-    assert failed([KILL, FREEZE], early) == {"killed peer back by itself", "frozen peer back by itself"}
+    assert failed([KILL, FREEZE], early) == {"killed peer rejoined", "frozen peer rejoined"}
 
 
 CALM = [
@@ -69,7 +69,7 @@ def test_unreachable_peer_warning_is_allowed() -> None:
         "2026-11-20 22:39:51 [error    ] step_failed                    hint='this is a bug in Quorate'",
         "2026-11-20T22:39:51.123Z [critical ] disk_failed",
         "Traceback (most recent call last):",
-        "Error: something nobody foresaw",
+        "Error: unexpected failure",
         "KeyError: 'a'",
     ],
 )

@@ -75,7 +75,7 @@ def test_shipping_is_idempotent(shipping: Shipping) -> None:
     first = shipping.send(Step.SHIP, "1", "France", "movement-1", fence=1)
     again = shipping.send(Step.SHIP, "1", "France", "movement-1", fence=2)
     assert first == again
-    assert [(parcel.id, parcel.because) for parcel in shipping.parcels()] == [(first, "movement-1")]
+    assert [(parcel.id, parcel.previous_id) for parcel in shipping.parcels()] == [(first, "movement-1")]
 
 
 def test_stale_fencing_token_cannot_ship(shipping: Shipping) -> None:

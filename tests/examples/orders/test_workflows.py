@@ -42,14 +42,14 @@ def test_sale_steps_declare_compensations() -> None:
     assert undo["pay"]["args"] == {
         "order": NOT_SIGNED.number,
         "cents": NOT_SIGNED.amount_cents,
-        "because": {"$result": "pay", "path": "told"},
+        "previous_id": {"$result": "pay", "path": "record_id"},
     }
 
 
 def test_each_step_receives_previous_result() -> None:
     for order in (SALE, CANCELLATION):
         _, second, third = steps(order)
-        assert third["args"]["because"] == {"$result": second["ref"], "path": "told"}
+        assert third["args"]["previous_id"] == {"$result": second["ref"], "path": "record_id"}
 
 
 def test_each_chain_task_depends_on_previous_task() -> None:

@@ -40,7 +40,7 @@ def test_running_on_island_requires_idempotency_or_compensation() -> None:
     assert resolve_island_options(run, (), None, idempotent=True) == IslandOptions(run=True)
     assert resolve_island_options(run, (), UNDO, idempotent=False) == IslandOptions(run=True, compensation=UNDO)
     assert resolve_island_options(EMPTY_ISLAND_RULE, (run,), None, idempotent=False) is None, (
-        "a queue's word holds for those that bear it"
+        "the queue's default must be ignored"
     )
 
 

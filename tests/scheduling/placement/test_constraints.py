@@ -111,11 +111,11 @@ def test_list_requires_all_capabilities_but_any_region() -> None:
     ("form", "field", "words"),
     [
         ({"zone": "a"}, "zone", "region, peer, capability or label:NAME"),
-        ({"region": 5}, "region", "a text, a list of texts, or an object"),
+        ({"region": 5}, "region", "a string, a list of strings, or an object"),
         ({"region": []}, "region", "expected 1 to 64"),
         ({"region": {}}, "region", "no operator"),
         ({"region": {"~": "a"}}, "region.~", "expected one of"),
-        ({"region": {"in": "a"}}, "region.in", "a list of texts"),
+        ({"region": {"in": "a"}}, "region.in", "a list of strings"),
         ({"region": {">": 5}}, "region.>", "only labels"),
         ({"label:size": {">": "much"}}, "label:size.>", "a number"),
         ({"label:size": {">": True}}, "label:size.>", "a number"),

@@ -196,7 +196,7 @@ def test_faulty_plugin_still_ranks_each_candidate_once(
         return returned
 
     def broken(_request: PlacementRequest, _candidates: Sequence[Candidate], _weights: Weights) -> Iterable[str]:
-        raise KeyError("a bug of theirs")
+        raise KeyError("plugin bug")
 
     ranked = PlacementPolicy(plugins={"odd": odd}).rank("odd", request, peers)
     assert sorted(ranked) == sorted(item.peer for item in peers)

@@ -41,7 +41,7 @@ def check_against_model(planned: list[PlannedTask], may_run: MayRun, data: st.Da
         now = ready(planned, ended)
         assert now == {member.ref for member in planned if member.ref not in ended and may_run(member, ended)}
         if len(ended) < len(planned):
-            assert now or doomed(planned, ended), "it stands still"
+            assert now or doomed(planned, ended), "the group is stuck"
         if now:
             ended[data.draw(st.sampled_from(sorted(now)))] = data.draw(st.integers(0, 9)) > 0
 

@@ -104,5 +104,5 @@ def test_custom_policy_offset_is_clamped_and_type_checked() -> None:
     assert evaluate_policy(FixedPolicy(17), inputs()) == 17
     assert evaluate_policy(FixedPolicy(1 << 60), inputs()) == MAX_OFFSET_MS
     assert evaluate_policy(FixedPolicy(-(1 << 60)), inputs()) == -MAX_OFFSET_MS
-    with pytest.raises(TypeError, match=r"returned 'soon', expected whole ms"):
+    with pytest.raises(TypeError, match=r"returned 'soon', expected an integer"):
         evaluate_policy(FixedPolicy("soon"), inputs())
