@@ -10,13 +10,16 @@ from examples.orders.workflows import ROBOT_STEPS, ROBOTS
 def throttle_respected(books: Books) -> CheckResult:
     """Check that concurrency per warehouse reached `ROBOTS` somewhere and never exceeded it.
 
-    An attempt stops counting when its process is killed or frozen.
+    A throttle counts only attempts that hold a lease, so an attempt stops counting when its process is killed or
+    frozen. This includes an attempt that the process had claimed but started only after the interruption. Robot steps
+    have no retry policy, so such an attempt can be recognized by the later attempt that replaced it.
     """
     warehouses = {order.number: order.country for order in books.orders}
     ends = {(record.step, record.number, record.fence): record.at_ns for record in books.ended}
     interruptions: dict[int, list[int]] = defaultdict(list)
     for record in sorted(books.interruptions, key=lambda record: record.at_ns):
         interruptions[record.pid].append(record.at_ns)
+    last_fences = {(task.step, task.number): task.fence for task in books.tasks}
     changes: dict[str, list[tuple[int, int]]] = defaultdict(list)
     problems = []
     for start in books.begun:
@@ -24,6 +27,8 @@ def throttle_respected(books: Books) -> CheckResult:
             continue
         end_ns = ends.get((start.step, start.number, start.fence), 0)
         index = bisect_right(interruptions[start.pid], start.at_ns)
+        if index > 0 and start.fence < last_fences.get((start.step, start.number), 0):
+            continue
         interrupted_ns = interruptions[start.pid][index] if index < len(interruptions[start.pid]) else 0
         until_ns = min(filter(None, (end_ns, interrupted_ns)), default=0)
         if not until_ns:

@@ -172,3 +172,18 @@ def test_frozen_attempt_stops_counting_against_throttle() -> None:
     frozen = next(record for record in books.begun if (record.number, record.step) == (SALE.number, Step.RESERVE))
     stopped = Interruption(PID, frozen.at_ns + 1)
     assert failed_checks(msgspec.structs.replace(books, interruptions=(stopped,))) == set()
+
+
+@pytest.mark.parametrize("replaced", [True, False])
+def test_attempt_started_after_freeze_counts_unless_it_was_replaced(replaced: bool) -> None:
+    books = one_robot_too_many(balanced_books())
+    fence = 0 if replaced else 1_000
+    start = msgspec.structs.replace(books.begun[0], pid=PID + 1, fence=fence)
+    end = msgspec.structs.replace(books.ended[-1], fence=fence)
+    books = msgspec.structs.replace(
+        books,
+        begun=(start, *books.begun[1:]),
+        ended=(*books.ended[:-1], end),
+        interruptions=(Interruption(start.pid, start.at_ns - 1),),
+    )
+    assert ("throttle respected" not in failed_checks(books)) is replaced
