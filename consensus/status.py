@@ -122,10 +122,10 @@ def status_of(
             left_by=raft.abandoned_by,
         ),
         "applied": ReadinessCheck(lag < LAG_READY, f"{lag} committed entries to apply"),
-        "session": ReadinessCheck(session_ok, "trusted" if session_ok else "not open, or in doubt"),
+        "session": ReadinessCheck(session_ok, "trusted" if session_ok else "not open or expired"),
         "version": ReadinessCheck(admin.upgrades.supports_cluster_level, admin.upgrades.describe()),
         "state": ReadinessCheck(
-            not replica.divergence.quarantined, replica.divergence.quarantined or "equal to the majority's"
+            not replica.divergence.quarantined, replica.divergence.quarantined or "matches the majority"
         ),
         "history": ReadinessCheck(
             replica.history_complete, "complete" if replica.history_complete else "being fetched from another peer"
@@ -157,9 +157,11 @@ def status_of(
 
 
 def _check_quorum(leader: str | None, stale_s: float, island: tuple[str, ...]) -> ReadinessCheck:
-    contact = f"leader {leader or 'unknown'}, " + ("never heard" if isinf(stale_s) else f"heard {stale_s:.1f} s ago")
+    contact = f"leader {leader or 'unknown'}, " + (
+        "no contact yet" if isinf(stale_s) else f"last contact {stale_s:.1f} s ago"
+    )
     if island:
-        return ReadinessCheck(False, f"cut off from the majority, on an island of {', '.join(island)}; {contact}")
+        return ReadinessCheck(False, f"no quorum; in a minority partition of {', '.join(island)}; {contact}")
     return ReadinessCheck(leader is not None and stale_s < STALE_READY_S, contact)
 
 
@@ -167,13 +169,15 @@ def _check_membership(me: str, *, removed: bool, member: bool, left_by: str) -> 
     if left_by:
         return ReadinessCheck(
             False,
-            f"of a cluster that was given up: {left_by} was recovered and goes on without it; empty the data folder "
-            f"of {me}, and start it again",
+            (
+                f"this cluster was abandoned when {left_by} ran `quorate recover`; empty the data directory "
+                f"of {me} and restart it"
+            ),
         )
     if removed:
         return ReadinessCheck(
-            False, f"removed from this cluster; stop this peer, or take it back: quorate members add {me}"
+            False, f"removed from this cluster; stop this peer, or add it again with: quorate member add {me}"
         )
     return ReadinessCheck(
-        member, "of this cluster" if member else f"not yet one; to make it one: quorate members add {me}"
+        member, "member of this cluster" if member else f"not a member yet; add it with: quorate member add {me}"
     )

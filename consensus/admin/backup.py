@@ -52,9 +52,9 @@ def verify_backup(file: backup_format.Readable) -> BackupContents:
                 ends += [row.end_seq for row in part.rows]
         snapshot, machine = parser.finish(), restore.finish()
     except (InvalidSnapshotError, CorruptStateError) as bad:
-        raise backup_format.InvalidBackupError(f"its state: {bad}") from bad
+        raise backup_format.InvalidBackupError(f"the embedded snapshot is invalid: {bad}") from bad
     if header is None:
-        raise backup_format.InvalidBackupError("it says nothing of itself")
+        raise backup_format.InvalidBackupError("the backup has no header")
     return BackupContents(header, snapshot, machine, sum(end <= machine.end_seq for end in ends))
 
 

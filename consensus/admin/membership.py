@@ -152,7 +152,7 @@ class MembershipManager:
     def change(self, change: ConfChange, deadline: float, reply: Callable[[Outcome, int], None]) -> None:
         """Request a membership change. `reply` is called exactly once."""
         if len(self._pending) >= MAX_PENDING:
-            reply(Refused("overloaded", f"{MAX_PENDING} changes of members are unanswered already"), 0)
+            reply(Refused("overloaded", f"{MAX_PENDING} membership changes are already pending; retry later"), 0)
             return
         self._number += 1
         self._pending[self._number] = _PendingChange(change, deadline, reply)
@@ -203,8 +203,8 @@ class MembershipManager:
     @staticmethod
     def _timeout_outcome(pending: _PendingChange) -> Outcome:
         if pending.times_sent:
-            return Unknown("no answer from the leader within the deadline; ask again, or look at the members")
-        return Refused("no_quorum", "this peer reached no leader within the deadline; nothing was changed")
+            return Unknown("the leader did not respond before the timeout; check the member list or retry")
+        return Refused("no_quorum", "no leader was reachable before the timeout; the membership is unchanged")
 
     def wake_at(self) -> float:
         if not self._pending:

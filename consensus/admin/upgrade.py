@@ -44,7 +44,7 @@ class UpgradeManager:
         settings = self._replica.settings
         return (
             _incompatibility(settings.me, settings.levels, self._replica.machine.level)
-            or "knows the cluster's feature level"
+            or "supports the cluster's feature level"
         )
 
     # --- handshake
@@ -119,13 +119,13 @@ class UpgradeManager:
         """Raise the level to `to`, or as far as possible if `to` is 0. The result is the new level."""
         missing = [voter for voter in sorted(self._replica.raft.voters) if not self._is_connected(voter)]
         if missing:
-            detail = f"{', '.join(missing)} cannot be asked what it knows: start it, or remove it from the cluster"
+            detail = f"voters are not connected: {', '.join(missing)}; start them or remove them from the cluster"
             reply(Refused("voter_missing", detail), 0)
             return
         highest = self.highest_common_level()
         if to > highest:
             older = [peer for peer in self._relevant_peers() if self.peer_levels[peer][1] < to]
-            detail = f"{', '.join(older)} knows no more than level {highest}: install the new version there first"
+            detail = f"the highest feature level supported by {', '.join(older)} is {highest}; upgrade them first"
             reply(Refused("voter_too_old", detail, "to"), 0)
             return
         self._replica.propose(RaiseLevel(to or highest), deadline, reply)
@@ -136,13 +136,14 @@ def _incompatibility(peer: PeerId, levels: tuple[int, int], level: int) -> str |
     oldest, newest = levels
     if newest < level:
         return (
-            f"the version of Quorate on {peer} is too old: it knows feature levels up to {newest}, the cluster is at"
-            f" {level}; install the version that the other peers have"
+            f"the version of Quorate on {peer} is too old: it supports feature levels up to {newest}, but "
+            f"the cluster is at {level}; install the version that the other peers run"
         )
     if 0 < level < oldest:
         return (
-            f"the version of Quorate on {peer} is too new: it knows feature levels from {oldest} on, the cluster is at"
-            f" {level}; install an earlier one, until `quorate level raise` has brought the cluster to {oldest}"
+            f"the version of Quorate on {peer} is too new: it requires feature level {oldest}, but the "
+            f"cluster is at {level}; install an earlier version and run `quorate cluster level raise` "
+            "first"
         )
     return None
 

@@ -304,14 +304,14 @@ class AttemptManager:
     def _start(self, task: Task, fence: int) -> None:
         self._hit("claim.grant")
         if not self._replica.serving or not self._proctor.trusted(self._replica.now()):
-            self._finish(task.id, fence, (Requeue("the peer was leaving, or its session was in doubt"),))
+            self._finish(task.id, fence, (Requeue("the peer was stopping or its lease had expired"),))
             return
         old = self._held.get(task.id)
         if old is not None:
             # A revoked attempt of this task still occupies a worker. Contexts are keyed by task, so a second attempt
             # cannot run here at the same time.
             self._ports.work.cancel(task.id, old)
-            self._finish(task.id, fence, (Requeue("an earlier attempt has not let go of its thread"),))
+            self._finish(task.id, fence, (Requeue("an earlier attempt is still running on this peer"),))
             return
         self._hit("work.start")
         self._held[task.id] = fence
@@ -372,7 +372,7 @@ class AttemptManager:
 
     def _fail_staged(self, task: TaskId, fence: int, refused: Refused) -> None:
         """Fail the attempt with the error that the state machine uses for a rejected staged submission."""
-        message = f"a staged submission was refused: {refused.reason}: {refused.detail}"
+        message = f"a staged submission was rejected: {refused.reason}: {refused.detail}"
         self._finish(task, fence, self._operations(task, Failed(TaskError("StagedRefused", message, refused.reason))))
 
     def _operations(self, task: TaskId, result: AttemptOutcome) -> tuple[FinishOp, ...]:
@@ -419,7 +419,7 @@ class AttemptManager:
 
     def requeue_unfinished(self, task: TaskId, fence: int) -> None:
         """Requeue an attempt that continued during a partition but produced no result."""
-        self._finish(task, fence, (Requeue("it did not come to an end while its peer was cut off"),))
+        self._finish(task, fence, (Requeue("the attempt did not finish during the partition"),))
 
     def on_reconciled(self, task: TaskId, fence: int) -> None:
         """Stop tracking an attempt whose offline result has been committed."""

@@ -114,4 +114,4 @@ class HandlerRpcService:
 
 _retry = msgspec.msgpack.Decoder(Retry).decode
 _STILL_WAITING = Done()
-_NO_QUORUM = Refused("no_quorum", "this peer reached no majority of the cluster in time; ask again")
+_NO_QUORUM = Refused("no_quorum", "no quorum before the timeout; retry the request")

@@ -83,7 +83,7 @@ def call_strategy(
     except Exception as error:  # noqa: BLE001
         return None, f"{BUILT_IN} ({type(error).__name__[:STRATEGY_NAME_CHARS]})"
     if not _is_valid_decision(decision, actions):
-        return None, f"{BUILT_IN} (no decision of {name})"[:STRATEGY_NAME_CHARS]
+        return None, f"{BUILT_IN} (invalid decision from {name})"[:STRATEGY_NAME_CHARS]
     return decision, name
 
 

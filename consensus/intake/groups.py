@@ -73,7 +73,7 @@ class GroupSubmitter:
         replica = self._replica
         first = find_group_by_key(replica, group)
         if confirmed is None:
-            detail = "its key is known here, and no majority told in time what became of its group; ask again"
+            detail = "cannot verify the group's idempotency key: no quorum before the timeout; retry the request"
             reply(Refused("no_quorum", detail), 0)
         elif first is None or _is_key_in_state(replica, group):
             self._submit(group, tasks, items, deadline, reply)
@@ -142,5 +142,5 @@ def _retry_command(replica: Replica, member: TaskId) -> RetryTask | None:
 def _nothing_to_retry(replica: Replica, group: TaskId) -> Refused:
     known = replica.machine.groups.get(group)
     if known is None:
-        return Refused("not_found", f"there is no group {group}")
-    return Refused("not_failed", f"no member of group {group} has failed or was cancelled")
+        return Refused("not_found", f"group {group} does not exist")
+    return Refused("not_failed", f"group {group} has no failed or cancelled tasks")

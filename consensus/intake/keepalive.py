@@ -17,8 +17,8 @@ from quorate.consensus.replica.proposer import Reply
 from quorate.consensus.replica.replica import Replica
 
 MAX_BATCH = 1_000
-NOT_SENT = Refused("no_quorum", "earlier life signs got no answer from a majority until the deadline; nothing was done")
-UNANSWERED = Unknown("no answer from the cluster within the deadline")
+NOT_SENT = Refused("no_quorum", "no quorum before the timeout; the session was not renewed")
+UNANSWERED = Unknown("the cluster did not respond before the timeout")
 
 
 class PendingKeepalive(NamedTuple):
@@ -80,4 +80,4 @@ class KeepaliveBatcher:
 
 
 def _no_session(session: str) -> Refused:
-    return Refused("no_session", f"there is no session {session} (any more): whatever it held is free", "session")
+    return Refused("no_session", f"session {session} has expired or does not exist; open a new session", "session")

@@ -83,7 +83,7 @@ class TaskSubmitter:
             reply(lookup, 0)
             return
         if lookup.missing:
-            detail = f"there is no task {lookup.missing} to wait for, or it ended so long ago that it is forgotten"
+            detail = f"dependency {lookup.missing} does not exist or is no longer in the history"
             reply(Refused("unknown_dependency", detail, "after"), 0)
             return
         if not lookup.new_tasks:
@@ -130,7 +130,7 @@ class TaskSubmitter:
     def _retry_looked_up(self, task: TaskId, key: str, deadline: float, reply: Reply) -> None:
         record = self._replica.find(task)
         if record is None:
-            reply(Refused("not_found", f"there is no task {task}"), 0)
+            reply(Refused("not_found", f"task {task} does not exist"), 0)
             return
 
         def on_outcome(outcome: Outcome, index: int) -> None:
@@ -149,8 +149,8 @@ class TaskSubmitter:
 
 
 _HISTORY_INCOMPLETE = Refused(
-    "history_incomplete", "this peer is still fetching its history after a restart; ask another, or again shortly"
+    "history_incomplete", "this peer is still fetching the task history; retry shortly or use another peer"
 )
 _READ_FAILED = Refused(
-    "no_quorum", "what it names is not known here, and no majority told in time whether that is still so; ask again"
+    "no_quorum", "cannot verify the referenced task or key: no quorum before the timeout; retry the request"
 )

@@ -123,7 +123,9 @@ class Outbox:
     def _read(self, disk: Disk, name: str) -> None:
         data = disk.read(name)
         number = int(name.removeprefix(PREFIX))
-        entry = _decode_entry(data) or OutboxEntry(number, 0, (), (), "unreadable", reason="its file is damaged")
+        entry = _decode_entry(data) or OutboxEntry(
+            number, 0, (), (), "unreadable", reason="the entry's file is corrupt"
+        )
         self.entries[number], self._sizes[number] = entry, len(data)
         self._last = max(self._last, number)
         if entry.state == "waiting":
@@ -169,7 +171,7 @@ class Outbox:
         entry = OutboxEntry(self._last + 1, self._replica.ports.clock.wall_ms(), keyed, ids)
         data = _encode_entry(entry)
         if len(self._waiting) >= MAX_WAITING or self.size_bytes + len(data) > MAX_BYTES:
-            detail = f"{len(self._waiting):,} requests wait in this peer's outbox, {self.size_bytes:,} bytes"
+            detail = f"the outbox is full ({len(self._waiting):,} requests, {self.size_bytes:,} bytes); retry later"
             reply(Refused("outbox_full", detail), 0)
             return
         self._last = entry.number

@@ -123,7 +123,7 @@ class ResultUploader:
             result_bytes = len(msgspec.msgpack.encode(prepared))
             if result_bytes > MAX_RESULT_BYTES:  # Staged effects must fit in one command, as they must online.
                 prepared = msgspec.structs.replace(
-                    prepared, ops=(_staging_error("too_large", f"it takes {result_bytes:,} bytes"),)
+                    prepared, ops=(_staging_error("too_large", f"the result is too large ({result_bytes:,} bytes)"),)
                 )
             size += result_bytes
             if batch and size > BATCH_BYTES:
@@ -154,4 +154,4 @@ class ResultUploader:
 
 def _staging_error(reason: str, detail: str) -> SetError:
     """Build the error for an attempt whose staged submission was rejected."""
-    return SetError(TaskError("StagedRefused", f"a staged submission was refused: {reason}: {detail}", reason), None)
+    return SetError(TaskError("StagedRefused", f"a staged submission was rejected: {reason}: {detail}", reason), None)

@@ -149,10 +149,10 @@ class CronScheduler:
             rule: ScheduleRule = _parse_cached(spec.rule)
             zone = self._replica.ports.zones(spec.zone)
             if zone is None:
-                raise UnknownZoneError(f"peer {self._replica.proposer.me} knows no time zone {spec.zone!r}")
+                raise UnknownZoneError(f"time zone {spec.zone!r} is unknown on peer {self._replica.proposer.me}")
             decision = decide(spec, rule, zone, schedule.next_ms, wall_ms)
         except ValueError as error:
-            due_ms, problem = schedule.next_ms, f"what follows cannot be reckoned: {error}"[:500]
+            due_ms, problem = schedule.next_ms, f"cannot compute the next occurrence: {error}"[:500]
             return FireSchedule(
                 namespace, name, schedule.generation, due_ms, due_ms, 0, self._replica.new_id(), problem=problem
             )

@@ -85,7 +85,7 @@ class TransferPolicy:
         self._check_at = now + CHECK_INTERVAL_S
         if leaving:
             self._check_at = now + LEAVING_RETRY_S
-            self.transfer(now, "it leaves")
+            self.transfer(now, "the leader is stopping or draining")
         elif now - self._leads_since >= self._rules.min_tenure_s:
             self._transfer_if_better_exists(now)
 
@@ -115,7 +115,7 @@ class TransferPolicy:
                     for peer in self._healthy_candidates(now, STABLE_S)
                     if self._samples[peer].slowness <= threshold
                 ]
-                self._transfer_to_best(healthier, "its disk or its loop is slow")
+                self._transfer_to_best(healthier, "the leader's disk or event loop is slow")
             return
         rank = self._region_rank(me)
         preferred = [
@@ -187,7 +187,7 @@ class ManualTransfers:
         The result is the new leader.
         """
         if len(self._pending) >= MAX_PENDING:
-            reply(Refused("overloaded", f"{MAX_PENDING} transfers are waiting here already"), 0)
+            reply(Refused("overloaded", f"{MAX_PENDING} leadership transfers are already pending; retry later"), 0)
             return
         self._number += 1
         self._pending[self._number] = PendingTransfer(to, self._replica.raft.leader, deadline, reply)
@@ -216,11 +216,15 @@ class ManualTransfers:
         if leader is not None and (leader == pending.to or (not pending.to and leader != pending.previous_leader)):
             return Done([leader])
         if now >= pending.deadline:
-            return Unknown("nobody has taken over yet") if pending.sent_to else Refused("no_quorum", "nobody leads")
+            return (
+                Unknown("the leadership transfer did not finish before the timeout")
+                if pending.sent_to
+                else Refused("no_quorum", "the cluster has no leader")
+            )
         if leader is None or now < pending.check_at:
             return None
         if pending.sent_to == (leader, term):
-            return Unknown(f"{leader} was asked to hand on and still leads")
+            return Unknown(f"{leader} is still the leader after the transfer request")
         pending.check_at = now + 2 * self._replica.settings.election_max_s
         pending.sent_to = (leader, term)
         if leader != self._replica.settings.me:
@@ -240,16 +244,16 @@ class ManualTransfers:
         """Start a transfer. Return "" on success, or the reason why it is not possible."""
         raft = self._replica.raft
         if not raft.accepting:
-            return "leadership is being handed on already"
+            return "a leadership transfer is already in progress"
         if not to:
-            return "" if self._policy.transfer(now, "somebody asked for it") else "no other voter could take over"
+            return "" if self._policy.transfer(now, "requested by an operator") else "no other voter can take over"
         if to in self._policy.candidates() and raft.transfer(to):
             return ""
         if to not in raft.connected_peers():
             return f"{to} is not connected to the leader"
         if is_drained(self._replica.machine, to):
             return f"{to} is drained; resume it first"
-        return f"{to} lacks too much of the log" if raft.is_voter(to) else f"{to} does not vote yet"
+        return f"{to} is too far behind the leader" if raft.is_voter(to) else f"{to} is not a voter"
 
     def on_reply(self, sender: PeerId, message: TransferLeaderReply) -> None:
         pending = self._pending.get(message.number)

@@ -36,7 +36,7 @@ def decode_message(frame: bytes) -> Message:
     except _DECODE_ERRORS as error:
         raise MalformedMessageError(f"frame: {error}") from None
     if group != GROUP:
-        raise MalformedMessageError(f"frame of group {group}; only group {GROUP} exists here")
+        raise MalformedMessageError(f"unexpected Raft group {group} in frame; expected {GROUP}")
     return message
 
 

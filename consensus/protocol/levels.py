@@ -88,7 +88,7 @@ class FeatureLevelError(Exception):
     """A command needs feature level `level`, which the cluster has not reached."""
 
     def __init__(self, level: int) -> None:
-        super().__init__(f"feature level {level}")
+        super().__init__(f"the command requires feature level {level}")
         self.level = level
 
 

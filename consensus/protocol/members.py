@@ -91,11 +91,11 @@ def apply_change(
         address = change.address or (member.address if member is not None else "")
         after = {**members, peer: RaftMember(disk, role, address)}
     if len(after) > MAX_MEMBERS:
-        return ConfChangeRejection("too_many", f"a cluster has at most {MAX_MEMBERS} peers")
+        return ConfChangeRejection("too_many", f"a cluster can have at most {MAX_MEMBERS} peers")
     if sum(entry.role != "nonvoter" for entry in after.values()) > MAX_VOTERS:
         return ConfChangeRejection(
-            "too_many", f"at most {MAX_VOTERS} peers vote; add it as one that does not: --nonvoter"
+            "too_many", f"a cluster can have at most {MAX_VOTERS} voters; add the peer with --nonvoter"
         )
     if not any(entry.role == "voter" for entry in after.values()):
-        return ConfChangeRejection("last_voter", f"{peer!r} is the only one that votes; add another voter first")
+        return ConfChangeRejection("last_voter", f"{peer!r} is the only voter; add another voter first")
     return after

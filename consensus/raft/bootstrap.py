@@ -61,7 +61,10 @@ class Bootstrap:
             if bootstrap_id and bootstrap_id != own:
                 if self._log.config.is_voter(peer, disk):
                     self.abandoned_by = peer
-                return f"{peer} belongs to founding {bootstrap_id}, we to {own}: two clusters of one name"
+                return (
+                    f"{peer} belongs to a different cluster with the same name (bootstrap ID {bootstrap_id}, "
+                    f"expected {own})"
+                )
             if not bootstrap_id:
                 self._send_status(peer)
             return None

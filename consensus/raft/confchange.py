@@ -96,7 +96,7 @@ class ConfChanger:
         if change.address and (other := self._member_at(change.address, change.peer)):
             return ConfChangeRejection(
                 "address_taken",
-                f"{other} is at {change.address}; give {change.peer} an address of its own, or remove {other} first",
+                (f"{other} already uses {change.address}; give {change.peer} another address, or remove {other} first"),
             )
         if not self.may_change(commit_index):
             return None
@@ -122,8 +122,10 @@ class ConfChanger:
             return None
         return ConfChangeRejection(
             "no_majority",
-            f"{', '.join(sorted(voters))} would vote, of whom {', '.join(silent)} cannot be reached: nothing more "
-            "could be decided; remove those first, or bring them back",
+            (
+                f"the change would leave voters {', '.join(sorted(voters))} without a quorum, because "
+                f"{', '.join(silent)} cannot be reached; restart or remove the unreachable peers first"
+            ),
         )
 
     def _is_responsive(self, peer: PeerId, since: float) -> bool:

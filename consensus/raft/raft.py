@@ -145,9 +145,9 @@ class Raft(RaftView):
     def on_hello(self, hello: Hello) -> str | None:
         """Return the reason to reject a connection, or None to accept it."""
         if hello.version != PROTOCOL:
-            return f"{hello.peer} speaks protocol {hello.version}, this peer {PROTOCOL}"
+            return f"{hello.peer} uses protocol {hello.version}, but this peer uses {PROTOCOL}"
         if hello.cluster != self.cluster:
-            return f"{hello.peer} belongs to cluster {hello.cluster!r}, this peer to {self.cluster!r}"
+            return f"{hello.peer} belongs to cluster {hello.cluster!r}, but this peer belongs to {self.cluster!r}"
         core = self._core
         rejection = (
             core.contacts.check_hello(hello, self.commit_index)
@@ -209,7 +209,7 @@ class Raft(RaftView):
             ValueError: The entry exceeds `MAX_ENTRY_BYTES`.
         """
         if len(entry) > MAX_ENTRY_BYTES:
-            raise ValueError(f"an entry has {len(entry)} bytes, at most {MAX_ENTRY_BYTES} are allowed")
+            raise ValueError(f"the entry has {len(entry)} bytes, but at most {MAX_ENTRY_BYTES} are allowed")
         parts = self._p
         if not self.accepting:
             return False

@@ -66,12 +66,12 @@ def read_data_dir(disk: Disk, identity: DiskIdentity, *, fresh: bool) -> DataDir
     snapshot, size, warning = _newest_valid_snapshot(disk, names)
     log = recover(disk, identity.cluster, identity.disk, snapshot.index if snapshot else 1, identity.flushed)
     if identity.founding and not fresh and not log.tail.segments:
-        raise CorruptWalError("journal", 0, "the folder was in use and has no journal any more")
+        raise CorruptWalError("journal", 0, "all write-ahead log segments are missing")
     if log.base_index > (snapshot.index if snapshot else 1):
         found = f"; {warning}" if warning else ""
         raise MissingSnapshotError(
-            f"the log begins after entry {log.base_index} and the newest whole snapshot covers "
-            f"{snapshot.index if snapshot else 'nothing'}{found}. {RECOVERY_ADVICE}"
+            f"the log starts after entry {log.base_index}, but the newest valid snapshot covers "
+            f"{(snapshot.index if snapshot else 'nothing')}{found}. {RECOVERY_ADVICE}"
         )
     if snapshot is None:
         return DataDirContents(
@@ -92,7 +92,7 @@ def _newest_valid_snapshot(disk: Disk, names: list[str]) -> tuple[SnapshotHeader
         try:
             header, size = check_snapshot(disk, name)
         except InvalidSnapshotError as error:
-            warning = warning or f"{name} is damaged: {error}"
+            warning = warning or f"{name} is corrupt: {error}"
             continue
         return header, size, warning
     return None, 0, warning

@@ -122,7 +122,7 @@ class SnapshotReceiver:
         header = incoming.parser.finish()
         if (self._core.cluster, *incoming.key[:2]) != (header.cluster, header.index, header.term):
             raise InvalidSnapshotError(
-                f"it is of entry {header.index} of cluster {header.cluster!r}, not what was announced"
+                f"the snapshot header (index {header.index}, cluster {header.cluster!r}) does not match the message"
             )
         return header
 

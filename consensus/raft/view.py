@@ -25,7 +25,7 @@ class RaftView(RaftState):
     def __getattr__(self, name: str) -> NoReturn:
         """Raise a clear error if the node is used before `open()`."""
         if name in ("_p", "_core"):
-            raise RuntimeError("Raft.open() comes first")
+            raise RuntimeError("call Raft.open() first")
         raise AttributeError(name)
 
     @property

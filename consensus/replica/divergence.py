@@ -65,7 +65,7 @@ class DivergenceDetector:
 
     def on_verdict(self, verdict: HashVerdict) -> None:
         if not verdict.state_hash:
-            self._quarantine(f"the states of all peers differ at log index {verdict.index}; nobody may write")
+            self._quarantine(f"no majority agrees on the state at log index {verdict.index}; writes are disabled")
             return
         index, own = self.latest
         if index == verdict.index and own != verdict.state_hash and self._has_same_schema(verdict.state_hash):

@@ -35,7 +35,7 @@ def look_up_submission(replica: Replica, tasks: Sequence[NewTask]) -> Submission
         if first is None:
             continue
         if first.digest != task.digest:
-            detail = f"the key {task.key!r} was used for task {first.id} with other contents"
+            detail = f"idempotency key {task.key!r} was already used for a different request (task {first.id})"
             return Refused("key_reused", detail, "key")
         duplicates[task.id] = first.id
     new_tasks = tuple(_redirect_dependencies(task, duplicates) for task in tasks if task.id not in duplicates)

@@ -40,10 +40,7 @@ WINDOW = 8_000
 
 
 def _feature_level_message(level: int) -> str:
-    return (
-        f"this needs feature level {level}, and the cluster is not there yet: it rises when all voters have a version"
-        " that knows it; `quorate level show` tells which do"
-    )
+    return f"this request needs feature level {level}; upgrade all voters and check `quorate cluster level show`"
 
 
 class PendingOp:
@@ -100,14 +97,14 @@ class Proposer:
     def propose(self, command: Command, deadline: float, reply: Reply) -> None:
         """Queue a command, or reject it as `overloaded` if too many are unanswered."""
         if not self.has_capacity():
-            reply(Refused("overloaded", f"{self._limit} operations of this peer are unanswered already"), 0)
+            reply(Refused("overloaded", f"this peer already has {self._limit} pending operations; retry later"), 0)
             return
         self._add(command, deadline, False, reply)
 
     def propose_reserved(self, command: Command, deadline: float, reply: Reply) -> None:
         """Queue a renewal, completion or release, using capacity that submissions cannot exhaust."""
         if len(self.pending) + len(self._overflow) >= self._limit + RESERVED_EXTRA:
-            reply(Refused("overloaded", "too many completions are unanswered"), 0)
+            reply(Refused("overloaded", "this peer has too many pending completions; retry later"), 0)
         elif self._overflow or not self._window_is_open():
             self._overflow.append((command, deadline, reply))
         else:
@@ -122,7 +119,7 @@ class Proposer:
             reply(Refused("feature_level", _feature_level_message(error.level)), 0)
             return
         if len(data) > MAX_OP_BYTES:
-            detail = f"it takes {len(data):,} bytes with the results it needs, at most {MAX_OP_BYTES:,} go into the log"
+            detail = f"the request and its dependency results take {len(data):,} bytes; the limit is {MAX_OP_BYTES:,}"
             reply(Refused("too_large", detail), 0)
             return
         self._next += 1
@@ -232,7 +229,7 @@ class Proposer:
         self._unsent.pop(number, None)
         self._drain_overflow()
         if pending.sends_in_doubt:
-            pending.reply(Unknown("no answer from the cluster within the deadline"), 0)
+            pending.reply(Unknown("the cluster did not respond before the timeout"), 0)
         else:
             pending.reply(Refused(pending.timeout_code, _TIMEOUT_MESSAGES[pending.timeout_code]), 0)
 
@@ -252,8 +249,8 @@ class Proposer:
 
 
 _TIMEOUT_MESSAGES = {
-    "no_quorum": "this peer reached no leader with a majority within the deadline; nothing was done",
-    "overloaded": "the leader's queue was full until the deadline; nothing was done",
+    "no_quorum": "no leader with a quorum was reachable before the timeout; the request was not applied",
+    "overloaded": "the leader's queue stayed full until the timeout; the request was not applied",
 }
 
 

@@ -130,7 +130,7 @@ class Replica:
         if self.reject_write_if_unavailable(reply):
             return True
         if self.ports.disk.free_bytes() < self.settings.free_space_floor_bytes:
-            reply(Refused("disk_full", "this peer's data disk is nearly full; submissions are refused first"), 0)
+            reply(Refused("disk_full", "this peer's data disk is nearly full; free some space or use another peer"), 0)
             return True
         return False
 
@@ -140,7 +140,7 @@ class Replica:
             reply(Refused("quarantined", self.divergence.quarantined), 0)
             return True
         if self.stopping:
-            reply(Refused("stopping", "this peer is stopping; ask another"), 0)
+            reply(Refused("stopping", "this peer is shutting down; use another peer"), 0)
             return True
         return False
 

@@ -23,7 +23,7 @@ class WaitResult(NamedTuple):
 
 WaitCallback = Callable[[WaitResult], None]
 GRANTED = WaitResult("granted")
-GONE = WaitResult("lost", "its place was gone before anybody could say how")
+GONE = WaitResult("lost", "the request no longer exists")
 
 
 class CoordinationWaiters:

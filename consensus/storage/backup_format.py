@@ -93,7 +93,7 @@ def read(file: Readable) -> Iterator[BackupPart]:
     digest = hashlib.blake2b(digest_size=32)
     magic = file.read(len(MAGIC))
     if magic != MAGIC:
-        raise InvalidBackupError("it does not begin like a saved cluster")
+        raise InvalidBackupError("the file is not a Quorate backup")
     digest.update(magic)
     offset, begun = len(MAGIC), False
     while True:
@@ -101,26 +101,26 @@ def read(file: Readable) -> Iterator[BackupPart]:
         if kind == _END:
             break
         if (kind == _HEADER) == begun:
-            raise InvalidBackupError(f"the frame at offset {offset} does not belong there")
+            raise InvalidBackupError(f"unexpected frame at offset {offset}")
         begun = True
         digest.update(frame)
         digest.update(payload)
         offset += len(frame) + len(payload)
         yield _decode_part(kind, payload, offset)
     if payload != digest.digest() or file.read(1):
-        raise InvalidBackupError("the digest differs, or something follows the end")
+        raise InvalidBackupError("the backup has a wrong digest or trailing data")
 
 
 def _next_frame(file: Readable, offset: int) -> tuple[int, bytes, bytes]:
     frame = file.read(_FRAME.size)
     if len(frame) < _FRAME.size:
-        raise InvalidBackupError(f"it ends at offset {offset}, before it is complete")
+        raise InvalidBackupError(f"the backup is truncated at offset {offset}")
     length, check, kind = _FRAME.unpack(frame)
     if length > MAX_PAYLOAD:
-        raise InvalidBackupError(f"no frame can stand at offset {offset}")
+        raise InvalidBackupError(f"invalid frame length at offset {offset}")
     payload = file.read(length)
     if len(payload) < length or crc32(payload, kind) != check:
-        raise InvalidBackupError(f"the frame at offset {offset} is cut off or fails its checksum")
+        raise InvalidBackupError(f"the frame at offset {offset} is truncated or fails its checksum")
     return kind, frame, payload
 
 
@@ -130,7 +130,8 @@ def _decode_part(kind: int, payload: bytes, offset: int) -> BackupPart:
             header = _header.decode(payload)
             if header.version != VERSION:
                 raise InvalidBackupError(
-                    f"it has version {header.version}, this program reads {VERSION}; use that which wrote it"
+                    f"backup format {header.version} is not supported (expected {VERSION}); use the "
+                    "version of Quorate that wrote it"
                 )
             return header
         if kind == _STATE:
@@ -139,4 +140,4 @@ def _decode_part(kind: int, payload: bytes, offset: int) -> BackupPart:
             return BackupRows(_rows.decode(payload))
     except (msgspec.MsgspecError, ValueError) as error:
         raise InvalidBackupError(f"the frame before offset {offset} cannot be read: {error}") from error
-    raise InvalidBackupError(f"the frame before offset {offset} is of no known kind")
+    raise InvalidBackupError(f"the frame before offset {offset} has an unknown type")

@@ -101,13 +101,13 @@ class SnapshotParser:
             if len(self._buffer) < len(MAGIC):
                 return chunks
             if not self._buffer.startswith(MAGIC):
-                raise InvalidSnapshotError("it does not begin like a snapshot")
+                raise InvalidSnapshotError("the file is not a Quorate snapshot")
             self._consume(len(MAGIC))
             self._magic_seen = True
         while len(self._buffer) >= _FRAME.size:
             length, check, kind = _FRAME.unpack_from(self._buffer)
             if length > MAX_FRAME_PAYLOAD or self.complete:
-                raise InvalidSnapshotError(f"no frame can stand at offset {self._offset}")
+                raise InvalidSnapshotError(f"invalid frame at offset {self._offset}")
             if len(self._buffer) < _FRAME.size + length:
                 break
             payload = bytes(self._buffer[_FRAME.size : _FRAME.size + length])
@@ -125,9 +125,7 @@ class SnapshotParser:
         elif kind == _END and self.header is not None and payload == self._digest.digest():
             self.complete = True
         else:
-            raise InvalidSnapshotError(
-                f"the frame at offset {self._offset} does not belong there, or the digest differs"
-            )
+            raise InvalidSnapshotError(f"unexpected frame or wrong digest at offset {self._offset}")
 
     def _consume(self, size: int) -> None:
         self._digest.update(self._buffer[:size])
@@ -137,7 +135,7 @@ class SnapshotParser:
     def finish(self) -> SnapshotHeader:
         """Check that the snapshot is complete and return its header."""
         if not self.complete or self._buffer or self.header is None:
-            raise InvalidSnapshotError(f"it ends at offset {self._offset}, before it is complete")
+            raise InvalidSnapshotError(f"the snapshot is truncated or has trailing data at offset {self._offset}")
         return self.header
 
 

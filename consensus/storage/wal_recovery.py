@@ -35,9 +35,9 @@ Entry = tuple[bytes, int, int]
 """A (command, index, term) tuple, in PySyncObj's format."""
 
 RECOVERY_ADVICE = (
-    "This disk may hold acknowledged entries, so nothing is dropped by itself. Restore the data folder from a copy of "
-    "the disk; or, if the other peers are a healthy majority, empty this folder and start again: the peer then joins "
-    "anew and learns everything from them."
+    "The disk may contain acknowledged entries, so nothing is discarded automatically. Restore the data "
+    "directory from a disk image or, if the other peers have a quorum, empty the directory and restart "
+    "the peer to resynchronize it."
 )
 
 
@@ -45,7 +45,7 @@ class CorruptWalError(Exception):
     """Flushed data is corrupt or missing. The message gives the file, the offset and recovery advice."""
 
     def __init__(self, name: str, offset: int, reason: str) -> None:
-        super().__init__(f"{name} is damaged at offset {offset}: {reason}. {RECOVERY_ADVICE}")
+        super().__init__(f"{name} is corrupt at offset {offset}: {reason}. {RECOVERY_ADVICE}")
         self.name = name
         self.offset = offset
 
@@ -98,7 +98,7 @@ def recover(disk: Disk, cluster: str, disk_id: str, covered: int, flushed: Posit
         tail = msgspec.structs.replace(EMPTY, next_number=highest + 1, stale=tuple(names))
         return RecoveredLog(EMPTY.last_index, EMPTY.last_term, [], tail, dropped)
     if not chain or chain[-1].number < segment_of(flushed):
-        raise CorruptWalError(segment_name(segment_of(flushed)), 0, "the file, which was flushed, is gone or empty")
+        raise CorruptWalError(segment_name(segment_of(flushed)), 0, "a flushed segment is missing or empty")
     recovered = _WalReplay(chain, names, flushed).run()
     recovered.dropped_bytes += dropped
     return recovered
@@ -115,7 +115,7 @@ def _read(disk: Disk, names: list[str]) -> Iterator[_SegmentFile]:
         if isinstance(header, SegmentHeader):
             yield _SegmentFile(name, number, data, header)
         elif not header.clean_end and highest_mark_after(data, number, SECTOR - 8) >= position(number, SECTOR):
-            raise CorruptWalError(name, 0, "the header of the file is gone")
+            raise CorruptWalError(name, 0, "the segment header is missing")
 
 
 def _newest_chain(files: dict[int, _SegmentFile], covered: int, flushed: Position) -> tuple[list[_SegmentFile], int]:
@@ -145,8 +145,8 @@ def _check_owner(file: _SegmentFile, cluster: str, disk_id: str) -> None:
     header = file.header
     if (header.cluster, header.disk) != (cluster, disk_id):
         raise ForeignWalError(
-            f"{file.name} was written by disk {header.disk} of cluster {header.cluster!r}; this folder is disk "
-            f"{disk_id} of cluster {cluster!r}. Files of two data folders were mixed: put each back where it was."
+            f"{file.name} belongs to disk {header.disk} of cluster {header.cluster!r}, but this directory "
+            f"is disk {disk_id} of cluster {cluster!r}. Move the file back to its own data directory."
         )
 
 
@@ -207,7 +207,7 @@ class _WalReplay:
         header = file.header
         claimed = (header.last_index, header.last_term, header.term, header.vote)
         if claimed != (*self._last(), self._term, self._vote):
-            raise CorruptWalError(file.name, 0, f"it does not continue the file before it: it says {claimed}")
+            raise CorruptWalError(file.name, 0, f"the segment header {claimed} does not match the previous segment")
 
     def _replay(self, file: _SegmentFile, bound: int) -> tuple[int, bool]:
         """Replay records up to `bound`. Return their end offset and whether the segment ended cleanly."""
@@ -227,7 +227,7 @@ class _WalReplay:
     def _check_file_size(self, last: _SegmentFile) -> None:
         """Raise if a flushed segment is shorter than its preallocated size."""
         if len(last.data) < last.header.size and self._proven >= position(last.number, SECTOR):
-            reason = f"it has {len(last.data)} bytes and was made with {last.header.size}"
+            reason = f"the segment has {len(last.data)} bytes instead of {last.header.size}"
             raise CorruptWalError(last.name, len(last.data), reason)
 
     def _check_never_flushed(self, file: _SegmentFile, offset: int, later: list[_SegmentFile]) -> None:
@@ -236,7 +236,7 @@ class _WalReplay:
         for other in later:
             mark = max(mark, other.header.mark, highest_mark_after(other.data, other.number, SECTOR - 8))
         if mark > position(file.number, offset):
-            raise CorruptWalError(file.name, offset, "records that were flushed are not there any more")
+            raise CorruptWalError(file.name, offset, "flushed records are missing")
 
     def _apply_record(self, file: _SegmentFile, offset: int, record: WalRecord) -> None:
         payload = record.payload
@@ -249,7 +249,9 @@ class _WalReplay:
         elif record.kind == TRUNCATE:
             index, term_before = INDEX_TERM.unpack_from(payload)
             if index > last_index:
-                raise CorruptWalError(file.name, offset, f"a cut at {index} of a log that ends at {last_index}")
+                raise CorruptWalError(
+                    file.name, offset, f"truncation at index {index} is past the last index {last_index}"
+                )
             del self._entries[max(index - self._base[0] - 1, 0) :]
             if index <= self._base[0]:  # The truncation reaches into a deleted segment.
                 self._base = (index - 1, term_before)

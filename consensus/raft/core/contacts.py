@@ -92,16 +92,16 @@ class Contacts:
         """Return the reason to reject a connection, or None to accept it."""
         peer = hello.peer
         if peer == self._roster.me:
-            return f"it calls itself {peer!r}, as this peer does; give every peer an id of its own"
+            return f"the remote peer also has the ID {peer!r}; give every peer a unique ID"
         if peer in self.peers:
             return None
         outside = not self._bootstrapped or self._roster.me not in self._members
         if outside and not hello.bootstrap_id:
-            return f"{peer!r} is not among the other peers of this cluster"
+            return f"{peer!r} is not listed in this peer's cluster file"
         if outside or hello.config > commit_index:
             self._guests[peer] = hello.config
             self._recompute()
             return None
         if hello.member or peer in self._removed:
-            return f"{peer!r} was removed from this cluster; to take it back: quorate members add {peer}"
-        return f"{peer!r} is not a member of this cluster; to make it one: quorate members add {peer}"
+            return f"{peer!r} was removed from this cluster; to add it again, run: quorate member add {peer}"
+        return f"{peer!r} is not a member of this cluster; to add it, run: quorate member add {peer}"

@@ -73,20 +73,20 @@ def read_identity(disk: Disk, cluster: str, me: PeerId) -> DiskIdentity | None:
         data_files = [name for name in names if name.startswith(("journal-", "snapshot-"))]
         if data_files and any(_has_data(disk, name) for name in data_files):
             raise ForeignDataDirError(
-                f"the data folder holds {data_files[0]} but no {NAME!r} file, so nobody can say whose it is; "
-                "restore the whole folder, or empty it and start the peer anew"
+                f"the data directory contains {data_files[0]} but no {NAME!r} file; restore the whole "
+                "directory, or empty it and restart the peer"
             )
         return None
     identity = _decode(disk.read(NAME))
     if identity.cluster != cluster:
         raise ForeignDataDirError(
-            f"the data folder belongs to cluster {identity.cluster!r}, the cluster file says {cluster!r}; "
-            "give this peer its own data folder, or correct the name"
+            f"the data directory belongs to cluster {identity.cluster!r}, but the cluster file says "
+            f"{cluster!r}; use another directory or correct the cluster name"
         )
     if identity.peer != me:
         raise ForeignDataDirError(
-            f"the data folder belongs to peer {identity.peer!r}, this peer is {me!r}; "
-            "give each peer its own data folder"
+            f"the data directory belongs to peer {identity.peer!r}, but this peer is {me!r}; give each "
+            "peer its own directory"
         )
     return identity
 
@@ -96,8 +96,8 @@ def _decode(data: bytes) -> DiskIdentity:
     check = int.from_bytes(data[len(MAGIC) : len(MAGIC) + 4], "little")
     if not data.startswith(MAGIC) or not payload or crc32(payload) != check:
         raise ForeignDataDirError(
-            f"the file {NAME!r} is damaged; restore the data folder from a copy, or, if the other peers are a healthy "
-            "majority, empty it and start again: the peer then joins anew"
+            f"the file {NAME!r} is corrupt; restore the data directory or, if the other peers have a "
+            "quorum, empty it and restart the peer"
         )
     return _decoder.decode(payload)
 

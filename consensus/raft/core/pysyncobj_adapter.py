@@ -188,7 +188,7 @@ class _VoteTransport(Transport):  # type: ignore[misc]  # the engine carries no 
 
     def send(self, node: EngineNode, message: dict[str, Any]) -> None:
         if message["type"] != "request_vote":
-            raise AssertionError(f"the engine wants to send {message['type']!r}; every other message is ours")
+            raise AssertionError(f"PySyncObj sent an unexpected message: {message['type']!r}")
         if node.peer == PLACEHOLDER_VOTER:
             return
         request = RequestVote(message["term"], message["last_log_index"], message["last_log_term"])

@@ -76,7 +76,7 @@ class VoterEligibility:
         """Record a peer's identity. Return the reason to reject it if a newer incarnation of its disk is known."""
         known = self._identities.get(hello.peer)
         if known is not None and known[0] == hello.disk and hello.incarnation < known[1]:
-            return f"{hello.peer} greets as incarnation {hello.incarnation}, but {known[1]} was here already"
+            return f"{hello.peer} connected with stale incarnation {hello.incarnation}; the latest is {known[1]}"
         self._identities[hello.peer] = (hello.disk, hello.incarnation)
         self._recompute()
         return None

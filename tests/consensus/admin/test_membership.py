@@ -66,7 +66,7 @@ def test_new_leader_deletes_pause_of_removed_peer_after_commit() -> None:
     cleanup.step()
     raft.applied_index = 5
     cleanup.step()
-    assert not proposed, "somebody else leads"
+    assert not proposed, "only the leader deletes the pause"
     raft.ready_to_serve = True
     cleanup.step()
     cleanup.step()

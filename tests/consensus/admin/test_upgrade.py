@@ -94,7 +94,7 @@ def test_level_stays_while_old_learner_is_connected() -> None:
         leader.connect(peer, (1, newest))
     leader.upgrades.step(1.0)
     assert not leader.proposed
-    assert leader.refused(2).detail.startswith("d knows no more than level 1")
+    assert leader.refused(2).detail.startswith("the highest feature level supported by d is 1")
     leader.connected.remove("d")
     leader.upgrades.step(2.0)
     assert leader.proposed == [RaiseLevel(2)]
@@ -107,10 +107,10 @@ def test_rejection_names_the_voter_that_blocks_the_upgrade() -> None:
     leader = FakeLeader()
     leader.connect("b", (1, 2))
     missing = leader.refused(0)
-    assert (missing.reason, missing.detail.startswith("c cannot be asked")) == ("voter_missing", True)
+    assert (missing.reason, missing.detail.startswith("voters are not connected: c;")) == ("voter_missing", True)
     leader.connect("c", (1, 1))
     older = leader.refused(2)
-    assert (older.reason, older.field, older.detail.startswith("c knows no more than level 1")) == (
+    assert (older.reason, older.field, older.detail.startswith("the highest feature level supported by c is 1")) == (
         "voter_too_old",
         "to",
         True,
@@ -124,13 +124,13 @@ def test_rejection_names_the_voter_that_blocks_the_upgrade() -> None:
             (1, 3),
             (1, 1),
             2,
-            "on b is too old: it knows feature levels up to 1, the cluster is at 2; install the version",
+            ("on b is too old: it supports feature levels up to 1, but the cluster is at 2; install the version"),
         ),
         (
             (1, 2),
             (3, 4),
             2,
-            "on b is too new: it knows feature levels from 3 on, the cluster is at 2; install an earlier",
+            "on b is too new: it requires feature level 3, but the cluster is at 2; install an earlier",
         ),
         ((1, 1), (1, 2), 2, "on a is too old"),
     ],

@@ -75,7 +75,7 @@ def test_large_task_starts_within_bounded_time(seed: int, peers: int) -> None:
         if id_of(BIG) in cluster.step(rng):
             began = step
             break
-    assert began is not None, f"after {bound * STEP_MS / 1_000} s it is still passed over"
+    assert began is not None, f"the large task has not started after {bound * STEP_MS / 1000} s"
 
 
 def cluster_with_starved_task(*peers: str, **more: int) -> Cluster:
@@ -112,7 +112,7 @@ def test_no_reservation_before_delay_or_if_task_fits_elsewhere() -> None:
     assert submit_small(cluster, 3) == []
     info = PeerDescriptor("", 10, ("h",), resources={"cpu": CPU})
     cluster.log.done(OpenSession("b", 1, TTL_MS, info), "b")
-    assert submit_small(cluster, 4) == [id_of(2), id_of(3), id_of(4)], "b has room for it, so a keeps nothing"
+    assert submit_small(cluster, 4) == [id_of(2), id_of(3), id_of(4)], "the task fits on b, so a reserves nothing"
 
 
 def test_exactly_one_peer_reserves_capacity() -> None:

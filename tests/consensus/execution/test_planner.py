@@ -70,7 +70,7 @@ def test_claims_are_limited_by_free_resources() -> None:
     assert [task.id for task in first] == tasks[:2]
     for task in first:
         planner.on_claim_sent(task.id)
-    assert planner.choose(log.machine, (), 8, 0.0) == [], "what is being claimed is promised already"
+    assert planner.choose(log.machine, (), 8, 0.0) == [], "pending claims already hold the resources"
     planner.on_claim_resolved(first[0].id)
     assert [task.id for task in planner.choose(log.machine, (), 9, 0.0)] == tasks[:1], "that claim was not granted"
 

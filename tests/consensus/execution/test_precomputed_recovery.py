@@ -33,7 +33,7 @@ def test_strategy_is_called_only_for_possible_failures() -> None:
     assert [item.failure for item in precompute(new(1, after=(2,), options=LIMITED), **strategies)] == list(
         PRECOMPUTED_ACTIONS
     )
-    assert strategies["timeout"].cases == [], "that one is asked by the peer that ran the attempt"
+    assert strategies["timeout"].cases == [], "timeouts are decided when they happen"
 
 
 def test_task_is_unchanged_without_strategies() -> None:

@@ -27,7 +27,7 @@ def test_policy_rollout_applies_to_its_share_until_rolled_back() -> None:
     log.done(FinishRollout("trial", "promoted"))
     assert offsets_of(log, offsets) == [5_000] * 100
     assert offsets_of(log, PriorityOffsets(ConstantPolicy(1_000), {})) == [1_000] * 100, (
-        "a peer without it goes by its own file"
+        "a peer without the plugin uses its default policy"
     )
     log.done(FinishRollout("trial", "rolled_back"))
     assert offsets_of(log, offsets) == [1_000] * 100

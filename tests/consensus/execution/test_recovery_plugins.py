@@ -38,7 +38,7 @@ def test_plan_contains_decision_and_strategy_name() -> None:
     log, strategy = running(), StubStrategy(RecoveryDecision("retry", 500))
     planned = RecoveryPlanner({"resources": strategy}).plan(log.machine, log.task(1), FAILED)
     assert (planned.failure, planned.action, planned.strategy, planned.delay_ms) == ("resources", "retry", "own", 500)
-    assert planned.recovery_ms == 540, "the delay, and as long as the failed attempt took"
+    assert planned.recovery_ms == 540, "the delay plus the run time of the failed attempt"
     assert (strategy.cases[0].dependents, strategy.cases[0].failures) == (1, 1)
 
 

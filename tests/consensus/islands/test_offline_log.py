@@ -24,7 +24,7 @@ class InstantDisk:
         return bytes(self.files[name][offset : offset + size])
 
     def submit(self, _ticket: int, _ops: Sequence[DiskOp]) -> None:
-        raise AssertionError("a diary shares the flushes of the log")
+        raise AssertionError("the offline log must write through Raft's flush gate")
 
     def free_bytes(self) -> int:
         return 1 << 40

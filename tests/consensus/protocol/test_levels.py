@@ -39,7 +39,7 @@ def test_recorded_command_schemas_match_their_feature_level(path: Path) -> None:
     current = command_schema(recorded.level)
     for name in sorted(recorded.fields.keys() | current.fields.keys()):
         assert current.fields.get(name) == recorded.fields.get(name), (
-            f"give what is new in {name} a level: consensus/protocol/levels.py"
+            f"assign a feature level to the new fields of {name} in consensus/protocol/levels.py"
         )
 
 

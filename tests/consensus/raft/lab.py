@@ -127,7 +127,7 @@ class LabNode:
     def _install_finish(self, index: int, term: int) -> None:
         assert self.incoming is not None
         if index < (self.toy.items[-1][0] if self.toy.items else 0):
-            raise RaftViolationError(f"{self.peer} goes back to {index}")
+            raise RaftViolationError(f"{self.peer} rolled back to index {index}")
         self.toy, self.incoming = self.incoming, None
 
     # --- driver
@@ -401,4 +401,4 @@ class LabCluster:
         for node in self.up():
             counters = node.r.counters
             if counters["contradictions"] or counters["two_leaders"]:
-                raise RaftViolationError(f"{node.peer} saw what cannot be: {counters}")
+                raise RaftViolationError(f"{node.peer} counted a safety violation: {counters}")

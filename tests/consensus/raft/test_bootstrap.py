@@ -94,7 +94,7 @@ def test_wiped_peer_cannot_vote_until_its_new_disk_is_committed() -> None:
     world.restart(lost)
     world.run(10.0)
     assert world.nodes[lost].r.role == "learner"
-    assert world.leader() is None, "one disk that remembers and one that does not are no majority"
+    assert world.leader() is None, "a wiped disk must not count towards the quorum"
     target = world.nodes[lost].r
     target.receive(leader.peer, RequestVote(99, 10_000, 98))
     assert target.term < 99 or target._p.core.log.vote is None
@@ -162,8 +162,8 @@ def test_vote_from_unknown_disk_is_not_counted() -> None:
         (Hello(2, "lab", "", "b", "d", 1, {}, 0), "protocol 2"),
         (Hello(1, "prod", "", "b", "d", 1, {}, 0), "cluster 'prod'"),
         (Hello(1, "lab", "", "x", "d", 1, {}, 0), "'x' is not a member of this cluster"),
-        (Hello(1, "lab", "", "a", "d", 1, {}, 0), "calls itself 'a', as this peer does"),
-        (Hello(1, "lab", "another founding", "b", "disk of b", 2, {}, 0), "two clusters of one name"),
+        (Hello(1, "lab", "", "a", "d", 1, {}, 0), "also has the ID 'a'"),
+        (Hello(1, "lab", "another bootstrap ID", "b", "disk of b", 2, {}, 0), "different cluster with the same name"),
         (Hello(1, "lab", "", "b", "disk of b", 0, {}, 0), "incarnation 0"),
     ],
 )
@@ -192,7 +192,7 @@ def test_incarnation_increases_and_is_durable_before_handshake() -> None:
     assert not restarted.can_send_hello
     disk.batches.clear()
     third = SoloRaft(disk=disk)
-    assert third.raft.hello().incarnation == first + 1, "the second never came as far as the disk, and greeted nobody"
+    assert third.raft.hello().incarnation == first + 1, "the second incarnation was never flushed or sent"
     assert third.raft.can_send_hello
     assert third.raft.disk_id == solo.raft.disk_id
 
@@ -211,15 +211,15 @@ def test_foreign_data_directory_is_rejected_and_unchanged() -> None:
     def open_as(cluster: str = "lab", me: str = "a") -> None:
         read_identity(solo.disk, cluster, me)
 
-    with pytest.raises(ForeignDataDirError, match="belongs to cluster 'lab', the cluster file says 'prod'"):
+    with pytest.raises(ForeignDataDirError, match="belongs to cluster 'lab', but the cluster file says 'prod'"):
         open_as(cluster="prod")
-    with pytest.raises(ForeignDataDirError, match="belongs to peer 'a', this peer is 'b'"):
+    with pytest.raises(ForeignDataDirError, match="belongs to peer 'a', but this peer is 'b'"):
         open_as(me="b")
     identity = solo.disk.files.pop("identity")
     with pytest.raises(ForeignDataDirError, match="no 'identity' file"):
         open_as()
     solo.disk.files["identity"] = identity[:-1] + bytes([identity[-1] ^ 1])
-    with pytest.raises(ForeignDataDirError, match="damaged"):
+    with pytest.raises(ForeignDataDirError, match="corrupt"):
         open_as()
     solo.disk.files["identity"] = identity
     assert {name: bytes(data) for name, data in solo.disk.files.items()} == before

@@ -55,7 +55,7 @@ def test_new_peer_joins_as_learner_and_is_promoted() -> None:
     for peer in world.voters[1:]:
         world.kill(peer)
     world.run(3.0)
-    assert world.leader() is None, "two of four are no majority"
+    assert world.leader() is None, "two of four voters are not a quorum"
     world.restart(world.voters[1])
     world.wait_for_leader()
     write(world)
@@ -68,7 +68,7 @@ def test_removed_peer_learns_of_its_removal() -> None:
     world = LabCluster(2).start()
     removed = next(peer for peer in world.voters if peer != world.wait_for_leader().peer)
     change(world, removed, None)
-    world.until(lambda: world.nodes[removed].r.removed, 2.0, "it has heard")
+    world.until(lambda: world.nodes[removed].r.removed, 2.0, "the peer learns of its removal")
     world.kill(removed)
     write(world)
     assert set(world.wait_for_leader().r.config.members) == set(world.voters) - {removed}
@@ -78,7 +78,7 @@ def test_removed_leader_transfers_leadership_after_commit() -> None:
     world = LabCluster(3).start()
     old = world.wait_for_leader()
     change(world, old.peer, None)
-    world.until(lambda: world.wait_for_leader() is not old, 2.0, "another one leads")
+    world.until(lambda: world.wait_for_leader() is not old, 2.0, "a new leader")
     write(world)
     assert old.r.removed
     assert old.r.role == "learner"
@@ -109,7 +109,7 @@ def test_peer_removed_while_offline_is_rejected_without_disruption() -> None:
     assert any(f"'{removed}' was removed from this cluster" in reason for reason in world.refused)
     assert (world.wait_for_leader(), leader.r.term) == (leader, term)
     change(world, removed, "voter")
-    world.until(lambda: is_voter(world, removed), 10.0, "taken back, it votes again")
+    world.until(lambda: is_voter(world, removed), 10.0, "the peer is a voter again")
 
 
 def test_all_voters_can_be_replaced_during_writes() -> None:
@@ -157,7 +157,7 @@ def test_nonvoters_replicate_but_do_not_count_towards_quorum() -> None:
     for peer in set(world.voters) - {leader.peer}:
         world.kill(peer)
     world.run(3.0)
-    assert world.leader() is None, "one of three voters, whoever else follows"
+    assert world.leader() is None, "nonvoters must not count towards the quorum"
     assert [world.nodes[peer].r.role for peer in "de"] == ["learner", "learner"]
 
 
@@ -178,8 +178,10 @@ def test_new_member_cannot_use_address_of_existing_member() -> None:
     for peer in world.voters:
         result = leader.r.change(ConfChange("d", "voter", f"{peer}:7101"))
         assert isinstance(result, ConfChangeRejection), peer
-        assert (result.reason, f"{peer} is at {peer}:7101" in result.detail) == ("address_taken", True)
-    assert not isinstance(leader.r.change(ConfChange("a", "voter", "a:7101")), ConfChangeRejection), "that is its own"
+        assert (result.reason, f"{peer} already uses {peer}:7101" in result.detail) == ("address_taken", True)
+    assert not isinstance(leader.r.change(ConfChange("a", "voter", "a:7101")), ConfChangeRejection), (
+        "a peer can keep its own address"
+    )
     removed = next(peer for peer in world.voters if peer != leader.peer)
     leader = change(world, removed, None)
     assert not isinstance(leader.r.change(ConfChange("d", "voter", f"{removed}:7101")), ConfChangeRejection)
@@ -207,7 +209,7 @@ def test_only_one_change_is_uncommitted_at_a_time() -> None:
     first = leader.r.change(ConfChange("d", "nonvoter"))
     assert first == leader.r.last_index
     assert leader.r.change(ConfChange("e", "nonvoter")) is None
-    assert leader.r.change(ConfChange("d", "nonvoter")) == first, "the same again is the same"
+    assert leader.r.change(ConfChange("d", "nonvoter")) == first, "repeating a change is idempotent"
     world.heal()
     world.run(5.0)
     world.wait_for_leader()

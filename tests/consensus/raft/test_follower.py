@@ -20,7 +20,7 @@ def test_new_leader_resets_verified_index() -> None:
     solo.append("c", 2, (3, 1), [], commit=10)
     solo.settle()
     assert solo.take(AppendEntriesReply, "c")[-1].match == 3
-    assert solo.raft.commit_index == 3, "the rest of this log may be dead"
+    assert solo.raft.commit_index == 3, "the later entries are unverified"
     solo.append("c", 2, (3, 1), [b"2", b"3"], commit=10)
     solo.settle()
     assert solo.applied == [b"0", b"1", b"2", b"3"]
@@ -108,7 +108,7 @@ def test_rejection_points_to_commit_index_or_end_of_log() -> None:
     solo.append("c", 5, (50, 4), [b"x"])
     solo.settle()
     (reply,) = solo.take(AppendEntriesReply, "c")
-    assert (reply.ok, reply.match) == (False, 10), "its own end"
+    assert (reply.ok, reply.match) == (False, 10), "the hint is the follower's last index"
     assert solo.raft.last_index == 10
 
 

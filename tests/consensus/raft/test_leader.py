@@ -41,7 +41,7 @@ def test_pre_vote_is_denied_while_leader_is_active() -> None:
     solo.now += 0.7
     solo.deliver("c", PreVote(2, 10, 1))
     assert [reply.granted for reply in solo.take(PreVoteReply)] == [True]
-    assert solo.raft.term == 1, "a promise changes no term"
+    assert solo.raft.term == 1, "a pre-vote must not change the term"
 
 
 def test_pre_vote_is_denied_to_outdated_log() -> None:
@@ -114,10 +114,10 @@ def test_leadership_transfer_is_faster_than_election_timeout() -> None:
     world.run(0.2)
     to = next(peer for peer in world.voters if peer != old.peer)
     assert old.r.transfer(to)
-    assert not old.r.propose(b"x"), "nothing new while the other catches up"
+    assert not old.r.propose(b"x"), "proposals pause during a transfer"
     old.schedule_step()
     world.until(lambda: world.nodes[to].r.ready_to_serve, 0.3)
-    assert not world.nodes[old.peer].r.transfer(None), "only a leader hands over"
+    assert not world.nodes[old.peer].r.transfer(None), "only the leader can start a transfer"
 
 
 def test_leadership_transfer_waits_for_target_to_catch_up() -> None:
@@ -133,7 +133,7 @@ def test_leadership_transfer_waits_for_target_to_catch_up() -> None:
     solo.now += SMALL.election_min_s + 0.1
     solo.acknowledge("c", solo.raft.last_index)
     solo.settle()
-    assert solo.raft.propose(b"y"), "given up: it leads on"
+    assert solo.raft.propose(b"y"), "proposals resume after the transfer times out"
 
 
 def test_peer_that_stood_down_votes_but_does_not_campaign() -> None:
@@ -220,8 +220,8 @@ def test_snapshot_transfer_resumes_after_reconnect() -> None:
     world.filter = watch
     world.restart(lagging)
     world.until(lambda: world.nodes[lagging].toy.items[-1:] and len(world.nodes[lagging].toy.items) == 300, 10.0)
-    assert chunks.count(0) >= 2, "begun again"
-    assert len(chunks) < 2 * len(set(chunks)), "but not from the beginning"
+    assert chunks.count(0) >= 2, "the leader restarted the transfer"
+    assert len(chunks) < 2 * len(set(chunks)), "most chunks were not resent"
 
 
 # --- reads
@@ -235,7 +235,7 @@ def test_read_index_requires_probe_sent_after_read_began() -> None:
     solo.raft.read_index(results.append)
     solo.step()
     probes = {message.probe for message in solo.all(AppendEntries)}
-    assert len(probes) == 1, "both reads share it"
+    assert len(probes) == 1, "both reads share one probe"
     assert results == []
     solo.deliver("b", AppendEntriesReply(solo.raft.term, True, 1, True, _epoch(solo), probes.pop() - 1, 0, 0, b""))
     solo.step()

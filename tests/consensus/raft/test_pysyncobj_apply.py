@@ -27,14 +27,14 @@ def test_s6_pysyncobj_accepts_reply_meant_for_previous_process() -> None:
     after.tick()
     assert request["type"] == "apply_command"
     assert after.sync.items == ["A"]
-    assert answers == [0], "B is answered with success and is nowhere"
+    assert answers == [0], "B was reported as successful but never applied"
 
 
 def test_s6_quorate_ignores_reply_meant_for_previous_process() -> None:
     ours = SoloRaft().bootstrapped()
     ours.append("b", 1, (1, 0), [])
     ours.settle()
-    assert not ours.raft.propose(b"B"), "surely in no log"
+    assert not ours.raft.propose(b"B"), "a follower must reject proposals"
     assert ours.raft.last_index == 1
     earlier = SoloRaft().bootstrapped()
     earlier.append("b", 1, (1, 0), [])
@@ -143,7 +143,7 @@ def test_l4_pysyncobj_raises_after_queueing_command() -> None:
     with pytest.raises(BlockingIOError):
         put_many()
     last = stock.module.pickle.loads(queue[-1][0][1:])
-    assert last[1] == (len(queue) - 1,), "refused, and queued all the same"
+    assert last[1] == (len(queue) - 1,), "the rejected command was queued anyway"
 
 
 def test_l4_quorate_accepts_many_proposals_between_steps() -> None:

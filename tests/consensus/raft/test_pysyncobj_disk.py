@@ -82,7 +82,7 @@ def test_s4_pysyncobj_loses_entries_on_crash_during_compaction(tmp_path: Path) -
     with pytest.raises(Killed):
         journal.deleteEntriesTo(100)
     restarted = FileJournal(str(tmp_path / "journal"))
-    assert len(restarted) == 99, "of 900"
+    assert len(restarted) == 99, "only 99 of 900 entries survived"
     assert restarted[-1][1] == 199
     journal._destroy()
     restarted._destroy()
@@ -148,7 +148,7 @@ def test_l5_pysyncobj_starts_empty_with_corrupt_dump(tmp_path: Path) -> None:
     for _ in range(10):
         restarted.tick(5.0)
     assert restarted.sync._isLeader()
-    assert len(restarted.sync.items) < 50, "and it leads"
+    assert len(restarted.sync.items) < 50, "the leader has lost data"
     restarted.close()
 
 
@@ -217,7 +217,7 @@ def test_s3_s4_quorate_survives_every_crash_point_of_compaction() -> None:
         assert recovered.applied[: len(acknowledged)] == acknowledged
         assert recovered.applied[:15] == [b"%d" % number for number in range(15)]
     assert points > 60
-    assert removed_segments > 5, "the log was dropped in some of them"
+    assert removed_segments > 5, "some runs must reach compaction"
 
 
 def test_s12_quorate_votes_and_acknowledges_only_after_fsync() -> None:
@@ -229,8 +229,10 @@ def test_s12_quorate_votes_and_acknowledges_only_after_fsync() -> None:
     assert ours.take(RequestVoteReply) == [RequestVoteReply(3, granted=True)]
     ours.append("b", 3, (1, 0), [b"x"], commit=2)
     ours.step()
-    assert {reply.match for reply in ours.all(AppendEntriesReply)} <= {1}, "a sign of life at most"
-    assert ours.applied == [], "nor does it apply what is not on its own disk"
+    assert {reply.match for reply in ours.all(AppendEntriesReply)} <= {1}, (
+        "the unflushed entry must not be acknowledged"
+    )
+    assert ours.applied == [], "the unflushed entry must not be applied"
     ours.flush()
     assert ours.take(AppendEntriesReply)[-1].match == 2
     ours.settle()
@@ -260,7 +262,7 @@ def test_s12_quorate_leader_commits_only_flushed_entries() -> None:
     ours.step()
     ours.acknowledge("b", ours.raft.last_index)
     ours.step()
-    assert ours.raft.committed == before, "not even the engine counts it"
+    assert ours.raft.committed == before, "the engine must not commit the unflushed entry"
     assert ours.raft.commit_index == before
     ours.flush()
     ours.step()
@@ -302,7 +304,7 @@ def test_l5_quorate_refuses_to_start_with_corrupt_snapshot() -> None:
     for damage in (30, len(intact[name]) // 2, len(intact[name]) - 1):
         ours.disk.files = {file: bytearray(data) for file, data in intact.items()}
         ours.disk.files[name][damage] ^= 1
-        with pytest.raises(MissingSnapshotError, match="empty this folder and start again"):
+        with pytest.raises(MissingSnapshotError, match="empty the directory and restart"):
             SoloRaft(peers=1, disk=ours.disk)
     ours.disk.files = {file: bytearray(data) for file, data in intact.items() if file != name}
     with pytest.raises(MissingSnapshotError):

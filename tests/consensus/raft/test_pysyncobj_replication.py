@@ -15,7 +15,7 @@ def test_s1_pysyncobj_commits_stale_entries_on_snapshot_message() -> None:
     stock.append("b", term=1, previous=(1, 0), items=["dead 1", "dead 2"])
     stock.deliver("c", type="append_entries", term=2, commit_index=50, serialized=None)
     stock.tick()
-    assert stock.sync.items == ["dead 1", "dead 2"], "never on a majority, and applied"
+    assert stock.sync.items == ["dead 1", "dead 2"], "uncommitted entries were applied"
 
 
 def test_s1_quorate_commits_nothing_on_snapshot_chunk() -> None:
@@ -39,7 +39,7 @@ def test_s2_pysyncobj_truncates_acknowledged_entries_on_resend() -> None:
         "type": "next_node_idx", "next_node_idx": 10, "reset": False, "success": True,
     }  # fmt: skip
     stock.append("b", term=1, previous=(1, 0), items=items[:4])
-    assert stock.last_index == 5, "what it had acknowledged up to 9 is gone"
+    assert stock.last_index == 5, "acknowledged entries were truncated"
 
 
 def test_s2_quorate_keeps_matching_entries_on_resend() -> None:
@@ -54,7 +54,7 @@ def test_s2_quorate_keeps_matching_entries_on_resend() -> None:
     assert ours.raft.counters["cuts"] == 0
     ours.append("c", 2, (3, 1), [b"other"])
     ours.settle()
-    assert ours.raft.last_index == 4, "a real conflict does cut"
+    assert ours.raft.last_index == 4, "a conflict truncates the log"
 
 
 def _stock_snapshot(upto: int) -> bytes:
@@ -83,7 +83,7 @@ def test_s8_pysyncobj_rolls_back_to_old_snapshot() -> None:
     for part in ((old, True, False), (b"", False, True)):
         stock.deliver("b", type="append_entries", term=1, commit_index=21, serialized=part)
     assert len(stock.sync.items) < 20
-    assert stock.sync.raftLastApplied < 21, "acknowledged entries are applied no more"
+    assert stock.sync.raftLastApplied < 21, "the applied index went backwards"
     assert stock.last_index < 21
 
 
@@ -96,7 +96,7 @@ def test_s8_quorate_ignores_old_snapshot() -> None:
     ours.deliver("b", SnapshotChunk(1, 7, 1, 0, len(data), data, 0, 0))
     ours.settle()
     reply = ours.all(SnapshotReply)[-1]
-    assert (reply.received, reply.index) == (-1, 21), "not needed"
+    assert (reply.received, reply.index) == (-1, 21), "the snapshot is not needed"
     assert len(ours.applied) == 20
     assert ours.raft.applied_index == ours.raft.last_index == 21
     assert ours.installs == 0
@@ -140,7 +140,7 @@ def test_s14_pysyncobj_accepts_acknowledgement_from_old_term() -> None:
     assert stock.sync.raftCurrentTerm == 2
     stale = {"type": "next_node_idx", "next_node_idx": 9, "reset": False, "success": True}
     stock.deliver("b", **stale)
-    assert stock.index_of("b", "MatchIndex") == 8, "said before this term, about another leader's log"
+    assert stock.index_of("b", "MatchIndex") == 8, "an acknowledgement from an old term was accepted"
 
 
 def test_s14_quorate_drops_acknowledgement_from_old_term_or_connection() -> None:
@@ -157,7 +157,7 @@ def test_s14_quorate_drops_acknowledgement_from_old_term_or_connection() -> None
     ours.settle()
     ours.acknowledge("b", 10, epoch=old)
     ours.settle()
-    assert ours.raft.commit_index == 1, "a leftover of the connection before"
+    assert ours.raft.commit_index == 1, "the reply belongs to the previous connection"
     ours.acknowledge("b", 10)
     ours.settle()
     assert ours.raft.commit_index == 10
@@ -179,7 +179,7 @@ def test_l1_pysyncobj_late_rejection_overwrites_next_index() -> None:
     stock.deliver("b", next_node_idx=10, **rejection)
     assert stock.index_of("b", "NextIndex") == 10
     stock.deliver("b", next_node_idx=60, **rejection)
-    assert stock.index_of("b", "NextIndex") == 60, "the answer to a later message of the same flight"
+    assert stock.index_of("b", "NextIndex") == 60, "the late rejection overwrote the correction"
 
 
 def test_l1_quorate_corrects_next_index_once_per_epoch() -> None:
@@ -202,7 +202,7 @@ def test_l2_pysyncobj_does_not_answer_stale_leader() -> None:
     stock.append("b", term=5, previous=(1, 0), items=[])
     stock.outbox.sent.clear()
     stock.append("c", term=4, previous=(1, 0), items=[1])
-    assert stock.outbox.sent == [], "the leader of term 4 never learns why nobody answers"
+    assert stock.outbox.sent == [], "the stale leader receives no reply"
 
 
 def test_l2_quorate_makes_stale_leader_step_down() -> None:

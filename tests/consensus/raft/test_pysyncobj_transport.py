@@ -55,7 +55,7 @@ def test_j_pysyncobj_executes_code_from_unauthenticated_connection(tmp_path: Pat
         port = probe.getsockname()[1]
     stock = SyncObj(f"127.0.0.1:{port}", [], SyncObjConf(autoTick=False))
     stock.doTick(0.0)
-    target = tmp_path / "made by a stranger"
+    target = tmp_path / "created by an attacker"
     with socket.create_connection(("127.0.0.1", port)) as attacker:
         body = zlib.compress(malicious_pickle(target))
         attacker.sendall(struct.pack("i", len(body)) + body)
@@ -64,12 +64,12 @@ def test_j_pysyncobj_executes_code_from_unauthenticated_connection(tmp_path: Pat
             stock.doTick(0.01)
             return target.is_dir()
 
-        eventually(ran, 5.0, "the stranger's code has run")
+        eventually(ran, 5.0, "the attacker's code has run")
     stock.destroy()
 
 
 def test_j_quorate_never_unpickles(tmp_path: Path) -> None:
-    target = tmp_path / "made by a stranger"
+    target = tmp_path / "created by an attacker"
     bad = malicious_pickle(target)
     with audit_events() as seen:
         for frame in (bad, zlib.compress(bad), b"\x80\x02" + bad):
@@ -78,7 +78,7 @@ def test_j_quorate_never_unpickles(tmp_path: Path) -> None:
         ours = SoloRaft().bootstrapped()
         ours.append("b", 1, (1, 0), [bad, b"\x80\x02" + bad], commit=3)
         ours.settle()
-        assert ours.applied == [bad, b"\x80\x02" + bad], "data, and nothing but data"
+        assert ours.applied == [bad, b"\x80\x02" + bad], "entries are opaque bytes"
         restarted = SoloRaft(disk=ours.disk)
         assert restarted.raft.last_index == 3
         world = LabCluster(3).start()
@@ -126,7 +126,7 @@ def test_n_pysyncobj_grants_held_lock_to_client_with_fast_clock() -> None:
     locks = batteries._ReplLockManagerImpl(10.0)
     assert locks.acquire("door", "slow", 100.0, _doApply=True)
     assert locks.isAcquired("door", "slow", 100.0)
-    assert locks.acquire("door", "fast", 150.0, _doApply=True), "at the same moment, by a clock 50 s ahead"
+    assert locks.acquire("door", "fast", 150.0, _doApply=True), "this client's clock is 50 s ahead"
     assert locks.isAcquired("door", "fast", 150.0)
 
 

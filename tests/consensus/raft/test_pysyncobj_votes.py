@@ -23,7 +23,7 @@ def test_s15_pysyncobj_counts_duplicate_vote() -> None:
     stock.tick(5.0)
     for _ in range(2):
         stock.deliver("b", type="response_vote", term=stock.sync.raftCurrentTerm)
-    assert stock.sync._isLeader(), "two of five are no majority"
+    assert stock.sync._isLeader(), "the peer was elected by two of five voters"
 
 
 def test_s15_quorate_ignores_duplicate_vote() -> None:
@@ -51,7 +51,7 @@ def test_s15_quorate_ignores_duplicate_pre_vote() -> None:
     for _ in range(5):
         ours.deliver("b", PreVoteReply(term, granted=True, term=0))
     ours.settle()
-    assert (ours.raft.role, ours.raft.term) == ("follower", 0), "it has not even campaigned"
+    assert (ours.raft.role, ours.raft.term) == ("follower", 0), "the peer must not campaign"
 
 
 def test_l3_pysyncobj_does_not_resend_lost_vote() -> None:
@@ -84,7 +84,7 @@ def test_s5_pysyncobj_allows_concurrent_membership_changes() -> None:
     for name in "de":
         stock.sync.addNodeToCluster(stock.nodes[name])
     stock.tick()
-    assert {node.id for node in stock.sync.otherNodes} == set("bcde"), "neither is committed"
+    assert {node.id for node in stock.sync.otherNodes} == set("bcde"), "two uncommitted changes are active"
     assert stock.sync.raftCommitIndex < stock.last_index - 1
 
 
@@ -122,7 +122,7 @@ def test_s7_pysyncobj_ignores_logged_configuration_after_restart(tmp_path: Path)
     restarted = StockPeer(dynamicMembershipChange=True, journalFile=journal)
     restarted.tick()
     assert restarted.last_index == 2
-    assert {node.id for node in restarted.sync.otherNodes} == set("bc"), "its log says otherwise, and it may campaign"
+    assert {node.id for node in restarted.sync.otherNodes} == set("bc"), "the logged configuration was ignored"
     stock.close()
     restarted.close()
 
@@ -133,7 +133,7 @@ def test_s7_quorate_uses_latest_logged_configuration_after_restart() -> None:
     ours.deliver("b", _append_config(disks))
     ours.settle()
     assert ours.raft.config == RaftConfig(2, _members(disks))
-    assert not ours.raft.is_voter("b"), "it spoke from its old disk"
+    assert not ours.raft.is_voter("b"), "b is connected with its old disk"
 
     restarted = SoloRaft(disk=ours.disk)
     assert restarted.raft.commit_index == 1

@@ -38,7 +38,7 @@ def test_resent_operation_is_queued_once() -> None:
         assert batch.add(QueuedOp("a", 1, b"one"))
         assert batch.add_reserved(QueuedOp("a", 2, b"two"))
     assert batch.take() == [b"two", b"one"]
-    assert batch.add(QueuedOp("a", 1, b"one")), "it may be in a log by now; the state knows it again"
+    assert batch.add(QueuedOp("a", 1, b"one")), "the state machine deduplicates operations that left the queue"
     assert [waiting.number for waiting in batch.drain()] == [1]
     assert batch.add(QueuedOp("a", 1, b"one"))
     assert len(batch) == 1

@@ -34,7 +34,7 @@ def quarantine_reason(*hashes: bytes) -> str:
 def test_peer_is_quarantined_unless_it_matches_a_majority() -> None:
     assert not quarantine_reason(OURS + b"1", OURS + b"1", OURS + b"2")
     assert "majority's" in quarantine_reason(OURS + b"2", OURS + b"1", OURS + b"1")
-    assert "nobody" in quarantine_reason(OURS + b"1", OURS + b"2", OURS + b"3")
+    assert "no majority" in quarantine_reason(OURS + b"1", OURS + b"2", OURS + b"3")
 
 
 @pytest.mark.parametrize(

@@ -81,7 +81,7 @@ def test_oversized_frame_is_rejected_before_buffering() -> None:
     parser = SnapshotParser()
     data = bytearray(file_of(CHUNKS)[:60])
     data[8:12] = (1 << 31).to_bytes(4, "little")
-    with pytest.raises(InvalidSnapshotError, match="no frame can stand"):
+    with pytest.raises(InvalidSnapshotError, match="invalid frame"):
         parser.feed(bytes(data))
 
 

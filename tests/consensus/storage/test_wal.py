@@ -145,13 +145,13 @@ def test_recovery_drops_only_the_torn_write(size: int) -> None:
     for seed, disk in power_loss_states(fixture):
         reopened = WalFixture(disk)
         indexes = reopened.indexes
-        assert indexes[:19] == list(range(2, 21)), f"flushed, seed {seed}"
-        assert indexes == list(range(2, 2 + len(indexes))), f"a prefix, seed {seed}"
+        assert indexes[:19] == list(range(2, 21)), f"flushed entries were lost with seed {seed}"
+        assert indexes == list(range(2, 2 + len(indexes))), f"the log has a gap with seed {seed}"
         lengths.add(len(indexes))
         last = indexes[-1]
         reopened.append(last + 1, last + 30, size=40)
         reopened.flush()
-        assert WalFixture(disk).indexes == list(range(2, last + 31)), "leftovers of the torn batch never come back"
+        assert WalFixture(disk).indexes == list(range(2, last + 31)), "discarded records must not reappear"
     assert len(lengths) > 1
 
 
@@ -182,7 +182,7 @@ def test_unflushed_data_is_rewritten_after_process_crash() -> None:
         reopened.append(61, 61)
         reopened.flush()
         reopened.disk.lose_power()
-        assert reopened.indexes == list(range(2, 62)), "flushed by the second life"
+        assert reopened.indexes == list(range(2, 62)), "the restarted process flushed these entries"
 
 
 # --- corruption
@@ -204,7 +204,7 @@ def test_any_flipped_bit_is_detected() -> None:
         name = rng.choice([name for name in copy.disk.names() if any(copy.disk.read(name))])
         offset = rng.randrange(len(copy.disk.read(name).rstrip(b"\0")))
         copy.disk.files[name][offset] ^= 1 << rng.randrange(8)
-        with pytest.raises(CorruptWalError, match=f"{name} is damaged at offset .* empty this folder"):
+        with pytest.raises(CorruptWalError, match=f"{name} is corrupt at offset .* empty the directory"):
             copy.read()
 
 
@@ -225,7 +225,7 @@ def test_missing_middle_segment_is_detected() -> None:
     fixture = flushed_in_batches()
     assert len(fixture.wal.segments) >= 3
     del fixture.disk.files[segment_name(2)]
-    assert fixture.read().base_index > 1, "the caller compares this with its snapshot and refuses"
+    assert fixture.read().base_index > 1, "the caller detects the gap from the base index"
 
 
 def test_zero_payload_is_not_mistaken_for_torn_write() -> None:
@@ -253,7 +253,7 @@ def test_segment_header_length_is_covered_by_checksum() -> None:
 def test_segments_of_another_disk_or_cluster_are_rejected() -> None:
     fixture = WalFixture().append(2, 3)
     fixture.flush()
-    with pytest.raises(ForeignWalError, match="Files of two data folders were mixed"):
+    with pytest.raises(ForeignWalError, match="Move the file back"):
         recover(fixture.disk, "lab", "another disk", covered=1, flushed=0)
     with pytest.raises(ForeignWalError, match="cluster 'lab'"):
         recover(fixture.disk, "prod", "disk", covered=1, flushed=0)
