@@ -315,7 +315,7 @@ class Peer:
         replica.waiters.on_events(applied.events)
         for peer, peer_incarnation, number, outcome in applied.results:
             if peer == me and peer_incarnation == incarnation:
-                self._hit("batch.answer")
+                self._hit("batch.reply")
                 replica.proposer.on_applied(number, outcome, index)
         replica.reactor.publish(index, applied.events)
         self.ports.history.advance(index)

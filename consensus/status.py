@@ -35,9 +35,9 @@ class MemberStatus(msgspec.Struct, frozen=True):
     version: str
     address: str = ""
     """The member's Raft address, or "" if it is unknown."""
-    behind: int | None = None
+    replication_lag: int | None = None
     """The number of entries by which the member trails the leader, or None if it is unknown."""
-    duty: str = "serving"
+    state: str = "serving"
     """One of `serving`, `paused`, `draining`, `drained` or `offline`."""
     levels: tuple[int, int] | None = None
     """The range of feature levels that the member reported when it last connected."""
@@ -106,8 +106,8 @@ def status_of(
                 running=session.running if session else 0,
                 version=session.info.version if session else "",
                 address=raft.address_of(member),
-                behind=leadership.leader.replication_lag.get(member),
-                duty=peer_state(machine, member, raft.leader),
+                replication_lag=leadership.leader.replication_lag.get(member),
+                state=peer_state(machine, member, raft.leader),
                 levels=admin.upgrades.peer_levels.get(member),
             )
         )
@@ -119,7 +119,7 @@ def status_of(
             replica.settings.me,
             removed=raft.removed,
             member=replica.settings.me in config or not raft.bootstrapped,
-            left_by=raft.abandoned_by,
+            abandoned_by=raft.abandoned_by,
         ),
         "applied": ReadinessCheck(lag < LAG_READY, f"{lag} committed entries to apply"),
         "session": ReadinessCheck(session_ok, "trusted" if session_ok else "not open or expired"),
@@ -165,12 +165,12 @@ def _check_quorum(leader: str | None, stale_s: float, island: tuple[str, ...]) -
     return ReadinessCheck(leader is not None and stale_s < STALE_READY_S, contact)
 
 
-def _check_membership(me: str, *, removed: bool, member: bool, left_by: str) -> ReadinessCheck:
-    if left_by:
+def _check_membership(me: str, *, removed: bool, member: bool, abandoned_by: str) -> ReadinessCheck:
+    if abandoned_by:
         return ReadinessCheck(
             False,
             (
-                f"this cluster was abandoned when {left_by} ran `quorate recover`; empty the data directory "
+                f"this cluster was abandoned when {abandoned_by} ran `quorate recover`; empty the data directory "
                 f"of {me} and restart it"
             ),
         )

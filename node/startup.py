@@ -68,7 +68,7 @@ class StartupReporter:
             waiting_for = f"snapshot ({received / MB:.1f} of {total / MB:.1f} MB received)"
         else:
             waiting_for = "; ".join(f"{name}: {check.detail}" for name, check in status.checks.items() if not check.ok)
-        lag = next((member.behind for member in status.members if member.id == status.peer), None)
+        lag = next((member.replication_lag for member in status.members if member.id == status.peer), None)
         log.info(phase, state=phase if phase == "island" else self._state, lag=lag, waiting_for=waiting_for)
 
     def _phase(self, progress: CatchUpProgress, now: float) -> str:

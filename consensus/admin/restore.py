@@ -57,7 +57,7 @@ def force_new_cluster(disk: Disk, identity: DiskIdentity, nonce: str) -> Iterato
     bootstrap_id = f"{RECOVERED}-{nonce}"
     disks = {peer: member.disk for peer, member in members.items()}
     # Change the bootstrap ID first. This shuts out the old peers while this one still cannot commit alone.
-    yield write_identity(replace(identity, founding=bootstrap_id, disks=disks, role="voter", config_index=0))
+    yield write_identity(replace(identity, bootstrap_id=bootstrap_id, disks=disks, role="voter", config_index=0))
     term = max(log.term, log.last_term) + 1
     log.save_hard_state(term, None)
     log.add(encode_config(members), state.last_index + 1, term)
@@ -95,7 +95,9 @@ def restore_from_backup(
     wal.save_hard_state(header.term, None)
     yield _with_syncs(wal.take())
     disks = {peer: member.disk for peer, member in members.items()}
-    yield write_identity(replace(identity, founding=f"{RESTORED}-{nonce}", disks=disks, role="voter", config_index=0))
+    yield write_identity(
+        replace(identity, bootstrap_id=f"{RESTORED}-{nonce}", disks=disks, role="voter", config_index=0)
+    )
 
 
 def _with_syncs(ops: list[DiskOp]) -> list[DiskOp]:

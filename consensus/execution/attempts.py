@@ -272,7 +272,7 @@ class AttemptManager:
         A claim for a new submission uses the regular queue, so that it follows the submission. Other claims use the
         reserved queue.
         """
-        self._hit("claim.ask")
+        self._hit("claim.propose")
         for task, _ in claims:
             self.planner.on_claim_sent(task)
 

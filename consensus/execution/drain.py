@@ -31,5 +31,5 @@ def peer_state(machine: StateMachine, peer: PeerId, leader: PeerId | None) -> st
     if is_drained(machine, peer):
         return "draining" if peer == leader or (session is not None and session.running) else "drained"
     if session is None:
-        return "away"
+        return "offline"
     return "paused" if ("peer", peer) in machine.pauses else "serving"

@@ -63,7 +63,7 @@ class KeepaliveBatcher:
         return self._deadlines[0][0] if self._deadlines else float("inf")
 
     def _send(self) -> None:
-        self._hit("life.gather")
+        self._hit("keepalive.propose")
         self._in_flight = {number: self._waiting.pop(number) for number in list(islice(self._waiting, MAX_BATCH))}
         self._in_flight_deadline = max(keepalive.deadline for keepalive in self._in_flight.values())
         sessions = tuple(dict.fromkeys(keepalive.session for keepalive in self._in_flight.values()))

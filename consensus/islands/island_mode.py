@@ -203,10 +203,10 @@ class Island:
 
     def record_result(self, result: OfflineResult, on_durable: Callable[[], None]) -> None:
         hit = self._replica.ports.failpoints.hit
-        hit("deed.note")
+        hit("offline.write")
 
         def written() -> None:
-            hit("deed.kept")
+            hit("offline.durable")
             on_durable()
 
         self.offline_log.append(result, written)

@@ -59,7 +59,7 @@ TRANSIENT_REJECTIONS = frozenset(
 QUOTA_REJECTIONS = frozenset({"quota", "quota_rate"})
 """Rejection codes that delay only the entries of the affected namespace."""
 
-OutboxState = Literal["waiting", "taken", "refused", "unreadable"]
+OutboxState = Literal["waiting", "delivered", "refused", "unreadable"]
 
 
 class OutboxEntry(msgspec.Struct, array_like=True):
@@ -182,7 +182,7 @@ class Outbox:
             reply(Done([str(entry.number)]), 0)
             self.island.on_accepted(entry.tasks)
 
-        self._replica.ports.failpoints.hit("letter.keep")
+        self._replica.ports.failpoints.hit("outbox.write")
         self._replica.raft.write_durably(_write_entry(entry.number, data), on_durable)
 
     def _find_duplicate(self, tasks: Sequence[NewTask]) -> int | None:
@@ -251,11 +251,11 @@ class Outbox:
                 self._settle(entry, Done(list(entry.ids)))
 
     def _settle(self, entry: OutboxEntry, outcome: Done | Refused) -> None:
-        self._replica.ports.failpoints.hit("letter.taken")
+        self._replica.ports.failpoints.hit("outbox.delivered")
         self._dequeue(entry)
         entry.tasks, entry.settled_ms = (), self._replica.ports.clock.wall_ms()
         if isinstance(outcome, Done):
-            entry.state, entry.task_ids = "taken", tuple(map(TaskId, outcome.value))
+            entry.state, entry.task_ids = "delivered", tuple(map(TaskId, outcome.value))
         else:
             entry.state, entry.reason = "refused", f"{outcome.reason}: {outcome.detail}"
         self._unsaved.append(entry.number)
@@ -284,7 +284,7 @@ class Outbox:
 
     def _prune_delivered(self) -> list[DiskOp]:
         """Delete the oldest delivered entries beyond the retention limits. Rejected entries are retained."""
-        delivered = deque(number for number, entry in self.entries.items() if entry.state == "taken")
+        delivered = deque(number for number, entry in self.entries.items() if entry.state == "delivered")
         size, ops = sum([self._sizes[number] for number in delivered]), []
         while len(delivered) > MAX_DELIVERED or size > MAX_DELIVERED_BYTES:
             size -= self._sizes[delivered[0]]

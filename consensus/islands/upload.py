@@ -82,13 +82,13 @@ class ResultUploader:
         self._in_flight = True
 
         def on_outcome(outcome: Outcome, _index: int) -> None:
-            self._replica.ports.failpoints.hit("deed.heard")
+            self._replica.ports.failpoints.hit("offline.uploaded")
             self._in_flight = False
             self._replica.ticker.request_tick()
             self._on_outcome(episode, results, outcome, last=last)
 
         header = episode.describe(self._replica.settings.me)
-        self._replica.ports.failpoints.hit("deed.tell")
+        self._replica.ports.failpoints.hit("offline.upload")
         self._replica.propose(
             Reconcile(header, episode.uploaded, prepared, last, lookup_index), now + UPLOAD_TIMEOUT_S, on_outcome
         )
@@ -111,7 +111,7 @@ class ResultUploader:
             self._attempts.on_reconciled(result.task, result.fence)
         self._outbox.mark_reconciled([task for task, status in statuses.items() if status == "imported"])
         if last and len(committed) == len(results):
-            self._replica.ports.failpoints.hit("branch.drop")
+            self._replica.ports.failpoints.hit("offline.delete")
             self._island.offline_log.delete(episode)
 
     def _batch(self, results: Sequence[OfflineResult]) -> tuple[OfflineResult, ...]:

@@ -100,7 +100,7 @@ class Leader:
         if self._clock is None:
             self._replica.proposer.pause(now)
             return
-        self._hit("batch.take")
+        self._hit("batch.accept")
         refused = []
         for pending in unsent:
             queued = QueuedOp(self._me, pending.number, pending.data)
@@ -116,7 +116,7 @@ class Leader:
         if self._clock is None:
             self._reject(ops, "not_leader")
             return
-        self._hit("batch.take")
+        self._hit("batch.accept")
         add = self._batch.add_reserved if message.reserved else self._batch.add
         self._reject([queued for queued in ops if not add(queued)], "full")
 
@@ -143,7 +143,7 @@ class Leader:
         for queued in ops:
             numbers.setdefault(queued.origin, []).append(queued.number)
         for origin, rejected in numbers.items():
-            self._hit("batch.give_back")
+            self._hit("batch.reject")
             if origin == self._me:
                 self._replica.proposer.on_rejected(rejected, reason, self._replica.now())
             else:
@@ -178,7 +178,7 @@ class Leader:
         self.due = now + wait_ms / 1000
         return False
 
-    # --- wall clocks -------------------------------------------------------------------------------------------------
+    # --- wall clocks
 
     def wall_ms(self) -> int:
         """Return the local wall clock, or the voters' median if the local clock is too far ahead."""

@@ -36,7 +36,7 @@ class Hello(msgspec.Struct, frozen=True, array_like=True, tag="hello"):
     """The cluster's feature level, or 0 if the sender does not know it yet."""
 
 
-# --- Raft -------------------------------------------------------------------------------------------------------------
+# --- Raft
 class PreVote(msgspec.Struct, frozen=True, array_like=True, tag="pv"):
     term: int
     last_index: int
@@ -144,7 +144,7 @@ class ReadIndexReply(msgspec.Struct, frozen=True, array_like=True, tag="rir"):
     """The confirmed read index, or 0 if the request must be retried."""
 
 
-# --- operations and history -------------------------------------------------------------------------------------------
+# --- operations and history
 class Forward(msgspec.Struct, frozen=True, array_like=True, tag="f"):
     """Encoded operations for the leader to append. Renewals, completions and releases set `reserved`."""
 

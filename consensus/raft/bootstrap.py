@@ -41,7 +41,7 @@ class Bootstrap:
 
     @property
     def done(self) -> bool:
-        return bool(self._voters.identity.founding)
+        return bool(self._voters.identity.bootstrap_id)
 
     def disks(self) -> dict[PeerId, str]:
         """Return the bootstrap disk IDs, or the ones discovered so far."""
@@ -56,7 +56,7 @@ class Bootstrap:
             self._record_status(sender, message.bootstrap_id, message.disk, message.disks)
 
     def _record_status(self, peer: PeerId, bootstrap_id: str, disk: str, claimed: dict[PeerId, str]) -> str | None:
-        own = self._voters.identity.founding
+        own = self._voters.identity.bootstrap_id
         if own:
             if bootstrap_id and bootstrap_id != own:
                 if self._log.config.is_voter(peer, disk):
@@ -79,7 +79,7 @@ class Bootstrap:
 
     def _send_status(self, peer: PeerId) -> None:
         identity = self._voters.identity
-        self._gate.send(peer, BootstrapStatus(identity.founding, identity.disk, self.disks()))
+        self._gate.send(peer, BootstrapStatus(identity.bootstrap_id, identity.disk, self.disks()))
 
     def connected(self, peer: PeerId) -> None:
         if not self.done:
@@ -109,16 +109,16 @@ class Bootstrap:
             self._bootstrap_with({peer: self._disks.get(peer, "") for peer in listed})
 
     def _bootstrap_with(self, disks: dict[PeerId, str]) -> None:
-        self._failpoints.hit("founding.claim")
+        self._failpoints.hit("bootstrap.agree")
         text = repr((self._voters.identity.cluster, sorted(disks.items())))
         bootstrap_id = hashlib.blake2b(text.encode(), digest_size=16).hexdigest()
         self._join(bootstrap_id, disks)
 
     def _join(self, bootstrap_id: str, disks: dict[PeerId, str]) -> None:
-        self._failpoints.hit("founding.join")
+        self._failpoints.hit("bootstrap.join")
         config = founding_config(disks)
         self._log.bootstrap(config)
-        self._voters.update(founding=bootstrap_id, disks=disks, role=role_in(config, self._voters.identity))
+        self._voters.update(bootstrap_id=bootstrap_id, disks=disks, role=role_in(config, self._voters.identity))
         for peer in self._others:
             self._send_status(peer)
 

@@ -138,7 +138,7 @@ def assemble(arguments: RaftArguments, host: EngineHost, state: RaftState) -> tu
     parts = _connect(arguments, host, state, log, wal, identity)
     parts.core.gate.write(contents.cleanup)
     parts.core.engine.jump_to(covered)
-    parts.core.contacts.begin(bootstrapped=bool(identity.founding))
+    parts.core.contacts.begin(bootstrapped=bool(identity.bootstrap_id))
     backlog = sum(len(command) for command, index, _ in contents.log.entries if index > covered)
     parts.compaction.on_open(contents.snapshot, contents.snapshot_bytes, backlog)
     return parts, _recovery(arguments, contents, identity, state.last_index)
@@ -152,7 +152,7 @@ def _next_identity(stored: DiskIdentity | None, arguments: RaftArguments) -> Dis
         peer=arguments.me,
         disk=f"{arguments.entropy.getrandbits(128):032x}",
         incarnation=_first_incarnation(arguments),
-        founding="",
+        bootstrap_id="",
         disks={},
         role="",
         config_index=0,
@@ -245,7 +245,7 @@ def _recovery(
 ) -> StartupRecovery:
     kinds = {"": "learner", "voter": "restarted", "nonvoter": "restarted"}
     return StartupRecovery(
-        kind=origin(identity) or (kinds.get(identity.role, identity.role) if identity.founding else "fresh"),
+        kind=origin(identity) or (kinds.get(identity.role, identity.role) if identity.bootstrap_id else "fresh"),
         snapshot_index=contents.snapshot.index if contents.snapshot else 0,
         snapshot_chunks=snapshot_chunks(arguments.disk, contents),
         last_index=last_index,

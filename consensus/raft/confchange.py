@@ -63,7 +63,7 @@ class ConfChanger:
             if not progress.voter and self._has_caught_up(progress) and not self._roster.is_nonvoter(peer):
                 member = self._next_step(peer)
                 if member is not None and self.may_change(commit_index):
-                    self._failpoints.hit("member.admit")
+                    self._failpoints.hit("member.promote")
                     self._propose({**self._roster.config.members, peer: member})
                     return
 

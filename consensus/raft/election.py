@@ -34,7 +34,7 @@ class ElectionManager:
         self.withdrawn = False
         """Whether this peer has stopped campaigning until its next restart."""
 
-    # --- campaigning --------------------------------------------------------------------------------------------------
+    # --- campaigning
 
     def may_campaign(self) -> bool:
         """Return whether the engine may start an election now that its timer has expired."""
@@ -75,7 +75,7 @@ class ElectionManager:
         self._state.election_at = now + self._engine.random_timeout()
         self._round_term = self._won_term = 0
 
-    # --- messages -----------------------------------------------------------------------------------------------------
+    # --- messages
 
     def on_pre_vote(self, sender: PeerId, message: PreVote) -> None:
         state = self._state
@@ -133,7 +133,7 @@ class ElectionManager:
         """Campaign immediately for a leadership transfer, skipping the pre-vote that the followers would deny."""
         state = self._state
         if message.term == state.term and sender == state.leader and self._voters.voter:
-            self._failpoints.hit("handover.take")
+            self._failpoints.hit("transfer.receive")
             self._won_term = state.term + 1
             self._engine.call_election()
 

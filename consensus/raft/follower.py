@@ -116,9 +116,9 @@ class RaftFollower:
             return True
         if log.has(first + known):
             if first + known <= self._state.committed:
-                self._counters.contradictions += 1
+                self._counters.committed_conflicts += 1
                 return False
-            self._counters.cuts += 1
+            self._counters.truncations += 1
             log.truncate_from(first + known)
         for command, index, term in new:
             log.add(command, index, term)

@@ -88,7 +88,7 @@ class Raft(RaftView):
         self._commit_seen = 0
         self._handlers: MessageHandlers = {}
 
-    # --- opening ------------------------------------------------------------------------------------------------------
+    # --- opening
 
     def open(self) -> StartupRecovery:
         """Load the data directory.
@@ -131,7 +131,7 @@ class Raft(RaftView):
         return Hello(
             version=PROTOCOL,
             cluster=self.cluster,
-            bootstrap_id=identity.founding,
+            bootstrap_id=identity.bootstrap_id,
             peer=self.me,
             disk=identity.disk,
             incarnation=self._core.voters.startup_incarnation,
@@ -182,12 +182,12 @@ class Raft(RaftView):
     def connected_peers(self) -> list[PeerId]:
         return sorted(self._p.core.wire.connected)
 
-    # --- inputs -------------------------------------------------------------------------------------------------------
+    # --- inputs
 
     def receive(self, sender: PeerId, message: RaftMessage) -> None:
         """Handle a message from a peer that has completed the handshake."""
         if sender not in self._core.contacts.peers:
-            self._core.counters.strangers += 1
+            self._core.counters.unknown_senders += 1
         elif self._bootstrapped or (
             self._identity_durable and (self._p.bootstrap.done or type(message) is BootstrapStatus)
         ):
@@ -257,7 +257,7 @@ class Raft(RaftView):
         """Protect a snapshot file from deletion until the returned function is called."""
         return self._p.compaction.hold(index)
 
-    # --- the step -----------------------------------------------------------------------------------------------------
+    # --- the step
 
     def step(self) -> None:
         """Process the inputs received since the last step and any expired timers."""
@@ -355,7 +355,7 @@ class Raft(RaftView):
         return self._p.elections.may_campaign()
 
     def request_vote(self, to: PeerId, message: RequestVote) -> None:
-        self.failpoints.hit("vote.ask")
+        self.failpoints.hit("vote.request")
         disk = self._core.roster.config.voters[to]
         self._core.gate.send(to, RequestVote(message.term, message.last_index, message.last_term, disk))
 

@@ -65,8 +65,8 @@ def read_data_dir(disk: Disk, identity: DiskIdentity, *, fresh: bool) -> DataDir
     cleanup: list[DiskOp] = [Remove(name) for name in names if name.endswith(".tmp") or name.startswith(INCOMING)]
     snapshot, size, warning = _newest_valid_snapshot(disk, names)
     log = recover(disk, identity.cluster, identity.disk, snapshot.index if snapshot else 1, identity.flushed)
-    if identity.founding and not fresh and not log.tail.segments:
-        raise CorruptWalError("journal", 0, "all write-ahead log segments are missing")
+    if identity.bootstrap_id and not fresh and not log.tail.segments:
+        raise CorruptWalError("wal-*", 0, "all write-ahead log segments are missing")
     if log.base_index > (snapshot.index if snapshot else 1):
         found = f"; {warning}" if warning else ""
         raise MissingSnapshotError(

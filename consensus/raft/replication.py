@@ -57,7 +57,7 @@ class Replication:
             if peer not in before and peer in self._wire.connected:
                 self.connected(peer)
 
-    # --- connections and terms ----------------------------------------------------------------------------------------
+    # --- connections and terms
 
     def connected(self, peer: PeerId) -> None:
         progress = self.progress.get(peer)
@@ -86,7 +86,7 @@ class Replication:
         self.heartbeat_at = float("-inf")
         self.learners = False
 
-    # --- sending ------------------------------------------------------------------------------------------------------
+    # --- sending
 
     def send(self, now: float, commit_index: int) -> None:
         """Send pending entries, commit updates, read probes and heartbeats."""

@@ -79,7 +79,7 @@ class SnapshotReceiver:
         """Whether chunks can be passed to the state machine now."""
         return self.incoming is not None and self.incoming.chunks is not None
 
-    # --- receiving ----------------------------------------------------------------------------------------------------
+    # --- receiving
 
     def on_chunk(self, sender: PeerId, message: SnapshotChunk) -> None:
         if not self._follower.accept_leader(sender, message.term):
@@ -142,7 +142,7 @@ class SnapshotReceiver:
             self._gate.write([Remove(self.incoming.name)])
             self.incoming = None
 
-    # --- installing ---------------------------------------------------------------------------------------------------
+    # --- installing
 
     def _commit_file(self, incoming: _Incoming) -> None:
         assert incoming.header is not None

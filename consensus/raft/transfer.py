@@ -33,7 +33,7 @@ class LeadershipTransfer:
         ]
         if not candidates:
             return False
-        self._failpoints.hit("handover.begin")
+        self._failpoints.hit("transfer.begin")
         self._target = max(candidates, key=lambda peer: self._replication.progress[peer].match)
         self.in_progress = self._state.busy = True
         self._deadline = now + self._settings.election_min_s
@@ -45,7 +45,7 @@ class LeadershipTransfer:
         if not self._state.leading or now > self._deadline:
             self.cancel()
         elif self._replication.progress[self._target].match == self._state.last_index:
-            self._failpoints.hit("handover.tell")
+            self._failpoints.hit("transfer.send")
             self._wire.send(self._target, TimeoutNow(self._state.term))
 
     def cancel(self) -> None:

@@ -100,7 +100,7 @@ class RaftView(RaftState):
     @property
     def bootstrap_id(self) -> str:
         """The cluster's bootstrap ID, or "" before bootstrap."""
-        return self._core.voters.identity.founding
+        return self._core.voters.identity.bootstrap_id
 
     @property
     def abandoned_by(self) -> PeerId:

@@ -107,7 +107,7 @@ class HistoryBackfill:
                 rows.append(record)
                 self._complete_to = tombstone.end_seq
         if rows:
-            self._ports.failpoints.hit("gap.rewrite")
+            self._ports.failpoints.hit("backfill.rewrite")
             history.fill(rows)
         self._skip_unrecoverable_rows()
 
@@ -155,7 +155,7 @@ class HistoryBackfill:
             return
         leader = self._raft.leader
         self._last_source = leader if leader in others else others[0]
-        self._ports.failpoints.hit("gap.ask")
+        self._ports.failpoints.hit("backfill.request")
         self._send(self._last_source, HistoryRequest(self._complete_to, self._target))
 
     def on_request(self, peer: PeerId, message: HistoryRequest) -> None:
@@ -183,7 +183,7 @@ class HistoryBackfill:
             rows = [_rows.decode(row) for row in message.rows]
         except (msgspec.MsgspecError, ValueError):
             return  # The request is retried with another peer.
-        self._ports.failpoints.hit("gap.fill")
+        self._ports.failpoints.hit("backfill.write")
         rows = [row for row in rows if not self._machine().is_purged(row.end_seq)]
         self._ports.history.fill(rows)
         awaited = set(self._reactor.awaited_tasks())

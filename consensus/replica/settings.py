@@ -56,7 +56,6 @@ class PeerSettings(msgspec.Struct, frozen=True, kw_only=True):
     policy: PriorityPolicy | None = None
     policies: Mapping[str, PriorityPolicy] = MappingProxyType({})
     """The installed priority policies by name, for rollouts. `policy` is the default, or None for the built-in one."""
-    """Decides the head starts of the tasks that this peer takes in; None: the built-in rule, in the state."""
     max_skew_ms: int = 2_000
     """A leader whose wall clock differs from the voters' median by more than this transfers leadership."""
     leadership: LeadershipSettings = LeadershipSettings()

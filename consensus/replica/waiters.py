@@ -78,7 +78,7 @@ class CoordinationWaiters:
 
     def _wake(self, request: int, result: WaitResult) -> None:
         for callback in self._waiters.pop(request, []):
-            self._hit("turn.tell")
+            self._hit("waiter.wake")
             callback(result)
 
     def _stop(self, request: int, callback: WaitCallback) -> None:

@@ -31,7 +31,7 @@ from quorate.consensus.storage.wal_format import (
     record_bytes,
 )
 
-PREFIX = "journal-"
+PREFIX = "wal-"
 
 
 def segment_name(number: int) -> str:
@@ -104,22 +104,22 @@ class WriteAheadLog:
         """Whether any records are waiting for `take()`."""
         self._begin_segment(0)
 
-    # --- records -----------------------------------------------------------------------------------------------------
+    # --- records
 
     def append(self, index: int, term: int, command: bytes) -> None:
-        self._hit("journal.append")
+        self._hit("wal.append")
         self._put(ENTRY, INDEX_TERM.pack(index, term) + command)
         self._last_index, self._last_term = index, term
 
     def truncate(self, index: int, term_before: int) -> None:
         """Discard the entries from `index` onwards. `term_before` is the term of the preceding entry."""
-        self._hit("journal.cut")
+        self._hit("wal.truncate")
         self._put(TRUNCATE, INDEX_TERM.pack(index, term_before))
         self._last_index, self._last_term = index - 1, term_before
 
     def reset(self, index: int, term: int) -> None:
         """Discard all entries and continue after `index`, which a snapshot covers."""
-        self._hit("journal.reset")
+        self._hit("wal.reset")
         self._put(RESET, INDEX_TERM.pack(index, term))
         self._last_index, self._last_term = index, term
 
@@ -134,7 +134,7 @@ class WriteAheadLog:
     def _put(self, kind: int, payload: bytes) -> None:
         size = record_bytes(len(payload))
         if self._offset + size > self._capacity:
-            self._hit("journal.rotate")
+            self._hit("wal.rotate")
             self._begin_segment(size)
         at = position(self._number, self._offset)
         self._buffer.append(encode_record(kind, payload, at, self._mark))
@@ -201,7 +201,7 @@ class WriteAheadLog:
         """Create and zero-fill the next segment once the current one is half full."""
         if self._preallocated == self._next_number or self._offset < self._segment_bytes // 2:
             return []
-        self._hit("journal.prepare")
+        self._hit("wal.preallocate")
         self._preallocated = self._next_number
         return [Create(segment_name(self._preallocated), self._segment_bytes)]
 
@@ -211,7 +211,7 @@ class WriteAheadLog:
         while obsolete + 1 < len(self._segments) and self._segments[obsolete + 1].last_index <= index:
             obsolete += 1
         if obsolete:
-            self._hit("journal.trim")
+            self._hit("wal.trim")
         dropped, self._segments = self._segments[:obsolete], self._segments[obsolete:]
         return [Remove(segment_name(segment.number)) for segment in dropped]
 

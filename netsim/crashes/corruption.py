@@ -46,7 +46,7 @@ def truncate(files: dict[str, bytes], rng: SeededEntropy) -> CorruptedFiles:
 
 def _pick_file(names: list[str], rng: SeededEntropy) -> str:
     """Pick a file, favouring the newest WAL segment because it holds the latest flush."""
-    journals = [name for name in names if name.startswith("journal-")]
-    if journals and rng.with_probability(0.25):
-        return journals[-1]
+    segments = [name for name in names if name.startswith("wal-")]
+    if segments and rng.with_probability(0.25):
+        return segments[-1]
     return names[rng.below(len(names))]

@@ -87,7 +87,7 @@ def recover_state(files: Files, settings: PeerSettings) -> RecoveredState:
     log = directory.log
     identity_fields = (
         identity.disk,
-        identity.founding,
+        identity.bootstrap_id,
         sorted(identity.disks.items()),
         identity.role,
         identity.config_index,

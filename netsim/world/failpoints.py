@@ -24,7 +24,7 @@ DISK_FAILPOINTS: Mapping[type[DiskOp], str] = {
 ALL_FAILPOINTS = frozenset(FAILPOINTS) | frozenset(DISK_FAILPOINTS.values())
 
 
-ISLAND_FAILPOINTS = tuple(sorted(point for point in FAILPOINTS if point.startswith(("letter.", "deed.", "branch."))))
+ISLAND_FAILPOINTS = tuple(sorted(point for point in FAILPOINTS if point.startswith(("outbox.", "offline."))))
 """Failpoints that only outbox workloads reach."""
 
 

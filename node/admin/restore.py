@@ -55,7 +55,7 @@ def recover(config: ClusterConfig, peer_id: str) -> None:
 
 def _require_identity(names: list[str], directory: object, config: ClusterConfig, peer_id: str) -> DiskIdentity:
     identity = read_identity(directory, config.cluster, peer_id) if names else None  # type: ignore[arg-type]  # An OfflineDirectory.
-    if identity is None or not identity.founding:
+    if identity is None or not identity.bootstrap_id:
         raise RestoreError(f"{config.peer(peer_id).data} contains no cluster data; run recovery on a former member")
     return identity
 
@@ -81,7 +81,7 @@ def restore(config: ClusterConfig, peer_id: str, file: Path) -> BackupContents:
             peer=peer_id,
             disk=secrets.token_hex(16),
             incarnation=time.time_ns() // 1_000_000 << 6,
-            founding="",
+            bootstrap_id="",
             disks={},
             role="",
             config_index=0,

@@ -49,7 +49,7 @@ def linked(tmp_path: Path) -> Iterator[ProxiedCluster]:
 
 
 def is_delivered(site: quorate.Client, number: int) -> bool:
-    return site.outbox.get(number).state == "taken"
+    return site.outbox.get(number).state == "delivered"
 
 
 @pytest.mark.slow  # Partitions, kills and restarts a real peer.

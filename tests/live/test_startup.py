@@ -93,7 +93,7 @@ def flip_bit(path: Path, offset: int) -> None:
 
 
 def corrupt_wal(directory: Path) -> str:
-    segment = min(directory.glob("journal-*"))
+    segment = min(directory.glob("wal-*"))
     flip_bit(segment, segment.read_bytes().index(b"builtin.echo"))
     return segment.name
 
@@ -110,9 +110,9 @@ def corrupt_identity(directory: Path) -> str:
 
 
 def delete_wal(directory: Path) -> str:
-    for path in directory.glob("journal-*"):
+    for path in directory.glob("wal-*"):
         path.unlink()
-    return "journal"
+    return "wal-"
 
 
 @pytest.mark.parametrize("damage", [corrupt_wal, corrupt_history, corrupt_identity, delete_wal])

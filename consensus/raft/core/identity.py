@@ -29,7 +29,7 @@ class DiskIdentity(msgspec.Struct, frozen=True, array_like=True):
     peer: PeerId
     disk: str
     incarnation: int
-    founding: str
+    bootstrap_id: str
     """The cluster's bootstrap ID, or "" before this peer has joined one."""
     disks: dict[PeerId, str]
     """The disk IDs of the bootstrap configuration, with "" for absent peers."""
@@ -47,7 +47,7 @@ RECOVERED, RESTORED = "recovered", "restored"
 
 def origin(identity: DiskIdentity) -> str:
     """Return `RECOVERED` or `RESTORED` on the first start after that operation, and otherwise ""."""
-    prefix = identity.founding.partition("-")[0]
+    prefix = identity.bootstrap_id.partition("-")[0]
     return prefix if prefix in (RECOVERED, RESTORED) and not identity.config_index else ""
 
 
@@ -70,7 +70,7 @@ def read_identity(disk: Disk, cluster: str, me: PeerId) -> DiskIdentity | None:
     """Read the identity, or return None for an empty directory. Raise `ForeignDataDirError` on a mismatch."""
     names = disk.names()
     if NAME not in names:
-        data_files = [name for name in names if name.startswith(("journal-", "snapshot-"))]
+        data_files = [name for name in names if name.startswith(("wal-", "snapshot-"))]
         if data_files and any(_has_data(disk, name) for name in data_files):
             raise ForeignDataDirError(
                 f"the data directory contains {data_files[0]} but no {NAME!r} file; restore the whole "

@@ -96,7 +96,7 @@ class RaftLog:
             stop += 1
         return self._entries[at:stop], size
 
-    # --- configuration ------------------------------------------------------------------------------------------------
+    # --- configuration
 
     @property
     def config(self) -> RaftConfig:
@@ -115,7 +115,7 @@ class RaftLog:
         self._state.config = self._configs[-1]
         self.on_config(self._configs[-1])
 
-    # --- changes ------------------------------------------------------------------------------------------------------
+    # --- changes
 
     def propose(self, command: bytes) -> None:
         """Append an entry in the current term. Call this only on the leader."""
@@ -183,7 +183,7 @@ class RaftLog:
 
     # --- PySyncObj's journal interface
 
-    def deleteEntriesFrom(self, position: int) -> None:  # noqa: N802 - the engine's name
+    def deleteEntriesFrom(self, position: int) -> None:  # noqa: N802 - name required by PySyncObj
         self.truncate_from(self._entries[0][1] + position)
 
     @overload
@@ -196,22 +196,22 @@ class RaftLog:
     def __len__(self) -> int:
         return len(self._entries)
 
-    def setCurrentTerm(self, term: int, vote: str | None) -> None:  # noqa: N802 - the engine's name
+    def setCurrentTerm(self, term: int, vote: str | None) -> None:  # noqa: N802 - name required by PySyncObj
         self.save_hard_state(term, vote)
 
-    def getCurrentTerm(self) -> int:  # noqa: N802 - the engine's name
+    def getCurrentTerm(self) -> int:  # noqa: N802 - name required by PySyncObj
         return self.term
 
-    def getVotedForNodeId(self) -> str | None:  # noqa: N802 - the engine's name
+    def getVotedForNodeId(self) -> str | None:  # noqa: N802 - name required by PySyncObj
         return self.vote
 
-    def getRaftCommitIndex(self) -> int:  # noqa: N802 - the engine's name
+    def getRaftCommitIndex(self) -> int:  # noqa: N802 - name required by PySyncObj
         return self.base_index
 
-    def setRaftCommitIndex(self, index: int) -> None:  # noqa: N802 - the engine's name
+    def setRaftCommitIndex(self, index: int) -> None:  # noqa: N802 - name required by PySyncObj
         """Do nothing. The commit index is volatile, as in the Raft paper."""
 
-    def onOneSecondTimer(self) -> None:  # noqa: N802 - the engine's name
+    def onOneSecondTimer(self) -> None:  # noqa: N802 - name required by PySyncObj
         """Do nothing. All writes go through the flush gate."""
 
 

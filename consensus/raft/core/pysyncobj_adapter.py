@@ -103,17 +103,17 @@ class _Overrides:
         lambda self, node: setattr(self.state, "leader", None if node is None else node.peer),
     )
 
-    def _SyncObj__sendAppendEntries(self) -> None:  # noqa: N802 - the engine's name
+    def _SyncObj__sendAppendEntries(self) -> None:  # noqa: N802 - name required by PySyncObj
         self.host.replicate()
 
-    def _SyncObj__applyLogEntries(self) -> bool:  # noqa: N802 - the engine's name
+    def _SyncObj__applyLogEntries(self) -> bool:  # noqa: N802 - name required by PySyncObj
         self.host.apply_committed()
         return False
 
-    def _SyncObj__connectedToAnyone(self) -> bool:  # noqa: N802 - the engine's name
+    def _SyncObj__connectedToAnyone(self) -> bool:  # noqa: N802 - name required by PySyncObj
         return self.host.may_campaign()
 
-    def _SyncObj__tryLogCompaction(self) -> None:  # noqa: N802 - the engine's name
+    def _SyncObj__tryLogCompaction(self) -> None:  # noqa: N802 - name required by PySyncObj
         """Do nothing, because `compaction.py` takes the snapshots."""
 
 
@@ -140,10 +140,10 @@ class _NoPoller:
 
 
 class _NoResolver:
-    def setTimeouts(self, *seconds: float) -> None:  # noqa: N802 - the engine's name
+    def setTimeouts(self, *seconds: float) -> None:  # noqa: N802 - name required by PySyncObj
         """Do nothing, because the transport resolves host names."""
 
-    def setPreferredAddrFamily(self, family: str) -> None:  # noqa: N802 - the engine's name
+    def setPreferredAddrFamily(self, family: str) -> None:  # noqa: N802 - name required by PySyncObj
         """Do nothing, because the transport resolves host names."""
 
 
@@ -164,7 +164,7 @@ def load_engine_class(clock: Clock, entropy: Entropy, log: RaftLog) -> Any:
     )
 
     class PrivateSyncObj(_Overrides, module.SyncObj):  # type: ignore[misc, name-defined]
-        @module.replicated  # type: ignore[untyped-decorator]  # the engine carries no types
+        @module.replicated  # type: ignore[untyped-decorator]  # PySyncObj is untyped.
         def entry(self, data: bytes) -> None:
             self.run(data)
 
@@ -177,7 +177,7 @@ PLACEHOLDER_VOTER = ""
 """The ID of a dummy voter that never responds. See `Engine._sync_voters`."""
 
 
-class _VoteTransport(Transport):  # type: ignore[misc]  # the engine carries no types
+class _VoteTransport(Transport):  # type: ignore[misc]  # PySyncObj is untyped.
     """Forwards RequestVote, the only message that PySyncObj sends itself."""
 
     ready = True
@@ -279,7 +279,7 @@ class Engine:
     def _publish_role(self) -> None:
         self._state.role = self.role if self._roster.is_voter or self._state.leading else "learner"
 
-    # --- driving ------------------------------------------------------------------------------------------------------
+    # --- driving
 
     def tick(self) -> None:
         """Run the engine's election and commit rules, then apply and replicate entries."""

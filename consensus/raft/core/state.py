@@ -19,14 +19,14 @@ class RaftCounters(msgspec.Struct):
     """The number of elections that this peer won."""
     stale_terms: int = 0
     rejects: int = 0
-    cuts: int = 0
+    truncations: int = 0
     """The number of log truncations caused by conflicting entries."""
-    contradictions: int = 0
+    committed_conflicts: int = 0
     """The number of appends that conflicted with committed entries. It must stay 0."""
     two_leaders: int = 0
     """The number of appends from a second leader in one term. It must stay 0."""
     malformed: int = 0
-    strangers: int = 0
+    unknown_senders: int = 0
     """The number of messages from peers outside the cluster."""
     stale_epochs: int = 0
     corrections: int = 0

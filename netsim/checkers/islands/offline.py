@@ -59,7 +59,7 @@ class OutboxDelivered(LivenessChecker):
                 raise Violation(self.name, f"{peer_id} accepted {key!r} as outbox entry {number} and then lost it")
             if entry.state == "unreadable" and self._world.injected["bit_rot"]:
                 continue  # The peer detected and reported the corruption.
-            if entry.state != "taken":
+            if entry.state != "delivered":
                 raise Violation(
                     self.name, f"outbox entry {number} of {peer_id} (key {key!r}) is {entry.state}: {entry.reason}"
                 )

@@ -8,7 +8,7 @@ from quorate.netsim.checkers.core.checker import CheckTrigger
 from quorate.netsim.scenario.violation import Violation
 from quorate.netsim.world.host import SimHost
 
-SAFETY_COUNTERS = ("two_leaders", "contradictions")
+SAFETY_COUNTERS = ("two_leaders", "committed_conflicts")
 """Raft counters that must stay at zero."""
 
 

@@ -25,7 +25,7 @@ def outbox_entries_become_tasks(orders: OrderIndex) -> Findings:
             yield f"{where} is missing from the outbox"
         elif entry.state == "refused" and len(orders.attempted[key]) > 1:
             yield None if entry.why.startswith("key_reused") else f"{where} was rejected: {entry.why}"
-        elif entry.state != "taken":
+        elif entry.state != "delivered":
             yield f"{where} is still {entry.state} after all partitions were healed: {entry.why}"
         else:
             task = orders.tasks.get(key)

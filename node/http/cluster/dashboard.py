@@ -84,13 +84,13 @@ def _render_summary(status: PeerStatus, machine: MachineView) -> str:
 
 
 def _peer_row(member: MemberStatus, status: PeerStatus) -> Sequence[str]:
-    state = "leads" if member.id == status.leader else member.duty
+    state = "leads" if member.id == status.leader else member.state
     return (
         escape(member.id),
         escape(state) if member.connected else _highlight("not reached"),
         escape(member.region),
         escape(member.role),
-        "" if member.behind is None else str(member.behind),
+        "" if member.replication_lag is None else str(member.replication_lag),
         f"{member.running} of {member.slots}",
         escape(member.version),
     )

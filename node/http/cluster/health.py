@@ -35,7 +35,7 @@ def summarize_regions(members: Iterable[MemberStatus]) -> Sequence[RegionInfo]:
             by_name.setdefault(member.region, []).append(member)
     regions = []
     for region, peers in sorted(by_name.items()):
-        lags = [member.behind for member in peers if member.behind is not None]
+        lags = [member.replication_lag for member in peers if member.replication_lag is not None]
         regions.append(RegionInfo(region, len(peers), sum(m.connected for m in peers), max(lags) if lags else None))
     return regions
 
@@ -148,8 +148,8 @@ async def get_cluster(service: HttpService, request: HttpRequest) -> web.StreamR
             member.running,
             member.version or None,
             member.address or None,
-            member.behind,
-            member.duty,
+            member.replication_lag,
+            member.state,
             member.levels,
         )
         for member in status.members

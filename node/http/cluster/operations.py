@@ -71,7 +71,7 @@ async def drain_peer(service: HttpService, request: HttpRequest) -> web.StreamRe
     drain = Pause("peer", name, body.why, request.principal, round(body.within * 1000))
     index = await service.gateway.propose(drain, request.timeout_s())
     member = next(member for member in service.peer.status().members if member.id == name)
-    return service.responses.json(encode(DrainInfo(name, member.duty, member.running)), index=index)
+    return service.responses.json(encode(DrainInfo(name, member.state, member.running)), index=index)
 
 
 def _require_member(service: HttpService, name: str, field: str) -> str:

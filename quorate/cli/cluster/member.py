@@ -63,7 +63,7 @@ def list_members(connection: CliConnection) -> None:
     peers = [{**peer, "leads": peer["id"] == cluster["leader"]} for peer in cluster["peers"]]
     connection.output.rows(MEMBER_COLUMNS, peers)
     for peer in peers:
-        if peer.get("duty") == "away" and not connection.output.is_json:
+        if peer.get("duty") == "offline" and not connection.output.is_json:
             hint = f"{peer['id']} is offline. Start it, or remove it with: quorate member remove {peer['id']}"
             click.echo(hint, err=True)
 

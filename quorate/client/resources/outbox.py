@@ -1,6 +1,6 @@
 """`client.outbox`: work that the peer beside you takes in while it reaches no majority, for the cluster to have later.
 
-Law: a letter says who has it: `waiting` is on the disk of one peer, `taken` on those of a majority.
+Law: a letter says who has it: `waiting` is on the disk of one peer, `delivered` on those of a majority.
 """
 
 import builtins
@@ -29,7 +29,7 @@ class DoneInfo(msgspec.Struct, frozen=True):
 
 
 class LetterInfo(msgspec.Struct, frozen=True):
-    """state: `waiting` for a majority; `taken` by the cluster; `refused` by it, and `why`; `unreadable`: its file is
+    """state: `waiting` for a majority; `delivered` by the cluster; `refused` by it, and `why`; `unreadable`: its file is
     damaged.
 
     number: in the outbox of `peer`; 0: it never was there, because the cluster had it at once. ids: under which its
@@ -70,7 +70,7 @@ async def put(calls: HttpTransport, task: Mapping[str, Any]) -> LetterInfo:
     if answer.status == ACCEPTED_HERE:
         return _read_letter(answer.body)
     found = _read_task(answer.body).id
-    return LetterInfo("taken", ids=(found,), became=(found,))
+    return LetterInfo("delivered", ids=(found,), became=(found,))
 
 
 async def letters(calls: HttpTransport) -> list[LetterInfo]:

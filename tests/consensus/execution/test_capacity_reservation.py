@@ -20,7 +20,7 @@ BIG = 1
 
 
 def big(number: int = BIG, cpu: int = CPU, **more: object) -> NewTask:
-    return new(number, options=TaskOptions(requires={"cpu": cpu}, **more))  # type: ignore[arg-type]  # fields of `Terms`
+    return new(number, options=TaskOptions(requires={"cpu": cpu}, **more))  # type: ignore[arg-type]  # fields of `TaskOptions`
 
 
 class Cluster:

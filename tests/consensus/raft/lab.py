@@ -400,5 +400,5 @@ class LabCluster:
             raise RaftViolationError("an entry was applied twice")
         for node in self.up():
             counters = node.r.counters
-            if counters["contradictions"] or counters["two_leaders"]:
+            if counters["committed_conflicts"] or counters["two_leaders"]:
                 raise RaftViolationError(f"{node.peer} counted a safety violation: {counters}")

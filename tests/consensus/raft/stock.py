@@ -28,7 +28,7 @@ class StockClock:
         return self.now
 
 
-class _Outbox(Transport):  # type: ignore[misc]  # the engine carries no types
+class _Outbox(Transport):  # type: ignore[misc]  # PySyncObj is untyped.
     ready = True
 
     def __init__(self) -> None:
@@ -39,10 +39,10 @@ class _Outbox(Transport):  # type: ignore[misc]  # the engine carries no types
         self.sent.append((node.id, message))
         return True
 
-    def addNode(self, node: Any) -> None:  # noqa: N802 - the engine's name
+    def addNode(self, node: Any) -> None:  # noqa: N802 - name required by PySyncObj
         """Do nothing, because the test has no connections to open."""
 
-    def dropNode(self, node: Any) -> None:  # noqa: N802 - the engine's name
+    def dropNode(self, node: Any) -> None:  # noqa: N802 - name required by PySyncObj
         """Do nothing, because the test has no connections to close."""
 
 

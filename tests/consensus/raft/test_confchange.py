@@ -118,7 +118,7 @@ def test_all_voters_can_be_replaced_during_writes() -> None:
     for new, old in zip("def", "abc", strict=True):
         write(world, 50)
         change(world, new, "voter")
-        world.until(lambda new=new: is_voter(world, new), 20.0, f"{new} votes")  # type: ignore[misc]  # bound now
+        world.until(lambda new=new: is_voter(world, new), 20.0, f"{new} votes")  # type: ignore[misc]  # mypy cannot infer it
         change(world, old, None)
     world.run(3.0)
     for old in "abc":
@@ -139,7 +139,7 @@ def test_single_peer_cluster_grows_to_three() -> None:
     write(world, 100)
     for new in "bc":
         change(world, new, "voter")
-        world.until(lambda new=new: is_voter(world, new), 10.0, f"{new} votes")  # type: ignore[misc]  # bound now
+        world.until(lambda new=new: is_voter(world, new), 10.0, f"{new} votes")  # type: ignore[misc]  # mypy cannot infer it
     world.kill("a")
     write(world)
     world.wait_for_leader()

@@ -118,7 +118,7 @@ def test_append_conflicting_with_committed_entry_is_ignored_and_counted() -> Non
     solo.settle()
     solo.deliver("c", AppendEntries(2, 5, 1, 9, 0, 0, [(REGULAR + b"x", 6, 2)]))
     solo.settle()
-    assert solo.raft.counters["contradictions"] == 1
+    assert solo.raft.counters["committed_conflicts"] == 1
     assert solo.raft.last_index == 10
     assert solo.applied == [b"%d" % number for number in range(7)]
 

@@ -284,12 +284,12 @@ def test_read_index_on_any_peer_covers_acknowledged_writes() -> None:
     for number in range(30):
         entry = b"%d" % number
         assert world.propose(entry)
-        world.until(lambda entry=entry: entry in world.acked)  # type: ignore[misc]  # bound now
+        world.until(lambda entry=entry: entry in world.acked)  # type: ignore[misc]  # mypy cannot infer it
         for node in world.up():
             results: list[int | None] = []
             node.r.read_index(results.append)
             node.schedule_step()
-            world.until(lambda results=results: results, 2.0)  # type: ignore[misc]  # bound now
+            world.until(lambda results=results: results, 2.0)  # type: ignore[misc]  # mypy cannot infer it
             index = results[0]
             assert index is not None
             assert index >= world.acked[entry]
@@ -336,7 +336,7 @@ def test_non_raft_writes_share_the_flush_order() -> None:
     assert done == []
     names = [op.name for op in solo.disk.batches[0][1] if isinstance(op, Write)]
     assert names[-1] == "history"
-    assert names[0].startswith("journal")
+    assert names[0].startswith("wal-")
     solo.flush()
     assert done == ["rows"]
     assert solo.raft.flushed_index == solo.raft.last_index
@@ -363,7 +363,7 @@ def test_messages_from_non_members_are_counted_and_dropped() -> None:
     solo = SoloRaft().bootstrapped()
     solo.append("x", 50, (1, 0), [b"x"], commit=2)
     solo.settle()
-    assert solo.raft.counters["strangers"] == 1
+    assert solo.raft.counters["unknown_senders"] == 1
     assert (solo.raft.term, solo.raft.last_index) == (0, 1)
 
 

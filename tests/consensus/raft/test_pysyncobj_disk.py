@@ -67,7 +67,7 @@ def test_s3_pysyncobj_loses_entries_after_snapshot(tmp_path: Path, monkeypatch: 
 
 
 def test_s4_pysyncobj_loses_entries_on_crash_during_compaction(tmp_path: Path) -> None:
-    class Dying(FileJournal):  # type: ignore[misc]  # the engine carries no types
+    class Dying(FileJournal):  # type: ignore[misc]  # PySyncObj is untyped.
         added = 0
 
         def add(self, *entry: object) -> None:
@@ -212,7 +212,7 @@ def test_s3_s4_quorate_survives_every_crash_point_of_compaction() -> None:
     removed_segments = 0
     for recovered, acknowledged in crash_points(first.disk, settings):
         points += 1
-        removed_segments += "journal-0000000000000001" not in recovered.disk.names()
+        removed_segments += "wal-0000000000000001" not in recovered.disk.names()
         recovered.settle()
         assert recovered.applied[: len(acknowledged)] == acknowledged
         assert recovered.applied[:15] == [b"%d" % number for number in range(15)]
@@ -273,7 +273,7 @@ def test_s12_quorate_detects_corruption() -> None:
     ours = SoloRaft().bootstrapped()
     ours.append("b", 1, (1, 0), [b"pay 1 to bob"], commit=2)
     ours.settle()
-    (name,) = [name for name in ours.disk.names() if name.startswith("journal") and b"bob" in ours.disk.read(name)]
+    (name,) = [name for name in ours.disk.names() if name.startswith("wal-") and b"bob" in ours.disk.read(name)]
     offset = ours.disk.read(name).index(b"bob")
     ours.disk.files[name][offset : offset + 3] = b"eve"
     with pytest.raises(CorruptWalError, match=name):

@@ -51,7 +51,7 @@ def test_s2_quorate_keeps_matching_entries_on_resend() -> None:
     ours.append("b", 1, (1, 0), items[:4])
     ours.settle()
     assert ours.raft.last_index == 9
-    assert ours.raft.counters["cuts"] == 0
+    assert ours.raft.counters["truncations"] == 0
     ours.append("c", 2, (3, 1), [b"other"])
     ours.settle()
     assert ours.raft.last_index == 4, "a conflict truncates the log"

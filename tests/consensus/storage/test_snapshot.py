@@ -87,5 +87,5 @@ def test_oversized_frame_is_rejected_before_buffering() -> None:
 
 def test_snapshot_index_ignores_other_file_names() -> None:
     assert snapshot_index(snapshot_name(700)) == 700
-    for name in (snapshot_name(700) + ".tmp", "snapshot-12", "journal-00000000000002bc", "snapshot-zzzzzzzzzzzzzzzz"):
+    for name in (snapshot_name(700) + ".tmp", "snapshot-12", "wal-00000000000002bc", "snapshot-zzzzzzzzzzzzzzzz"):
         assert snapshot_index(name) is None

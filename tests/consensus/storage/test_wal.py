@@ -122,7 +122,7 @@ def test_next_segment_is_preallocated() -> None:
     assert all(isinstance(op, Write) for op in fixture.wal.take())
 
 
-# --- torn tails ---------------------------------------------------------------------------------------------
+# --- torn tails
 
 
 def power_loss_states(fixture: WalFixture) -> Iterator[tuple[int, LabDisk]]:

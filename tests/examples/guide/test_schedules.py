@@ -41,8 +41,8 @@ def test_deadline_cancels_or_escalates_and_total_timeout_fails(client: quorate.C
 
 def test_islands_example_accepts_only_tasks_safe_to_run_twice(client: quorate.Client) -> None:
     assert islands.run(client) == {
-        "counted": ("taken", "finish", "run", "keep_latest"),
-        "booked": ("taken", "stop", "run", "compensate"),
+        "counted": ("delivered", "finish", "run", "keep_latest"),
+        "booked": ("delivered", "stop", "run", "compensate"),
         "refused": "island",
         "island peers": (),
     }
@@ -81,7 +81,7 @@ def test_documented_island_commands_run(run: Callable[..., Any]) -> None:
     page = Path(__file__).parents[3] / "docs" / "guide" / "islands.md"
     commands = [shlex.split(line) for line in page.read_text("utf-8").splitlines() if line.startswith("quorate ")]
     states = [run(*command[1:])["state"] for command in commands]
-    assert states[:2] == ["taken", "taken"]
+    assert states[:2] == ["delivered", "delivered"]
 
 
 async def test_async_client_supports_schedules(client: quorate.Client) -> None:

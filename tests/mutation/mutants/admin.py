@@ -93,7 +93,7 @@ def accept_peers_of_old_cluster(patch: Patcher) -> None:
     original = Bootstrap._record_status
 
     def mutated(self: Bootstrap, peer: PeerId, bootstrap_id: str, disk: str, claimed: dict[PeerId, str]) -> str | None:
-        own = self._voters.identity.founding
+        own = self._voters.identity.bootstrap_id
         return original(self, peer, own if own and bootstrap_id else bootstrap_id, disk, claimed)
 
     patch.setattr(Bootstrap, "_record_status", mutated)

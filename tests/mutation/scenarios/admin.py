@@ -156,7 +156,7 @@ def drain_of_leader() -> None:
 
 
 def _peer_state(cluster: ScenarioCluster, seen_by: PeerId, peer: PeerId) -> str:
-    return next(member.duty for member in cluster.peer(seen_by).status().members if member.id == peer)
+    return next(member.state for member in cluster.peer(seen_by).status().members if member.id == peer)
 
 
 def _call(cluster: ScenarioCluster, via: PeerId, command: Command) -> None:

@@ -78,7 +78,7 @@ def test_recording_covers_rotation_snapshots_and_truncation(recording: DiskRecor
     assert any(isinstance(op, Rename) and snapshot_index(op.new) is not None for op in operations)
     reached = recording.world.reached
     assert [
-        p for p in ("journal.rotate", "journal.trim", "journal.cut", "snapshot.drop", "install.done") if not reached[p]
+        p for p in ("wal.rotate", "wal.trim", "wal.truncate", "snapshot.drop", "install.done") if not reached[p]
     ] == []
 
 
@@ -207,7 +207,7 @@ def test_truncated_newest_wal_segment_is_rejected(recording: DiskRecorder, lengt
     """Mistaking the truncation for a torn write would drop acknowledged entries."""
     files = flushed_files(recording)
     name = newest_segment(files)
-    with pytest.raises(CorruptWalError, match="if the other peers are a healthy majority, empty this folder"):
+    with pytest.raises(CorruptWalError, match="if the other peers have a quorum, empty the directory"):
         recover_state({**files, name: files[name][:length]}, SETTINGS)
 
 

@@ -69,7 +69,7 @@ def test_outbox_entry_survives_incarnation_change() -> None:
     submission = Operation(at=3.0, do="submit_outbox", via="c", key="letter", params=OutboxParams())
     outcome = play(Scenario(seconds=10.0, faults=faults, operations=(submission,)))
     assert outcome.violation is None
-    assert outcome.report.faults["wipe"] == outcome.report.failpoints["letter.taken"] == 1
+    assert outcome.report.faults["wipe"] == outcome.report.failpoints["outbox.delivered"] == 1
 
 
 @pytest.mark.parametrize("offset_ms", [DAY_MS, -DAY_MS])

@@ -187,4 +187,4 @@ def test_corrupted_outbox_entry_is_reported_as_unreadable() -> None:
     worlds: list[World] = []
     assert play(scenario, observers=(worlds.append,)).violation is None
     states = [entry.state for entry in running(worlds[0], "b").islands.outbox.entries.values()]
-    assert sorted(states) == ["taken"] * 9 + ["unreadable"]
+    assert sorted(states) == ["delivered"] * 9 + ["unreadable"]

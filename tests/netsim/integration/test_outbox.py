@@ -90,7 +90,7 @@ def test_forwarded_entries_do_not_fill_outbox(monkeypatch: pytest.MonkeyPatch) -
         world.run(5.0)
         last = [accept(world, island) for _ in range(4)][-1]
     assert wait_until_drained(world, island)
-    assert outbox_entry(world, island, last).state == "taken"
+    assert outbox_entry(world, island, last).state == "delivered"
     assert running(world, island).islands.outbox.size_bytes <= 300
 
 
@@ -106,7 +106,7 @@ def test_rate_limited_entries_are_retried_instead_of_rejected() -> None:
         world.run(5.0)
         replies = [accept(world, island) for _ in range(4)]
     assert wait_until_drained(world, island)
-    assert [outbox_entry(world, island, reply).state for reply in replies] == ["taken"] * 4
+    assert [outbox_entry(world, island, reply).state for reply in replies] == ["delivered"] * 4
 
 
 def test_entries_for_full_namespace_wait_without_blocking_others() -> None:
@@ -122,13 +122,13 @@ def test_entries_for_full_namespace_wait_without_blocking_others() -> None:
     with world.partition(island):
         world.run(5.0)
         blocked, unblocked = accept(world, island), accept(world, island, namespace="other")
-    assert world.run_until(lambda: outbox_entry(world, island, unblocked).state == "taken", 20.0)
+    assert world.run_until(lambda: outbox_entry(world, island, unblocked).state == "delivered", 20.0)
     world.run(3.0)
     assert outbox_entry(world, island, blocked).state == "waiting"
     peer.propose(Cancel(blocker.id, ""), peer.now() + 10.0, ReplyRecorder())
     world.wake(leader)
     assert wait_until_drained(world, island)
-    assert outbox_entry(world, island, blocked).state == "taken"
+    assert outbox_entry(world, island, blocked).state == "delivered"
 
 
 def test_full_outbox_rejects_entries_until_one_is_deleted(

@@ -51,8 +51,8 @@ def valid_evidence() -> OrderEvidence:
         final=[status_sample(peer, 3.0, index=12, state="h12") for peer in PEERS],
     )
     entries = {
-        1: ObservedOutboxEntry(1, "taken", ["t-o2"]),
-        2: ObservedOutboxEntry(2, "taken", ["t-o3"]),
+        1: ObservedOutboxEntry(1, "delivered", ["t-o2"]),
+        2: ObservedOutboxEntry(2, "delivered", ["t-o3"]),
         3: ObservedOutboxEntry(3, "refused", [], "key_reused: the key was used for task t-o1 with other contents"),
     }
     conflicts = [

@@ -39,7 +39,7 @@ def test_malformed_effect_error_names_file_and_line(tmp_path: Path) -> None:
 
 
 def test_wal_corruption_changes_one_byte_and_can_be_reverted(tmp_path: Path) -> None:
-    log = tmp_path / "journal-0000000000000001"
+    log = tmp_path / "wal-0000000000000001"
     written = bytes(range(1, 256)) * 5
     log.write_bytes(written + bytes(4096))
     seen = set()

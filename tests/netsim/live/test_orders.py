@@ -54,7 +54,7 @@ TAMPERED: list[tuple[str, Tamper, set[str]]] = [
     ),
     (
         "two orders are accepted with one key",
-        lambda a: with_outbox_entry(a, 3, ObservedOutboxEntry(3, "taken", ["t-o1"])),
+        lambda a: with_outbox_entry(a, 3, ObservedOutboxEntry(3, "delivered", ["t-o1"])),
         {"one_order_per_key"},
     ),
     (

@@ -29,7 +29,7 @@ EVERYTHING = Scenario(
     load=Load(rate=1 / 3),
     faults=(
         Fault(at=2.0, do="partition", on=("leader",), for_s=3.0),
-        Fault(at=5.0, do="kill_at", on=("c",), amount="journal.rotate"),
+        Fault(at=5.0, do="kill_at", on=("c",), amount="wal.rotate"),
         Fault(at=6.0, do="clock_jump", on=("a",), amount=-1e5),
     ),
     operations=(
@@ -92,7 +92,7 @@ def test_on_and_no_are_strings_not_booleans() -> None:
         ("faults:\n  - {at: -1, do: kill}", 2, "faults[0].at", "from 0 to"),
         ("faults:\n  - {at: 1, do: explode}", 2, "faults[0].do", "explode"),
         ("faults:\n  - {at: 1, do: kill_at}", 2, "faults[0].amount", "got none, expected one of"),
-        ("faults:\n  - {at: 1, do: kill_at, amount: journal}", 2, "faults[0].amount", "journal.rotate"),
+        ("faults:\n  - {at: 1, do: kill_at, amount: wal.rotat}", 2, "faults[0].amount", "wal.rotate"),
         ("faults:\n  - {at: 1, do: disk_full, amount: all}", 2, "faults[0].amount", "enospc, floor"),
         ("faults:\n  - {at: 1, do: clock_rate, amount: 0}", 2, "faults[0].amount", "from 0.95 to 1.05"),
         ("faults:\n  - {at: 1, do: kill, amount: 1}", 2, "faults[0].amount", "expected none"),

@@ -23,19 +23,19 @@ class _Machine:
 def test_every_hit_is_counted() -> None:
     world = _World()
     points = SimFailpoints(world, _Machine())
-    points.hit("journal.append")
-    points.hit("journal.append")
-    assert world.reached == {"journal.append": 2}
+    points.hit("wal.append")
+    points.hit("wal.append")
+    assert world.reached == {"wal.append": 2}
 
 
 def test_armed_failpoint_kills_once() -> None:
     host = _Machine()
     points = SimFailpoints(_World(), host)
-    host.armed = "journal.rotate"
-    points.hit("journal.append")
+    host.armed = "wal.rotate"
+    points.hit("wal.append")
     with pytest.raises(Killed, match=r"b was killed at journal\.rotate"):
-        points.hit("journal.rotate")
-    points.hit("journal.rotate")
+        points.hit("wal.rotate")
+    points.hit("wal.rotate")
     assert host.armed is None
 
 

@@ -124,7 +124,7 @@ def test_stale_frames_arrive_after_reconnect(
     assert True in arrived[arrived.index(False) :], "no stale frame arrived after the reconnect"
 
 
-@pytest.mark.parametrize("point", ["flush.submit", "journal.append", "apply.before", "disk.write", "send.append"])
+@pytest.mark.parametrize("point", ["flush.submit", "wal.append", "apply.before", "disk.write", "send.append"])
 def test_peer_dies_at_armed_failpoint_and_restarts(point: str) -> None:
     world = cluster(seed=2)
     victim = leader_id(world)

@@ -48,7 +48,7 @@ def test_earlier_timeout_does_not_end_later_run() -> None:
 
 def test_kill_at_failpoint_does_not_stop_loop() -> None:
     def die() -> None:
-        raise Killed("b", "journal.append")
+        raise Killed("b", "wal.append")
 
     timeline = _RecordingTimeline()
     timeline.at(1.0, die)

@@ -265,10 +265,10 @@ def test_corrupt_identity_file_is_reported(file: Path, content: bytes) -> None:
 def test_wal_without_identity_file_is_reported(file: Path) -> None:
     directory = create_data_directory(file.parent / "data" / "a", "shop", "a")
     (directory / NAME).unlink()
-    (directory / "journal-1").write_bytes(b"entries")
+    (directory / "wal-1").write_bytes(b"entries")
     problem = problem_of(file)
     assert problem.key == "peers[0].data"
-    assert "journal-1" in problem.message
+    assert "wal-1" in problem.message
 
 
 @pytest.mark.parametrize("data", ["x" * 300, "loop/x"])

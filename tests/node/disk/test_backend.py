@@ -33,7 +33,7 @@ def test_storage_plugin_persists_wal_across_restart(alone: LiveCluster) -> None:
     alone.file.write_text(alone.file.read_text() + "\nstorage: elsewhere\n")
     with quorate.Peer(alone.file, "a") as peer, quorate.Client([peer.url]) as client:
         held = client.options(held=True).submit("builtin.noop").id
-    wal_directories = [path.parent.name for path in alone.file.parent.rglob("journal-*")]
+    wal_directories = [path.parent.name for path in alone.file.parent.rglob("wal-*")]
     assert set(wal_directories) == {"own"}
     with quorate.Peer(alone.file, "a") as peer, quorate.Client([peer.url]) as client:
         assert client.task(held).state is quorate.State.HELD

@@ -68,7 +68,7 @@ def test_command_line_options_override_environment(run: Run, cluster: FakeCluste
 
 
 def test_member_list_suggests_removing_offline_member(run: Run, cluster: FakeCluster) -> None:
-    members = [{"id": "a", "duty": "serving"}, {"id": "d", "duty": "away"}]
+    members = [{"id": "a", "duty": "serving"}, {"id": "d", "duty": "offline"}]
     cluster.peers[0].script.append((200, {}, {"leader": "a", "peers": members}))
     assert run("member", "list").error.count("quorate member remove") == 1
 

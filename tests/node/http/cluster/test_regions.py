@@ -8,7 +8,7 @@ from tests.node.http.conftest import Site
 
 
 def member(peer: str, region: str, *, connected: bool = True, behind: int | None = None) -> MemberStatus:
-    return MemberStatus(peer, connected, True, "voter", "open", 1, "", region, 4, 0, "1", behind=behind)
+    return MemberStatus(peer, connected, True, "voter", "open", 1, "", region, 4, 0, "1", replication_lag=behind)
 
 
 def test_region_lag_is_lag_of_slowest_peer() -> None:
