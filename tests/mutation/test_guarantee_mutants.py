@@ -52,15 +52,15 @@ class Mutant(NamedTuple):
     raises: type[Exception] = AssertionError
 
 
-FLUSHED = test_guarantees.test_promise_1_no_answer_comes_before_a_majority_has_flushed
-POWER_LOSS = test_guarantees.test_promise_1_an_acknowledged_task_survives_power_loss_of_all_peers_at_once
-SAME_KEY = test_guarantees.test_promise_6_the_same_key_gives_the_first_answer_on_any_peer_and_after_everything_restarted
-LEASE_SAFETY = test_guarantees.test_promise_4_a_peer_distrusts_its_session_before_the_cluster_gives_its_work_away
+FLUSHED = test_guarantees.test_guarantee_1_no_acknowledgement_before_majority_flush
+POWER_LOSS = test_guarantees.test_guarantee_1_acknowledged_task_survives_power_loss_of_all_peers
+SAME_KEY = test_guarantees.test_guarantee_6_same_key_returns_same_task_after_full_restart
+LEASE_SAFETY = test_guarantees.test_guarantee_4_holder_detects_lease_loss_before_reassignment
 
 
 def check_hash_checkpoints() -> None:
     with pytest.MonkeyPatch.context() as patch:
-        test_regressions.test_peers_that_start_from_snapshots_report_no_hash_of_a_mark_they_have_not_crossed(patch)
+        test_regressions.test_restart_from_snapshot_reports_no_false_divergence(patch)
 
 
 MUTANTS = [
@@ -69,7 +69,7 @@ MUTANTS = [
     Mutant(
         "1",
         bugs.count_an_unflushed_leader,
-        test_guarantees.test_promise_1_a_leader_does_not_count_its_own_disk_before_it_has_flushed,
+        test_guarantees.test_guarantee_1_leader_does_not_count_its_own_unflushed_log,
     ),
     Mutant("1", bugs.commit_without_quorum, FLUSHED),
     Mutant("1", bugs.acknowledge_before_commit, FLUSHED),
@@ -88,14 +88,14 @@ MUTANTS = [
     Mutant(
         "1",
         bugs.let_a_wiped_disk_vote,
-        test_guarantees.test_a_wiped_disk_does_not_vote_under_its_old_name_until_the_majority_has_taken_it_back,
+        test_guarantees.test_wiped_peer_does_not_vote_until_readmitted,
     ),
     Mutant("1", bugs.let_a_wiped_disk_vote, test_bootstrap.test_vote_from_unknown_disk_is_not_counted),
     Mutant("1", bugs.install_outdated_snapshot, test_pysyncobj_replication.test_s8_quorate_ignores_old_snapshot),
     Mutant(
         "2",
         bugs.skip_fence_check,
-        test_guarantees.test_promise_2_a_result_under_an_old_fence_does_not_end_the_newer_attempt,
+        test_guarantees.test_guarantee_2_stale_result_does_not_end_newer_attempt,
         "has ended the task",
     ),
     Mutant("2", bugs.claim_without_attempt_check, test_attempts.test_only_one_of_two_competing_claims_is_granted),
@@ -108,7 +108,7 @@ MUTANTS = [
     Mutant(
         "3",
         bugs.reuse_attempt_fencing_token,
-        test_guarantees.test_promise_2_and_3_a_frozen_worker_that_comes_back_cannot_commit_and_its_fence_is_lower,
+        test_guarantees.test_guarantee_2_and_3_frozen_worker_has_lower_fence_and_cannot_commit,
     ),
     Mutant("4", bugs.trust_the_session_twice_as_long, with_parameter(LEASE_SAFETY, 0.001)),
     Mutant("4", bugs.ignore_the_clock_rate_bound, with_parameter(LEASE_SAFETY, 0.001)),
@@ -117,27 +117,29 @@ MUTANTS = [
     Mutant(
         "4",
         bugs.count_leases_by_the_wall_clock,
-        with_parameter(
-            test_guarantees.test_promise_4_a_wall_clock_that_jumps_an_hour_takes_nothing_from_anybody, 3_600_000
-        ),
+        with_parameter(test_guarantees.test_guarantee_4_wall_clock_jump_expires_no_lease, 3_600_000),
     ),
     Mutant(
         "5",
         bugs.read_without_confirming_leadership,
-        test_guarantees.test_promise_5_a_cut_off_leader_gives_no_read_point,
+        test_guarantees.test_guarantee_5_partitioned_leader_serves_no_linearizable_read,
     ),
-    Mutant("5", bugs.read_at_local_commit_index, test_guarantees.test_promise_5_a_cut_off_follower_gives_no_read_point),
+    Mutant(
+        "5",
+        bugs.read_at_local_commit_index,
+        test_guarantees.test_guarantee_5_partitioned_follower_serves_no_linearizable_read,
+    ),
     Mutant(
         "5",
         bugs.read_before_index_is_applied,
-        test_guarantees.test_promise_5_a_replica_that_lags_answers_only_when_it_has_caught_up,
+        test_guarantees.test_guarantee_5_lagging_replica_catches_up_before_read,
     ),
     Mutant(
         "5",
         bugs.read_before_first_commit_of_term,
         test_leader.test_read_index_waits_for_commit_in_current_term,
     ),
-    Mutant("5", bugs.report_zero_staleness, test_guarantees.test_promise_5_a_stale_answer_states_its_age),
+    Mutant("5", bugs.report_zero_staleness, test_guarantees.test_guarantee_5_stale_read_reports_its_age),
     Mutant(
         "6",
         bugs.ignore_live_idempotency_keys,
@@ -158,17 +160,17 @@ MUTANTS = [
     Mutant(
         "7",
         bugs.report_unknown_as_rejected,
-        test_guarantees.test_promise_7_a_leader_that_is_cut_off_with_the_request_says_unknown,
+        test_guarantees.test_guarantee_7_partitioned_leader_reports_unknown_outcome,
     ),
     Mutant(
         "7",
         bugs.report_rejected_as_success,
-        test_guarantees.test_promise_7_what_the_state_refuses_is_told_as_refused_and_nothing_has_changed,
+        test_guarantees.test_guarantee_7_state_machine_rejection_reaches_client,
     ),
     Mutant(
         "7",
         bugs.drop_reply_on_timeout,
-        test_guarantees.test_promise_7_a_cut_off_peer_says_refused_within_the_deadline,
+        test_guarantees.test_guarantee_7_partitioned_follower_rejects_by_deadline,
     ),
     Mutant(
         "7",
@@ -188,25 +190,25 @@ MUTANTS = [
     Mutant(
         "9",
         bugs.raise_on_undecodable_entry,
-        with_parameter(test_guarantees.test_promise_9_nothing_that_reaches_the_log_can_stop_a_peer, b"\xc1"),
+        with_parameter(test_guarantees.test_guarantee_9_malformed_log_entry_stops_no_peer, b"\xc1"),
         None,
         msgspec.DecodeError,
     ),
     Mutant(
         "regression",
         bugs.reset_incarnation_after_wipe,
-        test_regressions.test_a_wiped_peer_is_never_given_the_answers_of_its_earlier_life,
+        test_regressions.test_wiped_peer_does_not_get_cached_results_of_earlier_incarnation,
     ),
     Mutant("regression", bugs.report_hash_for_unapplied_index, check_hash_checkpoints),
     Mutant(
         "regression",
         bugs.skip_snapshot_grants_while_finishing,
-        test_regressions.test_an_attempt_granted_inside_a_snapshot_is_started_though_another_completion_is_on_its_way,
+        test_regressions.test_attempt_granted_in_snapshot_starts_while_another_result_is_pending,
     ),
     Mutant(
         "regression",
         bugs.let_a_claim_overtake_its_submission,
-        test_regressions.test_a_task_is_running_when_its_submission_is_answered_on_an_idle_cluster,
+        test_regressions.test_idle_cluster_claims_task_together_with_its_submission,
     ),
 ]
 

@@ -65,9 +65,7 @@ def reserve_capacity_on_every_peer(patch: pytest.MonkeyPatch) -> None:
 
 def check_group_key_reuse() -> None:
     with pytest.MonkeyPatch.context() as patch:
-        test_group_keys.test_a_key_of_a_forgotten_group_is_refused_by_every_peer_until_its_first_task_is_forgotten(
-            patch
-        )
+        test_group_keys.test_key_of_expired_group_is_rejected_until_its_first_task_is_purged(patch)
 
 
 class Mutant(NamedTuple):
@@ -84,9 +82,7 @@ MUTANTS = [
         report_paused_if_any_peer_is,
         test_quotas_throttles_pauses.test_task_is_paused_when_all_suitable_peers_are_paused,
     ),
-    Mutant(
-        resume_schedule_from_now, test_schedules.test_a_later_leader_that_knows_the_zone_goes_on_from_the_last_occasion
-    ),
+    Mutant(resume_schedule_from_now, test_schedules.test_new_leader_that_knows_time_zone_catches_up),
     Mutant(ignore_group_keys_in_history, check_group_key_reuse),
     Mutant(
         reserve_capacity_on_every_peer,

@@ -17,7 +17,34 @@ from typing import NamedTuple
 
 import msgspec
 
-from quorate.consensus.protocol.commands import Command, Op
+from quorate.consensus.protocol.commands import (
+    CastVote,
+    ChangeValue,
+    Command,
+    DeleteSchedule,
+    Finish,
+    FireSchedule,
+    IdempotentCommand,
+    Op,
+    OpenClientSession,
+    OpenSession,
+    OpenVote,
+    Pause,
+    PauseSchedule,
+    PurgeTasks,
+    Reconcile,
+    RejectCheckpoint,
+    RestoreCheckpoint,
+    Resume,
+    ResumeSchedule,
+    RetryTask,
+    SaveCheckpoint,
+    SetLimits,
+    SetNamespace,
+    SetRollout,
+    SetSchedule,
+    TriggerSchedule,
+)
 from quorate.consensus.protocol.events import Event, TaskEvent
 from quorate.netsim.checkers.core.checker import CheckTrigger
 from quorate.netsim.checkers.core.commits import CommitTracker
@@ -27,11 +54,34 @@ from quorate.netsim.checkers.core.progress import ProgressTracker
 from quorate.netsim.scenario.violation import Violation
 from quorate.netsim.world.host import SimHost
 
-TAGS = frozenset(
-    b"finish schedule_set schedule_drop schedule_pause schedule_resume fire trigger namespace pause resume "
-    b"value save reject restore forget configure again begin reconcile propose cast rollout open once".split()
+DECODED_COMMANDS = (
+    CastVote,
+    ChangeValue,
+    DeleteSchedule,
+    Finish,
+    FireSchedule,
+    IdempotentCommand,
+    OpenClientSession,
+    OpenSession,
+    OpenVote,
+    Pause,
+    PauseSchedule,
+    PurgeTasks,
+    Reconcile,
+    RejectCheckpoint,
+    RestoreCheckpoint,
+    Resume,
+    ResumeSchedule,
+    RetryTask,
+    SaveCheckpoint,
+    SetLimits,
+    SetNamespace,
+    SetRollout,
+    SetSchedule,
+    TriggerSchedule,
 )
-"""Tags of the commands that checkers use. Decoding all commands would double the run time."""
+"""The commands that are passed to checkers. Decoding all commands would double the run time."""
+_TAGS = frozenset(str(command.__struct_config__.tag).encode() for command in DECODED_COMMANDS)
 MAX_UNAPPLIED = 4_000
 """When more flushed payloads than this are buffered, those that were never committed are discarded."""
 REGULAR = b"\x00"
@@ -113,7 +163,7 @@ class Ledger:
         self._upto = FIRST_INDEX
         self._elapsed = self._stamp = self._renewed = 0
         self.readers: list[Callable[[LedgerEntry], None]] = []
-        """Called for every entry that has events or a command listed in `TAGS`."""
+        """Called for every entry that has events or a command listed in `DECODED_COMMANDS`."""
 
     def step(self, host: SimHost) -> None:  # noqa: ARG002 - the check is cluster-wide
         for at, _, event in self._event_log.new:
@@ -136,7 +186,7 @@ class Ledger:
             try:
                 entry = _read_entry(memoryview(raw)[1:])
                 commands = [
-                    _read_command(op.command) for op in entry.ops if self._takes_effect(op) and _tag(op) in TAGS
+                    _read_command(op.command) for op in entry.ops if self._takes_effect(op) and _tag(op) in _TAGS
                 ]
             except (msgspec.MsgspecError, ValueError):
                 entry = None  # A malformed entry has no effect.

@@ -23,7 +23,7 @@ from quorate.consensus.raft.core import pysyncobj_adapter
 from quorate.consensus.raft.election import ElectionManager
 from quorate.consensus.raft.follower import RaftFollower
 from quorate.consensus.raft.raft import Raft
-from quorate.consensus.replica import history
+from quorate.consensus.replica import lookup
 from quorate.consensus.replica.divergence import DivergenceDetector
 from quorate.consensus.replica.proposer import PendingOp, Proposer
 from quorate.consensus.replica.reactor import Reactor
@@ -163,7 +163,7 @@ def report_false_divergence(patch: Patch) -> None:
 
 def ignore_idempotency_keys(patch: Patch) -> None:
     patch.setattr(submit, "_first_with_key", always(None))
-    patch.setattr(history, "_find_by_key", always(None))
+    patch.setattr(lookup, "_find_by_key", always(None))
 
 
 def reply_before_apply(patch: Patch) -> None:

@@ -7,7 +7,7 @@ import pytest
 from quorate.netsim.runner import loader
 from quorate.netsim.runner.failures import record_run
 
-FOLDER = Path(loader.__file__).parent / "scenarios"
+FOLDER = Path(loader.__file__).parents[1] / "scenarios"
 SCENARIOS = sorted(FOLDER.glob("*.yaml"))
 LONGEST = 60
 

@@ -102,7 +102,7 @@ def test_every_fault_kind_has_a_description(kind: str) -> None:
     assert kind in FAULT_TEXT
     fault = TraceEvent(2.0, "fault", "", {"n": 1, "do": kind, "on": "a", "to": "b", "amount": 2.0})
     sentence = EventFormatter([*STARTS, fault]).describe(fault)
-    assert kind not in sentence or kind in {"kill", "freeze", "kill_twice", "rolling_restart", "power", "version"}
+    assert kind not in sentence or kind in {"kill", "freeze", "partition", "transfer", "power", "version"}
     assert "{" not in sentence
 
 
