@@ -123,7 +123,7 @@ def _run_demo(console: Console, submissions: list[Order], directory: Path, seed:
     console.print(
         (
             f"Workload: {len(orders):,} orders ({vips:,} VIP), {len(submissions) - len(orders):,} duplicate "
-            f"submissions, {steps:,} tasks to run"
+            f"submissions, about {steps:,} tasks"
         )
         + ("" if key_check else "; the gateway ignores idempotency keys"),
         highlight=False,

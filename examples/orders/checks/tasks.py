@@ -42,7 +42,7 @@ def _submitted(books: Books) -> set[tuple[str, str]]:
 
 def nothing_missing(books: Books) -> CheckResult:
     """Check that every peer reports exactly the expected tasks, in their expected final states."""
-    problems = [] if books.tasks_by_peer else ["no peer was asked"]
+    problems = [] if books.tasks_by_peer else ["no peer was queried"]
     for peer, tasks in books.tasks_by_peer.items():
         problems += [f"peer {peer}: {problem}" for problem in _missing(books, tasks)]
     failed = sum(task.state == "failed" for task in books.tasks)
@@ -79,7 +79,7 @@ def _missing(books: Books, tasks: Iterable[TaskRecord]) -> Iterator[str]:
 def peers_agree(books: Books) -> CheckResult:
     """Check that all peers report the same state, attempt, fencing token, result and times for every task."""
     by_peer = {peer: {task.id: task for task in tasks} for peer, tasks in books.tasks_by_peer.items()}
-    problems = [] if len(by_peer) > 1 else [f"{len(by_peer)} peers were asked, nothing to compare"]
+    problems = [] if len(by_peer) > 1 else [f"{len(by_peer)} peers were queried, nothing to compare"]
     for (left, first), (right, second) in pairwise(by_peer.items()):
         for task_id in sorted(first.keys() | second.keys()):
             mine, other = first.get(task_id), second.get(task_id)

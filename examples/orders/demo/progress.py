@@ -21,7 +21,7 @@ class Display(Protocol):
 
 
 def open_display(console: Console, orders: int, steps: int) -> Display:
-    return Bars(console, orders, steps) if console.is_terminal else Lines(console, orders, steps)
+    return Bars(console, orders, steps) if console.is_terminal else Lines(console, orders)
 
 
 class Bars:
@@ -52,9 +52,9 @@ class Bars:
 
 
 class Lines:
-    def __init__(self, console: Console, orders: int, steps: int) -> None:
+    def __init__(self, console: Console, orders: int) -> None:
         self._console = console
-        self._orders, self._steps = orders, steps
+        self._orders = orders
         self._began_s = time.monotonic()
         self._next_s = self._began_s
 
@@ -67,7 +67,7 @@ class Lines:
         self._next_s = time.monotonic() + LINE_EVERY_S
         self.log(
             f"  orders: {orders_submitted:,} submitted, {orders_done:,}/{self._orders:,} done; tasks: "
-            f"{steps_done:,}/{self._steps:,} done"
+            f"{steps_done:,} done"
         )
 
     def close(self) -> None:

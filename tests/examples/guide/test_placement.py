@@ -77,20 +77,20 @@ def test_placement_options_and_command(cluster: LiveCluster, capsys: pytest.Capt
 
 
 @pytest.mark.parametrize(
-    ("words", "said"),
+    ("words", "message"),
     [
         (("--requires", "cpu"), "NAME=AMOUNT"),
         (("--requires", "cpu=lots"), "requires.cpu"),
         (("--where", "region"), "NAME=VALUE"),
         (("--where", "region>5"), "only labels are compared"),
-        (("--strategy", "nobody-has-it"), "no peer has the placement strategy 'nobody-has-it'"),
+        (("--strategy", "missing"), "no peer has the placement strategy 'missing'"),
     ],
 )
 def test_invalid_placement_option_exits_1(
-    cluster: LiveCluster, capsys: pytest.CaptureFixture[str], words: tuple[str, ...], said: str
+    cluster: LiveCluster, capsys: pytest.CaptureFixture[str], words: tuple[str, ...], message: str
 ) -> None:
     assert run(cluster, "submit", "builtin.echo", *words) == 1
-    assert said in capsys.readouterr().err
+    assert message in capsys.readouterr().err
 
 
 def test_plugin_example_prefers_peers_with_warm_cache() -> None:

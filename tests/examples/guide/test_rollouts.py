@@ -40,12 +40,12 @@ def test_rollout_commands(
     waiting = client.submit(rollouts.price, "a pear")
     assert main(["task", "why", waiting.id]) == 0
     assert "version 4 of guide.price: the peer has 1, 2, 3" in capsys.readouterr().out
-    assert main(["rollout", "rollback", "guide.price", "--reason", "nobody has it"]) == 0
+    assert main(["rollout", "rollback", "guide.price", "--reason", "not deployed"]) == 0
     assert "No peer" not in capsys.readouterr().err
     assert waiting.result(timeout=30) == "a pear: exact"
     assert main(["rollout", "list"]) == 0
     assert main(["rollout", "show", "guide.price"]) == 0
-    assert "nobody has it" in capsys.readouterr().out
-    assert main(["rollout", "promote", "nobody"]) == 3
+    assert "not deployed" in capsys.readouterr().out
+    assert main(["rollout", "promote", "missing"]) == 3
     assert main(["rollout", "delete", "guide.price"]) == 0
     assert main(["rollout", "start", "guide.price", "4", "--window", "5"]) == 1

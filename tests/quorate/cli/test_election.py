@@ -10,10 +10,10 @@ from quorate.errors import ConnectError, OutcomeUnknownError, RequestRejectedErr
 
 def test_candidate_retries_outages_but_not_rejections() -> None:
     rejection = RequestRejectedError(403, {"detail": "not yours"})
-    campaign = Mock(side_effect=[ConnectError("nobody"), OutcomeUnknownError("no answer"), "grant", rejection])
+    campaign = Mock(side_effect=[ConnectError("unreachable"), OutcomeUnknownError("no answer"), "grant", rejection])
     messages: list[str] = []
     assert retry_during_outage(campaign, messages.append, pause_s=0) == "grant"
-    assert messages == ["nobody; asking again", "no answer; asking again"]
+    assert messages == ["unreachable; retrying", "no answer; retrying"]
     with pytest.raises(RequestRejectedError, match="not yours"):
         retry_during_outage(campaign, messages.append, pause_s=0)
     assert campaign.call_count == 4

@@ -48,15 +48,15 @@ class Workspace:
 
 
 @pytest.fixture
-def here(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> Workspace:
+def workspace(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> Workspace:
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(campaign, "play", fake_play.play)
     monkeypatch.setattr(failures, "play", fake_play.play)
     return Workspace(capsys)
 
 
-def test_passing_run_exits_0_and_prints_all_tables(here: Workspace) -> None:
-    result = here.run("run", "--scenario", here.scenario(GOOD), "--seeds", "2", "--jobs", "1")
+def test_passing_run_exits_0_and_prints_all_tables(workspace: Workspace) -> None:
+    result = workspace.run("run", "--scenario", workspace.scenario(GOOD), "--seeds", "2", "--jobs", "1")
     assert (result.code, result.error) == (0, "")
     for word in ("PROFILE", "mine", "FAILPOINT", "flush.done", "CHECK", "kept", "VIOLATIONS"):
         assert word in result.out
@@ -64,9 +64,9 @@ def test_passing_run_exits_0_and_prints_all_tables(here: Workspace) -> None:
     assert not Path("netsim-failures").exists()
 
 
-def test_uncovered_faults_are_listed_only_with_all(here: Workspace) -> None:
-    short = here.run("run", "--scenario", here.scenario(GOOD), "--jobs", "1").out
-    full = here.run("run", "--scenario", here.scenario(GOOD), "--jobs", "1", "--all").out
+def test_uncovered_faults_are_listed_only_with_all(workspace: Workspace) -> None:
+    short = workspace.run("run", "--scenario", workspace.scenario(GOOD), "--jobs", "1").out
+    full = workspace.run("run", "--scenario", workspace.scenario(GOOD), "--jobs", "1", "--all").out
     rows = [line for line in full.splitlines() if line.split()[-1:] == ["never"]]
     assert len(rows) > 50
     assert f"{len(rows)} faults and failpoints were not covered (--all lists them)." in short
@@ -74,101 +74,111 @@ def test_uncovered_faults_are_listed_only_with_all(here: Workspace) -> None:
     assert len(short.splitlines()) < 20
 
 
-def test_violation_exits_7_and_saves_reproducing_scenario(here: Workspace) -> None:
-    result = here.run("run", "--scenario", here.scenario(BAD), "--jobs", "1")
+def test_violation_exits_7_and_saves_reproducing_scenario(workspace: Workspace) -> None:
+    result = workspace.run("run", "--scenario", workspace.scenario(BAD), "--jobs", "1")
     assert result.code == 7
     assert "1 of 1 runs violated an invariant. The first was mine-3: kept: a peer was killed" in result.error
     file = Path("netsim-failures/mine-3.yaml")
     assert f"quorate netsim replay {file}" in result.error
     assert "VIOLATION of kept" in result.out
     assert [fault.do for fault in loader.load_scenario(file).faults] == ["kill"]
-    again = here.run("replay", str(file))
+    again = workspace.run("replay", str(file))
     assert again.code == 7
     assert "VIOLATION of kept" in again.out
 
 
-def test_run_and_replay_support_json_output(here: Workspace) -> None:
-    result = here.run("run", "--scenario", here.scenario(BAD), "--jobs", "1", "-o", "json")
+def test_run_and_replay_support_json_output(workspace: Workspace) -> None:
+    result = workspace.run("run", "--scenario", workspace.scenario(BAD), "--jobs", "1", "-o", "json")
     output = json.loads(result.out)
     assert result.code == 7
     assert (output["failed"][0]["check"], output["failed"][0]["seed"]) == ("kept", 3)
     assert output["files"] == ["netsim-failures/mine-3.yaml"]
     assert output["tally"]["profiles"]["mine"]["seeds"] == 1
-    replayed = here.run("replay", "mine.yaml", "-o", "json", "--trace")
+    replayed = workspace.run("replay", "mine.yaml", "-o", "json", "--trace")
     assert json.loads(replayed.out)["events"]
 
 
-def test_progress_lines_are_printed_without_terminal(here: Workspace, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_progress_lines_are_printed_without_terminal(workspace: Workspace, monkeypatch: pytest.MonkeyPatch) -> None:
     """CI servers abort jobs that print nothing for a long time."""
-    args = ("run", "--scenario", here.scenario(GOOD), "--seeds", "3", "--jobs", "1")
-    quiet = here.run(*args)
+    args = ("run", "--scenario", workspace.scenario(GOOD), "--seeds", "3", "--jobs", "1")
+    quiet = workspace.run(*args)
     monkeypatch.setattr(progress, "LINE_INTERVAL_S", 0.0)
-    output = here.run(*args)
+    output = workspace.run(*args)
     assert output.error.splitlines() == [f"{n} of 3 runs in 0 s, no violations" for n in (1, 2, 3)]
     assert output.out.splitlines()[3:] == quiet.out.splitlines()[3:]
 
 
-def test_violation_is_printed_immediately(here: Workspace, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_violation_is_printed_immediately(workspace: Workspace, monkeypatch: pytest.MonkeyPatch) -> None:
     def slow(jobs: Iterator[campaign.CampaignJob], _processes: int) -> Iterator[campaign.JobResult]:
         yield campaign.run_job(next(jobs))
         raise KeyboardInterrupt
 
     monkeypatch.setattr(campaign, "run", slow)
-    result = here.run("run", "--scenario", here.scenario(BAD), "--seeds", "9", "--jobs", "1")
+    result = workspace.run("run", "--scenario", workspace.scenario(BAD), "--seeds", "9", "--jobs", "1")
     assert result.error.splitlines()[0] == "mine-3 violated kept: a peer was killed"
 
 
 @pytest.mark.parametrize(("scenario", "so_far"), [(GOOD, "no violations"), (BAD, "violations in mine-3 (kept)")])
 def test_interrupted_run_prints_partial_summary(
-    here: Workspace, monkeypatch: pytest.MonkeyPatch, scenario: Scenario, so_far: str
+    workspace: Workspace, monkeypatch: pytest.MonkeyPatch, scenario: Scenario, so_far: str
 ) -> None:
     def interrupted(jobs: Iterator[campaign.CampaignJob], _processes: int) -> Iterator[campaign.JobResult]:
         yield campaign.run_job(next(jobs))
         raise KeyboardInterrupt
 
     monkeypatch.setattr(campaign, "run", interrupted)
-    result = here.run("run", "--scenario", here.scenario(scenario), "--seeds", "9", "--jobs", "1")
+    result = workspace.run("run", "--scenario", workspace.scenario(scenario), "--seeds", "9", "--jobs", "1")
     assert result.code == 130
     assert f"After 1 of 9 runs: {so_far}." in result.error
 
 
-def test_no_run_starts_after_time_limit(here: Workspace) -> None:
-    result = here.run(
-        "run", "--scenario", here.scenario(GOOD), "--seeds", "100000", "--jobs", "1", "--seconds", "0.1", "-o", "json"
+def test_no_run_starts_after_time_limit(workspace: Workspace) -> None:
+    result = workspace.run(
+        "run",
+        "--scenario",
+        workspace.scenario(GOOD),
+        "--seeds",
+        "100000",
+        "--jobs",
+        "1",
+        "--seconds",
+        "0.1",
+        "-o",
+        "json",
     )
     assert 0 < json.loads(result.out)["tally"]["profiles"]["mine"]["seeds"] < 100_000
 
 
-def test_replay_prints_only_transcript_on_stdout(here: Workspace) -> None:
-    result = here.run("replay", here.scenario(GOOD))
+def test_replay_prints_only_transcript_on_stdout(workspace: Workspace) -> None:
+    result = workspace.run("replay", workspace.scenario(GOOD))
     assert (result.code, result.out) == (0, "    0.000  a starts\n")
     assert "no violations; 20.000 virtual seconds, digest " in result.error
 
 
-def test_write_transcript_saves_file_next_to_scenario(here: Workspace) -> None:
-    result = here.run("replay", here.scenario(GOOD), "--write-transcript")
+def test_write_transcript_saves_file_next_to_scenario(workspace: Workspace) -> None:
+    result = workspace.run("replay", workspace.scenario(GOOD), "--write-transcript")
     assert (result.code, Path("mine.txt").read_text()) == (0, result.out)
 
 
-def test_missing_expected_violation_exits_7(here: Workspace) -> None:
+def test_missing_expected_violation_exits_7(workspace: Workspace) -> None:
     shows = Scenario(name="x", faults=BAD.faults, operations=BAD.operations, expect="kept")
-    result = here.run("replay", here.scenario(shows))
+    result = workspace.run("replay", workspace.scenario(shows))
     assert result.code == 0
     assert "as expected" in result.error
-    result = here.run("replay", here.scenario(Scenario(name="x", expect="kept")))
+    result = workspace.run("replay", workspace.scenario(Scenario(name="x", expect="kept")))
     assert result.code == 7
     assert "none occurred" in result.error
 
 
-def test_html_option_writes_report(here: Workspace) -> None:
-    assert here.run("run", "--scenario", here.scenario(BAD), "--jobs", "1", "--html", "run.html").code == 7
+def test_html_option_writes_report(workspace: Workspace) -> None:
+    assert workspace.run("run", "--scenario", workspace.scenario(BAD), "--jobs", "1", "--html", "run.html").code == 7
     assert "a peer was killed" in Path("run.html").read_text()
-    here.run("replay", "mine.yaml", "--html", "replay.html")
+    workspace.run("replay", "mine.yaml", "--html", "replay.html")
     assert Path("replay.html").read_text().startswith("<!doctype html>")
 
 
 @pytest.mark.parametrize(
-    ("args", "said"),
+    ("args", "message"),
     [
         (["run", "--profile", "nothing"], "plain"),
         (["run", "--seeds", "0"], "--seeds"),
@@ -191,26 +201,26 @@ def test_html_option_writes_report(here: Workspace) -> None:
     ids=lambda value: " ".join(value) if isinstance(value, list) else "",
 )
 def test_invalid_arguments_exit_1_without_simulating(
-    here: Workspace, monkeypatch: pytest.MonkeyPatch, args: list[str], said: str
+    workspace: Workspace, monkeypatch: pytest.MonkeyPatch, args: list[str], message: str
 ) -> None:
     def never(*_args: object, **_kwargs: object) -> None:
-        raise AssertionError("it was played")
+        raise AssertionError("the simulator must not run")
 
     monkeypatch.setattr(campaign, "play", never)
     monkeypatch.setattr(failures, "play", never)
     Path("wrong.yaml").write_text("faults:\n  - {at: 1, do: explode}\n")
-    result = here.run(*args)
+    result = workspace.run(*args)
     assert (result.code, result.out) == (1, "")
-    assert said in result.error
+    assert message in result.error
 
 
 SOAK = ("soak", "--seconds", "0", "--jobs", "1", "--profile", "single", "--commit", "abc", "--crash-states", "0")
 
 
-def test_soak_resumes_and_reports_uncovered_faults(here: Workspace, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_soak_resumes_and_reports_uncovered_faults(workspace: Workspace, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(campaign, "generate_scenario", lambda _seed, _profile: GOOD)
-    assert here.run(*SOAK).code == 7
-    result = here.run(*SOAK, "-o", "json")
+    assert workspace.run(*SOAK).code == 7
+    result = workspace.run(*SOAK, "-o", "json")
     assert result.code == 7
     assert "Not covered by 2 seeds of abc: fault " in result.error
     table = json.loads(result.out)
@@ -218,27 +228,29 @@ def test_soak_resumes_and_reports_uncovered_faults(here: Workspace, monkeypatch:
     assert table["next_seed"] == {"single": 2}
 
 
-def test_soak_stops_at_first_violation_and_saves_scenario(here: Workspace, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_soak_stops_at_first_violation_and_saves_scenario(
+    workspace: Workspace, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(campaign, "generate_scenario", lambda _seed, _profile: BAD)
-    result = here.run(*SOAK, "--seconds", "1000")
+    result = workspace.run(*SOAK, "--seconds", "1000")
     assert result.code == 7
     assert "single-0 violated kept: a peer was killed" in result.error
     assert "quorate netsim replay netsim-failures/single-0.yaml" in result.error
     assert Path("netsim-failures/single-0.yaml").exists()
     monkeypatch.setattr(campaign, "generate_scenario", lambda _seed, _profile: GOOD)
-    again = here.run(*SOAK)
+    again = workspace.run(*SOAK)
     assert again.code == 7
     assert "An earlier soak test of abc found violations: single-0." in again.error
 
 
-def test_soak_reports_remaining_seeds(here: Workspace, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_soak_reports_remaining_seeds(workspace: Workspace, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(campaign, "generate_scenario", lambda _seed, _profile: GOOD)
-    assert "9,999 seeds remain to reach 10,000 per profile" in here.run(*SOAK).out
-    assert "Every profile has reached 3 seeds." in here.run(*SOAK, "--seconds", "inf", "--seeds", "3").out
+    assert "9,999 seeds remain to reach 10,000 per profile" in workspace.run(*SOAK).out
+    assert "Every profile has reached 3 seeds." in workspace.run(*SOAK, "--seconds", "inf", "--seeds", "3").out
 
 
 @pytest.mark.parametrize("name", netsim.netsim.list_commands(click.Context(netsim.netsim)))
-def test_every_subcommand_loads_and_has_summary(here: Workspace, name: str) -> None:
+def test_every_subcommand_loads_and_has_summary(workspace: Workspace, name: str) -> None:
     command = netsim.netsim.get_command(click.Context(netsim.netsim), name)
     assert command is not None
     assert command.name == name

@@ -70,26 +70,26 @@ def test_default_recovery_retries_then_runs_failure_handler_then_fails(
 @given(
     failures=st.integers(1, 20),
     schedule=st.lists(st.integers(0, 900), max_size=4).map(tuple),
-    asked_ms=st.none() | st.integers(0, 60_000),
+    requested_ms=st.none() | st.integers(0, 60_000),
     handling=st.booleans(),
 )
 def test_delay_follows_retry_after_then_schedule_then_backoff(
-    failures: int, schedule: tuple[int, ...], asked_ms: int | None, handling: bool
+    failures: int, schedule: tuple[int, ...], requested_ms: int | None, handling: bool
 ) -> None:
     """A failure handler ignores the task's retry schedule."""
     context = msgspec.structs.replace(
         CASE,
         failures=failures,
-        retry_override="" if asked_ms is None else "retry",
-        delay_ms=asked_ms or 0,
+        retry_override="" if requested_ms is None else "retry",
+        delay_ms=requested_ms or 0,
         retry=Retry(max=20, schedule=schedule),
         has_failure_handler=handling,
         in_failure_handler=handling,
     )
     decision = DefaultRecovery().decide(context)
     assert decision.action == "retry"
-    if asked_ms is not None:
-        assert decision.delay_ms == asked_ms
+    if requested_ms is not None:
+        assert decision.delay_ms == requested_ms
     elif schedule and not handling:
         table = [*schedule, *[schedule[-1]] * 20]
         assert decision.delay_ms == table[failures - 1] * 1_000
