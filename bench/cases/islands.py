@@ -29,7 +29,7 @@ def islands(options: BenchOptions) -> Iterator[Measurement]:
             if status != 202:
                 raise RuntimeError(f"outbox submission failed with status {status}: {body!r}")
         wait_until(
-            lambda: _read_metric(cluster, isolated, "quorate_island_untold") >= tasks,
+            lambda: _read_metric(cluster, isolated, "quorate_island_pending_uploads") >= tasks,
             RUN_TIMEOUT_S,
             "the isolated peer has run all tasks",
         )
@@ -45,7 +45,7 @@ def islands(options: BenchOptions) -> Iterator[Measurement]:
     yield Measurement(
         "islands", f"{tasks:,} tasks accepted and run by an isolated peer", tasks / ran_s, "tasks/s", host
     )
-    yield Measurement("islands", "  partition healed to first upload", durations["heard"], "s", host)
+    yield Measurement("islands", "  partition healed to first upload", durations["first_upload"], "s", host)
     yield Measurement("islands", "  partition healed to fully reconciled", durations["total"], "s", host, 10.0, "time")
 
 
@@ -56,16 +56,19 @@ def _read_metric(cluster: BenchCluster, name: str, metric: str) -> float:
 
 
 def _is_reconciled(cluster: BenchCluster, name: str, tasks: int) -> bool:
-    return _read_metric(cluster, name, "quorate_island_untold") == 0 and sum(_reconciled_counts(cluster, name)) >= tasks
+    return (
+        _read_metric(cluster, name, "quorate_island_pending_uploads") == 0
+        and sum(_reconciled_counts(cluster, name)) >= tasks
+    )
 
 
 def _reconciled_counts(cluster: BenchCluster, name: str) -> list[int]:
     status, body = cluster.request(name, "GET", "/v1/reconciliations?phase=settled")
-    return [item["deeds"] for item in msgspec.json.decode(body)["reconciliations"]] if status == 200 else []
+    return [item["results"] for item in msgspec.json.decode(body)["reconciliations"]] if status == 200 else []
 
 
 def _phase_durations(cluster: BenchCluster, name: str) -> dict[str, float]:
     """Return the phase durations of the largest reconciliation, in seconds."""
     _, body = cluster.request(name, "GET", "/v1/reconciliations?phase=settled")
     reconciliations = msgspec.json.decode(body)["reconciliations"]
-    return dict(max(reconciliations, key=lambda item: int(item["deeds"]))["seconds"])
+    return dict(max(reconciliations, key=lambda item: int(item["results"]))["seconds"])

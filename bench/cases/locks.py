@@ -45,7 +45,7 @@ def _measure_uncontended(options: BenchOptions, cluster: BenchCluster) -> Iterat
         client.request("POST", "/v1/locks/door/release", {"session": session, "fence": fence})
 
     def write() -> None:
-        client.request("PUT", "/v1/values/k", 1)
+        client.request("PUT", "/v1/kv/k", 1)
 
     with monitor_host(options.directory) as monitor:
         wrote, acquired, released = _time_interleaved(options.choose(1_000, 200), write, acquire, release)

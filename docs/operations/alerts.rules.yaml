@@ -13,7 +13,7 @@ groups:
         annotations: {summary: "A month's errors are used up in two days", runbook: restarts.md}
       # 99 % of submissions are on the disks of a majority within 250 ms.
       - alert: QuorateSubmissionsSlow
-        expr: histogram_quantile(0.99, sum by (le) (rate(quorate_http_request_seconds_bucket{call="submit"}[5m]))) > 0.25
+        expr: histogram_quantile(0.99, sum by (le) (rate(quorate_http_request_seconds_bucket{operation="submit"}[5m]))) > 0.25
         for: 10m
         labels: {severity: ticket}
         annotations: {summary: "Submissions take longer than the objective", runbook: leadership.md}

@@ -19,8 +19,9 @@ from urllib.parse import urlsplit
 
 import msgspec
 
+from quorate.api.join_tokens import JoinInfo
 from quorate.node.admin.http_client import send_request
-from quorate.node.admin.join_bundle import CERTIFICATES, TOKENS, JoinBundle
+from quorate.node.admin.join_bundle import CERTIFICATES, TOKENS
 from quorate.node.config import Address
 from quorate.node.config.certificate import UntrustedCertificateError
 from quorate.node.security import certs
@@ -66,12 +67,6 @@ class JoinState(msgspec.Struct, frozen=True):
     id: str = ""
 
 
-class _JoinResponse(msgspec.Struct):
-    id: str
-    role: str
-    given: JoinBundle
-
-
 class _RetryableError(Exception):
     """The join request failed but may succeed if it is retried."""
 
@@ -95,7 +90,7 @@ def join(options: JoinOptions, timeout_s: float, on_retry: Callable[[str], None]
 
 def _join_with_retries(
     options: JoinOptions, state: JoinState, deadline: float, on_retry: Callable[[str], None]
-) -> _JoinResponse:
+) -> JoinInfo:
     last_error = ""
     while True:
         try:
@@ -140,19 +135,17 @@ def _prepare_state(options: JoinOptions) -> JoinState:
     return state
 
 
-def _request_join(options: JoinOptions, state: JoinState) -> _JoinResponse:
+def _request_join(options: JoinOptions, state: JoinState) -> JoinInfo:
     tls = _establish_trust(options)
     request = {
         "token": options.token,
-        "newcomer": state.secret,
+        "peer_secret": state.secret,
         "id": state.id,
         "raft": state.raft,
         "http": state.http,
-        "request": _create_signing_request(options.directory, state) if tls is not None else "",
+        "csr": _create_signing_request(options.directory, state) if tls is not None else "",
     }
-    return msgspec.json.decode(
-        _call_peer(options.endpoint, tls, "POST", "/v1/cluster/join", request), type=_JoinResponse
-    )
+    return msgspec.json.decode(_call_peer(options.endpoint, tls, "POST", "/v1/cluster/join", request), type=JoinInfo)
 
 
 def _establish_trust(options: JoinOptions) -> ssl.SSLContext | None:
@@ -189,21 +182,21 @@ def _create_signing_request(directory: Path, state: JoinState) -> str:
     return request.decode("ascii")
 
 
-def _save_bundle(directory: Path, state: JoinState, joined: _JoinResponse) -> None:
+def _save_bundle(directory: Path, state: JoinState, joined: JoinInfo) -> None:
     """Write the certificate, token hashes and join state, and finally the cluster file."""
-    if joined.given.certificate:
+    if joined.bundle.certificate:
         paths = CERTIFICATES.for_peer(joined.id)
         (directory / CERTIFICATES.ca.with_name("join.key")).replace(directory / paths.key)
-        _write_atomically(directory / paths.cert, joined.given.certificate.encode(), 0o644)
-    if joined.given.tokens:
-        lines = "".join(f"{name}: '{digest}'\n" for digest, name in joined.given.tokens.items())
+        _write_atomically(directory / paths.cert, joined.bundle.certificate.encode(), 0o644)
+    if joined.bundle.tokens:
+        lines = "".join(f"{name}: '{digest}'\n" for digest, name in joined.bundle.tokens.items())
         _write_atomically(directory / TOKENS.file, lines.encode(), 0o600)
     _write_atomically(
         directory / JOIN_STATE_FILE,
         msgspec.json.encode(JoinState(state.secret, state.raft, state.http, joined.id)),
         0o600,
     )
-    _write_atomically(directory / CLUSTER_FILE, joined.given.file.encode(), 0o644)
+    _write_atomically(directory / CLUSTER_FILE, joined.bundle.file.encode(), 0o644)
 
 
 # --- Network and file helpers ---

@@ -9,9 +9,9 @@ Invariants:
 from collections.abc import Iterable
 from pathlib import Path
 
-import msgspec
 from msgspec.structs import replace
 
+from quorate.api.join_tokens import JoinBundleInfo
 from quorate.consensus.status import MemberStatus
 from quorate.node.config import Address, ClusterConfig, PeerConfig, TokensConfig, tokens_file
 from quorate.node.config.source import ConfigSource
@@ -29,20 +29,6 @@ class JoinRejectedError(Exception):
     def __init__(self, field: str, message: str) -> None:
         super().__init__(message)
         self.field = field
-
-
-class JoinBundle(msgspec.Struct, frozen=True):
-    """The files that a joining peer needs.
-
-    Attributes:
-        file: Contents of the cluster file, with relative paths.
-        certificate: The new PEM certificate, or "" if none was requested.
-        tokens: Bearer token names by SHA-256 digest.
-    """
-
-    file: str
-    certificate: str = ""
-    tokens: dict[str, str] = {}
 
 
 class JoinBundleIssuer:
@@ -69,7 +55,7 @@ class JoinBundleIssuer:
     def issues_certificates(self) -> bool:
         return self._certs is not None and certs.has_ca_key(self._certs)
 
-    def issue(self, peer: str, raft: str, http: str, request: str, members: Iterable[MemberStatus]) -> JoinBundle:
+    def issue(self, peer: str, raft: str, http: str, request: str, members: Iterable[MemberStatus]) -> JoinBundleInfo:
         """Build a join bundle. `request` is a certificate signing request, or "". Raises JoinRejectedError."""
         new_peer = PeerConfig(peer, parse_address(raft), parse_address(http), Path("data") / peer)
         config = replace(
@@ -86,7 +72,7 @@ class JoinBundleIssuer:
         if problems:
             raise JoinRejectedError("raft", "; ".join(f"{problem.message}: {problem.fix}" for problem in problems))
         tokens = {} if self._config.tokens is None else tokens_file.load(self._config.tokens.file)
-        return JoinBundle(dump_config(config), self._issue_certificate(new_peer, request), tokens)
+        return JoinBundleInfo(dump_config(config), self._issue_certificate(new_peer, request), tokens)
 
     def _existing_peers(self, members: Iterable[MemberStatus], new_peer: str) -> Iterable[PeerConfig]:
         """Yield entries for the current members, which may differ from this peer's cluster file."""
@@ -106,7 +92,7 @@ class JoinBundleIssuer:
             return ""
         if not self.issues_certificates:
             raise JoinRejectedError(
-                "request",
+                "csr",
                 (
                     f"peer {self._me.id} cannot issue certificates because it has no ca.key next to ca.pem; "
                     "join through a peer that has the key, or install a certificate on the joining host first"
@@ -116,7 +102,7 @@ class JoinBundleIssuer:
         try:
             return certs.issue(self._config.cluster, self._certs, new_peer.id, addresses, request.encode()).decode()
         except certs.CertsError as error:
-            raise JoinRejectedError("request", str(error)) from error
+            raise JoinRejectedError("csr", str(error)) from error
 
 
 def parse_address(text: str) -> Address:

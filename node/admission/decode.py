@@ -10,9 +10,8 @@ from typing import Any, Final, TypeVar
 
 import msgspec
 
-from quorate.node.admission.errors import ProblemError, invalid_field, not_built
-from quorate.node.wire.failing_model import RetryRequest
-from quorate.node.wire.model import NOT_BUILT_FIELDS, CancelRequest, ReadyRequest, TaskRequest, WaitRequest
+from quorate.api.tasks import CancelRequest, ReadyRequest, RetryRequest, TaskRequest, WaitRequest
+from quorate.node.admission.errors import ProblemError, invalid_field
 
 T = TypeVar("T", bound=msgspec.Struct)
 
@@ -118,8 +117,6 @@ def _validation_problem(message: str, request_type: type[msgspec.Struct]) -> Pro
     if unknown:
         name = unknown["name"][:100]
         field = _join_path(path, name)
-        if name in NOT_BUILT_FIELDS:
-            return not_built(f"the field `{field}`", field)
         return invalid_field(field, f"there is no field `{name}` here; see /openapi.json for those there are")
     missing = _MISSING_FIELD.match(detail)
     if missing:

@@ -13,14 +13,14 @@ from typing import Any, Final
 import msgspec
 from msgspec import UNSET
 
+from quorate.api.tasks import MAX_RETRY_ERRORS, RetryRequest, TaskRequest
+from quorate.api.types import MAX_TIMEOUT_S
 from quorate.node.admission.errors import invalid_field
-from quorate.node.wire.failing_model import RetryRequest, build_retry
-from quorate.node.wire.model import MAX_TIMEOUT_S, TaskRequest
 from quorate.scheduling.model.configs import TaskConfigRecord
 from quorate.scheduling.model.declaration import Declaration
 from quorate.scheduling.model.islands import EMPTY_ISLAND_RULE, IslandRule
 from quorate.scheduling.model.task import Retry
-from quorate.scheduling.policy.retry import resolve_retry
+from quorate.scheduling.policy.retry import resolve_retry, split_errors
 
 
 def require_config(name: str, configs: Mapping[str, TaskConfigRecord], field: str = "config") -> TaskConfigRecord:
@@ -126,3 +126,20 @@ def _resolve_retry(request: TaskRequest, declaration: Declaration | None, defaul
     if rule is None:
         rule = defaults.retry
     return None if rule is None else resolve_retry(rule)
+
+
+def build_retry(request: RetryRequest | None) -> Retry | None:
+    """Convert a retry request to the stored policy, expanding any preset. Raise `ProblemError` if it is invalid."""
+    if request is None:
+        return None
+    on = split_errors(request.on) if isinstance(request.on, str) else request.on
+    if len(on) > MAX_RETRY_ERRORS:
+        raise invalid_field("retry.on", f"got {len(on)} errors, expected at most {MAX_RETRY_ERRORS}")
+    if request.max == 0:
+        return Retry(schedule=request.schedule, on=on)
+    policy = Retry(0 if request.max is UNSET else request.max, request.schedule, on, request.preset)
+    try:
+        return resolve_retry(policy)
+    except ValueError as error:
+        field, _, problem = str(error).partition(": ")
+        raise invalid_field(f"retry.{field}", problem) from None

@@ -6,20 +6,10 @@ it may have been applied, and that retrying with the same idempotency key is saf
 
 from typing import Final
 
-import msgspec
-
+from quorate.api.types import ProblemInfo
 from quorate.consensus.protocol.commands import Refused, Unknown
 
 TYPE_PREFIX: Final = "urn:quorate:problem:"
-
-
-class ProblemInfo(msgspec.Struct, omit_defaults=True, rename={"kind": "type"}):
-    kind: str
-    title: str
-    status: int
-    detail: str
-    outcome: str
-    field: str = ""
 
 
 class ProblemError(Exception):
@@ -62,7 +52,6 @@ class ProblemError(Exception):
 TITLES: Final = {
     "bad_request": "The request is malformed",
     "bad_field": "A field is not acceptable",
-    "not_built": "Not built yet",
     "too_large": "Too large",
     "too_many": "Too many",
     "not_found": "Not found",
@@ -78,10 +67,6 @@ def invalid_field(field: str, detail: str) -> ProblemError:
 
 def too_large(field: str, detail: str) -> ProblemError:
     return ProblemError(413, "too_large", detail, field=field)
-
-
-def not_built(what: str, field: str = "") -> ProblemError:
-    return ProblemError(400, "not_built", f"{what} is not built yet; leave it out", field=field)
 
 
 def no_such_task(task: str) -> ProblemError:
@@ -171,3 +156,12 @@ def problem_from_outcome(outcome: Refused | Unknown) -> ProblemError:
     status, retry_after_s = _REJECTIONS.get(outcome.reason, _DEFAULT_REJECTION)
     detail = outcome.detail or outcome.reason.replace("_", " ")
     return ProblemError(status, outcome.reason, detail, field=outcome.field, retry_after_s=retry_after_s)
+
+
+def unknown_handler_message(handler: str) -> str:
+    if handler == "builtin.shell":
+        return f"{handler!r} is off in this cluster; `builtin_shell: true` in the cluster file turns it on"
+    return (
+        f"no peer has ever registered the handler {handler!r}; name one that is in a module of the cluster file, "
+        "or send `allow_unknown_handler: true` and the task waits for it"
+    )

@@ -11,12 +11,12 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
+from quorate.api.groups import COMMON_FIELDS, OPTIONAL_FIELDS, REQUIRED_FIELDS, GroupRequest
+from quorate.api.tasks import TaskRequest
 from quorate.node.admission.decode import check_depth
 from quorate.node.admission.defaults import apply_config
 from quorate.node.admission.errors import ProblemError, invalid_field, too_large
 from quorate.node.admission.tasks import SubmissionContext, admit_task, build_compensation, build_task
-from quorate.node.wire.group_model import COMMON_FIELDS, OPTIONAL_FIELDS, REQUIRED_FIELDS, GroupRequest
-from quorate.node.wire.model import TaskRequest
 from quorate.scheduling.model.configs import TaskConfigRecord, attach_config
 from quorate.scheduling.model.group import NewGroup
 from quorate.scheduling.model.options import Constraint

@@ -15,6 +15,7 @@ from typing import Any, Final
 import msgspec
 from msgspec import UNSET
 
+from quorate.api.tasks import FailureHandlerRequest, TaskRequest
 from quorate.node.admission.decode import MAX_DEPTH, check_depth
 from quorate.node.admission.defaults import (
     NO_DEFAULTS,
@@ -26,9 +27,6 @@ from quorate.node.admission.defaults import (
 )
 from quorate.node.admission.errors import ProblemError, invalid_field, too_large
 from quorate.node.security.authorization import UNRESTRICTED, Permissions
-from quorate.node.wire.failing_model import FailureHandlerRequest
-from quorate.node.wire.model import TaskRequest
-from quorate.node.wire.placing_model import parse_constraint_field, parse_resources
 from quorate.scheduling.model import hlc
 from quorate.scheduling.model.configs import TaskConfigRecord, attach_config
 from quorate.scheduling.model.islands import (
@@ -37,10 +35,12 @@ from quorate.scheduling.model.islands import (
     IslandRule,
     resolve_island_options,
 )
-from quorate.scheduling.model.options import Compensation, HandlerCall, IslandOptions, TaskOptions, Throttle
+from quorate.scheduling.model.options import Compensation, Constraint, HandlerCall, IslandOptions, TaskOptions, Throttle
 from quorate.scheduling.model.task import NewTask, TaskId
 from quorate.scheduling.model.types import MAX_MS
 from quorate.scheduling.model.ulid import is_task_id
+from quorate.scheduling.placement.constraints import InvalidConstraintError, parse_constraints
+from quorate.scheduling.placement.resources import InvalidAmountError, parse_amount
 from quorate.scheduling.placement.strategies import GEOGRAPHIC
 from quorate.scheduling.policy.graph import find_cycle, result_names
 
@@ -443,3 +443,23 @@ def _compute_digest(request: TaskRequest, not_before_ms: int, deadline_ms: int) 
     partition_options = (request.on_partition, request.island, request.on_conflict, request.merge, request.compensate)
     encoded = _canonical((*contents, partition_options) if any(partition_options) else contents)
     return hashlib.blake2b(encoded, digest_size=16).digest()
+
+
+def parse_resources(requested: Mapping[str, float | str]) -> dict[str, int]:
+    """Convert resource requests to exact thousandths of a unit, omitting zero amounts."""
+    amounts: dict[str, int] = {}
+    for name in sorted(requested):
+        try:
+            amount = parse_amount(name, requested[name])
+        except InvalidAmountError as error:
+            raise invalid_field(f"requires.{name}", str(error)) from None
+        if amount:
+            amounts[name] = amount
+    return amounts
+
+
+def parse_constraint_field(field: str, requested: Mapping[str, Any]) -> tuple[Constraint, ...]:
+    try:
+        return parse_constraints(requested)
+    except InvalidConstraintError as error:
+        raise invalid_field(f"{field}.{error.field}" if error.field else field, error.message) from None

@@ -16,7 +16,7 @@ from quorate.scheduling.model.task import Attempt
 
 def build_barrier_arrival(attempt: Attempt, namespace: str, name: str, fields: Mapping[str, Any]) -> StagedArrival:
     """Build a staged barrier arrival. Raises InvalidEffectError for invalid arguments."""
-    from quorate.node.wire.gathering_model import BarrierArriveRequest
+    from quorate.api.barriers import BarrierArriveRequest
 
     request = _validate(name, {**fields, "party": fields["party"] or attempt.task}, BarrierArriveRequest)
     if request.style == "double":
@@ -39,7 +39,7 @@ def build_barrier_arrival(attempt: Attempt, namespace: str, name: str, fields: M
 
 def build_latch_arrival(attempt: Attempt, namespace: str, name: str, count: int, party: str) -> StagedArrival:
     """Build a staged latch countdown. Raises InvalidEffectError for invalid arguments."""
-    from quorate.node.wire.gathering_model import LatchCountDownRequest
+    from quorate.api.barriers import LatchCountDownRequest
 
     request = _validate(name, {"count": count, "party": party or attempt.task}, LatchCountDownRequest)
     timeout_ms, retention_ms = round(request.lasts * 1000), round(request.keep * 1000)
@@ -50,9 +50,9 @@ def build_latch_arrival(attempt: Attempt, namespace: str, name: str, count: int,
 
 def _validate(name: str, fields: Mapping[str, Any], request_type: type[Any]) -> Any:
     # Imported lazily to keep child process startup fast.
+    from quorate.api.types import PrimitiveName
     from quorate.node.admission.decode import decode
     from quorate.node.admission.errors import ProblemError
-    from quorate.node.wire.lock_model import PrimitiveName
 
     try:
         msgspec.convert(name, PrimitiveName)

@@ -16,7 +16,6 @@ import msgspec
 import structlog
 
 from quorate.consensus.protocol.commands import RejectCheckpoint, SaveCheckpoint
-from quorate.consensus.protocol.commands.coordination import PrimitiveKind
 from quorate.consensus.protocol.handler_rpc import GetValue
 from quorate.consensus.protocol.ports import Clock
 from quorate.node.handlers.barriers import build_barrier_arrival, build_latch_arrival
@@ -37,6 +36,7 @@ from quorate.node.system.clock import THREAD_CLOCK
 from quorate.scheduling.model.barrier import BarrierStyle, OnDeath
 from quorate.scheduling.model.effects import Effect
 from quorate.scheduling.model.handler import Arguments, Handler
+from quorate.scheduling.model.limits import PrimitiveKind
 from quorate.scheduling.model.task import Attempt, NewTask, TaskError, TaskId
 
 NULL_CHANNEL = NullChannel()

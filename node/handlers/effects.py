@@ -14,8 +14,9 @@ from typing import Any, Protocol
 
 import msgspec
 
+from quorate.api.endpoint import Permission
 from quorate.consensus.protocol.handler_rpc import DefaultsReply, GetDefaults, RpcResponse
-from quorate.node.security.authorization import UNRESTRICTED, Permission, Permissions, permissions_for
+from quorate.node.security.authorization import UNRESTRICTED, Permissions, permissions_for
 from quorate.scheduling.model import ulid
 from quorate.scheduling.model.effects import (
     Checkpoint,
@@ -215,12 +216,12 @@ class EffectBuffer:
 
     def _build_task(self, body: bytes, group: str) -> NewTask:
         # Imported lazily to keep child process startup fast.
+        from quorate.api.tasks import TaskRequest
         from quorate.node.admission.decode import decode
         from quorate.node.admission.defaults import TaskDefaults, apply_config
         from quorate.node.admission.errors import ProblemError
         from quorate.node.admission.groups import build_child_task
         from quorate.node.admission.tasks import SubmissionContext, admit_task
-        from quorate.node.wire.model import TaskRequest
 
         attempt, settings = self._attempt, self._settings
         try:

@@ -14,12 +14,12 @@ from typing import Any, Protocol, Required, TypedDict
 import msgspec
 
 from quorate.consensus.protocol.commands import Acquire, Release, Withdraw
-from quorate.consensus.protocol.commands.coordination import PrimitiveKind
 from quorate.consensus.protocol.handler_rpc import AwaitGrant
 from quorate.node.handlers.effects import InvalidEffectError
 from quorate.node.handlers.rpc import OperationFailedError, OperationTimeoutError, RpcChannel, expect_success
 from quorate.node.handlers.signals import CancellationSignal
 from quorate.scheduling.model.effects import StagedRelease
+from quorate.scheduling.model.limits import PrimitiveKind
 from quorate.scheduling.model.task import Attempt as Granted
 
 UNLIMITED_WAIT_S = 365 * 24 * 3600
@@ -202,9 +202,9 @@ def build_acquire(
 ) -> Acquire:
     """Validate lock options like an HTTP request and build the command. Raises InvalidEffectError."""
     # Imported lazily to keep child process startup fast.
+    from quorate.api.types import PrimitiveName
     from quorate.node.admission.errors import ProblemError
-    from quorate.node.http.coordination.acquire import build_acquire, parse_acquire
-    from quorate.node.wire.lock_model import PrimitiveName
+    from quorate.node.admission.locks import build_acquire, parse_acquire
 
     first, *others = sorted(set(names)) or [""]
     fields = dict(options) | ({"also": others} if others else {})

@@ -5,18 +5,18 @@ Denied requests are logged too. Task submissions are not, because each task reco
 Invariant: the audit log contains names and status codes, never request bodies.
 """
 
-from typing import Final
+from typing import Any, Final
 
 import structlog
 
-from quorate.node.http.route import Route
+from quorate.api.endpoint import Endpoint
 
 AUDITED_PERMISSIONS: Final = ("operate", "admin")
 
 log = structlog.get_logger("quorate.audit")
 
 
-def record(route: Route, principal: str, target: str, status: int) -> None:
+def record(endpoint: Endpoint[Any], principal: str, target: str, status: int) -> None:
     """Log the request if it is audited. `target` is the path parameter, such as a task ID or a namespace."""
-    if route.verb in AUDITED_PERMISSIONS and route.method != "GET":
-        log.info("audit", call=route.name, by=principal, about=target, status=status)
+    if endpoint.permission in AUDITED_PERMISSIONS and endpoint.method != "GET":
+        log.info("audit", operation=endpoint.name, principal=principal, target=target, status=status)

@@ -123,5 +123,5 @@ def _is_address(name: str) -> bool:
 
 def _unauthenticated(detail: str) -> ProblemError:
     return ProblemError(
-        401, "login", detail, field="Authorization", headers={"WWW-Authenticate": 'Bearer realm="quorate"'}
+        401, "unauthenticated", detail, field="Authorization", headers={"WWW-Authenticate": 'Bearer realm="quorate"'}
     )

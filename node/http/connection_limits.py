@@ -161,4 +161,6 @@ TOO_MANY_PENDING: Final = ProblemError(
 TOO_MANY_CONNECTIONS: Final = ProblemError(
     503, "too_many", "every place for connections is taken; ask another peer, or again shortly", retry_after_s=1
 )
-REQUEST_TIMEOUT: Final = ProblemError(408, "late", "the request did not arrive completely in time; send it in one go")
+REQUEST_TIMEOUT: Final = ProblemError(
+    408, "request_timeout", "the request did not arrive completely in time; send it in one go"
+)

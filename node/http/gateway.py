@@ -8,6 +8,7 @@ Invariants:
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
+from functools import partial
 from typing import Final, TypeVar
 
 from quorate.consensus.admin.backup import BackupStream
@@ -79,7 +80,7 @@ class PeerGateway:
         remaining = dict.fromkeys(range(len(commands)))
         done: asyncio.Future[None] = self._loop.create_future()
 
-        def complete(position: int, outcome: Outcome) -> None:
+        def complete(position: int, outcome: Outcome, _index: int = 0) -> None:
             if position in remaining:
                 del remaining[position]
                 on_outcome(position, outcome)
@@ -89,9 +90,7 @@ class PeerGateway:
         deadline = self._peer.now() + timeout_s
         try:
             for position, command in enumerate(commands):
-                self._peer.propose(
-                    command, deadline, lambda outcome, _index, position=position: complete(position, outcome)
-                )  # type: ignore[misc]  # mypy cannot infer a lambda with a default
+                self._peer.propose(command, deadline, partial(complete, position))
             if remaining:
                 self._wake()
                 await self._await_or_default(done, timeout_s, None)

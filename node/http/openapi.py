@@ -1,173 +1,179 @@
-"""`/openapi.json`: the description of what is accepted, written from the types that accept it."""
+"""`/openapi.json`: the OpenAPI document, generated from the declarations in `quorate.api`."""
 
+import inspect
+import re
 from functools import lru_cache
-from typing import Any, Final
+from typing import Any, Final, get_args
 
 import msgspec
+from aiohttp import web
 
-from quorate.node.admission.errors import ProblemInfo
-from quorate.node.http.cluster import event_info, events, health
-from quorate.node.http.route import Route
-from quorate.node.http.router import ROUTES
-from quorate.node.http.tasks import ndjson, search
-from quorate.node.wire import bulk_model
-from quorate.node.wire.model import MAX_WAIT_S
-from quorate.node.wire.names import HandlerName, Identifier
+from quorate.api import cluster as api
+from quorate.api.endpoint import JSON, NDJSON, Endpoint
+from quorate.api.reconciliation import ReconciliationPhase
+from quorate.api.tasks import AcceptedLineInfo, RejectedLineInfo
+from quorate.api.types import DEFAULT_PAGE_SIZE, MAX_PAGE_SIZE, MAX_WAIT_S, HandlerName, Identifier, ProblemInfo
+from quorate.consensus.fsm.records.conflicts import Phase
+from quorate.node.http.request import HttpRequest
+from quorate.node.http.response import PROBLEM_JSON
+from quorate.node.http.route import ROUTES, route
+from quorate.node.http.service import HttpService
 from quorate.scheduling.model.task import State
 
 VERSION: Final = "3.1.0"
 REF: Final = "#/components/schemas/{name}"
-
 _QUERY: Final[dict[str, dict[str, Any]]] = {
     "namespace": msgspec.json.schema(Identifier),
     "queue": msgspec.json.schema(Identifier),
     "handler": msgspec.json.schema(HandlerName),
     "state": {"type": "string", "enum": list(State)},
-    "peer": {"type": "string", "description": "id of a peer"},
-    "reconciliation": {"type": "string", "description": "id of one"},
-    "task": {"type": "string", "description": "id of a task"},
-    "phase": {
-        "type": "string",
-        "enum": ["telling", "open", "settled", "waiting", "merging", "compensating", "needs_intervention"],
-    },
-    "label": {"type": "string", "description": "name=value, or several with commas: all must be there"},
-    "group": {"type": "string", "description": "id of a group"},
-    "schedule": {"type": "string", "description": "namespace/name of a recurring task"},
-    "reason": {"type": "string", "description": "why it stays where it is, e.g. quota"},
-    "error": {"type": "string", "description": "type of the last error"},
+    "peer": {"type": "string", "description": "Peer ID."},
+    "reconciliation": {"type": "string", "description": "Reconciliation ID."},
+    "task": {"type": "string", "description": "Task ID."},
+    "phase": {"type": "string", "enum": sorted({*get_args(ReconciliationPhase), *get_args(Phase)})},
+    "label": {"type": "string", "description": "Required labels, as comma-separated name=value pairs."},
+    "group": {"type": "string", "description": "Group ID."},
+    "schedule": {"type": "string", "description": "Schedule, as namespace/name."},
+    "reason": {"type": "string", "description": "Reason for the task's state, such as quota."},
+    "error": {"type": "string", "description": "Type of the task's latest error."},
     "submitted_before": {"type": "string", "format": "date-time"},
     "submitted_after": {"type": "string", "format": "date-time"},
     "ended_before": {"type": "string", "format": "date-time"},
     "ended_after": {"type": "string", "format": "date-time"},
     "format": {"type": "string", "enum": ["json", "mermaid"], "default": "json"},
-    "n": {"type": "integer", "minimum": 1, "description": "how many occasions"},
-    "kind": {"type": "string", "description": "what is paused: cluster, namespace, queue, handler or peer"},
-    "name": {"type": "string", "description": "its name; a queue as namespace/queue"},
+    "n": {"type": "integer", "minimum": 1, "description": "Number of occurrences."},
+    "kind": {"type": "string", "description": "Target of the pause: cluster, namespace, queue, handler or peer."},
+    "name": {"type": "string", "description": "Name of the target. A queue is written as namespace/queue."},
     "primitive": {
         "type": "string",
-        "description": "watch `lock`, `election`, `value` ... instead of tasks",
+        "description": "Watch this kind of object instead of tasks, such as `lock`, `election` or `value`.",
     },
     "accept": {
         "type": "string",
         "enum": ["cluster", "local"],
         "default": "cluster",
-        "description": "local: without a majority this peer keeps it for the cluster, and answers 202",
+        "description": "With `local`, a peer without quorum stores the tasks in its outbox and responds with 202.",
     },
-    "ttl": {"type": "number", "minimum": 0, "description": "seconds after which it goes by itself; 0: never"},
-    "session": {"type": "string", "description": "id of the session with whose end it goes"},
-    "older": {"type": "integer", "minimum": 0, "description": "how many older contents are kept; for GET: show them"},
-    "limit": {"type": "integer", "minimum": 1, "maximum": search.MAX_PAGE_SIZE, "default": search.DEFAULT_PAGE_SIZE},
-    "prefix": {"type": "string", "description": "of the keys or names"},
-    "cursor": {"type": "string", "description": "from the page before"},
+    "ttl": {"type": "number", "minimum": 0, "description": "Seconds until the key expires. 0 means never."},
+    "session": {"type": "string", "description": "Delete the key when this session ends."},
+    "previous": {"type": "string", "description": "If present, include the retained earlier values."},
+    "keep_versions": {"type": "integer", "minimum": 0, "description": "Number of earlier values to retain."},
+    "limit": {"type": "integer", "minimum": 1, "maximum": MAX_PAGE_SIZE, "default": DEFAULT_PAGE_SIZE},
+    "prefix": {"type": "string", "description": "Return only keys or names with this prefix."},
+    "cursor": {"type": "string", "description": "Cursor returned with the previous page."},
     "consistency": {"type": "string", "enum": ["linearizable", "stale"], "default": "linearizable"},
-    "wait": {"type": "number", "minimum": 0, "maximum": MAX_WAIT_S, "description": "seconds to wait for the end"},
-    "after": {"type": "string", "pattern": r"^\d+\.\d+$", "description": "id of the last event seen"},
-    "verbose": {"type": "string", "description": "one line per check; needs no value"},
-    "exclude": {"type": "string", "description": "name of a check that does not count"},
+    "wait": {"type": "number", "minimum": 0, "maximum": MAX_WAIT_S, "description": "Seconds to wait for completion."},
+    "after": {"type": "string", "pattern": r"^\d+\.\d+$", "description": "Resume after this event ID."},
+    "verbose": {"type": "string", "description": "If present, list every check."},
+    "exclude": {"type": "string", "description": "Name of a check to ignore."},
 }
 _HEADERS: Final[dict[str, dict[str, Any]]] = {
-    "If-Match": {"type": "string", "description": "only if it has this version, as its entity tag"},
-    "If-None-Match": {"type": "string", "enum": ["*"], "description": "only if it is not there"},
+    "If-Match": {"type": "string", "description": "Apply the change only if the current version has this ETag."},
+    "If-None-Match": {
+        "type": "string",
+        "enum": ["*"],
+        "description": "Apply the change only if the resource does not exist.",
+    },
     "Idempotency-Key": {
         "type": "string",
         "maxLength": 200,
-        "description": "the same key gives the first answer; task n of many is keyed <key>/n",
+        "description": "Repeating a key returns the first response. Task n of a batch gets the key `<key>/n`.",
     },
-    "Prefer": {"type": "string", "description": "wait=30 waits for the end (RFC 7240)"},
-    "Quorate-Timeout": {"type": "number", "description": "seconds this request has; default 10, plus what it waits"},
-    "traceparent": {"type": "string", "description": "W3C trace context"},
-    "Last-Event-ID": {"type": "string", "pattern": r"^\d+\.\d+$", "description": "go on after this event"},
+    "Prefer": {"type": "string", "description": "`wait=30` waits up to 30 seconds for completion (RFC 7240)."},
+    "Quorate-Timeout": {"type": "number", "description": "Request timeout in seconds. Defaults to 10 plus any wait."},
+    "traceparent": {"type": "string", "description": "W3C trace context."},
+    "Last-Event-ID": {"type": "string", "pattern": r"^\d+\.\d+$", "description": "Resume after this event ID."},
 }
+
+_ATTRIBUTE: Final = re.compile(r"^    (\w+): (.*(?:\n        .*)*)", re.MULTILINE)
+
+
+@route(api.OPENAPI)
+async def get_openapi(service: HttpService, _request: HttpRequest) -> web.StreamResponse:
+    return service.responses.json(build_document(service.peer.cluster))
 
 
 @lru_cache(maxsize=4)
 def build_document(cluster: str) -> bytes:
-    types = sorted({kind for route in ROUTES for kind in _types(route)} | _FURTHER, key=lambda kind: kind.__name__)
-    _, schemas = msgspec.json.schema_components(types, ref_template=REF)
+    """Return the OpenAPI document of the named cluster as JSON."""
+    types: set[type] = {ProblemInfo, AcceptedLineInfo, RejectedLineInfo}
     paths: dict[str, dict[str, Any]] = {}
-    for route in ROUTES:
-        paths.setdefault(route.path, {})[route.method.lower()] = _operation(route)
-    told = {
+    for endpoint in sorted((entry.endpoint for entry in ROUTES), key=lambda endpoint: endpoint.path):
+        types.update(endpoint.requests, _response_types(endpoint))
+        paths.setdefault(endpoint.path, {})[endpoint.method.lower()] = _operation(endpoint)
+    _, schemas = msgspec.json.schema_components(sorted(types, key=lambda kind: kind.__name__), ref_template=REF)
+    for schema in schemas.values():
+        _describe_properties(schema)
+    document = {
         "openapi": VERSION,
         "info": {
             "title": f"Quorate cluster {cluster}",
             "version": "1",
-            "description": "Every peer serves all of it. Problems are RFC 9457 and say whether it was surely not done.",
+            "description": "Every peer serves the whole API. Errors follow RFC 9457, and their `outcome` field states "
+            "whether the request was rejected or may have been applied.",
         },
         "paths": paths,
         "components": {"schemas": schemas, "securitySchemes": {"token": {"type": "http", "scheme": "bearer"}}},
         "security": [{}, {"token": []}],
     }
-    return msgspec.json.encode(told)
+    return msgspec.json.encode(document)
 
 
-_FURTHER: Final[set[type[msgspec.Struct]]] = {
-    ProblemInfo,
-    ndjson.AcceptedLineInfo,
-    bulk_model.BulkTrailerInfo,
-    bulk_model.BulkPreviewInfo,
-    ndjson.RejectedLineInfo,
-    event_info.PeerSessionEventInfo,
-    event_info.PeerFailureEventInfo,
-    event_info.GroupEventInfo,
-    event_info.OccurrenceEventInfo,
-    event_info.RolloutEventInfo,
-    event_info.ClientSessionEventInfo,
-    event_info.LockEventInfo,
-    event_info.BarrierEventInfo,
-    event_info.KeyValueEventInfo,
-    events.GapInfo,
-    health.MemberInfo,
-}
+def _describe_properties(schema: dict[str, Any]) -> None:
+    """Move the `Attributes` section of a struct's docstring to the descriptions of its properties."""
+    schema["description"], _, attributes = inspect.cleandoc(schema.get("description", "")).partition(
+        "\n\nAttributes:\n"
+    )
+    for name, text in _ATTRIBUTE.findall(attributes):
+        properties = schema["properties"]
+        renamed = name == "kind" and name not in properties
+        properties["type" if renamed else name]["description"] = " ".join(text.split())
 
 
-def _types(route: Route) -> set[type[msgspec.Struct]]:
-    return set(route.asks) | ({route.tells} if route.tells else set())
+def _response_types(endpoint: Endpoint[Any]) -> tuple[type, ...]:
+    return () if endpoint.response is bytes else (endpoint.response, *endpoint.other_responses)
 
 
-def _ref(kind: type[msgspec.Struct]) -> dict[str, str]:
-    return {"$ref": REF.format(name=kind.__name__)}
+def _media_type(*types: type) -> dict[str, Any]:
+    refs = [{"$ref": REF.format(name=kind.__name__)} for kind in types]
+    if len(refs) > 1:
+        return {"schema": {"anyOf": refs}}
+    return {"schema": refs[0] if refs else {}}
 
 
-def _operation(route: Route) -> dict[str, Any]:
-    parameters: list[dict[str, Any]] = [{"name": name, "in": "query", "schema": _QUERY[name]} for name in route.query]
-    parameters += [{"name": name, "in": "header", "schema": _HEADERS[name]} for name in route.headers]
-    if "{" in route.path:
-        name = route.path.partition("{")[2].partition("}")[0]
+def _operation(endpoint: Endpoint[Any]) -> dict[str, Any]:
+    parameters: list[dict[str, Any]] = [
+        {"name": name, "in": "query", "schema": _QUERY[name]} for name in endpoint.query
+    ]
+    parameters += [{"name": name, "in": "header", "schema": _HEADERS[name]} for name in endpoint.headers]
+    if "{" in endpoint.path:
+        name = endpoint.path.partition("{")[2].partition("}")[0]
         parameters.append({"name": name, "in": "path", "required": True, "schema": {"type": "string"}})
     operation: dict[str, Any] = {
-        "operationId": route.name,
-        "summary": route.summary,
+        "operationId": endpoint.name,
+        "summary": endpoint.summary,
         "parameters": parameters,
-        "responses": _responses(route),
+        "responses": _responses(endpoint),
     }
-    if route.asks:
-        operation["requestBody"] = _request_body(route)
+    if endpoint.requests:
+        content = {JSON: _media_type(*endpoint.requests)}
+        if endpoint.accepts_stream:
+            content[NDJSON] = _media_type(endpoint.requests[0])
+        operation["requestBody"] = {"required": endpoint.body_required, "content": content}
     return operation
 
 
-def _request_body(route: Route) -> dict[str, Any]:
-    schemas = [_ref(kind) for kind in route.asks]
-    content = {"application/json": {"schema": schemas[0] if len(schemas) == 1 else {"oneOf": schemas}}}
-    if route.streams_in:
-        content["application/x-ndjson"] = {"schema": schemas[0]}
-    return {"required": route.body_required, "content": content}
-
-
-def _responses(route: Route) -> dict[str, Any]:
-    problem = {"description": "a problem", "content": {"application/problem+json": {"schema": _ref(ProblemInfo)}}}
-    if route.handler is None:
-        return {"501": {**problem, "description": "not built yet"}}
-    done: dict[str, Any] = {"description": "done"}
-    if route.tells is not None:
-        done["content"] = {route.kind: {"schema": _ref(route.tells)}}
-    elif route.method != "HEAD":
-        done["content"] = {route.kind: {"schema": {}}}
-    responses: dict[str, Any] = {str(route.status): done, "default": problem}
-    if route.streams_in:
-        lines = {"oneOf": [_ref(ndjson.AcceptedLineInfo), _ref(ndjson.RejectedLineInfo)]}
+def _responses(endpoint: Endpoint[Any]) -> dict[str, Any]:
+    success: dict[str, Any] = {"description": "Success"}
+    if endpoint.method != "HEAD":
+        success["content"] = {endpoint.content_type: _media_type(*_response_types(endpoint))}
+    responses = {
+        str(endpoint.status): success,
+        "default": {"description": "Error", "content": {PROBLEM_JSON: _media_type(ProblemInfo)}},
+    }
+    if endpoint.accepts_stream:
         responses["200"] = {
-            "description": "one line per task of a stream",
-            "content": {"application/x-ndjson": {"schema": lines}},
+            "description": "One result for each line of an NDJSON request",
+            "content": {NDJSON: _media_type(AcceptedLineInfo, RejectedLineInfo)},
         }
     return responses

@@ -3,6 +3,7 @@
 import asyncio
 import math
 import re
+from collections.abc import Sequence
 from typing import Final, NamedTuple, cast
 from urllib.parse import parse_qsl, unquote_to_bytes
 
@@ -10,13 +11,13 @@ import msgspec
 from aiohttp import web
 from aiohttp.web_request import BaseRequest
 
+from quorate.api.endpoint import Permission
+from quorate.api.types import MAX_WAIT_S, PATTERN_END
 from quorate.consensus.protocol.commands import Command, IdempotentCommand
 from quorate.node.admission.errors import ProblemError, invalid_field, too_large
 from quorate.node.http.connection import HttpConnection
 from quorate.node.http.settings import HttpSettings
-from quorate.node.security.authorization import Permission, Permissions
-from quorate.node.wire.model import MAX_WAIT_S
-from quorate.node.wire.names import PATTERN_END
+from quorate.node.security.authorization import Permissions
 from quorate.scheduling.model.task import TaskId
 
 MIN_TIMEOUT_S: Final = 0.01
@@ -50,7 +51,7 @@ class HttpRequest:
 
     __slots__ = (
         "_limits",
-        "_query",
+        "_query_string",
         "_settings",
         "_started",
         "applied_preference",
@@ -59,6 +60,7 @@ class HttpRequest:
         "permission",
         "permissions",
         "principal",
+        "query",
         "raw",
         "raw_path_param",
     )
@@ -74,7 +76,8 @@ class HttpRequest:
         self.permission = caller.permission
         self.connection = cast(HttpConnection, raw.protocol)
         self.applied_preference = ""
-        self._query = query
+        self.query: dict[str, str] = {}
+        self._query_string = query
         self._settings = settings
         self._limits = settings.limits
         self._started = now
@@ -95,12 +98,14 @@ class HttpRequest:
         if denial:
             raise ProblemError(403, "forbidden", denial, field=field)
 
-    def query(self, *allowed: str) -> dict[str, str]:
+    def parse_query(self, allowed: Sequence[str]) -> dict[str, str]:
         """Parse the query string, rejecting unknown, duplicate and non-UTF-8 parameters."""
-        if not self._query:
+        if not self._query_string:
             return {}
         try:
-            pairs = parse_qsl(self._query, keep_blank_values=True, errors="strict", max_num_fields=MAX_QUERY_FIELDS)
+            pairs = parse_qsl(
+                self._query_string, keep_blank_values=True, errors="strict", max_num_fields=MAX_QUERY_FIELDS
+            )
         except ValueError:
             raise ProblemError(
                 400,
@@ -280,7 +285,7 @@ def _body_too_large(limit: int) -> ProblemError:
 
 
 def _body_timeout(limit_s: float) -> ProblemError:
-    return ProblemError(408, "late", f"the body did not come within {limit_s:g} s; send it in one go")
+    return ProblemError(408, "request_timeout", f"the body did not come within {limit_s:g} s; send it in one go")
 
 
 def _percent_decode(raw_path_param: str) -> str:

@@ -5,12 +5,11 @@ from typing import Final
 
 from aiohttp import web
 
+from quorate.api.endpoint import JSON
 from quorate.node.admission.errors import ProblemError
-from quorate.node.http.tasks.task_info import encode
+from quorate.node.http.serialization import encode
 
-JSON: Final = "application/json"
 PROBLEM_JSON: Final = "application/problem+json"
-NDJSON: Final = "application/x-ndjson"
 TEXT: Final = "text/plain; charset=utf-8"
 
 ISLAND_HEADER: Final = "Quorate-Island"

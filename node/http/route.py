@@ -1,49 +1,46 @@
-"""One call of the HTTP interface, as a value."""
+"""Decorators that bind handler functions to the endpoints declared in `quorate.api`."""
 
-from collections.abc import Awaitable, Callable
-from typing import Final, NamedTuple
+from collections.abc import Awaitable, Callable, Mapping
+from functools import partial
+from typing import Any, Final, NamedTuple, TypeVar
 
-import msgspec
 from aiohttp import web
 
+from quorate.api.endpoint import Endpoint
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.service import HttpService
-from quorate.node.security.authorization import Permission
 
+KindT = TypeVar("KindT", bound=str)
 RouteHandler = Callable[[HttpService, HttpRequest], Awaitable[web.StreamResponse]]
-
-CONSISTENCY: Final = ("consistency",)
-WAIT: Final = ("Quorate-Timeout", "Prefer")
-TIMEOUT: Final = ("Quorate-Timeout",)
+KindHandler = Callable[[KindT, HttpService, HttpRequest], Awaitable[web.StreamResponse]]
 
 
 class Route(NamedTuple):
-    """`name` is the operation's name in metrics and OpenAPI. `path` has at most one open part, in braces."""
+    """An endpoint and the function that handles it."""
 
-    method: str
-    path: str
-    name: str
-    summary: str
-    handler: RouteHandler | None = None
-    asks: tuple[type[msgspec.Struct], ...] = ()
-    tells: type[msgspec.Struct] | None = None
-    status: int = 200
-    kind: str = "application/json"
-    query: tuple[str, ...] = ()
-    headers: tuple[str, ...] = ()
-    streams_in: bool = False
-    """Also takes its first type as a stream, one per line."""
-    body_required: bool = False
-    open_to_strangers: bool = False
-    """Answers without login: it tells nothing but yes or no."""
-    for_everybody: bool = False
-    """Who has logged in, with whatever rights."""
-    needs: Permission | None = None
-    """The right to it; None: `read` for what only looks, else `operate`."""
-    bounded: bool = False
-    """It looks itself that nobody reaches beyond his namespaces (`Call.permit`). Where it does not, those whose
-    namespaces are bounded are refused."""
+    endpoint: Endpoint[Any]
+    handler: RouteHandler
 
-    @property
-    def verb(self) -> Permission:
-        return self.needs or ("read" if self.method in ("GET", "HEAD") else "operate")
+
+ROUTES: Final[list[Route]] = []
+"""All registered routes. `router` imports the handler modules that fill this list."""
+
+
+def route(endpoint: Endpoint[Any]) -> Callable[[RouteHandler], RouteHandler]:
+    """Register the decorated function as the handler of `endpoint`."""
+
+    def register(handler: RouteHandler) -> RouteHandler:
+        ROUTES.append(Route(endpoint, handler))
+        return handler
+
+    return register
+
+
+def route_kinds(endpoints: Mapping[KindT, Endpoint[Any]]) -> Callable[[KindHandler[KindT]], KindHandler[KindT]]:
+    """Register one handler for several kinds of primitive. It receives the kind as its first argument."""
+
+    def register(handler: KindHandler[KindT]) -> KindHandler[KindT]:
+        ROUTES.extend(Route(endpoint, partial(handler, kind)) for kind, endpoint in endpoints.items())
+        return handler
+
+    return register

@@ -9,13 +9,14 @@ Invariants:
 import asyncio
 import ssl
 from collections.abc import Callable, Mapping
-from typing import Final, cast
+from typing import Any, Final, cast
 
 import structlog
 from aiohttp import web
 from aiohttp.web_request import BaseRequest
 from prometheus_client import CollectorRegistry
 
+from quorate.api.endpoint import Endpoint
 from quorate.consensus.peer import Peer
 from quorate.consensus.status import ReadinessCheck
 from quorate.node.admission.errors import ProblemError
@@ -141,14 +142,14 @@ class HttpServer:
             connection.check_head(raw.raw_headers)
             routes, path_param, query = self._match_path(raw)
             route = self._match_method(routes, raw.method)
-            name = route.name
+            name = route.endpoint.name
             response = await self._dispatch(route, raw, path_param, query, started)
         except ProblemError as problem:
             response = self._service.responses.problem(problem)
         except (asyncio.CancelledError, ConnectionError):
             raise
         except Exception:  # A bug in one handler must not stop the peer.
-            log.exception("http.internal_error", call=name)
+            log.exception("http.internal_error", operation=name)
             response = self._service.responses.problem(INTERNAL_ERROR)
         self._request_metrics.observe(name, response.status, self._loop.time() - started)
         self._limiter.mark_idle(connection.slot)
@@ -172,7 +173,9 @@ class HttpServer:
         route = routes.get(method)
         if route is None:
             allowed = ", ".join(sorted(routes))
-            raise ProblemError(405, "method", f"got {method[:20]}, expected {allowed}", headers={"Allow": allowed})
+            raise ProblemError(
+                405, "method_not_allowed", f"got {method[:20]}, expected {allowed}", headers={"Allow": allowed}
+            )
         return route
 
     async def _dispatch(
@@ -181,13 +184,9 @@ class HttpServer:
         connection = cast(HttpConnection, raw.protocol)
         self._authenticator.check_origin(raw.headers)
         principal = ANONYMOUS
-        if not route.open_to_strangers or "verbose" in query:
+        if not route.endpoint.public or "verbose" in query:
             principal = self._authenticator.authenticate(raw.headers, connection)
-        caller = self._authorize(route, principal)
-        if route.handler is None:
-            raise ProblemError(
-                501, "not_built", f"{route.method} {route.path} ({route.summary.lower()}) is not built yet"
-            )
+        caller = self._authorize(route.endpoint, principal)
         if self._in_flight >= self._settings.limits.requests:
             raise ProblemError(
                 429, "too_many", "this peer works on as many requests as it may; ask again shortly", retry_after_s=1
@@ -197,6 +196,7 @@ class HttpServer:
         request, status = HttpRequest(raw, path_param, query, caller, self._settings, now), INTERNAL_ERROR.status
         self._in_flight += 1
         try:
+            request.query = request.parse_query(route.endpoint.query)
             response = await route.handler(self._service, request)
             status = response.status
             return response
@@ -205,21 +205,21 @@ class HttpServer:
             raise
         finally:
             self._in_flight -= 1
-            audit.record(route, principal, request.path_param, status)
+            audit.record(route.endpoint, principal, request.path_param, status)
 
-    def _authorize(self, route: Route, principal: str) -> Caller:
+    def _authorize(self, endpoint: Endpoint[Any], principal: str) -> Caller:
         """Look up the principal's permissions. Raise `ProblemError` (403) if they do not cover the endpoint."""
         principals = self._settings.principals
-        if not principals or route.open_to_strangers or route.for_everybody:
-            return Caller(principal, UNRESTRICTED, route.verb)
+        if not principals or endpoint.permission is None:
+            return Caller(principal, UNRESTRICTED, "read")
         permissions = permissions_for(principals, principal)
-        denial = permissions.denial_reason(principal, route.verb)
-        if not denial and permissions.is_namespace_scoped and not route.bounded:
+        denial = permissions.denial_reason(principal, endpoint.permission)
+        if not denial and permissions.is_namespace_scoped and not endpoint.namespaced:
             denial = f"principal {principal!r} is bounded to namespaces, and this call reaches beyond them"
         if denial:
-            audit.record(route, principal, "", 403)
+            audit.record(endpoint, principal, "", 403)
             raise ProblemError(403, "forbidden", denial, field="principal")
-        return Caller(principal, permissions, route.verb)
+        return Caller(principal, permissions, endpoint.permission)
 
 
 INTERNAL_ERROR: Final = ProblemError(

@@ -2,7 +2,6 @@
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from typing import Final
 
 import msgspec
 from aiohttp import web
@@ -16,13 +15,11 @@ from quorate.node.http.gateway import GroupWaiters, PeerGateway, ShutdownSignal,
 from quorate.node.http.ports import HistoryList
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.response import ResponseBuilder
+from quorate.node.http.serialization import encode
 from quorate.node.http.settings import HttpSettings
-from quorate.node.http.tasks.task_info import encode, render_task
+from quorate.node.http.tasks.task_info import render_task
 from quorate.scheduling.model.declaration import Declaration
 from quorate.scheduling.model.task import Retry, Task, TaskId
-
-STALE: Final = "stale"
-CONSISTENCIES: Final = ("linearizable", STALE)
 
 
 @dataclass(slots=True)

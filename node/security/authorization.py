@@ -7,14 +7,12 @@ Invariants:
 """
 
 from collections.abc import Mapping
-from typing import Literal, get_args
+from typing import get_args
 
 import msgspec
 
-Permission = Literal["submit", "read", "operate", "admin"]
-"""`submit` creates tasks and writes keys, `read` allows queries, `operate` changes existing tasks (cancel, retry,
-pause), and `admin` manages the cluster.
-"""
+from quorate.api.endpoint import Permission
+
 PERMISSIONS: frozenset[Permission] = frozenset(get_args(Permission))
 WILDCARD_PRINCIPAL = "*"
 

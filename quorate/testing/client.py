@@ -11,6 +11,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from quorate.api.tasks import TaskRequest
 from quorate.client.protocol.failover import PEER_TIMEOUT_S, TRANSIENT_STATUSES
 from quorate.client.protocol.responses import TaskInfo, read_task
 from quorate.client.protocol.tasks import encode_tasks
@@ -30,13 +31,12 @@ from quorate.errors import (
 from quorate.netsim.world.world import World
 from quorate.node.admission.decode import decode
 from quorate.node.admission.defaults import TaskDefaults
-from quorate.node.admission.errors import ProblemError, invalid_field, problem_from_outcome
+from quorate.node.admission.errors import ProblemError, invalid_field, problem_from_outcome, unknown_handler_message
 from quorate.node.admission.tasks import SubmissionContext, admit_batch, admit_task
 from quorate.node.handlers.effects import DEFAULT_STAGING
 from quorate.node.handlers.registry import HandlerRegistry
-from quorate.node.http.tasks.task_info import encode, render_task
-from quorate.node.http.tasks.validation import unknown_handler_message
-from quorate.node.wire.model import TaskRequest
+from quorate.node.http.serialization import encode
+from quorate.node.http.tasks.task_info import render_task
 from quorate.scheduling.model.task import TERMINAL_STATES, NewTask, Task, TaskId
 
 TIMEOUT_S = 30.0

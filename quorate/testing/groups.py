@@ -6,6 +6,7 @@ from typing import Any, TypeVar, Unpack
 
 import msgspec
 
+from quorate.api.groups import GroupRequest
 from quorate.client.protocol.groups import (
     GroupInfo,
     GroupOptions,
@@ -24,8 +25,7 @@ from quorate.node.admission import groups
 from quorate.node.admission.decode import decode
 from quorate.node.admission.errors import ProblemError, invalid_field
 from quorate.node.http.resources.group_info import render_group, render_member
-from quorate.node.http.tasks.task_info import encode
-from quorate.node.wire.group_model import GroupRequest
+from quorate.node.http.serialization import encode
 from quorate.scheduling.model.task import TaskId
 from quorate.testing.client import FixtureClient, Reply, as_error, submission_context
 from quorate.testing.handle import DEFAULT_TIMEOUT_S

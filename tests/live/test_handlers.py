@@ -100,7 +100,7 @@ def test_task_waits_for_the_only_peer_with_its_handler(peers: LiveCluster) -> No
     assert (info["state"], info["reason"]) == ("ready", "no_suitable_peer")
     status, explanation = peers.request("c", "GET", f"/v1/tasks/{task}/why")
     assert status == 200
-    assert "mine.special" in explanation["why"]
+    assert "mine.special" in explanation["explanation"]
     peers.start("b", env={"ONLY_HERE": "again"})
     info = peers.wait_for_task("c", task, within_s=60.0)
     assert (info["peer"], info["result"]) == ("b", "again")

@@ -170,7 +170,7 @@ def assert_sagas_balanced(cluster: LiveCluster) -> None:
 
 def assert_one_task_per_occurrence(cluster: LiveCluster, peer: str) -> None:
     ticks = cluster.wait_for_tasks(peer, sorted({effect["task"] for effect in effects(cluster, "tick")}))
-    occurrences = Counter(response["occasion"] for response in ticks.values())
+    occurrences = Counter(response["occurrence"] for response in ticks.values())
     assert len(occurrences) >= 5
     assert set(occurrences.values()) == {1}, "an occasion has two tasks"
 

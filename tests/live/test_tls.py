@@ -150,7 +150,7 @@ def test_raft_port_requires_matching_peer_certificate(secured: TlsCluster) -> No
     assert not completes_handshake(secured, secured.context("c"), peer="b")
     assert not completes_handshake(secured, context(secured.directory, None, ca))
     eventually(lambda: "wrong_certificate" in secured.log("a"), 5.0, "it is told in the log")
-    assert secured.view("a")["partitions"] == []
+    assert secured.view("a")["unreachable"] == []
 
 
 def test_certificate_rotation_needs_no_restart_or_election(secured: TlsCluster) -> None:

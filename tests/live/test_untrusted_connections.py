@@ -56,7 +56,7 @@ def test_raft_port_closes_invalid_handshake_without_reply(shared: LiveCluster, w
     assert is_closed_silently(shared, {**GARBAGE, **INVALID_HELLOS}[what])
     after = shared.view("a")
     assert (after["leader"], after["term"]) == (before["leader"], before["term"])
-    assert after["partitions"] == []
+    assert after["unreachable"] == []
 
 
 def test_non_member_receives_rejection_reason(shared: LiveCluster) -> None:
@@ -175,4 +175,4 @@ def test_connection_flood_does_not_affect_clients_or_leadership(shared: LiveClus
     assert during[50] < 5 * before[50] + 0.05
     assert during[98] < 10 * before[98] + 0.25
     assert shared.view("a")["term"] == term
-    assert shared.view("a")["partitions"] == []
+    assert shared.view("a")["unreachable"] == []

@@ -11,7 +11,8 @@ from quorate.consensus.fsm.records.core import PeerSession
 from quorate.consensus.fsm.records.namespaces import NamespaceRecord
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.protocol.commands import Applied, Done, Refused, reject
-from quorate.consensus.protocol.commands.namespaces import MAX_NAMESPACES, MAX_QUEUE_WEIGHTS, SetNamespace
+from quorate.consensus.protocol.commands.namespaces import MAX_NAMESPACES, SetNamespace
+from quorate.scheduling.model.limits import MAX_QUEUE_WEIGHTS
 from quorate.scheduling.model.task import NewTask, Task
 
 TOKEN = 1_000

@@ -1,22 +1,18 @@
 """Commands for client sessions, locks, semaphores, elections and group membership."""
 
-from typing import Annotated, Literal
+from typing import Annotated
 
 import msgspec
 
+from quorate.scheduling.model.limits import MAX_LOCK_NAMES, MAX_TTL_MS, MIN_TTL_MS, PrimitiveKind
 from quorate.scheduling.model.task import Count, Ms, Priority
 
-MIN_TTL_MS = 1_000
-MAX_TTL_MS = 24 * 3600 * 1000
-MAX_NAMES = 16
-"""The maximum number of locks that one request can acquire together."""
 DATA_BYTES_MAX = 4_096
 EXCLUSIVE = 0
 """The share that requests exclusive access."""
 UNLIMITED = 1 << 40
 """The share limit of a read lock, which is high enough never to be reached."""
 
-PrimitiveKind = Literal["lock", "semaphore", "election", "membership", "ring"]
 MEMBERS_MAX = 1_000
 """The maximum size of a membership group. Watchers receive the whole member list."""
 SessionId = Annotated[str, msgspec.Meta(pattern=r"^[A-Za-z0-9_-]{1,64}$")]
@@ -64,7 +60,7 @@ class Acquire(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_field
 
     kind: PrimitiveKind
     namespace: Text
-    names: Annotated[tuple[Name, ...], msgspec.Meta(min_length=1, max_length=MAX_NAMES)]
+    names: Annotated[tuple[Name, ...], msgspec.Meta(min_length=1, max_length=MAX_LOCK_NAMES)]
     lease: LeaseId
     owner: Owner
     key: Key
@@ -103,7 +99,7 @@ class Withdraw(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fiel
 
     kind: PrimitiveKind
     namespace: Text
-    names: Annotated[tuple[Name, ...], msgspec.Meta(min_length=1, max_length=MAX_NAMES)]
+    names: Annotated[tuple[Name, ...], msgspec.Meta(min_length=1, max_length=MAX_LOCK_NAMES)]
     lease: LeaseId
     owner: Owner
     key: Annotated[str, msgspec.Meta(max_length=256)]

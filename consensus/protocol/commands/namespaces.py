@@ -4,10 +4,9 @@ from typing import Annotated, Literal
 
 import msgspec
 
+from quorate.scheduling.model.limits import MAX_WEIGHT
 from quorate.scheduling.model.task import Count, Ms, Priority, TaskId
 
-MAX_WEIGHT = 1_000
-MAX_QUEUE_WEIGHTS = 1_000
 MAX_NAMESPACES = 100_000
 MAX_PAUSES = 10_000
 

@@ -5,9 +5,8 @@ from typing import Annotated
 import msgspec
 
 from quorate.consensus.protocol.commands.coordination import Name, Text
+from quorate.scheduling.model.limits import MAX_RATE
 from quorate.scheduling.model.task import Ms
-
-MAX_RATE = 1_000_000
 
 
 class ReservePermits(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="reserve_permits"):

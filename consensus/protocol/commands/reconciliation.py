@@ -1,10 +1,11 @@
 """Commands that reconcile work done in a minority partition after the partition heals."""
 
-from typing import Annotated, Literal
+from typing import Annotated
 
 import msgspec
 
 from quorate.consensus.protocol.commands.tasks import FinishOp
+from quorate.scheduling.model.limits import ConflictResolution
 from quorate.scheduling.model.task import NewTask
 from quorate.scheduling.model.types import Count, HlcTimestamp, Ms, TaskId
 
@@ -62,10 +63,6 @@ class Reconcile(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fie
     last: bool
     """Whether this is the final upload of the episode."""
     lookup_index: Count = 0
-
-
-ConflictResolution = Literal["cluster", "island", "merge", "compensate"]
-"""Keep the cluster's result, keep the island's, merge both, or keep the cluster's and compensate the island's."""
 
 
 class ResolveConflict(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="resolve"):

@@ -5,14 +5,13 @@ from typing import Annotated, Literal
 import msgspec
 
 from quorate.scheduling.model.breaker import BreakerRule
+from quorate.scheduling.model.limits import MAX_ROLLOUT_TARGETS
 from quorate.scheduling.model.rollout import RolloutKind, Share
 
 MAX_ROLLOUTS = 100
-MAX_SCOPE_NAMES = 100
-"""The maximum number of namespaces, and of peers, in the scope of one rollout."""
 
 ShortText = Annotated[str, msgspec.Meta(max_length=128)]
-ScopeNames = Annotated[tuple[ShortText, ...], msgspec.Meta(max_length=MAX_SCOPE_NAMES)]
+ScopeNames = Annotated[tuple[ShortText, ...], msgspec.Meta(max_length=MAX_ROLLOUT_TARGETS)]
 
 
 class SetRollout(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="rollout"):

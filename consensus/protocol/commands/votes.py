@@ -6,17 +6,15 @@ import msgspec
 
 from quorate.consensus.protocol.commands.coordination import Data, Name, Text
 from quorate.scheduling.model.barrier import DEFAULT_RETENTION_MS, BarrierTimeoutMs, Party, RetentionMs
+from quorate.scheduling.model.limits import MAX_VOTER_WEIGHT, MAX_VOTERS
 from quorate.scheduling.policy.votes import Choice, VoteRule
-
-VOTERS_MAX = 1_000
-WEIGHT_MAX = 1_000_000
 
 
 class Voter(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):
     """A participant in a vote. If `may_veto` is set, its "no" rejects the proposal."""
 
     name: Party
-    weight: Annotated[int, msgspec.Meta(ge=1, le=WEIGHT_MAX)] = 1
+    weight: Annotated[int, msgspec.Meta(ge=1, le=MAX_VOTER_WEIGHT)] = 1
     may_veto: bool = False
 
 
@@ -27,9 +25,9 @@ class OpenVote(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fiel
     name: Name
     value: Data
     """The proposed value, as JSON."""
-    voters: Annotated[tuple[Voter, ...], msgspec.Meta(min_length=1, max_length=VOTERS_MAX)]
+    voters: Annotated[tuple[Voter, ...], msgspec.Meta(min_length=1, max_length=MAX_VOTERS)]
     rule: VoteRule
-    quorum: Annotated[int, msgspec.Meta(ge=0, le=VOTERS_MAX * WEIGHT_MAX)]
+    quorum: Annotated[int, msgspec.Meta(ge=0, le=MAX_VOTERS * MAX_VOTER_WEIGHT)]
     """The minimum weight that must be cast, including abstentions. 0 uses the rule's default."""
     timeout_ms: BarrierTimeoutMs
     """The time after which the vote is decided by the ballots cast so far."""

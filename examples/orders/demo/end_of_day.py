@@ -107,7 +107,7 @@ def _saga(group: dict[str, Any]) -> SagaRecord:
 
 
 def _report(task: dict[str, Any]) -> ReportTask:
-    return ReportTask(task["id"], _ms(task["occasion"]), task["state"])
+    return ReportTask(task["id"], _ms(task["occurrence"]), task["state"])
 
 
 def _record_id(result: Any) -> str:

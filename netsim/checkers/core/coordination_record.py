@@ -6,7 +6,7 @@ The records describe only the clients' view. They are append-only, except for op
 from collections.abc import Callable
 from typing import NamedTuple
 
-from quorate.consensus.protocol.commands.coordination import PrimitiveKind
+from quorate.scheduling.model.limits import PrimitiveKind
 
 PrimitiveKey = tuple[str, str, str]
 """The (kind, namespace, name) of a lock, semaphore or election."""

@@ -24,13 +24,13 @@ def outbox_entries_become_tasks(orders: OrderIndex) -> Findings:
         if entry is None:
             yield f"{where} is missing from the outbox"
         elif entry.state == "refused" and len(orders.attempted[key]) > 1:
-            yield None if entry.why.startswith("key_reused") else f"{where} was rejected: {entry.why}"
+            yield None if entry.reason.startswith("key_reused") else f"{where} was rejected: {entry.reason}"
         elif entry.state != "delivered":
-            yield f"{where} is still {entry.state} after all partitions were healed: {entry.why}"
+            yield f"{where} is still {entry.state} after all partitions were healed: {entry.reason}"
         else:
             task = orders.tasks.get(key)
-            is_there = task is not None and entry.became == [task.id]
-            yield None if is_there else f"{where} was committed as {entry.became}, but the cluster has {task}"
+            is_there = task is not None and entry.committed_ids == [task.id]
+            yield None if is_there else f"{where} was committed as {entry.committed_ids}, but the cluster has {task}"
 
 
 def one_order_per_key(orders: OrderIndex) -> Findings:

@@ -29,8 +29,8 @@ class ObservedOutboxEntry(msgspec.Struct, frozen=True):
 
     number: int
     state: str
-    became: list[str] = []
-    why: str = ""
+    committed_ids: list[str] = []
+    reason: str = ""
 
 
 class ObservedReconciliation(msgspec.Struct, frozen=True):
@@ -39,7 +39,7 @@ class ObservedReconciliation(msgspec.Struct, frozen=True):
     id: str
     peer: str
     phase: str
-    deeds: int
+    results: int
     conflicts: int
     seconds: dict[str, float | None]
 
@@ -117,9 +117,9 @@ async def wait_for_reconciliation(http: PeerHttpClient) -> ObservedPartitionStat
 async def _fetch_state(http: PeerHttpClient) -> ObservedPartitionState:
     entries, pending_uploads = {}, {}
     for peer in http.peers:
-        found = [item async for item in _paginate(http, peer, "/v1/outbox", "letters")]
+        found = [item async for item in _paginate(http, peer, "/v1/outbox", "entries")]
         entries[peer] = {entry.number: entry for entry in msgspec.convert(found, list[ObservedOutboxEntry])}
-        pending_uploads[peer] = int((await _fetch_page(http, peer, "/v1/reconciliations", ""))["untold"])
+        pending_uploads[peer] = int((await _fetch_page(http, peer, "/v1/reconciliations", ""))["pending_uploads"])
     first = http.peers[0]
     reconciliations = [item async for item in _paginate(http, first, "/v1/reconciliations", "reconciliations")]
     conflicts = [item async for item in _paginate(http, first, "/v1/conflicts", "conflicts")]

@@ -1,0 +1,1 @@
+"""HTTP handlers for operating and monitoring the cluster: health, membership, backup, metrics and events."""

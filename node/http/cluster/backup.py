@@ -8,17 +8,19 @@ import asyncio
 
 from aiohttp import web
 
+from quorate.api import cluster as api
 from quorate.consensus.admin.backup import BackupStream
 from quorate.node.admission.errors import ProblemError
 from quorate.node.http.request import HttpRequest
+from quorate.node.http.route import route
 from quorate.node.http.service import HttpService
 
 BACKUP_TIMEOUT_S = 300.0
 """The timeout is long because the whole state is written to disk before streaming starts."""
 
 
+@route(api.BACKUP)
 async def get_snapshot(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    request.query()
     if not service.peer.status().history_complete:
         detail = "this peer is still fetching history from another one; ask another, or later"
         raise ProblemError(503, "history_incomplete", detail, retry_after_s=5)

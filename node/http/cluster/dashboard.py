@@ -10,12 +10,14 @@ from typing import Final
 
 from aiohttp import web
 
+from quorate.api import cluster as api
 from quorate.consensus.fsm import LAST_SEQ, TaskFilter
 from quorate.consensus.status import MemberStatus, PeerStatus
 from quorate.node.http.ports import MachineView
 from quorate.node.http.request import HttpRequest
+from quorate.node.http.route import route
+from quorate.node.http.serialization import format_hlc
 from quorate.node.http.service import HttpService
-from quorate.node.http.tasks.task_info import format_hlc
 from quorate.scheduling.model.hlc import wall_ms_of
 from quorate.scheduling.model.task import State, Task
 
@@ -35,8 +37,8 @@ th, td { text-align: left; padding: .25rem .75rem .25rem 0; border-bottom: 1px s
 """
 
 
-async def get_ui(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    request.query()
+@route(api.DASHBOARD)
+async def get_ui(service: HttpService, _request: HttpRequest) -> web.StreamResponse:
     page = render_page(service.peer.status(), service.peer.machine)
     return service.responses.build(page.encode(), "text/html; charset=utf-8", headers=HEADERS)
 

@@ -5,6 +5,19 @@ from typing import Any, Final
 
 import msgspec
 
+from quorate.api.events import (
+    BarrierEventInfo,
+    BreakerEventInfo,
+    ClientSessionEventInfo,
+    GroupEventInfo,
+    KeyValueEventInfo,
+    LockEventInfo,
+    OccurrenceEventInfo,
+    PeerFailureEventInfo,
+    PeerSessionEventInfo,
+    RolloutEventInfo,
+    TaskEventInfo,
+)
 from quorate.consensus.protocol.events import (
     BarrierEvent,
     BreakerEvent,
@@ -19,118 +32,9 @@ from quorate.consensus.protocol.events import (
     TaskEvent,
     ValueEvent,
 )
-from quorate.node.http.tasks.task_info import encode, format_hlc, split_custom_event
-from quorate.scheduling.model.hlc import format_rfc3339
+from quorate.node.http.serialization import encode, format_hlc, format_time
+from quorate.node.http.tasks.task_info import split_custom_event
 from quorate.scheduling.model.lifecycle import EVENT_DESCRIPTIONS
-from quorate.scheduling.model.task import State
-
-
-class TaskEventInfo(msgspec.Struct, omit_defaults=True):
-    kind: str
-    task: str
-    namespace: str
-    queue: str
-    handler: str
-    state: State
-    at: str
-    attempt: int
-    fence: int
-    peer: str | None
-    detail: str
-    data: msgspec.Raw | None = None
-    meaning: str = ""
-
-
-class PeerSessionEventInfo(msgspec.Struct):
-    kind: str
-    peer: str
-    incarnation: int
-    at: str
-
-
-class PeerFailureEventInfo(msgspec.Struct):
-    kind: str
-    failure: int
-    peer: str
-    incarnation: int
-    at: str
-
-
-class GroupEventInfo(msgspec.Struct):
-    kind: str
-    group: str
-    namespace: str
-    name: str
-    phase: str
-    outcome: str | None
-    at: str
-
-
-class BreakerEventInfo(msgspec.Struct):
-    kind: str
-    breaker: str
-    name: str
-    at: str
-
-
-class RolloutEventInfo(msgspec.Struct):
-    kind: str
-    rollout: str
-    name: str
-    new: str
-    principal: str | None
-    detail: str
-    at: str
-
-
-class OccurrenceEventInfo(msgspec.Struct):
-    kind: str
-    namespace: str
-    schedule: str
-    occasion: str | None
-    count: int
-    at: str
-
-
-class ClientSessionEventInfo(msgspec.Struct):
-    kind: str
-    session: str
-    label: str
-    at: str
-
-
-class LockEventInfo(msgspec.Struct):
-    kind: str
-    primitive: str
-    namespace: str
-    name: str
-    owner: str
-    session: str
-    fence: int
-    data: msgspec.Raw | None
-    detail: str
-    at: str
-
-
-class BarrierEventInfo(msgspec.Struct):
-    kind: str
-    primitive: str
-    namespace: str
-    name: str
-    round: int
-    present: int
-    parties: int
-    detail: str
-    at: str
-
-
-class KeyValueEventInfo(msgspec.Struct):
-    kind: str
-    namespace: str
-    name: str
-    version: int
-    value: msgspec.Raw | None
-    at: str
 
 
 def encode_event(event: Event) -> tuple[bytes, bytes]:
@@ -157,7 +61,7 @@ def _task_event(event: TaskEvent) -> TaskEventInfo:
 
 
 def _occurrence_event(event: OccurrenceEvent) -> OccurrenceEventInfo:
-    occurrence = format_rfc3339(event.occurrence_ms) if event.occurrence_ms else None
+    occurrence = format_time(event.occurrence_ms) if event.occurrence_ms else None
     return OccurrenceEventInfo(
         event.kind, event.namespace, event.schedule, occurrence, event.count, format_hlc(event.stamp)
     )
@@ -237,11 +141,11 @@ _RENDERERS: Final[dict[type, tuple[bytes, Callable[[Any], msgspec.Struct]]]] = {
     GroupEvent: (b"group", _group_event),
     BreakerEvent: (b"breaker", _breaker_event),
     RolloutEvent: (b"rollout", _rollout_event),
-    OccurrenceEvent: (b"occasion", _occurrence_event),
+    OccurrenceEvent: (b"occurrence", _occurrence_event),
     SessionEvent: (b"session", _session_event),
     PeerFailureEvent: (b"failure", _failure_event),
     ClientSessionEvent: (b"client_session", _client_session_event),
-    LockEvent: (b"place", _lock_event),
-    BarrierEvent: (b"gathering", _barrier_event),
+    LockEvent: (b"lock", _lock_event),
+    BarrierEvent: (b"barrier", _barrier_event),
     ValueEvent: (b"value", _value_event),
 }

@@ -15,16 +15,19 @@ from typing import Final, NamedTuple
 import msgspec
 from aiohttp import web
 
+from quorate.api import events as api
+from quorate.api.endpoint import NDJSON
+from quorate.api.events import GapInfo
 from quorate.consensus.fsm import TaskFilter
 from quorate.consensus.protocol.events import BarrierEvent, Event, LockEvent, TaskEvent, ValueEvent
 from quorate.consensus.replica.reactor import IndexedEvent
 from quorate.node.admission.errors import ProblemError, invalid_field
 from quorate.node.http.cluster.event_info import encode_event
 from quorate.node.http.request import HttpRequest
-from quorate.node.http.response import NDJSON
+from quorate.node.http.route import route
+from quorate.node.http.serialization import encode
 from quorate.node.http.service import HttpService
-from quorate.node.http.tasks.filters import EVENT_FILTERS, parse_filter
-from quorate.node.http.tasks.task_info import encode
+from quorate.node.http.tasks.filters import parse_filter
 
 RECONNECT_MS: Final = 1_000
 
@@ -56,7 +59,6 @@ def negotiate_format(request: HttpRequest) -> StreamFormat:
     return NDJSON_FORMAT if NDJSON in request.raw.headers.get("Accept", "") else SSE_FORMAT
 
 
-WATCH_PARAMETERS: Final = ("primitive", "name")
 HEARTBEAT_S: Final = 15.0
 WRITE_BYTES: Final = 256 * 1024
 _EVENT_ID: Final = re.compile(r"(\d{1,19})\.(\d{1,9})", re.ASCII)
@@ -69,13 +71,9 @@ class WatchTarget(NamedTuple):
     name: str | None
 
 
-class GapInfo(msgspec.Struct):
-    after: str
-    detail: str
-
-
+@route(api.STREAM)
 async def get_events(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    query = request.query(*EVENT_FILTERS, *WATCH_PARAMETERS, "after")
+    query = request.query
     task_filter = parse_filter(query)
     target = _parse_target(query)
     request.authorize(task_filter.namespace)

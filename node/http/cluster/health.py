@@ -8,23 +8,18 @@ Invariants:
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 
-import msgspec
 from aiohttp import web
 
+from quorate.api import cluster as api
+from quorate.api.cluster import ClusterInfo, MemberInfo, RegionInfo
 from quorate.consensus.status import MemberStatus, ReadinessCheck
 from quorate.node.admission.errors import invalid_field
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.response import TEXT
+from quorate.node.http.route import route
+from quorate.node.http.serialization import encode
 from quorate.node.http.service import HttpService
-from quorate.node.http.tasks.task_info import encode
 from quorate.scheduling.model.task import State
-
-
-class RegionInfo(msgspec.Struct):
-    region: str
-    peers: int
-    connected: int
-    behind: int | None
 
 
 def summarize_regions(members: Iterable[MemberStatus]) -> Sequence[RegionInfo]:
@@ -44,23 +39,23 @@ def check_regions(members: Iterable[MemberStatus]) -> ReadinessCheck:
     """Report the lag of each region. This check always passes, because remote lag does not make this peer unready."""
     summaries = [
         f"{region.region} {region.connected} of {region.peers} connected, "
-        + ("lag not known" if region.behind is None else f"{region.behind} entries behind")
+        + ("lag not known" if region.lag is None else f"{region.lag} entries behind")
         for region in summarize_regions(members)
     ]
     return ReadinessCheck(True, "; ".join(summaries) or "none named in the cluster file")
 
 
+@route(api.LIVEZ)
 async def get_livez(service: HttpService, request: HttpRequest) -> web.StreamResponse:
     """Report liveness. Any response shows that the event loop is running."""
-    query = request.query("verbose", "exclude")
-    return _health_response(service, {"loop": ReadinessCheck(True, "turning")}, query)
+    return _health_response(service, {"loop": ReadinessCheck(True, "turning")}, request.query)
 
 
+@route(api.READYZ)
 async def get_readyz(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    query = request.query("verbose", "exclude")
     status = service.peer.status()
     checks = {**status.checks, **service.extra_checks(), "regions": check_regions(status.members)}
-    return _health_response(service, checks, query)
+    return _health_response(service, checks, request.query)
 
 
 def _health_response(
@@ -82,54 +77,8 @@ def _health_response(
     )
 
 
-class MemberInfo(msgspec.Struct):
-    id: str
-    role: str | None
-    voter: bool
-    connected: bool
-    session: bool
-    incarnation: int
-    http: str | None
-    region: str | None
-    slots: int
-    running: int
-    version: str | None
-    raft: str | None
-    behind: int | None
-    duty: str
-    levels: tuple[int, int] | None
-
-
-class ClusterInfo(msgspec.Struct):
-    cluster: str
-    peer: str
-    role: str
-    leader: str | None
-    term: int
-    commit_index: int
-    applied_index: int
-    peers: Sequence[MemberInfo]
-    versions: Mapping[str, str]
-    skew_ms: int
-    stale_s: float
-    partitions: Sequence[str]
-    quarantined: str | None
-    incarnation: int
-    disk_id: str
-    state_hash: str
-    live_tasks: int
-    accepted: int
-    ended: int
-    tasks: Mapping[State, int]
-    ready: bool
-    island: Sequence[str]
-    level: int
-    next_level: int
-    regions: Sequence[RegionInfo]
-
-
-async def get_cluster(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    request.query()
+@route(api.STATUS)
+async def get_cluster(service: HttpService, _request: HttpRequest) -> web.StreamResponse:
     status, machine = service.peer.status(), service.peer.machine
     by_state: Counter[State] = Counter()
     for counts in machine.counts().values():
@@ -166,7 +115,7 @@ async def get_cluster(service: HttpService, request: HttpRequest) -> web.StreamR
         versions={member.id: member.version for member in status.members if member.version},
         skew_ms=status.skew_ms,
         stale_s=status.stale_s,
-        partitions=[member.id for member in status.members if not member.connected],
+        unreachable=[member.id for member in status.members if not member.connected],
         quarantined=status.quarantined or None,
         incarnation=status.incarnation,
         disk_id=status.disk_id,

@@ -9,25 +9,31 @@ Invariants:
 import hmac
 import re
 import secrets
-from collections.abc import Sequence
 from hashlib import sha256
-from typing import Annotated, Final, Literal
+from typing import Final
 
-import msgspec
 from aiohttp import web
-from msgspec import Meta
 
+from quorate.api import join_tokens as api
+from quorate.api.join_tokens import (
+    JoinInfo,
+    JoinRequest,
+    JoinTokenInfo,
+    JoinTokenListInfo,
+    JoinTokenRequest,
+    NewJoinTokenInfo,
+)
 from quorate.consensus.fsm.records.join_tokens import JoinTokenRecord
 from quorate.consensus.protocol.commands import CreateJoinToken, Done, Join, RevokeJoinToken
 from quorate.consensus.protocol.members import ConfChange
-from quorate.node.admin.join_bundle import JoinBundle, JoinBundleIssuer, JoinRejectedError
+from quorate.node.admin.join_bundle import JoinBundleIssuer, JoinRejectedError
 from quorate.node.admission.decode import decode
 from quorate.node.admission.errors import ProblemError, problem_from_outcome
-from quorate.node.http.cluster.members import ADDRESS, PEER_ID_PATTERN
+from quorate.node.http.consistency import prepare_read
 from quorate.node.http.request import HttpRequest
+from quorate.node.http.route import route
+from quorate.node.http.serialization import encode, format_time
 from quorate.node.http.service import HttpService
-from quorate.node.http.tasks.get import prepare_read
-from quorate.node.http.tasks.task_info import encode, format_time
 
 TOKEN: Final = re.compile(r"quorate_join_([a-z0-9]{6,31})\.([A-Za-z0-9_-]{43})(?:\.([A-Za-z0-9_-]{43}))?")
 """Matches a token's ID, its secret, and the optional fingerprint of the cluster's CA certificates."""
@@ -38,52 +44,8 @@ INVALID_JOIN_TOKEN: Final = ProblemError(
 )
 
 
-class JoinTokenRequest(msgspec.Struct, forbid_unknown_fields=True):
-    uses: Annotated[int, Meta(ge=1, le=64, description="a whole number from 1 to 64")] = 1
-    ttl: Annotated[float, Meta(ge=1, le=2_592_000, description="seconds from 1 to 2,592,000")] = 3_600.0
-    role: Literal["voter", "nonvoter"] = "nonvoter"
-
-
-class NewJoinTokenInfo(msgspec.Struct):
-    id: str
-    token: str
-    join: str
-    expires_at: str
-    role: str
-    uses: int
-    certificates: bool
-
-
-class JoinTokenInfo(msgspec.Struct):
-    id: str
-    role: str
-    uses: int
-    joined: Sequence[str]
-    expires_at: str
-    by: str
-
-
-class JoinTokenListInfo(msgspec.Struct):
-    invitations: Sequence[JoinTokenInfo]
-
-
-class JoinRequest(msgspec.Struct, forbid_unknown_fields=True):
-    token: Annotated[str, Meta(max_length=200)]
-    newcomer: Annotated[str, Meta(min_length=43, max_length=128, description="43 to 128 characters")]
-    raft: Annotated[str, Meta(pattern=ADDRESS, min_length=3, max_length=260, description="host:port")]
-    http: Annotated[str, Meta(pattern=ADDRESS, min_length=3, max_length=260, description="host:port")]
-    id: Annotated[str, Meta(pattern=f"{PEER_ID_PATTERN}|^\\Z", description="1 to 31 of a-z, 0-9 and `-`")] = ""
-    request: Annotated[str, Meta(max_length=4_096)] = ""
-
-
-class JoinInfo(msgspec.Struct):
-    id: str
-    role: str
-    given: JoinBundle
-
-
+@route(api.CREATE)
 async def create_join_token(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    request.query()
     body = decode(await request.optional_json_body(), JoinTokenRequest)
     issuer = _require_issuer(service)
     name = "".join(secrets.choice(ID_ALPHABET) for _ in range(8))
@@ -98,17 +60,18 @@ async def create_join_token(service: HttpService, request: HttpRequest) -> web.S
     info = NewJoinTokenInfo(
         id=name,
         token=f"quorate_join_{name}.{secret}" + (f".{fingerprint}" if fingerprint else ""),
-        join=issuer.url,
+        url=issuer.url,
         expires_at=format_time(int(outcome.value[0])),
         role=body.role,
         uses=body.uses,
-        certificates=issuer.issues_certificates,
+        issues_certificates=issuer.issues_certificates,
     )
     return service.responses.json(encode(info), status=201, headers={"Cache-Control": "no-store"})
 
 
+@route(api.LIST)
 async def list_join_tokens(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    index, headers = await prepare_read(service, request, request.query("consistency").get("consistency"))
+    index, headers = await prepare_read(service, request, request.query.get("consistency"))
     records = service.peer.machine.join_tokens
     tokens = [
         JoinTokenInfo(token.name, token.role, token.uses, sorted(token.joined), format_time(token.until_ms), token.by)
@@ -117,8 +80,8 @@ async def list_join_tokens(service: HttpService, request: HttpRequest) -> web.St
     return service.responses.json(encode(JoinTokenListInfo(tokens)), index=index, headers=headers)
 
 
+@route(api.REVOKE)
 async def revoke_join_token(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    request.query()
     if request.path_param not in service.peer.machine.join_tokens:
         await service.gateway.read_index(request.timeout_s())
     if request.path_param not in service.peer.machine.join_tokens:
@@ -129,18 +92,18 @@ async def revoke_join_token(service: HttpService, request: HttpRequest) -> web.S
     return service.responses.build(b"", "text/plain", status=204, index=index)
 
 
-async def get_authorities(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    request.query()
+@route(api.AUTHORITIES)
+async def get_authorities(service: HttpService, _request: HttpRequest) -> web.StreamResponse:
     found = _require_issuer(service).ca_certificates()
     if not found:
         raise ProblemError(404, "not_found", "this cluster has no TLS, and so no certificate authority", field="path")
     return service.responses.build(found, "application/x-pem-file")
 
 
+@route(api.JOIN)
 async def join(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    request.query()
     body = decode(await request.json_body(), JoinRequest)
-    issuer, peer_hash = _require_issuer(service), _hash_secret(body.newcomer)
+    issuer, peer_hash = _require_issuer(service), _hash_secret(body.peer_secret)
     if not TOKEN.fullmatch(body.token):
         raise INVALID_JOIN_TOKEN
     await service.gateway.read_index(request.timeout_s())
@@ -153,7 +116,7 @@ async def join(service: HttpService, request: HttpRequest) -> web.StreamResponse
             409, "peer_exists", f"another peer is called {requested_id!r}; choose another id", field="id"
         )
     try:  # Validate the request before changing anything.
-        issuer.issue(requested_id, body.raft, body.http, body.request, members.values())
+        issuer.issue(requested_id, body.raft, body.http, body.csr, members.values())
     except JoinRejectedError as error:
         raise ProblemError(400, "bad_field", str(error), field=error.field) from error
     outcome = await service.gateway.try_propose(Join(name, secret, peer_hash, requested_id), request.timeout_s())
@@ -164,7 +127,7 @@ async def join(service: HttpService, request: HttpRequest) -> web.StreamResponse
     role = role if member is None else member.role
     change = ConfChange(peer, "nonvoter" if role == "nonvoter" else "voter", body.raft)
     index = await service.gateway.change_member(change, request.timeout_s())
-    bundle = issuer.issue(peer, body.raft, body.http, body.request, members.values())
+    bundle = issuer.issue(peer, body.raft, body.http, body.csr, members.values())
     headers = {"Cache-Control": "no-store"}
     return service.responses.json(encode(JoinInfo(peer, role, bundle)), index=index, headers=headers)
 
@@ -173,7 +136,7 @@ def _require_issuer(service: HttpService) -> JoinBundleIssuer:
     issuer = service.settings.join_issuer
     if issuer is None:
         raise ProblemError(
-            409, "no_welcome", "this peer was started without a cluster file, and lets nobody in; ask another"
+            409, "join_disabled", "this peer was started without a cluster file, and lets nobody in; ask another"
         )
     return issuer
 

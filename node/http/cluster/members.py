@@ -5,68 +5,38 @@ authenticated caller can list the addresses, because clients need them for failo
 """
 
 import re
-from collections.abc import Sequence
-from typing import Annotated, Literal
 
-import msgspec
 from aiohttp import web
-from msgspec import Meta
 
+from quorate.api import cluster as api
+from quorate.api.cluster import PEER_ID_PATTERN, MemberChangeInfo, MemberRequest, PeerAddressInfo, PeerListInfo
 from quorate.consensus.fsm.resources.join_tokens import REVOKED_DIGEST
 from quorate.consensus.protocol.commands import RevokeJoinToken
 from quorate.consensus.protocol.members import ConfChange
 from quorate.node.admission.decode import decode
 from quorate.node.admission.errors import ProblemError
 from quorate.node.http.request import HttpRequest
+from quorate.node.http.route import route
+from quorate.node.http.serialization import encode
 from quorate.node.http.service import HttpService
-from quorate.node.http.tasks.task_info import encode
-
-PEER_ID_PATTERN = "^[a-z0-9][a-z0-9-]{0,30}\\Z"
-PORT = "([1-9][0-9]{0,3}|[1-5][0-9]{4}|6[0-4][0-9]{3}|65[0-4][0-9]{2}|655[0-2][0-9]|6553[0-5])"
-ADDRESS = f"^((\\[[0-9a-fA-F:.]+\\]|[A-Za-z0-9._-]+):{PORT})?\\Z"
 
 
-class MemberRequest(msgspec.Struct, forbid_unknown_fields=True):
-    id: Annotated[str, Meta(pattern=PEER_ID_PATTERN, description="1 to 31 of a-z, 0-9 and `-`, not beginning with `-`")]
-    role: Literal["voter", "nonvoter"] = "voter"
-    raft: Annotated[str, Meta(pattern=ADDRESS, max_length=260, description="host:port")] = ""
-
-
-class MemberChangeInfo(msgspec.Struct):
-    id: str
-    role: str | None
-
-
-class PeerAddressInfo(msgspec.Struct):
-    id: str
-    http: str
-    incarnation: int
-
-
-class PeerListInfo(msgspec.Struct):
-    cluster: str
-    peer: str
-    incarnation: int
-    ready: bool
-    peers: Sequence[PeerAddressInfo]
-
-
-async def list_members(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    request.query()
+@route(api.PEERS)
+async def list_members(service: HttpService, _request: HttpRequest) -> web.StreamResponse:
     status = service.peer.status()
     found = [PeerAddressInfo(member.id, member.http, member.incarnation) for member in status.members if member.http]
     info = PeerListInfo(status.cluster, status.peer, status.incarnation, status.ready, found)
     return service.responses.json(encode(info), index=status.applied_index)
 
 
+@route(api.ADD_MEMBER)
 async def add_member(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    request.query()
     body = decode(await request.json_body(), MemberRequest)
     return await _change(service, request, ConfChange(body.id, body.role, body.raft))
 
 
+@route(api.REMOVE_MEMBER)
 async def remove_member(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    request.query()
     if not re.match(PEER_ID_PATTERN, request.path_param):
         raise ProblemError(404, "not_found", f"no peer is called {request.path_param[:40]!r}", field="id")
     await service.gateway.read_index(request.timeout_s())  # The peer may have just joined through another member.

@@ -14,9 +14,11 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Histo
 from prometheus_client.exposition import choose_encoder
 from prometheus_client.registry import Collector
 
+from quorate.api import cluster as api
 from quorate.consensus.peer import Peer
 from quorate.node.http.connection_limits import ConnectionLimiter
 from quorate.node.http.request import HttpRequest
+from quorate.node.http.route import route
 from quorate.node.http.service import HttpService
 from quorate.scheduling.placement.resources import SCALE
 
@@ -57,12 +59,12 @@ class PeerCollector(Collector):
         return []
 
     def _http(self) -> Iterator[Metric]:
-        requests = CounterMetricFamily("quorate_http_requests", "Answered requests", labels=["call", "status"])
+        requests = CounterMetricFamily("quorate_http_requests", "Answered requests", labels=["operation", "status"])
         for (operation, status), count in self._requests.by_status.items():
             requests.add_metric([operation, str(status)], count)
         yield requests
         durations = HistogramMetricFamily(
-            "quorate_http_request_seconds", "Time from head to answer, waits included", labels=["call"]
+            "quorate_http_request_seconds", "Time from head to answer, waits included", labels=["operation"]
         )
         for operation, counts in self._requests.by_duration.items():
             buckets, total = [], 0
@@ -74,16 +76,16 @@ class PeerCollector(Collector):
         limiter = self._limiter
         yield GaugeMetricFamily("quorate_http_connections", "Open connections", value=len(limiter))
         yield GaugeMetricFamily(
-            "quorate_http_strangers", "Open connections without a complete request", value=limiter.pending
+            "quorate_http_pending_connections", "Open connections without a complete request", value=limiter.pending
         )
         yield CounterMetricFamily(
-            "quorate_http_evicted", "Connections that gave way to newer ones", value=limiter.evicted
+            "quorate_http_evicted_connections", "Connections that gave way to newer ones", value=limiter.evicted
         )
         yield CounterMetricFamily(
-            "quorate_http_turned_away", "Connections for which there was no place", value=limiter.rejected
+            "quorate_http_rejected_connections", "Connections for which there was no place", value=limiter.rejected
         )
         yield CounterMetricFamily(
-            "quorate_http_late", "Connections that missed their deadline", value=limiter.timed_out
+            "quorate_http_timed_out_connections", "Connections that missed their deadline", value=limiter.timed_out
         )
         yield GaugeMetricFamily(
             "quorate_http_waiting", "Ends of tasks awaited by requests", value=self._service.waiters.waiting
@@ -116,7 +118,7 @@ class PeerCollector(Collector):
             "quorate_island_peers", "Peers cut off together, this one included; 0 with a majority", len(island.members)
         )
         yield GaugeMetricFamily(
-            "quorate_island_untold",
+            "quorate_island_pending_uploads",
             "What islands did and the cluster has not heard",
             value=island.offline_log.pending_upload,
         )
@@ -171,7 +173,7 @@ class PeerCollector(Collector):
         coordination = self._peer.machine.coordination
         sessions = len(coordination.sessions)
         yield GaugeMetricFamily("quorate_client_sessions", "Life signs of outside clients", value=sessions)
-        tickets = GaugeMetricFamily("quorate_places", "At locks, semaphores, elections", labels=["kind", "state"])
+        tickets = GaugeMetricFamily("quorate_lock_tickets", "At locks, semaphores, elections", labels=["kind", "state"])
         for (kind, is_held), count in sorted(coordination.ticket_counts.items()):
             tickets.add_metric([kind, "held" if is_held else "waiting"], count)
         yield tickets
@@ -215,8 +217,8 @@ class PeerCollector(Collector):
         yield from (capacity, held, busy, rate, failed, mean)
 
 
-async def get_metrics(service: HttpService, operation: HttpRequest) -> web.StreamResponse:
+@route(api.METRICS)
+async def get_metrics(service: HttpService, request: HttpRequest) -> web.StreamResponse:
     """Respond in the exposition format that the `Accept` header requests."""
-    operation.query()
-    encoder, kind = choose_encoder(operation.raw.headers.get("Accept", ""))
+    encoder, kind = choose_encoder(request.raw.headers.get("Accept", ""))
     return service.responses.build(encoder(service.registry), kind)

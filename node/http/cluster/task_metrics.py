@@ -36,7 +36,7 @@ class OccurrenceMetrics(Collector):
 
     def collect(self) -> Iterator[Metric]:
         family = CounterMetricFamily(
-            "quorate_occasions", "Occasions of recurring tasks, the same on every peer", labels=["outcome"]
+            "quorate_schedule_occurrences", "Occasions of recurring tasks, the same on every peer", labels=["outcome"]
         )
         for outcome, count in self._counts.items():
             family.add_metric([outcome], count)

@@ -6,133 +6,33 @@ Invariants:
 """
 
 import asyncio
-from collections.abc import Callable
-from typing import Any, Final, NamedTuple
+from typing import Final
 
-import msgspec
 from aiohttp import web
 
+from quorate.api import locks as api
+from quorate.api.locks import AcquireRequest, GrantInfo
+from quorate.api.types import MAX_WAIT_S
 from quorate.consensus.fsm.records.locks import Address, LockTicket
-from quorate.consensus.fsm.records.locks import Party as RecordedParty
 from quorate.consensus.protocol.commands import Acquire, Done, OpenClientSession, Outcome, Refused
-from quorate.consensus.protocol.commands.coordination import EXCLUSIVE, MEMBERS_MAX, UNLIMITED, PrimitiveKind
 from quorate.consensus.replica.waiters import WaitResult
-from quorate.node.admission.decode import MAX_DEPTH, check_depth, decode
-from quorate.node.admission.errors import ProblemError, invalid_field, problem_from_outcome, too_large
+from quorate.node.admission.errors import ProblemError, invalid_field, problem_from_outcome
+from quorate.node.admission.locks import build_acquire, parse_acquire
 from quorate.node.http.coordination.owners import NO_KEY, ResolvedOwner, parse_address, resolve_owner
 from quorate.node.http.coordination.sessions import expires_in, no_session
 from quorate.node.http.request import HttpRequest
+from quorate.node.http.route import route_kinds
+from quorate.node.http.serialization import encode
 from quorate.node.http.service import HttpService
-from quorate.node.http.tasks.task_info import encode
-from quorate.node.wire.lock_model import (
-    MAX_VALUE_BYTES,
-    AcquireRequest,
-    CampaignRequest,
-    GrantInfo,
-    LockRequest,
-    RingRequest,
-    SemaphoreRequest,
-)
-from quorate.node.wire.model import MAX_WAIT_S
+from quorate.scheduling.model.limits import PrimitiveKind
 
 RENEWAL_FRACTION: Final = 1 / 3
 """Renewal interval of a waiting owner's implicit session, as a fraction of its TTL."""
-READER_SHARE: Final = 1
-"""Number of permits that a shared holder takes."""
 
 
-class AcquireOptions(NamedTuple):
-    """The parts of an acquisition that depend on the kind of primitive."""
-
-    share: int = EXCLUSIVE
-    limit: int = UNLIMITED
-    delay_s: float = 0
-    also: tuple[str, ...] = ()
-    data: bytes = b""
-    hold_s: float = 0
-
-
-def _lock_options(body: LockRequest) -> AcquireOptions:
-    return AcquireOptions(READER_SHARE if body.shared else EXCLUSIVE, delay_s=body.delay, also=tuple(body.also))
-
-
-def _semaphore_options(body: SemaphoreRequest) -> AcquireOptions:
-    if body.permits > body.limit:
-        raise invalid_field("permits", f"got {body.permits}, expected at most the limit, {body.limit}")
-    return AcquireOptions(body.permits, body.limit)
-
-
-def _election_options(body: CampaignRequest) -> AcquireOptions:
-    return AcquireOptions(data=encode_value(body.value))
-
-
-def _membership_options(body: CampaignRequest) -> AcquireOptions:
-    return AcquireOptions(READER_SHARE, MEMBERS_MAX, data=encode_value(body.value))
-
-
-def _ring_options(body: RingRequest) -> AcquireOptions:
-    return AcquireOptions(hold_s=body.hold)
-
-
-REQUEST_TYPES: Final[dict[PrimitiveKind, tuple[type[AcquireRequest], Callable[[Any], AcquireOptions]]]] = {
-    "lock": (LockRequest, _lock_options),
-    "semaphore": (SemaphoreRequest, _semaphore_options),
-    "election": (CampaignRequest, _election_options),
-    "membership": (CampaignRequest, _membership_options),
-    "ring": (RingRequest, _ring_options),
-}
-
-
-def encode_value(value: msgspec.Raw | msgspec.UnsetType) -> bytes:
-    """Return `value` as compact JSON. Raise `ProblemError` if it is too large or nested too deeply."""
-    if isinstance(value, msgspec.UnsetType):
-        return b""
-    encoded = msgspec.json.format(bytes(value), indent=-1)
-    if len(encoded) > MAX_VALUE_BYTES:
-        raise too_large("value", f"got {len(encoded):,} bytes, expected at most {MAX_VALUE_BYTES:,}")
-    try:
-        check_depth(msgspec.json.decode(encoded), MAX_DEPTH, "value")
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
-        raise invalid_field("value", f"it could not be read back: {error}") from None
-    return encoded
-
-
-def parse_acquire(kind: PrimitiveKind, body: bytes) -> tuple[AcquireRequest, AcquireOptions]:
-    """Decode and validate the request body for a kind of primitive."""
-    request_type, to_options = REQUEST_TYPES[kind]
-    request = decode(body, request_type)
-    return request, to_options(request)
-
-
-def build_acquire(
-    kind: PrimitiveKind,
-    address: Address,
-    body: AcquireRequest,
-    options: AcquireOptions,
-    owner: RecordedParty,
-    key: str,
-    principal: str,
-) -> Acquire:
-    """Build the log command for an acquisition."""
-    return Acquire(
-        kind,
-        address[1],
-        (address[2], *options.also),
-        *owner,
-        key,
-        options.share,
-        options.limit,
-        body.priority,
-        round(body.wait * 1000),
-        round(options.delay_s * 1000),
-        options.data,
-        principal,
-        round(options.hold_s * 1000),
-    )
-
-
+@route_kinds(api.ACQUIRE)
 async def acquire(kind: PrimitiveKind, service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    address = parse_address(request, kind, request.query("namespace"))
+    address = parse_address(request, kind)
     body, options = parse_acquire(kind, await request.json_body())
     owner = await resolve_owner(service, request, body)
     key = request.idempotency_key() or NO_KEY

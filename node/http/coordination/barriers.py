@@ -9,19 +9,8 @@ from typing import Final, NamedTuple
 
 from aiohttp import web
 
-from quorate.consensus.fsm.records.barriers import BarrierArrival, BarrierGeneration
-from quorate.consensus.fsm.records.locks import Address
-from quorate.consensus.protocol.commands import Arrive, Command, CreateLatch, Depart, Done, ResolveBarrier
-from quorate.node.admission.decode import decode
-from quorate.node.admission.errors import ProblemError, problem_from_outcome
-from quorate.node.http.coordination.owners import authorize_session, parse_address, parse_namespace
-from quorate.node.http.coordination.queries import decode_name_cursor, encode_name_cursor
-from quorate.node.http.request import HttpRequest
-from quorate.node.http.service import HttpService
-from quorate.node.http.tasks.get import prepare_read
-from quorate.node.http.tasks.search import parse_limit
-from quorate.node.http.tasks.task_info import encode, format_hlc
-from quorate.node.wire.gathering_model import (
+from quorate.api import barriers as api
+from quorate.api.barriers import (
     ArrivalInfo,
     BarrierArriveRequest,
     BarrierInfo,
@@ -33,25 +22,38 @@ from quorate.node.wire.gathering_model import (
     LatchCountDownRequest,
     LatchWaitRequest,
 )
-from quorate.node.wire.model import MAX_WAIT_S
+from quorate.api.types import MAX_WAIT_S
+from quorate.consensus.fsm.records.barriers import BarrierArrival, BarrierGeneration
+from quorate.consensus.fsm.records.locks import Address
+from quorate.consensus.protocol.commands import Arrive, Command, CreateLatch, Depart, Done, ResolveBarrier
+from quorate.node.admission.decode import decode
+from quorate.node.admission.errors import ProblemError, problem_from_outcome
+from quorate.node.http.consistency import prepare_read
+from quorate.node.http.coordination.owners import authorize_session, parse_address, parse_namespace
+from quorate.node.http.pagination import decode_name_cursor, encode_name_cursor, parse_limit
+from quorate.node.http.request import HttpRequest
+from quorate.node.http.route import route, route_kinds
+from quorate.node.http.serialization import encode, format_hlc
+from quorate.node.http.service import HttpService
 from quorate.scheduling.model.barrier import BarrierKind
 
 MAX_LISTED_ARRIVALS: Final = 100
 
 
+@route_kinds(api.GET)
 async def get_barrier(kind: BarrierKind, service: HttpService, request: HttpRequest) -> web.StreamResponse:
     """Respond with the state of a barrier or latch. An unused name is reported as idle."""
-    query = request.query("namespace", "consistency")
-    address = parse_address(request, kind, query)
-    index, headers = await prepare_read(service, request, query.get("consistency"))
+    address = parse_address(request, kind)
+    index, headers = await prepare_read(service, request, request.query.get("consistency"))
     return service.responses.json(
         encode(_render_barrier(service, address, MAX_LISTED_ARRIVALS)), index=index, headers=headers
     )
 
 
+@route_kinds(api.LIST)
 async def list_barriers(kind: BarrierKind, service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    query = request.query("namespace", "prefix", "limit", "cursor", "consistency")
-    namespace, prefix = parse_namespace(request, query), query.get("prefix", "")
+    query = request.query
+    namespace, prefix = parse_namespace(request), query.get("prefix", "")
     limit, after = parse_limit(query.get("limit")), decode_name_cursor(query.get("cursor"))
     index, headers = await prepare_read(service, request, query.get("consistency"))
     found = list(islice(service.peer.machine.coordination.barrier_addresses(kind, namespace, prefix, after), limit + 1))
@@ -95,8 +97,9 @@ class _GenerationStatus(NamedTuple):
     detail: str
 
 
+@route(api.ARRIVE)
 async def arrive(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    _, namespace, name = parse_address(request, "barrier", request.query("namespace"))
+    _, namespace, name = parse_address(request, "barrier")
     body = decode(await request.json_body(), BarrierArriveRequest)
     if body.session is not None:
         await authorize_session(service, request, body.session)
@@ -111,25 +114,27 @@ async def arrive(service: HttpService, request: HttpRequest) -> web.StreamRespon
         _to_ms(body.timeout),
         body.on_death,
         body.style,
-        _to_ms(body.keep),
+        _to_ms(body.retention),
         request.principal,
     )
     return await _propose_and_wait(service, request, command, body.timeout)
 
 
+@route(api.LEAVE)
 async def leave(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    _, namespace, name = parse_address(request, "barrier", request.query("namespace"))
+    _, namespace, name = parse_address(request, "barrier")
     body = decode(await request.json_body(), BarrierLeaveRequest)
     command = Depart(namespace, name, body.party, _arrival_key(service, request), _to_ms(body.timeout))
     return await _propose_and_wait(service, request, command, body.timeout)
 
 
+@route(api.COUNT_DOWN)
 async def count_down(service: HttpService, request: HttpRequest) -> web.StreamResponse:
     """Count a latch down without waiting for it to open."""
-    _, namespace, name = parse_address(request, "latch", request.query("namespace"))
+    _, namespace, name = parse_address(request, "latch")
     body = decode(await request.json_body(), LatchCountDownRequest)
     key = _arrival_key(service, request)
-    ttl_ms, retention_ms = _to_ms(body.lasts), _to_ms(body.keep)
+    ttl_ms, retention_ms = _to_ms(body.ttl), _to_ms(body.retention)
     party = body.party or key
     command = Arrive(
         "latch", namespace, name, party, key, "", body.count, ttl_ms, "shrink", "once", retention_ms, request.principal
@@ -137,17 +142,19 @@ async def count_down(service: HttpService, request: HttpRequest) -> web.StreamRe
     return _respond(service, name, await _propose(service, request, command), body.count, is_waiting=False)
 
 
+@route(api.WAIT_LATCH)
 async def wait_for_latch(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    _, namespace, name = parse_address(request, "latch", request.query("namespace"))
+    _, namespace, name = parse_address(request, "latch")
     body = decode(await request.json_body(), LatchWaitRequest)
-    command = CreateLatch(namespace, name, body.count, _to_ms(body.lasts), _to_ms(body.keep), request.principal)
+    command = CreateLatch(namespace, name, body.count, _to_ms(body.ttl), _to_ms(body.retention), request.principal)
     return await _propose_and_wait(service, request, command, body.timeout)
 
 
+@route_kinds(api.RELEASE)
 async def release(kind: BarrierKind, service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    _, namespace, name = parse_address(request, kind, request.query("namespace"))
+    _, namespace, name = parse_address(request, kind)
     body = decode(await request.optional_json_body(), BarrierReleaseRequest)
-    command = ResolveBarrier(kind, namespace, name, body.outcome, body.why, request.principal)
+    command = ResolveBarrier(kind, namespace, name, body.outcome, body.reason, request.principal)
     outcome = await service.gateway.try_propose(command, request.timeout_s())
     if not isinstance(outcome, Done):
         raise problem_from_outcome(outcome)

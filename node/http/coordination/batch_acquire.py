@@ -13,17 +13,20 @@ from typing import NamedTuple
 
 from aiohttp import web
 
+from quorate.api import sessions as api
+from quorate.api.endpoint import NDJSON
+from quorate.api.sessions import BatchAcquireRequest, BatchItemInfo, BatchItemRequest
 from quorate.consensus.protocol.commands import Acquire, Done, Outcome
 from quorate.consensus.replica.waiters import GONE, WaitResult
 from quorate.node.admission.decode import decode
 from quorate.node.admission.errors import ProblemError, invalid_field, problem_from_outcome
-from quorate.node.http.coordination.acquire import build_acquire, parse_acquire, require_fences
+from quorate.node.admission.locks import build_acquire, parse_acquire
+from quorate.node.http.coordination.acquire import require_fences
 from quorate.node.http.coordination.owners import resolve_session
 from quorate.node.http.request import HttpRequest
-from quorate.node.http.response import NDJSON
+from quorate.node.http.route import route
+from quorate.node.http.serialization import encode
 from quorate.node.http.service import HttpService
-from quorate.node.http.tasks.task_info import encode
-from quorate.node.wire.lock_model import BatchAcquireRequest, BatchItemInfo, BatchItemRequest
 
 GRANTED = 200
 WAITING = 202
@@ -41,8 +44,8 @@ class _BatchItem(NamedTuple):
     command: Acquire
 
 
+@route(api.ACQUIRE)
 async def acquire_many(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    request.query()
     body = decode(await request.json_body(), BatchAcquireRequest)
     if len({item.key for item in body.requests}) < len(body.requests):
         raise invalid_field("requests", "a key stands here twice; give every request one of its own")

@@ -6,6 +6,8 @@ release records the principal that requested it.
 
 from aiohttp import web
 
+from quorate.api import locks as api
+from quorate.api.locks import BreakRequest, GrantInfo, ProclaimRequest, ReleaseRequest, RenewRequest, RevokedFencesInfo
 from quorate.consensus.protocol.commands import (
     CloseClientSession,
     Command,
@@ -15,28 +17,22 @@ from quorate.consensus.protocol.commands import (
     Release,
     Withdraw,
 )
-from quorate.consensus.protocol.commands.coordination import PrimitiveKind
 from quorate.node.admission.decode import decode
 from quorate.node.admission.errors import ProblemError, invalid_field, problem_from_outcome
-from quorate.node.http.coordination.acquire import encode_value
+from quorate.node.admission.locks import encode_value
 from quorate.node.http.coordination.owners import ResolvedOwner, parse_address, resolve_owner
 from quorate.node.http.coordination.sessions import expires_in, no_session
 from quorate.node.http.request import HttpRequest
+from quorate.node.http.route import route_kinds
+from quorate.node.http.serialization import encode
 from quorate.node.http.service import HttpService
-from quorate.node.http.tasks.task_info import encode
-from quorate.node.wire.lock_model import (
-    BreakRequest,
-    GrantInfo,
-    ProclaimRequest,
-    ReleaseRequest,
-    RenewRequest,
-    RevokedFencesInfo,
-)
+from quorate.scheduling.model.limits import PrimitiveKind
 
 
+@route_kinds(api.RENEW)
 async def renew(kind: PrimitiveKind, service: HttpService, request: HttpRequest) -> web.StreamResponse:
     """Renew the owning session, and fail with 409 if it no longer holds the grant."""
-    address = parse_address(request, kind, request.query("namespace"))
+    address = parse_address(request, kind)
     body = decode(await request.json_body(), RenewRequest)
     owner = await resolve_owner(service, request, body)
     index = await service.gateway.renew_session(owner.session, request.timeout_s())
@@ -60,9 +56,10 @@ async def renew(kind: PrimitiveKind, service: HttpService, request: HttpRequest)
     return service.responses.json(encode(info), index=index)
 
 
+@route_kinds(api.RELEASE)
 async def release(kind: PrimitiveKind, service: HttpService, request: HttpRequest) -> web.StreamResponse:
     """Release the grant with the given fencing token. Without a token, withdraw the acquisition, granted or not."""
-    _, namespace, name = parse_address(request, kind, request.query("namespace"))
+    _, namespace, name = parse_address(request, kind)
     body = decode(await request.json_body(), ReleaseRequest)
     owner = await resolve_owner(service, request, body)
     command: Command
@@ -92,8 +89,9 @@ async def _propose_release(
     return service.responses.json(b"", status=204, index=index)
 
 
+@route_kinds(api.PROCLAIM)
 async def proclaim(kind: PrimitiveKind, service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    _, namespace, name = parse_address(request, kind, request.query("namespace"))
+    _, namespace, name = parse_address(request, kind)
     body = decode(await request.json_body(), ProclaimRequest)
     owner = await resolve_owner(service, request, body)
     value = encode_value(body.value)
@@ -102,10 +100,11 @@ async def proclaim(kind: PrimitiveKind, service: HttpService, request: HttpReque
     return service.responses.json(b"", status=204, index=index)
 
 
+@route_kinds(api.BREAK)
 async def force_release(kind: PrimitiveKind, service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    _, namespace, name = parse_address(request, kind, request.query("namespace"))
+    _, namespace, name = parse_address(request, kind)
     body = decode(await request.optional_json_body(), BreakRequest)
-    command = ForceRelease(kind, namespace, name, body.fence or 0, body.why, request.principal)
+    command = ForceRelease(kind, namespace, name, body.fence or 0, body.reason, request.principal)
     outcome = await service.gateway.try_propose(command, request.timeout_s())
     if not isinstance(outcome, Done):
         raise problem_from_outcome(outcome)

@@ -5,40 +5,24 @@ immediately with 409 and consumes no permits.
 """
 
 import asyncio
-from typing import Annotated
 
-import msgspec
 from aiohttp import web
-from msgspec import Meta
 
+from quorate.api import limiters as api
+from quorate.api.limiters import RateLimitInfo, RateLimitRequest
 from quorate.consensus.protocol.commands import Done, Refused, ReservePermits
-from quorate.consensus.protocol.commands.rate_limiters import MAX_RATE
 from quorate.node.admission.decode import decode
 from quorate.node.admission.errors import ProblemError, problem_from_outcome
 from quorate.node.http.coordination.owners import parse_address
 from quorate.node.http.request import HttpRequest, make_idempotent
+from quorate.node.http.route import route
+from quorate.node.http.serialization import encode
 from quorate.node.http.service import HttpService
-from quorate.node.http.tasks.task_info import encode
-from quorate.node.wire.model import MAX_WAIT_S
-
-PermitCount = Annotated[int, Meta(ge=1, le=MAX_RATE, description=f"a whole number from 1 to {MAX_RATE:,}")]
 
 
-class RateLimitRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    rate: PermitCount
-    per: Annotated[float, Meta(ge=0.001, le=86_400, description="seconds, 0.001 to 86,400")] = 1
-    burst: PermitCount | None = None
-    count: PermitCount = 1
-    wait: Annotated[float, Meta(ge=0, le=MAX_WAIT_S, description=f"seconds, 0 to {MAX_WAIT_S:g}")] = 0
-
-
-class RateLimitInfo(msgspec.Struct):
-    name: str
-    waited: float
-
-
+@route(api.ACQUIRE)
 async def acquire_permits(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    _, namespace, name = parse_address(request, "limiter", request.query("namespace"))
+    _, namespace, name = parse_address(request, "limiter")
     body = decode(await request.json_body(), RateLimitRequest)
     burst = body.burst or body.rate
     wait_ms = round(body.wait * 1_000)

@@ -11,12 +11,12 @@ from urllib.parse import unquote_to_bytes
 
 import msgspec
 
+from quorate.api.locks import OwnerRequest
+from quorate.api.types import Identifier, PrimitiveName, SessionId
 from quorate.consensus.fsm.records.locks import Address
 from quorate.node.admission.errors import ProblemError, invalid_field
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.service import HttpService
-from quorate.node.wire.lock_model import OwnerRequest, PrimitiveName, SessionId
-from quorate.node.wire.names import Identifier
 
 DEFAULT_NAMESPACE: Final = "default"
 NO_KEY: Final = " "
@@ -30,13 +30,13 @@ class ResolvedOwner(NamedTuple):
     has_implicit_session: bool
 
 
-def parse_address(request: HttpRequest, kind: str, query: dict[str, str]) -> Address:
+def parse_address(request: HttpRequest, kind: str) -> Address:
     """Return the kind, namespace and name of the primitive, after checking access to the namespace."""
-    return kind, parse_namespace(request, query), parse_name(request)
+    return kind, parse_namespace(request), parse_name(request)
 
 
-def parse_namespace(request: HttpRequest, query: dict[str, str]) -> str:
-    namespace = query.get("namespace", DEFAULT_NAMESPACE)
+def parse_namespace(request: HttpRequest) -> str:
+    namespace = request.query.get("namespace", DEFAULT_NAMESPACE)
     try:
         msgspec.convert(namespace, Identifier)
     except msgspec.ValidationError:

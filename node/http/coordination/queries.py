@@ -1,34 +1,34 @@
 """Handlers that show the holders and waiters of locks, semaphores, elections, memberships and rings."""
 
-import binascii
-from base64 import urlsafe_b64decode, urlsafe_b64encode
 from itertools import islice
 from typing import Final
 
 import msgspec
 from aiohttp import web
 
+from quorate.api import locks as api
+from quorate.api.locks import BreakInfo, HolderInfo, PrimitiveInfo, PrimitiveListInfo
 from quorate.consensus.fsm.queries.coordination import CoordinationQueries
 from quorate.consensus.fsm.records.locks import Address, LockTicket
-from quorate.consensus.protocol.commands.coordination import MEMBERS_MAX, UNLIMITED, PrimitiveKind
-from quorate.node.admission.errors import invalid_field
+from quorate.consensus.protocol.commands.coordination import MEMBERS_MAX, UNLIMITED
+from quorate.node.http.consistency import prepare_read
 from quorate.node.http.coordination.owners import parse_address, parse_namespace
+from quorate.node.http.pagination import decode_name_cursor, encode_name_cursor, parse_limit
 from quorate.node.http.request import HttpRequest
+from quorate.node.http.route import route_kinds
+from quorate.node.http.serialization import encode, format_hlc
 from quorate.node.http.service import HttpService
-from quorate.node.http.tasks.get import prepare_read
-from quorate.node.http.tasks.search import parse_limit
-from quorate.node.http.tasks.task_info import encode, format_hlc
-from quorate.node.wire.lock_model import MAX_NAME_LENGTH, BreakInfo, HolderInfo, PrimitiveInfo, PrimitiveListInfo
+from quorate.scheduling.model.limits import PrimitiveKind
 
 MAX_LISTED_WAITERS: Final = 100
 MAX_LISTED_HOLDERS: Final = MEMBERS_MAX
 
 
+@route_kinds(api.GET)
 async def get_primitive(kind: PrimitiveKind, service: HttpService, request: HttpRequest) -> web.StreamResponse:
     """Respond with the state of a primitive. An unused name is reported as free."""
-    query = request.query("namespace", "consistency")
-    address = parse_address(request, kind, query)
-    _, headers = await prepare_read(service, request, query.get("consistency"))
+    address = parse_address(request, kind)
+    _, headers = await prepare_read(service, request, request.query.get("consistency"))
     # Return the exact index of this state, so that a watcher can continue with the events after it.
     index = service.peer.machine.index
     return service.responses.json(
@@ -36,9 +36,10 @@ async def get_primitive(kind: PrimitiveKind, service: HttpService, request: Http
     )
 
 
+@route_kinds(api.LIST)
 async def list_primitives(kind: PrimitiveKind, service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    query = request.query("namespace", "prefix", "limit", "cursor", "consistency")
-    namespace, prefix = parse_namespace(request, query), query.get("prefix", "")
+    query = request.query
+    namespace, prefix = parse_namespace(request), query.get("prefix", "")
     limit, after = parse_limit(query.get("limit")), decode_name_cursor(query.get("cursor"))
     index, headers = await prepare_read(service, request, query.get("consistency"))
     found = list(islice(service.peer.machine.coordination.addresses(kind, namespace, prefix, after), limit + 1))
@@ -79,21 +80,3 @@ def _render_holder(coordination: CoordinationQueries, ticket: LockTicket) -> Hol
         msgspec.Raw(ticket.data) if ticket.data else None,
         "" if session is None else session.label,
     )
-
-
-def encode_name_cursor(name: str) -> str:
-    return urlsafe_b64encode(name.encode()).rstrip(b"=").decode()
-
-
-def decode_name_cursor(cursor: str | None) -> str:
-    if cursor is None:
-        return ""
-    try:
-        name = urlsafe_b64decode(cursor.encode("ascii") + b"=" * (-len(cursor) % 4)).decode()
-    except (binascii.Error, ValueError):
-        name = ""
-    if not 0 < len(name) <= MAX_NAME_LENGTH or encode_name_cursor(name) != cursor:
-        raise invalid_field(
-            "cursor", "this is no cursor of such a list; send back what the last page gave, or leave it out"
-        )
-    return name

@@ -10,28 +10,30 @@ from typing import Final
 
 from aiohttp import web
 
+from quorate.api import sessions as api
+from quorate.api.sessions import AcquisitionInfo, SessionDetailInfo, SessionInfo, SessionRequest
+from quorate.api.types import EmptyRequest
 from quorate.consensus.fsm.records.locks import ClientSession, LockTicket
 from quorate.consensus.protocol.commands import CloseClientSession, OpenClientSession, Unknown
 from quorate.node.admission.decode import decode
 from quorate.node.admission.errors import ProblemError, problem_from_outcome
+from quorate.node.http.consistency import prepare_read
 from quorate.node.http.coordination.owners import keyed_session_id, resolve_session
 from quorate.node.http.request import HttpRequest, make_idempotent
+from quorate.node.http.route import route
+from quorate.node.http.serialization import encode
 from quorate.node.http.service import HttpService
-from quorate.node.http.tasks.get import prepare_read
-from quorate.node.http.tasks.task_info import encode
-from quorate.node.wire.lock_model import AcquisitionInfo, SessionDetailInfo, SessionInfo, SessionRequest
-from quorate.node.wire.model import EmptyRequest
 
 MAX_LISTED_ACQUISITIONS: Final = 1_000
 
 
+@route(api.OPEN)
 async def open_session(service: HttpService, request: HttpRequest) -> web.StreamResponse:
     """Open a session. Repeating an idempotency key renews the same session, or fails with 404 if it has ended.
 
     A delayed duplicate must not reopen the session. The next renewal would succeed, and the client would rely on locks
     that others have acquired in the meantime.
     """
-    request.query()
     body = decode(await request.json_body(), SessionRequest)
     key = request.idempotency_key()
     session = keyed_session_id(request.principal, key) if key else str(service.peer.new_id())
@@ -54,30 +56,30 @@ async def _renew_after_open(service: HttpService, session: str, deadline: float)
         raise problem_from_outcome(Unknown("the session is open, but could not be renewed in time")) from problem
 
 
+@route(api.GET)
 async def get_session(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    query = request.query("consistency")
     session = await _session_from_path(service, request)
-    index, headers = await prepare_read(service, request, query.get("consistency"))
+    index, headers = await prepare_read(service, request, request.query.get("consistency"))
     info = _render_session(service, session)
     acquisitions = [
         AcquisitionInfo(ticket.kind, ticket.namespace, ticket.name, ticket.owner, ticket.fence or None, ticket.keys)
         for ticket in service.peer.machine.coordination.held_by(session, MAX_LISTED_ACQUISITIONS)
     ]
-    details = SessionDetailInfo(info.id, info.ttl, info.label, info.expires_in, info.places, acquisitions)
+    details = SessionDetailInfo(info.id, info.ttl, info.label, info.expires_in, info.acquisition_count, acquisitions)
     return service.responses.json(encode(details), index=index, headers=headers)
 
 
+@route(api.RENEW)
 async def renew_session(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    request.query()
     decode(await request.optional_json_body(), EmptyRequest)
     session = await _session_from_path(service, request)
     index = await service.gateway.renew_session(session, request.timeout_s())
     return service.responses.json(encode(_render_session(service, session)), index=index)
 
 
+@route(api.CLOSE)
 async def close_session(service: HttpService, request: HttpRequest) -> web.StreamResponse:
     """Close a session and release everything that it holds. Closing an unknown session succeeds."""
-    request.query()
     index = await service.gateway.propose(
         CloseClientSession(await _session_from_path(service, request)), request.timeout_s()
     )

@@ -8,25 +8,27 @@ from itertools import islice
 import msgspec
 from aiohttp import web
 
+from quorate.api import votes as api
+from quorate.api.types import MAX_WAIT_S, EmptyRequest
+from quorate.api.votes import BallotRequest, ProposalRequest, VoteInfo, VoteListInfo
 from quorate.consensus.fsm.records.votes import OPEN, VoteRecord
 from quorate.consensus.protocol.commands import CastVote, CloseVote, Command, Done, OpenVote
 from quorate.consensus.protocol.commands.votes import Voter
 from quorate.node.admission.decode import decode
 from quorate.node.admission.errors import ProblemError, invalid_field, problem_from_outcome
-from quorate.node.http.coordination.acquire import encode_value
+from quorate.node.admission.locks import encode_value
+from quorate.node.http.consistency import prepare_read
 from quorate.node.http.coordination.owners import parse_address, parse_namespace
-from quorate.node.http.coordination.queries import decode_name_cursor, encode_name_cursor
+from quorate.node.http.pagination import decode_name_cursor, encode_name_cursor, parse_limit
 from quorate.node.http.request import HttpRequest, parse_seconds
+from quorate.node.http.route import route
+from quorate.node.http.serialization import encode
 from quorate.node.http.service import HttpService
-from quorate.node.http.tasks.get import prepare_read
-from quorate.node.http.tasks.search import parse_limit
-from quorate.node.http.tasks.task_info import encode
-from quorate.node.wire.model import MAX_WAIT_S, EmptyRequest
-from quorate.node.wire.voting_model import BallotRequest, ProposalRequest, VoteInfo, VoteListInfo
 
 
+@route(api.PROPOSE)
 async def propose(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    _, namespace, name = parse_address(request, "vote", request.query("namespace"))
+    _, namespace, name = parse_address(request, "vote")
     body = decode(await request.json_body(), ProposalRequest)
     unknown_voters = sorted(set(body.veto) - body.voters.keys())
     if unknown_voters:
@@ -35,23 +37,25 @@ async def propose(service: HttpService, request: HttpRequest) -> web.StreamRespo
     if (body.quorum or 0) > total:
         raise invalid_field("quorum", f"got {body.quorum}, but all voters together have {total}")
     voters = tuple([Voter(voter, weight, voter in body.veto) for voter, weight in sorted(body.voters.items())])
-    value, timeout_ms, retention_ms = encode_value(body.value), round(body.timeout * 1000), round(body.keep * 1000)
+    value, timeout_ms, retention_ms = encode_value(body.value), round(body.timeout * 1000), round(body.retention * 1000)
     command = OpenVote(
         namespace, name, value, voters, body.rule, body.quorum or 0, timeout_ms, retention_ms, request.principal
     )
     return await _apply_and_respond(service, request, command)
 
 
+@route(api.CAST)
 async def cast(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    _, namespace, name = parse_address(request, "vote", request.query("namespace"))
+    _, namespace, name = parse_address(request, "vote")
     body = decode(await request.json_body(), BallotRequest)
     return await _apply_and_respond(
         service, request, CastVote(namespace, name, body.voter, body.choice, request.principal)
     )
 
 
+@route(api.CLOSE)
 async def close(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    _, namespace, name = parse_address(request, "vote", request.query("namespace"))
+    _, namespace, name = parse_address(request, "vote")
     decode(await request.optional_json_body(), EmptyRequest)
     return await _apply_and_respond(service, request, CloseVote(namespace, name, request.principal))
 
@@ -69,9 +73,10 @@ async def _apply_and_respond(service: HttpService, request: HttpRequest, command
     return service.responses.json(body, index=service.peer.machine.index, headers=headers)
 
 
+@route(api.GET)
 async def get_vote(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    query = request.query("namespace", "wait", "consistency")
-    _, namespace, name = parse_address(request, "vote", query)
+    query = request.query
+    _, namespace, name = parse_address(request, "vote")
     wait_s = parse_seconds(query["wait"], "wait", 0.0, MAX_WAIT_S) if "wait" in query else request.preferred_wait_s()
     index, headers = await prepare_read(service, request, query.get("consistency"))
     coordination = service.peer.machine.coordination
@@ -82,9 +87,10 @@ async def get_vote(service: HttpService, request: HttpRequest) -> web.StreamResp
     return service.responses.json(encode(_render_vote(service, vote)), index=index, headers=headers)
 
 
+@route(api.LIST)
 async def list_votes(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    query = request.query("namespace", "prefix", "limit", "cursor", "consistency")
-    namespace, prefix = parse_namespace(request, query), query.get("prefix", "")
+    query = request.query
+    namespace, prefix = parse_namespace(request), query.get("prefix", "")
     limit, after = parse_limit(query.get("limit")), decode_name_cursor(query.get("cursor"))
     index, headers = await prepare_read(service, request, query.get("consistency"))
     coordination = service.peer.machine.coordination

@@ -1,70 +1,33 @@
 """`/v1/breakers`: lists and resets circuit breakers."""
 
-from typing import Annotated, Literal
-
-import msgspec
 from aiohttp import web
-from msgspec import Meta
 
+from quorate.api import breakers as api
+from quorate.api.breakers import BreakerInfo, BreakerListInfo, BreakerResetInfo, BreakerResetRequest, BreakerRuleInfo
 from quorate.consensus.fsm import Breaker
 from quorate.consensus.protocol.commands import ResetBreaker
 from quorate.node.admission.decode import decode
+from quorate.node.http.consistency import prepare_read
 from quorate.node.http.request import HttpRequest
+from quorate.node.http.route import route
+from quorate.node.http.serialization import encode, format_hlc
 from quorate.node.http.service import HttpService
-from quorate.node.http.tasks.get import prepare_read
-from quorate.node.http.tasks.task_info import encode, format_hlc
 from quorate.scheduling.model.breaker import window_totals
 
 CLOSED = "closed"
 
 
-class BreakerInfo(msgspec.Struct):
-    kind: str
-    name: str
-    state: str
-    since: str
-    succeeded: int
-    failed: int
-    probes: int
-    opened: int
-    half_open_in: float | None
-    rule: "BreakerRuleInfo"
-
-
-class BreakerRuleInfo(msgspec.Struct):
-    failures: int
-    percent: int
-    window: float
-    open: float
-    probes: int
-
-
-class BreakerListInfo(msgspec.Struct):
-    breakers: list[BreakerInfo]
-
-
-class BreakerResetRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    kind: Literal["handler", "peer"]
-    name: Annotated[str, Meta(min_length=1, max_length=128, description="of the handler or the peer")]
-
-
-class BreakerResetInfo(msgspec.Struct):
-    kind: str
-    name: str
-    state: str
-
-
+@route(api.LIST)
 async def list_breakers(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    query = request.query("consistency")
-    index, headers = await prepare_read(service, request, query.get("consistency"))
+    index, headers = await prepare_read(service, request, request.query.get("consistency"))
     machine = service.peer.machine
     breakers = [breaker for _, breaker in sorted(machine.breakers.items()) if breaker.kind != "peers"]
     info = BreakerListInfo([render_breaker(breaker, machine.elapsed) for breaker in breakers])
     return service.responses.json(encode(info), index=index, headers=headers)
 
 
+@route(api.RESET)
 async def reset_breaker(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    request.query()
     body = decode(await request.json_body(), BreakerResetRequest)
     index = await service.gateway.propose(ResetBreaker(body.kind, body.name), request.timeout_s())
     return service.responses.json(encode(BreakerResetInfo(body.kind, body.name, CLOSED)), index=index)

@@ -9,37 +9,39 @@ from collections.abc import Sequence
 import msgspec
 from aiohttp import web
 
+from quorate.api import configs as api
+from quorate.api.configs import ConfigInfo, ConfigListInfo, ConfigRequest
+from quorate.api.types import Identifier
 from quorate.consensus.protocol.commands import DeleteConfig, Done, PutConfig
 from quorate.node.admission.decode import decode
 from quorate.node.admission.errors import ProblemError, invalid_field, problem_from_outcome
+from quorate.node.http.consistency import prepare_read
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.resources.kv import expected_version
+from quorate.node.http.route import route
+from quorate.node.http.serialization import encode, format_hlc
 from quorate.node.http.service import HttpService
-from quorate.node.http.tasks.get import prepare_read
-from quorate.node.http.tasks.task_info import encode, format_hlc
 from quorate.node.http.tasks.validation import check_strategy
-from quorate.node.wire.config_model import ConfigInfo, ConfigListInfo, ConfigRequest, build_config
-from quorate.node.wire.names import Identifier
-from quorate.scheduling.model.configs import TaskConfigRecord
+from quorate.scheduling.model.configs import TaskConfig, TaskConfigRecord
 
 
+@route(api.LIST)
 async def list_configs(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    query = request.query("consistency")
-    index, headers = await prepare_read(service, request, query.get("consistency"))
+    index, headers = await prepare_read(service, request, request.query.get("consistency"))
     records = service.peer.machine.configs
     info = ConfigListInfo([render_config(records[name]) for name in sorted(records)])
     return service.responses.json(encode(info), index=index, headers=headers)
 
 
+@route(api.GET)
 async def get_config(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    query = request.query("consistency")
     _check_name(request)
-    index, headers = await prepare_read(service, request, query.get("consistency"))
+    index, headers = await prepare_read(service, request, request.query.get("consistency"))
     return _respond(service, _find(service, request), index, headers)
 
 
+@route(api.PUT)
 async def put_config(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    request.query()
     _check_name(request)
     expect = expected_version(request)
     body = decode(await request.json_body(), ConfigRequest)
@@ -55,8 +57,8 @@ async def put_config(service: HttpService, request: HttpRequest) -> web.StreamRe
     return _respond(service, _find(service, request), service.peer.machine.index, {})
 
 
+@route(api.DELETE)
 async def delete_config(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    request.query()
     _check_name(request)
     index = await service.gateway.propose(DeleteConfig(request.path_param), request.timeout_s())
     return service.responses.json(b"", status=204, index=index)
@@ -106,3 +108,16 @@ def _check_name(request: HttpRequest) -> None:
         raise invalid_field(
             "name", f"got {request.path_param[:100]!r}, which cannot be the name of a configuration"
         ) from None
+
+
+def build_config(body: ConfigRequest) -> TaskConfig:
+    return TaskConfig(
+        strategy=body.strategy or "",
+        mode=body.mode,
+        max_parallel=body.max_parallel or 0,
+        timeout_ms=round((body.timeout or 0) * 1000),
+        retries=body.retries,
+        tolerance_percent=body.failure_tolerance,
+        checkpoint_interval_ms=round((body.checkpoint_interval or 0) * 1000),
+        active=body.active,
+    )

@@ -6,103 +6,30 @@ Invariants:
 - User-supplied text in Mermaid output is quoted and escaped, so it cannot inject diagram syntax.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from typing import Final
 
-import msgspec
-
+from quorate.api.groups import (
+    GraphEdgeInfo,
+    GraphInfo,
+    GraphNodeInfo,
+    GroupInfo,
+    GroupMemberInfo,
+    GroupPeerInfo,
+    InterventionInfo,
+    SagaInfo,
+    SagaStepInfo,
+    WorkQueueInfo,
+)
 from quorate.consensus.fsm.queries.groups import GroupQueries
 from quorate.consensus.fsm.records.groups import GroupMember, GroupRecord
 from quorate.node.http.ports import MachineView
-from quorate.node.http.tasks.task_info import format_hlc, format_time
+from quorate.node.http.serialization import WireTime, format_hlc, format_time
 from quorate.scheduling.model.group import verdict_of
 from quorate.scheduling.model.hlc import wall_ms_of
 from quorate.scheduling.model.task import State
 
 MAX_LISTED_STEPS: Final = 100
-
-
-class GroupPeerInfo(msgspec.Struct):
-    running: int = 0
-    succeeded: int = 0
-    failed: int = 0
-
-
-class SagaStepInfo(msgspec.Struct):
-    ref: str
-    task: str
-
-
-class InterventionInfo(msgspec.Struct):
-    step: SagaStepInfo
-    compensation: str
-    error: str
-    left: list[SagaStepInfo]
-
-
-class SagaInfo(msgspec.Struct):
-    undone: int
-    resolved: int
-    to_undo: int
-    parked: InterventionInfo | None
-
-
-class WorkQueueInfo(msgspec.Struct):
-    items: int
-    done: int
-
-
-class GroupInfo(msgspec.Struct):
-    id: str
-    name: str
-    mode: str
-    namespace: str
-    verdict: str
-    phase: str
-    outcome: str | None
-    cause: str | None
-    progress: float
-    members: int
-    counts: Mapping[str, int]
-    peers: Mapping[str, GroupPeerInfo]
-    failovers: int
-    mean_run_s: float | None
-    estimated_end_at: str | None
-    max_parallel: int | None
-    failure_tolerance: int
-    open: bool
-    config: str | None
-    labels: Mapping[str, str]
-    key: str | None
-    principal: str
-    submitted_at: str
-    ended_at: str | None
-    saga: SagaInfo | None
-    bag: WorkQueueInfo | None
-
-
-class GroupListInfo(msgspec.Struct):
-    groups: list[GroupInfo]
-    cursor: str | None
-
-
-class GroupMemberInfo(msgspec.Struct):
-    id: str
-    number: int
-    ref: str
-    stage: str
-    handler: str
-    state: str
-    attempt: int
-    peer: str | None
-    error: str | None
-    undo: str | None
-    undoes: str | None
-
-
-class GroupMemberListInfo(msgspec.Struct):
-    tasks: list[GroupMemberInfo]
-    cursor: str | None
 
 
 def render_group(group: GroupRecord, machine: MachineView) -> GroupInfo:
@@ -117,7 +44,7 @@ def render_group(group: GroupRecord, machine: MachineView) -> GroupInfo:
         name=group.name,
         mode=group.mode,
         namespace=group.namespace,
-        verdict=verdict_of(group.phase, group.outcome, incidents),
+        health=verdict_of(group.phase, group.outcome, incidents),
         phase=group.phase,
         outcome=group.outcome or None,
         cause=group.cause or None,
@@ -138,7 +65,7 @@ def render_group(group: GroupRecord, machine: MachineView) -> GroupInfo:
         submitted_at=format_hlc(group.submitted_stamp),
         ended_at=format_hlc(group.ended_stamp) if group.ended_stamp else None,
         saga=_render_saga(group, groups) if group.mode == "saga" else None,
-        bag=WorkQueueInfo(group.items, group.items_done) if group.mode == "worker_pool" else None,
+        work_queue=WorkQueueInfo(group.items, group.items_done) if group.mode == "worker_pool" else None,
     )
 
 
@@ -162,7 +89,7 @@ def _mean_run_ms(group: GroupRecord) -> float:
     return group.ran_ms / group.succeeded
 
 
-def _estimated_end(group: GroupRecord, running: int, machine: MachineView) -> str | None:
+def _estimated_end(group: GroupRecord, running: int, machine: MachineView) -> WireTime:
     """Estimate the completion time from the mean run time and the current concurrency."""
     remaining = group.members - group.succeeded - group.failed - group.cancelled
     if group.phase != "running" or not group.succeeded or not remaining:
@@ -198,33 +125,12 @@ def render_member(member: GroupMember, machine: MachineView) -> GroupMemberInfo:
         attempt=member.attempt if live is None else live.attempt,
         peer=(member.peer if live is None else live.peer) or None,
         error=member.error or None,
-        undo=member.compensation_state or None,
-        undoes=member.compensates or None,
+        compensation_state=member.compensation_state or None,
+        compensates=member.compensates or None,
     )
 
 
 MAX_GRAPH_NODES: Final = 2_000
-
-
-class GraphNodeInfo(msgspec.Struct):
-    id: str
-    ref: str
-    stage: str
-    handler: str
-    state: str
-
-
-class GraphEdgeInfo(msgspec.Struct):
-    before: str
-    after: str
-    kind: str
-
-
-class GraphInfo(msgspec.Struct):
-    group: str
-    nodes: list[GraphNodeInfo]
-    edges: list[GraphEdgeInfo]
-    left_out: int
 
 
 def render_graph(
@@ -237,7 +143,7 @@ def render_graph(
         if not member.compensates
         for before in member.after
     ]
-    edges += [GraphEdgeInfo(member.compensates, member.task, "undoes") for member in members if member.compensates]
+    edges += [GraphEdgeInfo(member.compensates, member.task, "compensates") for member in members if member.compensates]
     return GraphInfo(group, nodes, edges, omitted)
 
 
@@ -255,8 +161,8 @@ def render_mermaid(graph: GraphInfo) -> str:
             continue  # The dependency is outside the group.
         arrow = "-->" if edge.kind == "after" else "-. undone by .->"
         lines.append(f"    {before} {arrow} {node_ids[edge.after]}")
-    if graph.left_out:
-        lines.append(f'    more["{graph.left_out} more"]')
+    if graph.omitted:
+        lines.append(f'    more["{graph.omitted} more"]')
     lines += [f"    classDef {state} {style}" for state, style in _STYLES.items()]
     return "\n".join(lines) + "\n"
 

@@ -6,6 +6,10 @@ from typing import Final
 import msgspec
 from aiohttp import web
 
+from quorate.api import groups as api
+from quorate.api.groups import AddItemsRequest, AddTasksRequest, GroupListInfo, GroupMemberListInfo, GroupRequest
+from quorate.api.tasks import CancelRequest, TaskRequest
+from quorate.api.types import MAX_WAIT_S, EmptyRequest, Identifier
 from quorate.consensus.fsm.records.groups import GroupRecord
 from quorate.consensus.protocol.commands import AddItems, CancelGroup, CloseGroup, Command, ResumeSaga
 from quorate.node.admission import groups
@@ -15,27 +19,23 @@ from quorate.node.admission.defaults import require_config as configuration_of
 from quorate.node.admission.errors import ProblemError, invalid_field
 from quorate.node.admission.groups import encode_items
 from quorate.node.admission.tasks import admit_batch
+from quorate.node.http.consistency import prepare_read
+from quorate.node.http.pagination import parse_limit
 from quorate.node.http.request import HttpRequest, make_idempotent, parse_seconds
 from quorate.node.http.resources.configs import refresh_configs
 from quorate.node.http.resources.group_info import (
     MAX_GRAPH_NODES,
-    GroupListInfo,
-    GroupMemberListInfo,
     render_graph,
     render_group,
     render_member,
     render_mermaid,
 )
 from quorate.node.http.response import TEXT
+from quorate.node.http.route import route
+from quorate.node.http.serialization import encode
 from quorate.node.http.service import HttpService
-from quorate.node.http.tasks.get import prepare_read
-from quorate.node.http.tasks.search import parse_limit
 from quorate.node.http.tasks.submit import REPLAYED_HEADER, submission_context
-from quorate.node.http.tasks.task_info import encode
 from quorate.node.http.tasks.validation import check_handlers
-from quorate.node.wire.group_model import AddItemsRequest, AddTasksRequest, GroupRequest
-from quorate.node.wire.model import MAX_WAIT_S, CancelRequest, EmptyRequest, TaskRequest
-from quorate.node.wire.names import Identifier
 from quorate.scheduling.model.task import NewTask, TaskId, TaskOptions
 from quorate.scheduling.model.ulid import is_task_id
 
@@ -43,8 +43,8 @@ FORMATS: Final = ("json", "mermaid")
 FIRST_PAGE: Final = 1 << 62
 
 
+@route(api.SUBMIT)
 async def post_group(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    request.query()
     timeout_s, wait_s, header_key = request.timeout_s(), request.preferred_wait_s(), request.idempotency_key()
     body = decode(await request.json_body(), GroupRequest)
     if header_key and body.key and body.key != header_key:
@@ -76,9 +76,9 @@ async def post_group(service: HttpService, request: HttpRequest) -> web.StreamRe
     return _respond(service, request, _find_by_id(service, request, group_id), index, status=201, headers=headers)
 
 
+@route(api.ADD_TASKS)
 async def add_tasks(service: HttpService, request: HttpRequest) -> web.StreamResponse:
     """Add tasks to an open group. Their `after` fields may use task IDs or refs from this request."""
-    request.query()
     timeout_s = request.timeout_s()
     _check_id(request)
     body = decode(await request.json_body(), AddTasksRequest)
@@ -117,17 +117,18 @@ def _attach_to_group(task: NewTask, body: TaskRequest, group: TaskId) -> NewTask
     return msgspec.structs.replace(task, options=options)
 
 
+@route(api.ADD_ITEMS)
 async def add_items(service: HttpService, request: HttpRequest) -> web.StreamResponse:
     """Add items to an open worker pool, at most once per idempotency key."""
-    request.query()
     body = decode(await request.json_body(), AddItemsRequest)
     return await _apply_and_respond(
         service, request, make_idempotent(request, AddItems(request.task_id, encode_items(body.items)))
     )
 
 
+@route(api.LIST)
 async def list_groups(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    query = request.query("namespace", "limit", "cursor", "consistency")
+    query = request.query
     namespace = query.get("namespace")
     if namespace is not None:
         _check_namespace(namespace)
@@ -149,8 +150,9 @@ async def list_groups(service: HttpService, request: HttpRequest) -> web.StreamR
     return service.responses.json(body, index=index, headers=headers)
 
 
+@route(api.GET)
 async def get_group(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    query = request.query("wait", "consistency")
+    query = request.query
     wait_s = parse_seconds(query["wait"], "wait", 0.0, MAX_WAIT_S) if "wait" in query else request.preferred_wait_s()
     _check_id(request)
     index, headers = await prepare_read(service, request, query.get("consistency"))
@@ -161,8 +163,9 @@ async def get_group(service: HttpService, request: HttpRequest) -> web.StreamRes
     return _respond(service, request, group, index, headers=headers)
 
 
+@route(api.MEMBERS)
 async def get_members(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    query = request.query("limit", "cursor", "consistency")
+    query = request.query
     _check_id(request)
     limit, above = parse_limit(query.get("limit")), _parse_cursor(query.get("cursor"), 0)
     index, headers = await prepare_read(service, request, query.get("consistency"))
@@ -174,13 +177,13 @@ async def get_members(service: HttpService, request: HttpRequest) -> web.StreamR
     return service.responses.json(body, index=index, headers=headers)
 
 
+@route(api.GRAPH)
 async def get_graph(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    query = request.query("format", "consistency")
-    output_format = query.get("format", "json")
+    output_format = request.query.get("format", "json")
     if output_format not in FORMATS:
         raise invalid_field("format", f"got {output_format[:40]!r}, expected one of {', '.join(FORMATS)}")
     _check_id(request)
-    index, headers = await prepare_read(service, request, query.get("consistency"))
+    index, headers = await prepare_read(service, request, request.query.get("consistency"))
     machine = service.peer.machine
     group = _find(service, request)
     members = machine.groups.members(group.id, 0, MAX_GRAPH_NODES)
@@ -191,30 +194,30 @@ async def get_graph(service: HttpService, request: HttpRequest) -> web.StreamRes
     return service.responses.json(encode(graph), index=index, headers=headers)
 
 
+@route(api.CANCEL)
 async def cancel_group(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    request.query()
     body = decode(await request.optional_json_body(), CancelRequest)
     return await _apply_and_respond(service, request, CancelGroup(request.task_id, body.reason))
 
 
+@route(api.CLOSE)
 async def close_group(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    request.query()
     decode(await request.optional_json_body(), EmptyRequest)
     return await _apply_and_respond(service, request, CloseGroup(request.task_id))
 
 
+@route(api.RESOLVE)
 async def resolve_group(service: HttpService, request: HttpRequest) -> web.StreamResponse:
     """Mark the failed compensation as resolved. The idempotency key stops a repeat from resolving the next one."""
-    request.query()
     decode(await request.optional_json_body(), EmptyRequest)
     return await _apply_and_respond(
         service, request, make_idempotent(request, ResumeSaga(request.task_id, resolved=True))
     )
 
 
+@route(api.RETRY)
 async def retry_group(service: HttpService, request: HttpRequest) -> web.StreamResponse:
     """Retry the failed compensation of a saga, or the failed and cancelled members of any other group."""
-    request.query()
     timeout_s = request.timeout_s()
     decode(await request.optional_json_body(), EmptyRequest)
     _check_id(request)

@@ -7,77 +7,46 @@ write conditional on version 7, and `If-None-Match: *` on the key being absent. 
 import binascii
 import re
 from base64 import urlsafe_b64decode, urlsafe_b64encode
-from typing import Annotated, Any, Final
+from typing import Any, Final
 
 import msgspec
 from aiohttp import web
 
+from quorate.api import kv as api
+from quorate.api.kv import (
+    CounterInfo,
+    IncrementRequest,
+    KeyValueHistoryInfo,
+    KeyValueInfo,
+    KeyValueListInfo,
+    KeyVersionInfo,
+    PreviousVersionInfo,
+)
+from quorate.api.types import Identifier
 from quorate.consensus.fsm.records.kv import KvRecord
 from quorate.consensus.protocol.commands import ChangeValue, Done
 from quorate.node.admission.decode import MAX_DEPTH, check_depth, decode
 from quorate.node.admission.errors import ProblemError, invalid_field, problem_from_outcome, too_large
 from quorate.node.handlers.effects import KEY_DESCRIPTION, KEY_PATTERN
+from quorate.node.http.consistency import prepare_read
 from quorate.node.http.coordination.owners import resolve_session
+from quorate.node.http.pagination import parse_limit
 from quorate.node.http.request import HttpRequest, make_idempotent, parse_seconds
+from quorate.node.http.route import route
+from quorate.node.http.serialization import encode, format_hlc
 from quorate.node.http.service import HttpService
-from quorate.node.http.tasks.get import prepare_read
-from quorate.node.http.tasks.search import parse_limit
-from quorate.node.http.tasks.task_info import encode, format_hlc
-from quorate.node.wire.names import Identifier
-from quorate.scheduling.model.effects import COUNTER_MAX, PREVIOUS_VERSIONS_MAX, DeleteValue, IncrementValue, PutValue
+from quorate.scheduling.model.effects import PREVIOUS_VERSIONS_MAX, DeleteValue, IncrementValue, PutValue
 
 DEFAULT_NAMESPACE: Final = "default"
-PUT_PARAMETERS: Final = ("ttl", "session", "older")
 MAX_TTL_S: Final = 10 * 365 * 24 * 3600
 _ETAG: Final = re.compile(r'"?([1-9]\d{0,14})"?', re.ASCII)
 _PREFIX: Final = re.compile(r"[A-Za-z0-9_.:-]{0,200}", re.ASCII)
 
 
-class KeyValueInfo(msgspec.Struct):
-    namespace: str
-    key: str
-    value: msgspec.Raw
-    version: int
-    at: str
-    task: str | None
-    principal: str
-
-
-class PreviousVersionInfo(msgspec.Struct):
-    value: msgspec.Raw
-    version: int
-    at: str
-
-
-class KeyValueHistoryInfo(KeyValueInfo):
-    older: list[PreviousVersionInfo] = []
-
-
-class IncrementRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    delta: Annotated[int, msgspec.Meta(ge=-COUNTER_MAX, le=COUNTER_MAX)] = 1
-
-
-class CounterInfo(msgspec.Struct):
-    namespace: str
-    key: str
-    value: int
-    version: int
-
-
-class KeyVersionInfo(msgspec.Struct):
-    namespace: str
-    key: str
-    version: int
-
-
-class KeyValueListInfo(msgspec.Struct):
-    values: list[KeyValueInfo]
-    cursor: str | None
-
-
+@route(api.GET)
 async def get_value(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    query = request.query("namespace", "older", "consistency")
-    namespace, key, with_previous = _parse_namespace(request, query), _parse_key(request), "older" in query
+    query = request.query
+    namespace, key, with_previous = _parse_namespace(request), _parse_key(request), "previous" in query
     index, headers = await prepare_read(service, request, query.get("consistency"))
     found = service.peer.machine.kv.value(namespace, key)
     if found is None:
@@ -89,13 +58,14 @@ async def get_value(service: HttpService, request: HttpRequest) -> web.StreamRes
             PreviousVersionInfo(msgspec.Raw(entry.value), entry.version, format_hlc(entry.stamp))
             for entry in found.previous
         ]
-        info = KeyValueHistoryInfo(**msgspec.structs.asdict(info), older=previous)
+        info = KeyValueHistoryInfo(**msgspec.structs.asdict(info), previous=previous)
     return service.responses.json(encode(info), index=index, headers=headers)
 
 
+@route(api.LIST)
 async def list_values(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    query = request.query("namespace", "prefix", "limit", "cursor", "consistency")
-    namespace, prefix = _parse_namespace(request, query), query.get("prefix", "")
+    query = request.query
+    namespace, prefix = _parse_namespace(request), query.get("prefix", "")
     if not _PREFIX.fullmatch(prefix):
         raise invalid_field("prefix", f"got {prefix[:100]!r}, with which no key can begin; a key is {KEY_DESCRIPTION}")
     limit, after = parse_limit(query.get("limit")), _decode_cursor(query.get("cursor"))
@@ -106,11 +76,12 @@ async def list_values(service: HttpService, request: HttpRequest) -> web.StreamR
     return service.responses.json(encode(KeyValueListInfo(page, cursor)), index=index, headers=headers)
 
 
+@route(api.PUT)
 async def put_value(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    query = request.query("namespace", *PUT_PARAMETERS)
-    namespace, key, expect = _parse_namespace(request, query), _parse_key(request), expected_version(request)
+    query = request.query
+    namespace, key, expect = _parse_namespace(request), _parse_key(request), expected_version(request)
     ttl_ms = round(parse_seconds(query.get("ttl", "0"), "ttl", 0, MAX_TTL_S) * 1_000)
-    keep_versions = _parse_integer(query.get("older", "0"), "older", PREVIOUS_VERSIONS_MAX)
+    keep_versions = _parse_integer(query.get("keep_versions", "0"), "keep_versions", PREVIOUS_VERSIONS_MAX)
     value = _normalize_value(await request.json_body(), service.peer.machine.limits.value_bytes)
     session = await resolve_session(service, request, query["session"]) if "session" in query else ""
     change = PutValue(namespace, key, value, expect, ttl_ms, session, keep_versions)
@@ -119,16 +90,18 @@ async def put_value(service: HttpService, request: HttpRequest) -> web.StreamRes
     return service.responses.json(info, index=service.peer.machine.index, headers={"ETag": f'"{version}"'})
 
 
+@route(api.DELETE)
 async def delete_value(service: HttpService, request: HttpRequest) -> web.StreamResponse:
     """Delete a key. This also succeeds if the key does not exist."""
-    namespace, key = _parse_namespace(request, request.query("namespace")), _parse_key(request)
+    namespace, key = _parse_namespace(request), _parse_key(request)
     await _propose_change(service, request, DeleteValue(namespace, key, expected_version(request)))
     return service.responses.json(b"", status=204, index=service.peer.machine.index)
 
 
+@route(api.INCREMENT)
 async def increment(service: HttpService, request: HttpRequest) -> web.StreamResponse:
     """Increment a counter, at most once per idempotency key."""
-    namespace, key = _parse_namespace(request, request.query("namespace")), _parse_key(request)
+    namespace, key = _parse_namespace(request), _parse_key(request)
     body = decode(await request.json_body(), IncrementRequest)
     version, number = await _propose_change(service, request, IncrementValue(namespace, key, body.delta))
     info = encode(CounterInfo(namespace, key, int(number), int(version)))
@@ -155,8 +128,8 @@ def _parse_integer(text: str, field: str, maximum: int) -> int:
     return int(text)
 
 
-def _parse_namespace(request: HttpRequest, query: dict[str, str]) -> str:
-    namespace = query.get("namespace", DEFAULT_NAMESPACE)
+def _parse_namespace(request: HttpRequest) -> str:
+    namespace = request.query.get("namespace", DEFAULT_NAMESPACE)
     try:
         msgspec.convert(namespace, Identifier)
     except msgspec.ValidationError:

@@ -6,24 +6,28 @@
 import msgspec
 from aiohttp import web
 
+from quorate.api import namespaces as api
+from quorate.api.namespaces import NamespaceInfo, NamespaceListInfo, NamespaceRequest
+from quorate.api.tasks import RetryInfo
+from quorate.api.types import Identifier
 from quorate.consensus.fsm.records.namespaces import NamespaceRecord
 from quorate.consensus.protocol.commands import SetNamespace
 from quorate.node.admission.decode import decode
+from quorate.node.admission.defaults import build_retry
 from quorate.node.admission.errors import invalid_field
+from quorate.node.http.consistency import prepare_read
+from quorate.node.http.pagination import parse_limit
 from quorate.node.http.ports import MachineView
 from quorate.node.http.request import HttpRequest
+from quorate.node.http.route import route
+from quorate.node.http.serialization import encode
 from quorate.node.http.service import HttpService
-from quorate.node.http.tasks.get import prepare_read
-from quorate.node.http.tasks.search import parse_limit
-from quorate.node.http.tasks.task_info import encode
-from quorate.node.wire.failing_model import build_retry
-from quorate.node.wire.names import Identifier
-from quorate.node.wire.order_model import NamespaceInfo, NamespaceListInfo, NamespaceRequest, NamespaceRetryInfo
 from quorate.scheduling.model.task import Retry
 
 
+@route(api.LIST)
 async def list_namespaces(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    query = request.query("limit", "cursor", "consistency")
+    query = request.query
     limit = parse_limit(query.get("limit"))
     index, headers = await prepare_read(service, request, query.get("consistency"))
     machine = service.peer.machine
@@ -35,15 +39,15 @@ async def list_namespaces(service: HttpService, request: HttpRequest) -> web.Str
     return service.responses.json(encode(NamespaceListInfo(info, cursor)), index=index, headers=headers)
 
 
+@route(api.GET)
 async def get_namespace(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    query = request.query("consistency")
     name = _parse_name(request)
-    index, headers = await prepare_read(service, request, query.get("consistency"))
+    index, headers = await prepare_read(service, request, request.query.get("consistency"))
     return service.responses.json(encode(render_namespace(name, service.peer.machine)), index=index, headers=headers)
 
 
+@route(api.PUT)
 async def put_namespace(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    request.query()
     name = _parse_name(request)
     body = decode(await request.json_body(), NamespaceRequest)
     if body.burst is not None and body.rate is None:
@@ -64,9 +68,9 @@ async def put_namespace(service: HttpService, request: HttpRequest) -> web.Strea
     return service.responses.json(encode(render_namespace(name, service.peer.machine)), index=index)
 
 
+@route(api.RESET)
 async def delete_namespace(service: HttpService, request: HttpRequest) -> web.StreamResponse:
     """Reset the namespace's settings. This also succeeds if it has none."""
-    request.query()
     index = await service.gateway.propose(SetNamespace(_parse_name(request)), request.timeout_s())
     return service.responses.json(b"", status=204, index=index)
 
@@ -99,11 +103,11 @@ def render_namespace(name: str, machine: MachineView) -> NamespaceInfo:
     )
 
 
-def _render_retry(packed: bytes) -> NamespaceRetryInfo | None:
+def _render_retry(packed: bytes) -> RetryInfo | None:
     if not packed:
         return None
     retry = msgspec.msgpack.decode(packed, type=Retry)
-    return NamespaceRetryInfo(retry.max, retry.schedule, retry.on)
+    return RetryInfo(retry.max, retry.schedule, retry.on)
 
 
 _DEFAULT_SETTINGS = NamespaceRecord("", 1, 0, 0, 0, 0, False, {}, b"")

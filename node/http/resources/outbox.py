@@ -10,46 +10,22 @@ from typing import Final
 
 import msgspec
 from aiohttp import web
-from msgspec import UNSET, UnsetType
 
+from quorate.api import outbox as api
+from quorate.api.outbox import OfflineResultInfo, OutboxEntryInfo, OutboxInfo
 from quorate.consensus.islands.outbox import OutboxEntry
 from quorate.consensus.protocol.commands import Done, OfflineResult, SetError, SetResult
 from quorate.node.admission.errors import ProblemError, invalid_field, problem_from_outcome
+from quorate.node.http.pagination import parse_limit
 from quorate.node.http.request import HttpRequest
+from quorate.node.http.route import route
+from quorate.node.http.serialization import OMITTED, encode, format_time
 from quorate.node.http.service import HttpService
-from quorate.node.http.tasks.search import parse_limit
-from quorate.node.http.tasks.task_info import ErrorInfo, encode, render_error
-from quorate.scheduling.model.hlc import format_rfc3339, wall_ms_of
+from quorate.node.http.tasks.task_info import render_error
+from quorate.scheduling.model.hlc import wall_ms_of
 from quorate.scheduling.model.task import NewTask
 
 ACCEPT: Final = "accept"
-
-
-class OfflineResultInfo(msgspec.Struct):
-    task: str
-    peer: str
-    attempts: int
-    ended_at: str
-    result: msgspec.Raw
-    error: ErrorInfo | None
-
-
-class OutboxEntryInfo(msgspec.Struct):
-    number: int
-    peer: str
-    state: str
-    accepted_at: str
-    settled_at: str | None
-    ids: list[str]
-    became: list[str]
-    why: str
-    done: list[OfflineResultInfo] | UnsetType = UNSET
-
-
-class OutboxInfo(msgspec.Struct):
-    waiting: int
-    letters: list[OutboxEntryInfo]
-    cursor: str | None
 
 
 def accepts_locally(query: dict[str, str]) -> bool:
@@ -72,8 +48,9 @@ async def submit_to_outbox(service: HttpService, request: HttpRequest, tasks: Se
     return service.responses.json(encode(_render_entry(service, entry)), status=202, headers=headers)
 
 
+@route(api.LIST)
 async def list_entries(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    query = request.query("limit", "cursor")
+    query = request.query
     limit = parse_limit(query.get("limit"))
     after = _parse_number(query["cursor"], "cursor") if "cursor" in query else 0
     outbox = service.peer.islands.outbox
@@ -83,17 +60,17 @@ async def list_entries(service: HttpService, request: HttpRequest) -> web.Stream
     return service.responses.json(encode(OutboxInfo(outbox.waiting, entries, cursor)))
 
 
+@route(api.GET)
 async def get_entry(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    request.query()
     entry = service.peer.islands.outbox.entries.get(_parse_number(request.path_param, "number"))
     if entry is None:
         raise _no_such_entry(service, request)
     return service.responses.json(encode(_render_entry(service, entry)))
 
 
+@route(api.DELETE)
 async def delete_entry(service: HttpService, request: HttpRequest) -> web.StreamResponse:
     """Withdraw a waiting entry or delete a settled one."""
-    request.query()
     number = _parse_number(request.path_param, "number")
     if number not in service.peer.islands.outbox.entries:
         raise _no_such_entry(service, request)
@@ -116,24 +93,24 @@ def _no_such_entry(service: HttpService, request: HttpRequest) -> ProblemError:
 
 def _render_entry(service: HttpService, entry: OutboxEntry) -> OutboxEntryInfo:
     results = service.peer.islands.island.offline_log.results
-    settled = format_rfc3339(entry.settled_ms) if entry.settled_ms else None
+    settled = format_time(entry.settled_ms) if entry.settled_ms else None
     return OutboxEntryInfo(
         entry.number,
         service.peer.id,
         entry.state,
-        format_rfc3339(entry.accepted_ms),
+        format_time(entry.accepted_ms),
         settled,
         list(entry.ids),
         list(entry.task_ids),
         entry.reason,
-        [_render_offline_result(results[task]) for task in entry.ids if task in results] or UNSET,
+        [_render_offline_result(results[task]) for task in entry.ids if task in results] or OMITTED,
     )
 
 
 def _render_offline_result(offline: OfflineResult) -> OfflineResultInfo:
     result = next((op.result for op in offline.ops if isinstance(op, SetResult)), b"null")
     error = next((op.error for op in offline.ops if isinstance(op, SetError)), None)
-    ended_at = format_rfc3339(wall_ms_of(offline.ended_stamp))
+    ended_at = format_time(wall_ms_of(offline.ended_stamp))
     return OfflineResultInfo(
         offline.task, offline.peer, offline.attempts, ended_at, msgspec.Raw(result), render_error(error)
     )

@@ -9,22 +9,24 @@ from typing import Final
 import msgspec
 from aiohttp import web
 
+from quorate.api import pauses as api
+from quorate.api.pauses import PauseInfo, PauseListInfo, PauseRequest, PauseScope, PeerPauseRequest
+from quorate.api.types import HandlerName, Identifier
 from quorate.consensus.protocol.commands import Done, Pause, Resume
 from quorate.node.admission.decode import decode
 from quorate.node.admission.errors import ProblemError, invalid_field, problem_from_outcome
+from quorate.node.http.consistency import prepare_read
 from quorate.node.http.request import HttpRequest
+from quorate.node.http.route import route
+from quorate.node.http.serialization import encode, format_hlc
 from quorate.node.http.service import HttpService
-from quorate.node.http.tasks.get import prepare_read
-from quorate.node.http.tasks.task_info import encode, format_hlc
-from quorate.node.wire.names import HandlerName, Identifier
-from quorate.node.wire.order_model import PauseInfo, PauseListInfo, PauseRequest, PauseScope, PeerPauseRequest
 
 _NAME_TYPES: Final = {"namespace": Identifier, "queue": Identifier, "handler": HandlerName}
 
 
+@route(api.LIST)
 async def list_pauses(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    query = request.query("consistency")
-    index, headers = await prepare_read(service, request, query.get("consistency"))
+    index, headers = await prepare_read(service, request, request.query.get("consistency"))
     info = [
         PauseInfo(pause.kind, pause.name, pause.reason, pause.principal, format_hlc(pause.since_stamp))
         for _, pause in sorted(service.peer.machine.pauses.items())
@@ -32,14 +34,17 @@ async def list_pauses(service: HttpService, request: HttpRequest) -> web.StreamR
     return service.responses.json(encode(PauseListInfo(info)), index=index, headers=headers)
 
 
+@route(api.PAUSE)
 async def post_pause(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    request.query()
     body = decode(await request.json_body(), PauseRequest)
-    return await _pause(service, request, body.kind, _validate_target(service, request, body.kind, body.name), body.why)
+    return await _pause(
+        service, request, body.kind, _validate_target(service, request, body.kind, body.name), body.reason
+    )
 
 
+@route(api.RESUME)
 async def delete_pause(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    query = request.query("kind", "name")
+    query = request.query
     try:
         kind = msgspec.convert(query.get("kind"), PauseScope)
     except msgspec.ValidationError:
@@ -47,16 +52,16 @@ async def delete_pause(service: HttpService, request: HttpRequest) -> web.Stream
     return await _resume(service, request, kind, _validate_target(service, request, kind, query.get("name", "")))
 
 
+@route(api.PAUSE_PEER)
 async def pause_peer(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    request.query()
     body = decode(await request.optional_json_body(), PeerPauseRequest)
     return await _pause(
-        service, request, "peer", _validate_target(service, request, "peer", request.path_param, "id"), body.why
+        service, request, "peer", _validate_target(service, request, "peer", request.path_param, "id"), body.reason
     )
 
 
+@route(api.RESUME_PEER)
 async def resume_peer(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    request.query()
     return await _resume(service, request, "peer", _validate_target(service, request, "peer", request.path_param, "id"))
 
 

@@ -5,111 +5,40 @@ A conflict is visible to every principal that can read its namespace.
 
 import asyncio
 from collections.abc import Callable
-from typing import Annotated, Final, Literal, TypeVar, get_args
+from typing import Final, TypeVar, get_args
 
 import msgspec
 from aiohttp import web
-from msgspec import Meta
 
+from quorate.api import reconciliation as api
+from quorate.api.reconciliation import (
+    ConflictInfo,
+    ConflictListInfo,
+    ConflictSideInfo,
+    ReconciliationDurationsInfo,
+    ReconciliationInfo,
+    ReconciliationListInfo,
+    ReconciliationPhase,
+    ResolveRequest,
+)
 from quorate.consensus.fsm.queries.reconciliation import ReconciliationQueries
 from quorate.consensus.fsm.records.conflicts import ConflictRecord, ConflictSide, Phase, ReconciliationRecord
 from quorate.consensus.protocol.commands import ResolveConflict
-from quorate.consensus.protocol.commands.reconciliation import ConflictResolution
 from quorate.node.admission.decode import decode
 from quorate.node.admission.errors import ProblemError, invalid_field
+from quorate.node.http.consistency import prepare_read
+from quorate.node.http.pagination import parse_limit
 from quorate.node.http.request import HttpRequest
+from quorate.node.http.route import route
+from quorate.node.http.serialization import encode, format_hlc, format_optional_hlc, format_time
 from quorate.node.http.service import HttpService
-from quorate.node.http.tasks.get import prepare_read
-from quorate.node.http.tasks.search import parse_limit
-from quorate.node.http.tasks.task_info import (
-    ErrorInfo,
-    encode,
-    format_hlc,
-    format_optional_hlc,
-    format_time,
-    render_error,
-)
+from quorate.node.http.tasks.task_info import render_error
 from quorate.scheduling.model.hlc import wall_ms_of
-
-ReconciliationPhase = Literal["telling", "open", "settled"]
-
-
-class ReconciliationDurationsInfo(msgspec.Struct):
-    cut: float
-    heard: float
-    told: float | None
-    settled: float | None
-    total: float | None
-
-
-class ReconciliationInfo(msgspec.Struct):
-    id: str
-    peer: str
-    phase: ReconciliationPhase
-    cut_at: str
-    healed_at: str
-    seen: tuple[str, ...]
-    deeds: int
-    taken: int
-    joined: int
-    known: int
-    conflicts: int
-    open: int
-    over_quota: int
-    seconds: ReconciliationDurationsInfo
-
-
-class ReconciliationListInfo(msgspec.Struct):
-    reconciliations: list[ReconciliationInfo]
-    cursor: str | None
-    untold: int
-    held_up: str | None
-
-
-class ConflictSideInfo(msgspec.Struct):
-    state: str
-    peer: str | None
-    attempts: int
-    started_at: str | None
-    ended_at: str | None
-    result: msgspec.Raw
-    error: ErrorInfo | None
-
-
-class ConflictInfo(msgspec.Struct):
-    id: str
-    reconciliation: str | None
-    task: str
-    namespace: str
-    handler: str
-    cause: str
-    on_conflict: str
-    phase: str
-    outcome: str | None
-    detail: str
-    by_task: str | None
-    since: str
-    settled_at: str | None
-    decided_by: str | None
-    island: ConflictSideInfo
-    cluster: ConflictSideInfo | None
-
-
-class ConflictListInfo(msgspec.Struct):
-    conflicts: list[ConflictInfo]
-    cursor: str | None
-
-
-class ResolveRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    keep: Annotated[
-        ConflictResolution,
-        Meta(description="whose result stands; merge: made of both; undo: the cluster's, the island's is undone"),
-    ]
 
 
 def _current_phase(record: ReconciliationRecord) -> ReconciliationPhase:
     if not record.uploaded_stamp:
-        return "telling"
+        return "uploading"
     return "open" if record.open else "settled"
 
 
@@ -119,13 +48,13 @@ def render_reconciliation(record: ReconciliationRecord) -> ReconciliationInfo:
         id=str(record.number),
         peer=episode.peer,
         phase=_current_phase(record),
-        cut_at=format_time(episode.started_ms),
+        partitioned_at=format_time(episode.started_ms),
         healed_at=format_time(episode.healed_ms),
-        seen=episode.seen,
-        deeds=record.uploaded,
-        taken=record.taken,
-        joined=record.joined,
-        known=record.known,
+        island_peers=episode.seen,
+        results=record.uploaded,
+        imported=record.taken,
+        adopted=record.joined,
+        duplicates=record.known,
         conflicts=record.conflicts,
         open=record.open,
         over_quota=record.over_quota,
@@ -137,12 +66,12 @@ def _render_durations(record: ReconciliationRecord) -> ReconciliationDurationsIn
     episode, settled = record.episode, record.settled_stamp
     healed = episode.healed_ms
     return ReconciliationDurationsInfo(
-        cut=_seconds_between(episode.started_ms, healed),
-        heard=_seconds_between(healed, wall_ms_of(record.since)),
-        told=_seconds_between(wall_ms_of(record.since), wall_ms_of(record.uploaded_stamp))
+        partition=_seconds_between(episode.started_ms, healed),
+        first_upload=_seconds_between(healed, wall_ms_of(record.since)),
+        upload=_seconds_between(wall_ms_of(record.since), wall_ms_of(record.uploaded_stamp))
         if record.uploaded_stamp
         else None,
-        settled=_seconds_between(wall_ms_of(record.uploaded_stamp), wall_ms_of(settled)) if settled else None,
+        resolution=_seconds_between(wall_ms_of(record.uploaded_stamp), wall_ms_of(settled)) if settled else None,
         total=_seconds_between(healed, wall_ms_of(settled)) if settled else None,
     )
 
@@ -165,7 +94,7 @@ def render_conflict(conflict: ConflictRecord, records: ReconciliationQueries) ->
         phase=conflict.phase,
         outcome=conflict.outcome or None,
         detail=conflict.detail,
-        by_task=conflict.awaits if conflict.phase in ("merging", "compensating") else None,
+        resolver_task=conflict.awaits if conflict.phase in ("merging", "compensating") else None,
         since=format_hlc(conflict.since),
         settled_at=format_optional_hlc(conflict.settled_stamp),
         decided_by=conflict.by or None,
@@ -192,8 +121,9 @@ YIELD_EVERY: Final = 1_000
 """Number of records to scan before yielding to the event loop."""
 
 
+@route(api.LIST)
 async def list_reconciliations(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    query = request.query("peer", "phase", "limit", "cursor", "consistency")
+    query = request.query
     peer, phase = query.get("peer"), _parse_choice("phase", query.get("phase"), get_args(ReconciliationPhase))
     limit, below = parse_limit(query.get("limit")), _parse_cursor(query.get("cursor"))
     index, headers = await prepare_read(service, request, query.get("consistency"))
@@ -213,20 +143,19 @@ async def list_reconciliations(service: HttpService, request: HttpRequest) -> we
     return service.responses.json(encode(info), index=index, headers=headers)
 
 
+@route(api.GET)
 async def get_reconciliation(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    query = request.query("consistency")
     number = _number_from_path(request)
-    index, headers = await prepare_read(service, request, query.get("consistency"))
+    index, headers = await prepare_read(service, request, request.query.get("consistency"))
     record = service.peer.machine.reconciliation.episode_by_number(number)
     if record is None:
         raise _not_found("reconciliation", number)
     return service.responses.json(encode(render_reconciliation(record)), index=index, headers=headers)
 
 
+@route(api.LIST_CONFLICTS)
 async def list_conflicts(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    query = request.query(
-        "reconciliation", "phase", "namespace", "handler", "task", "limit", "cursor", "consistency"
-    )  # fmt: skip
+    query = request.query
     phase, namespace = _parse_choice("phase", query.get("phase"), ("open", *get_args(Phase))), query.get("namespace")
     request.authorize(namespace)
     number = None if "reconciliation" not in query else _parse_integer("reconciliation", query["reconciliation"])
@@ -252,15 +181,15 @@ async def list_conflicts(service: HttpService, request: HttpRequest) -> web.Stre
     return service.responses.json(encode(info), index=index, headers=headers)
 
 
+@route(api.GET_CONFLICT)
 async def get_conflict(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    query = request.query("consistency")
     number = _number_from_path(request)
-    index, headers = await prepare_read(service, request, query.get("consistency"))
+    index, headers = await prepare_read(service, request, request.query.get("consistency"))
     return service.responses.json(_encode_conflict(service, request, number), index=index, headers=headers)
 
 
+@route(api.RESOLVE_CONFLICT)
 async def resolve_conflict(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    request.query()
     timeout_s, number = request.timeout_s(), _number_from_path(request)
     body = decode(await request.json_body(), ResolveRequest)
     await service.gateway.read_index(timeout_s)

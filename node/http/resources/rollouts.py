@@ -8,17 +8,8 @@ from typing import Literal
 import msgspec
 from aiohttp import web
 
-from quorate.consensus.fsm.records.rollouts import RolloutRecord, VariantStats
-from quorate.consensus.fsm.store.versions import missing_versions
-from quorate.consensus.protocol.commands import DeleteRollout, FinishRollout, SetRollout
-from quorate.node.admission.decode import decode
-from quorate.node.admission.errors import ProblemError, invalid_field
-from quorate.node.http.request import HttpRequest
-from quorate.node.http.service import HttpService
-from quorate.node.http.tasks.get import prepare_read
-from quorate.node.http.tasks.task_info import encode, format_hlc
-from quorate.node.wire.names import HandlerName
-from quorate.node.wire.rollout_model import (
+from quorate.api import rollouts as api
+from quorate.api.rollouts import (
     RollbackRuleInfo,
     RollbackRuleRequest,
     RolloutChangeInfo,
@@ -28,28 +19,39 @@ from quorate.node.wire.rollout_model import (
     RolloutRequest,
     VariantInfo,
 )
+from quorate.api.types import HandlerName
+from quorate.consensus.fsm.records.rollouts import RolloutRecord, VariantStats
+from quorate.consensus.fsm.store.versions import missing_versions
+from quorate.consensus.protocol.commands import DeleteRollout, FinishRollout, SetRollout
+from quorate.node.admission.decode import decode
+from quorate.node.admission.errors import ProblemError, invalid_field
+from quorate.node.http.consistency import prepare_read
+from quorate.node.http.request import HttpRequest
+from quorate.node.http.route import route
+from quorate.node.http.serialization import encode, format_hlc
+from quorate.node.http.service import HttpService
 from quorate.scheduling.model.breaker import BreakerRule
 from quorate.scheduling.model.rollout import FIRST_VERSION, FULL_SHARE, OFF, ON
 
 
+@route(api.LIST)
 async def list_rollouts(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    query = request.query("consistency")
-    index, headers = await prepare_read(service, request, query.get("consistency"))
+    index, headers = await prepare_read(service, request, request.query.get("consistency"))
     records = service.peer.machine.rollouts
     info = RolloutListInfo([_render_rollout(service, records[name]) for name in sorted(records)])
     return service.responses.json(encode(info), index=index, headers=headers)
 
 
+@route(api.GET)
 async def get_rollout(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    query = request.query("consistency")
-    index, headers = await prepare_read(service, request, query.get("consistency"))
+    index, headers = await prepare_read(service, request, request.query.get("consistency"))
     return service.responses.json(
         encode(_render_rollout(service, _find(service, request))), index=index, headers=headers
     )
 
 
+@route(api.PUT)
 async def put_rollout(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    request.query()
     try:
         name = msgspec.convert(request.path_param, HandlerName)
     except msgspec.ValidationError:
@@ -66,23 +68,25 @@ async def put_rollout(service: HttpService, request: HttpRequest) -> web.StreamR
         round(body.percent * FULL_SHARE / 100),
         body.namespaces,
         body.peers,
-        _build_rollback_rule(body.roll_back),
+        _build_rollback_rule(body.auto_rollback),
         request.principal,
     )
     index = await service.gateway.propose(command, request.timeout_s())
     return service.responses.json(encode(_render_rollout(service, _find(service, request))), index=index)
 
 
+@route(api.PROMOTE)
 async def promote(service: HttpService, request: HttpRequest) -> web.StreamResponse:
     return await _finish(service, request, "promoted")
 
 
+@route(api.ROLL_BACK)
 async def roll_back(service: HttpService, request: HttpRequest) -> web.StreamResponse:
     return await _finish(service, request, "rolled_back")
 
 
+@route(api.DELETE)
 async def delete_rollout(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    request.query()
     index = await service.gateway.propose(DeleteRollout(request.path_param, request.principal), request.timeout_s())
     return service.responses.json(b"", status=204, index=index)
 
@@ -90,9 +94,8 @@ async def delete_rollout(service: HttpService, request: HttpRequest) -> web.Stre
 async def _finish(
     service: HttpService, request: HttpRequest, state: Literal["promoted", "rolled_back"]
 ) -> web.StreamResponse:
-    request.query()
     body = decode(await request.optional_json_body(), RolloutDecisionRequest)
-    command = FinishRollout(request.path_param, state, body.why, request.principal)
+    command = FinishRollout(request.path_param, state, body.reason, request.principal)
     index = await service.gateway.propose(command, request.timeout_s())
     return service.responses.json(encode(_render_rollout(service, _find(service, request))), index=index)
 
@@ -147,13 +150,13 @@ def _render_rollout(service: HttpService, rollout: RolloutRecord) -> RolloutInfo
         percent=rollout.share * 100 / FULL_SHARE,
         namespaces=rollout.namespaces,
         peers=rollout.peers,
-        roll_back=None if rule is None else RollbackRuleInfo(rule.percent, rule.failures, rule.window_ms / 1000),
-        compared=[_render_variant(rollout.old, rollout.old_stats), _render_variant(rollout.new, rollout.new_stats)],
-        trail=[
+        auto_rollback=None if rule is None else RollbackRuleInfo(rule.percent, rule.failures, rule.window_ms / 1000),
+        variants=[_render_variant(rollout.old, rollout.old_stats), _render_variant(rollout.new, rollout.new_stats)],
+        history=[
             RolloutChangeInfo(format_hlc(step.stamp), step.action, step.principal or None, step.detail)
             for step in rollout.history
         ],
-        lacking=missing_versions(rollout, service.peer.machine.sessions),
+        missing_versions=missing_versions(rollout, service.peer.machine.sessions),
     )
 
 

@@ -9,6 +9,17 @@ from typing import Final, get_args
 import msgspec
 from aiohttp import web
 
+from quorate.api import schedules as api
+from quorate.api.schedules import (
+    OccurrenceInfo,
+    OccurrenceListInfo,
+    ScheduleInfo,
+    ScheduleListInfo,
+    ScheduleRequest,
+    TriggerInfo,
+    TriggerRequest,
+)
+from quorate.api.types import EmptyRequest, Identifier
 from quorate.consensus.fsm.queries.schedules import ScheduleQueries
 from quorate.consensus.fsm.records.schedules import ScheduleRecord
 from quorate.consensus.protocol.commands import (
@@ -24,70 +35,19 @@ from quorate.node.admission.decode import decode
 from quorate.node.admission.defaults import require_config
 from quorate.node.admission.errors import ProblemError, invalid_field, problem_from_outcome
 from quorate.node.admission.tasks import build_task
+from quorate.node.http.consistency import prepare_read
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.resources.configs import refresh_configs
+from quorate.node.http.route import route
+from quorate.node.http.serialization import WireTime, encode, format_hlc, format_optional_time, format_time
 from quorate.node.http.service import HttpService
-from quorate.node.http.tasks.get import prepare_read
 from quorate.node.http.tasks.submit import submission_context
-from quorate.node.http.tasks.task_info import encode, format_hlc
 from quorate.node.http.tasks.validation import check_handlers
-from quorate.node.wire.model import EmptyRequest
-from quorate.node.wire.names import Identifier
-from quorate.node.wire.schedule_model import ScheduleRequest, TriggerRequest
 from quorate.scheduling.cron import calendar
 from quorate.scheduling.cron.calendar import DstAnomaly, ScheduleRule, next_ms, parse_rule
 from quorate.scheduling.cron.schedule import MAX_CATCH_UP, ScheduleSpec, fits_window
-from quorate.scheduling.model import hlc
 from quorate.scheduling.model.configs import ConfigOverride
 from quorate.scheduling.model.task import NewTask, TaskId
-
-
-class ScheduleInfo(msgspec.Struct):
-    namespace: str
-    name: str
-    rule: str
-    zone: str
-    handler: str
-    args: msgspec.Raw
-    queue: str
-    jitter: float
-    overlap: str
-    catch_up: str
-    catch_up_window: float
-    deadline_after: float
-    paused: bool
-    next: str | None
-    last: str | None
-    last_task: str | None
-    live: list[str]
-    waiting: int
-    fired: int
-    skipped: int
-    missed: int
-    triggered: int
-    problem: str | None
-    changed_at: str
-
-
-class ScheduleListInfo(msgspec.Struct):
-    schedules: list[ScheduleInfo]
-
-
-class OccurrenceInfo(msgspec.Struct):
-    at: str
-    local: str
-    note: str | None
-
-
-class OccurrenceListInfo(msgspec.Struct):
-    namespace: str
-    name: str
-    zone: str
-    occasions: list[OccurrenceInfo]
-
-
-class TriggerInfo(msgspec.Struct):
-    task: str | None
 
 
 def render_schedule(schedule: ScheduleRecord, schedules: ScheduleQueries) -> ScheduleInfo:
@@ -106,8 +66,8 @@ def render_schedule(schedule: ScheduleRecord, schedules: ScheduleQueries) -> Sch
         spec.window_ms / 1000,
         spec.deadline_after_ms / 1000,
         schedule.paused,
-        _format_optional_time(0 if schedule.paused else schedule.next_ms),
-        _format_optional_time(schedule.last_ms),
+        format_optional_time(0 if schedule.paused else schedule.next_ms),
+        format_optional_time(schedule.last_ms),
         schedule.last_task or None,
         [str(task) for task in schedules.live(schedule)],
         len(schedule.waiting),
@@ -128,7 +88,7 @@ def render_occurrences(
         note = calendar.dst_anomaly(rule, zone, at_ms)
         occurrences.append(
             OccurrenceInfo(
-                hlc.format_rfc3339(at_ms),
+                format_time(at_ms),
                 _format_local_time(at_ms, zone),
                 note.value if note is not DstAnomaly.NONE else None,
             )
@@ -136,11 +96,7 @@ def render_occurrences(
     return OccurrenceListInfo(schedule.namespace, schedule.name, schedule.spec.zone, occurrences)
 
 
-def _format_optional_time(at_ms: int) -> str | None:
-    return hlc.format_rfc3339(at_ms) if at_ms else None
-
-
-def _format_local_time(at_ms: int, zone: tzinfo) -> str:
+def _format_local_time(at_ms: int, zone: tzinfo) -> WireTime:
     return datetime.fromtimestamp(at_ms // 1000, zone).isoformat()
 
 
@@ -150,8 +106,9 @@ PLACEHOLDER_DEADLINE: Final = datetime(2000, 1, 1, tzinfo=UTC)
 """Lets a template with `at_deadline` pass validation. Each occurrence computes the real deadline."""
 
 
+@route(api.LIST)
 async def list_schedules(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    query = request.query("namespace", "consistency")
+    query = request.query
     namespace = _parse_identifier(query["namespace"], "namespace") if "namespace" in query else ""
     request.authorize(namespace or None)
     index, headers = await prepare_read(service, request, query.get("consistency"))
@@ -160,16 +117,17 @@ async def list_schedules(service: HttpService, request: HttpRequest) -> web.Stre
     return service.responses.json(encode(ScheduleListInfo(info)), index=index, headers=headers)
 
 
+@route(api.GET)
 async def get_schedule(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    query = request.query("namespace", "consistency")
-    namespace, name = _parse_address(request, query)
-    index, headers = await prepare_read(service, request, query.get("consistency"))
+    namespace, name = _parse_address(request)
+    index, headers = await prepare_read(service, request, request.query.get("consistency"))
     return _respond(service, namespace, name, index, headers)
 
 
+@route(api.NEXT)
 async def list_occurrences(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    query = request.query("namespace", "n", "consistency")
-    namespace, name = _parse_address(request, query)
+    query = request.query
+    namespace, name = _parse_address(request)
     text = query.get("n", "10")
     if not (text.isascii() and text.isdigit() and 1 <= int(text[:9]) <= MAX_OCCURRENCES):
         raise invalid_field("n", f"got {text[:32]!r}, expected a number from 1 to {MAX_OCCURRENCES}")
@@ -181,8 +139,9 @@ async def list_occurrences(service: HttpService, request: HttpRequest) -> web.St
     return service.responses.json(encode(info), index=index, headers=headers)
 
 
+@route(api.PUT)
 async def put_schedule(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    namespace, name = _parse_address(request, request.query("namespace"))
+    namespace, name = _parse_address(request)
     body = decode(await request.json_body(), ScheduleRequest)
     rule, zone = _parse_rule(body.rule), _load_zone(service, body.zone)
     window_ms = round(body.catch_up_window * 1000)
@@ -216,9 +175,10 @@ async def put_schedule(service: HttpService, request: HttpRequest) -> web.Stream
     return _respond(service, namespace, name, index, {}, status=201 if is_new else 200)
 
 
+@route(api.DELETE)
 async def delete_schedule(service: HttpService, request: HttpRequest) -> web.StreamResponse:
     """Delete a schedule. This also succeeds if it does not exist."""
-    namespace, name = _parse_address(request, request.query("namespace"))
+    namespace, name = _parse_address(request)
     try:
         await service.gateway.propose(DeleteSchedule(namespace, name), request.timeout_s())
     except ProblemError as problem:
@@ -227,15 +187,17 @@ async def delete_schedule(service: HttpService, request: HttpRequest) -> web.Str
     return service.responses.json(b"", status=204, index=service.peer.machine.index)
 
 
+@route(api.PAUSE)
 async def pause_schedule(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    namespace, name = _parse_address(request, request.query("namespace"))
+    namespace, name = _parse_address(request)
     decode(await request.optional_json_body(), EmptyRequest)
     return await _apply_and_respond(service, request, PauseSchedule(namespace, name), namespace, name)
 
 
+@route(api.RESUME)
 async def resume_schedule(service: HttpService, request: HttpRequest) -> web.StreamResponse:
     """Resume a schedule without catching up the occurrences that fell within the pause."""
-    namespace, name = _parse_address(request, request.query("namespace"))
+    namespace, name = _parse_address(request)
     decode(await request.optional_json_body(), EmptyRequest)
     await service.gateway.read_index(request.timeout_s())
     schedule = _find(service, namespace, name)
@@ -245,9 +207,10 @@ async def resume_schedule(service: HttpService, request: HttpRequest) -> web.Str
     return await _apply_and_respond(service, request, command, namespace, name)
 
 
+@route(api.TRIGGER)
 async def trigger_schedule(service: HttpService, request: HttpRequest) -> web.StreamResponse:
     """Run a schedule now. Repeating an idempotency key returns the same task."""
-    namespace, name = _parse_address(request, request.query("namespace"))
+    namespace, name = _parse_address(request)
     key = request.idempotency_key()
     body = decode(await request.optional_json_body(), TriggerRequest)
     command = TriggerSchedule(namespace, name, service.peer.new_id(), body.force, key)
@@ -299,9 +262,9 @@ def _find(service: HttpService, namespace: str, name: str) -> ScheduleRecord:
     return found
 
 
-def _parse_address(request: HttpRequest, query: dict[str, str]) -> tuple[str, str]:
+def _parse_address(request: HttpRequest) -> tuple[str, str]:
     namespace, name = (
-        _parse_identifier(query.get("namespace", "default"), "namespace"),
+        _parse_identifier(request.query.get("namespace", "default"), "namespace"),
         _parse_identifier(request.path_param, "name"),
     )
     request.authorize(namespace)

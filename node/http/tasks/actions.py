@@ -2,14 +2,17 @@
 
 from aiohttp import web
 
+from quorate.api import tasks as api
+from quorate.api.tasks import CancelRequest, ReadyRequest
+from quorate.api.types import EmptyRequest
 from quorate.consensus.protocol.commands import Cancel, MakeReady
 from quorate.node.admission.decode import decode
 from quorate.node.admission.errors import ProblemError
 from quorate.node.admission.tasks import to_epoch_ms
 from quorate.node.http.request import HttpRequest, make_idempotent, scoped_idempotency_key
+from quorate.node.http.route import route
 from quorate.node.http.service import HttpService
 from quorate.node.http.tasks.get import check_task_id
-from quorate.node.wire.model import CancelRequest, EmptyRequest, ReadyRequest
 from quorate.scheduling.model.task import State
 
 
@@ -20,8 +23,8 @@ async def authorize_task(service: HttpService, request: HttpRequest) -> None:
         request.authorize(service.require_task(request.task_id).namespace)
 
 
+@route(api.READY)
 async def make_ready(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    request.query()
     check_task_id(request)
     body = decode(await request.optional_json_body(), ReadyRequest)
     not_before_ms = to_epoch_ms(body.not_before, "not_before") if body.not_before else None
@@ -35,8 +38,8 @@ async def make_ready(service: HttpService, request: HttpRequest) -> web.StreamRe
     return service.task_response(service.require_task(request.task_id), request, index)
 
 
+@route(api.CANCEL)
 async def cancel(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    request.query()
     check_task_id(request)
     body = decode(await request.optional_json_body(), CancelRequest)
     await authorize_task(service, request)
@@ -52,8 +55,8 @@ async def cancel(service: HttpService, request: HttpRequest) -> web.StreamRespon
     return service.task_response(service.require_task(request.task_id), request, index)
 
 
+@route(api.RETRY)
 async def retry(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    request.query()
     check_task_id(request)
     decode(await request.optional_json_body(), EmptyRequest)
     await authorize_task(service, request)

@@ -16,17 +16,27 @@ from typing import Final, Literal
 import msgspec
 from aiohttp import web
 
+from quorate.api import bulk as api
+from quorate.api.bulk import (
+    BulkPreviewInfo,
+    BulkRequest,
+    BulkResultInfo,
+    BulkSummaryInfo,
+    BulkTrailerInfo,
+    TaskSummaryInfo,
+)
+from quorate.api.endpoint import NDJSON
 from quorate.consensus.fsm import SeqRange, TaskFilter
 from quorate.consensus.protocol.commands import Cancel, Command, Done, PurgeTasks, Refused, SetPriority, Unknown
 from quorate.node.admission.decode import decode
 from quorate.node.admission.errors import ProblemError, invalid_field, problem_from_outcome
+from quorate.node.http.consistency import prepare_read
 from quorate.node.http.request import HttpRequest
-from quorate.node.http.response import NDJSON
+from quorate.node.http.route import route
+from quorate.node.http.serialization import encode
 from quorate.node.http.service import HttpService
-from quorate.node.http.tasks.get import prepare_read
+from quorate.node.http.tasks.filters import build_filter
 from quorate.node.http.tasks.search import find_ended_tasks, find_live_tasks, matches_filter
-from quorate.node.http.tasks.task_info import encode
-from quorate.node.wire.bulk_model import BulkPreviewInfo, BulkRequest, BulkResultInfo, BulkSummaryInfo, BulkTrailerInfo
 from quorate.scheduling.model.task import TERMINAL_STATES, State, Task
 
 MAX_LOOKUPS: Final = 3
@@ -55,7 +65,7 @@ ACTIONS: Final[Mapping[str, BulkScope]] = {
     "cancel": BulkScope(ALL_STATES - TERMINAL_STATES, "newest"),
     "retry": BulkScope(frozenset({State.FAILED}), "oldest"),
     "priority": BulkScope(ALL_STATES - TERMINAL_STATES, "newest"),
-    "forget": BulkScope(frozenset(TERMINAL_STATES), "newest"),
+    "purge": BulkScope(frozenset(TERMINAL_STATES), "newest"),
 }
 
 ActionResult = ProblemError | None
@@ -73,7 +83,7 @@ class BulkExecutor:
             "cancel": self._cancel,
             "retry": self._retry,
             "priority": self._set_priority,
-            "forget": self._purge,
+            "purge": self._purge,
         }
 
     async def apply(self, tasks: Sequence[Task], index: int) -> Sequence[ActionResult]:
@@ -170,8 +180,8 @@ BATCH_SIZE: Final = 200
 SAMPLE_SIZE: Final = 10
 
 
+@route(api.APPLY)
 async def post_bulk(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    request.query()
     body = decode(await request.json_body(), BulkRequest)
     action = ACTIONS[body.action]
     task_filter = _validate_request(body, action)
@@ -205,7 +215,7 @@ def _validate_request(body: BulkRequest, action: BulkScope) -> TaskFilter:
     if body.filter.state is not None and body.filter.state not in action.states:
         states = ", ".join(state for state in action.states)
         raise invalid_field("filter.state", f"got {body.filter.state}; {body.action} is for tasks that are {states}")
-    return body.filter.to_filter()
+    return build_filter(body.filter)
 
 
 async def _fetch_page(
@@ -236,10 +246,7 @@ async def _preview(
         sample += found[: SAMPLE_SIZE - len(sample)]
         position = position.advance_past(found[-1].seq)
         await asyncio.sleep(0)
-    summaries = [
-        {"id": task.id, "state": task.state, "handler": task.handler, "namespace": task.namespace, "queue": task.queue}
-        for task in sample
-    ]
+    summaries = [TaskSummaryInfo(task.id, task.state, task.handler, task.namespace, task.queue) for task in sample]
     return BulkPreviewInfo(body.action, min(matched, body.limit), matched > body.limit, summaries)
 
 

@@ -1,54 +1,32 @@
 """Handlers that list the checkpoints of a task and select the one from which it resumes."""
 
-from typing import Annotated
-
 import msgspec
 from aiohttp import web
-from msgspec import Meta
 
+from quorate.api import tasks as api
+from quorate.api.tasks import CheckpointInfo, CheckpointListInfo, CheckpointRestoreRequest
 from quorate.consensus.protocol.commands import RestoreCheckpoint
 from quorate.node.admission.decode import decode
+from quorate.node.http.consistency import prepare_read
 from quorate.node.http.request import HttpRequest
+from quorate.node.http.route import route
+from quorate.node.http.serialization import encode, format_hlc
 from quorate.node.http.service import HttpService
 from quorate.node.http.tasks.actions import authorize_task
-from quorate.node.http.tasks.get import check_task_id, prepare_read
-from quorate.node.http.tasks.task_info import encode, format_hlc
+from quorate.node.http.tasks.get import check_task_id
 from quorate.scheduling.model.effects import checksum_of
-from quorate.scheduling.model.task import Count
 
 
-class CheckpointRestoreRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    checkpoint: Annotated[int, Meta(ge=1, le=1 << 48, description="number of a checkpoint of this task")]
-
-
-class CheckpointInfo(msgspec.Struct):
-    checkpoint: Count
-    at: str
-    attempt: int
-    fence: int
-    size_bytes: int
-    valid: bool
-    rejected: str | None
-    chosen: bool
-    state: msgspec.Raw
-
-
-class CheckpointListInfo(msgspec.Struct):
-    id: str
-    checkpoints: list[CheckpointInfo]
-    begins_from: int | None
-
-
+@route(api.CHECKPOINTS)
 async def list_checkpoints(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    query = request.query("consistency")
     check_task_id(request)
-    index, headers = await prepare_read(service, request, query.get("consistency"))
+    index, headers = await prepare_read(service, request, request.query.get("consistency"))
     request.authorize(service.require_task(request.task_id).namespace)
     return service.responses.json(encode(_render_checkpoints(service, request)), index=index, headers=headers)
 
 
+@route(api.RESTORE)
 async def restore(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    request.query()
     check_task_id(request)
     body = decode(await request.json_body(), CheckpointRestoreRequest)
     await authorize_task(service, request)

@@ -7,76 +7,21 @@ they can be computed. The wording may change, but the fields and reason codes ar
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
-import msgspec
-
-from quorate.node.http.ports import MachineView
-from quorate.node.http.tasks.explain_ready import BlockerInfo, PeerEligibilityInfo, QueuePositionInfo, explain_ready
-from quorate.node.http.tasks.task_info import (
-    RecoveryPlanInfo,
-    current_reason,
-    format_hlc,
-    format_time,
-    has_ended,
-    read_timeline,
-    render_recovery,
+from quorate.api.explain import (
+    DependencyInfo,
+    ExplanationInfo,
+    RetryProgressInfo,
+    RunningAttemptInfo,
+    TaskGroupInfo,
 )
+from quorate.node.http.ports import MachineView
+from quorate.node.http.serialization import format_hlc, format_time
+from quorate.node.http.tasks.explain_ready import explain_ready
+from quorate.node.http.tasks.task_info import current_reason, has_ended, read_timeline, render_recovery
 from quorate.scheduling.model.hlc import wall_ms_of
 from quorate.scheduling.model.task import Ms, State, Task, TaskError, TaskId
 
 MAX_LISTED_DEPENDENCIES: Final = 20
-
-
-class DependencyInfo(msgspec.Struct):
-    id: str
-    state: str
-    reason: str | None = None
-    handler: str = ""
-    attempt: int = 0
-    expected_s: float | None = None
-
-
-class RunningAttemptInfo(msgspec.Struct):
-    peer: str
-    attempt: int
-    since: str
-    ran_s: float
-    expected_s: float | None
-    timeout_left_s: float | None
-    checkpoint: int | None
-    phase: str
-
-
-class RetryProgressInfo(msgspec.Struct):
-    failures: int
-    number: int
-    max: int
-    error: str
-    message: str
-    snoozes: int
-
-
-class TaskGroupInfo(msgspec.Struct):
-    id: str
-    mode: str
-    phase: str
-    stage: str
-
-
-class ExplanationInfo(msgspec.Struct):
-    id: str
-    state: State
-    reason: str | None
-    why: str
-    waits_for: Sequence[DependencyInfo] = ()
-    until: str | None = None
-    expected_start: str | None = None
-    place: QueuePositionInfo | None = None
-    peers: Sequence[PeerEligibilityInfo] = ()
-    obstacle: BlockerInfo | None = None
-    run: RunningAttemptInfo | None = None
-    retry: RetryProgressInfo | None = None
-    plan: RecoveryPlanInfo | None = None
-    group: TaskGroupInfo | None = None
 
 
 def explain_task(task: Task, machine: MachineView) -> ExplanationInfo:
@@ -84,7 +29,7 @@ def explain_task(task: Task, machine: MachineView) -> ExplanationInfo:
     info.plan, info.group = next(reversed(render_recovery(task)), None), _render_group(task, machine)
     info.retry = _render_retry_progress(task) if not has_ended(task) else None
     sentences = [*_EXPLAINERS[task.state](task, machine, info), *_explain_time_limits(task, machine)]
-    info.why = " ".join(f"{sentence[0].upper()}{sentence[1:]}." for sentence in sentences if sentence)
+    info.explanation = " ".join(f"{sentence[0].upper()}{sentence[1:]}." for sentence in sentences if sentence)
     return info
 
 
@@ -153,7 +98,7 @@ def _explain_running(task: Task, machine: MachineView, info: ExplanationInfo) ->
         None if checkpoints is None or not checkpoints.last else checkpoints.last,
         phase,
     )
-    summary = f"attempt {run.attempt} runs on peer {run.peer} since {run.since}, for {run.ran_s:.1f} s"
+    summary = f"attempt {run.attempt} runs on peer {run.peer} since {run.since}, for {run.elapsed_s:.1f} s"
     failure_handler = f"it is that of the failure handler {task.current_handler}" if phase == "failure" else ""
     typical = f"such attempts take about {run.expected_s:.1f} s" if run.expected_s else ""
     limit = f"its timeout is in {run.timeout_left_s:.1f} s" if run.timeout_left_s is not None else ""

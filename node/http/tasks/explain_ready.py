@@ -1,13 +1,13 @@
 """Explains why a ready task has not started: its queue position, and what blocks it on each peer."""
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import Final, Protocol
+from typing import Final
 
-import msgspec
-
+from quorate.api.explain import BlockerInfo, ExplanationInfo, PeerEligibilityInfo, QueuePositionInfo
+from quorate.api.pauses import PauseInfo
 from quorate.consensus.fsm import TaskExplanation
 from quorate.node.http.ports import MachineView
-from quorate.node.http.tasks.task_info import format_hlc, format_time
+from quorate.node.http.serialization import format_hlc, format_time
 from quorate.scheduling.model.hlc import wall_ms_of
 from quorate.scheduling.model.task import Task
 
@@ -15,49 +15,11 @@ MAX_NAMED_PEERS: Final = 5
 """Maximum number of peers named in the text. The structured fields list all of them."""
 
 
-class QueuePositionInfo(msgspec.Struct):
-    ahead: int
-    namespace: str
-    queue: str
-    priority: int
-    lift: int | None
-    head_start_s: float
-    waiting_s: float
-    deadline: str | None
-
-
-class PeerEligibilityInfo(msgspec.Struct):
-    peer: str
-    obstacle: str | None
-    missing: Sequence[str] = ()
-
-
-class BlockerInfo(msgspec.Struct, omit_defaults=True):
-    reason: str
-    pauses: Sequence[Mapping[str, str]] = ()
-    running: int | None = None
-    allowed: int | None = None
-    key: str = ""
-    starts: int | None = None
-    per_s: float | None = None
-    since: str = ""
-    until: str = ""
-    room_at: str = ""
-
-
-class ReadyExplanation(Protocol):
-    reason: str | None
-    expected_start: str | None
-    place: QueuePositionInfo | None
-    peers: Sequence[PeerEligibilityInfo]
-    obstacle: BlockerInfo | None
-
-
-def explain_ready(task: Task, machine: MachineView, info: ReadyExplanation) -> Sequence[str]:
+def explain_ready(task: Task, machine: MachineView, info: ExplanationInfo) -> Sequence[str]:
     """Fill in the fields of `info` for a ready task and return the sentences of the explanation."""
     eligibility = machine.explain(task)
     now_ms = wall_ms_of(machine.stamp)
-    info.place = QueuePositionInfo(
+    info.position = QueuePositionInfo(
         eligibility.ahead,
         task.namespace,
         task.queue,
@@ -72,14 +34,14 @@ def explain_ready(task: Task, machine: MachineView, info: ReadyExplanation) -> S
     ]
     if info.reason is not None:
         parts = _EXPLAINERS.get(info.reason, _explain_other)(task, machine, eligibility, info)
-        return *parts, _describe_position(info.place, eligibility)
+        return *parts, _describe_position(info.position, eligibility)
     if eligibility.run_ms and eligibility.slots:
         waves = eligibility.ahead // eligibility.slots
         busy = all(peer.blocking_reason for peer in eligibility.peers)
         info.expected_start = format_time(now_ms + (waves + busy) * eligibility.run_ms)
     return (
         _describe_availability(eligibility),
-        _describe_position(info.place, eligibility),
+        _describe_position(info.position, eligibility),
         _describe_expected_start(info, eligibility),
     )
 
@@ -95,7 +57,11 @@ def _describe_availability(eligibility: TaskExplanation) -> str:
 
 
 def _describe_position(position: QueuePositionInfo, eligibility: TaskExplanation) -> str:
-    inherited = f", lifted to {position.lift} by what waits for it" if position.lift is not None else ""
+    inherited = (
+        f", lifted to {position.inherited_priority} by what waits for it"
+        if position.inherited_priority is not None
+        else ""
+    )
     ahead = f"{eligibility.ahead} tasks stand before it" if eligibility.ahead else "it stands first"
     return (
         f"{ahead} in queue {position.queue} of namespace {position.namespace}; its priority is {position.priority}{inherited}, "
@@ -103,7 +69,7 @@ def _describe_position(position: QueuePositionInfo, eligibility: TaskExplanation
     )
 
 
-def _describe_expected_start(info: ReadyExplanation, eligibility: TaskExplanation) -> str:
+def _describe_expected_start(info: ExplanationInfo, eligibility: TaskExplanation) -> str:
     if info.expected_start is None:
         return ""
     typical = f"attempts of its handler take about {eligibility.run_ms / 1000:.1f} s"
@@ -111,18 +77,12 @@ def _describe_expected_start(info: ReadyExplanation, eligibility: TaskExplanatio
 
 
 def _explain_paused(
-    _task: Task, _machine: MachineView, eligibility: TaskExplanation, info: ReadyExplanation
+    _task: Task, _machine: MachineView, eligibility: TaskExplanation, info: ExplanationInfo
 ) -> Sequence[str]:
-    info.obstacle = BlockerInfo(
+    info.blocked_by = BlockerInfo(
         "paused",
         pauses=[
-            {
-                "kind": pause.kind,
-                "name": pause.name,
-                "why": pause.reason,
-                "by": pause.principal,
-                "since": format_hlc(pause.since_stamp),
-            }
+            PauseInfo(pause.kind, pause.name, pause.reason, pause.principal, format_hlc(pause.since_stamp))
             for pause in eligibility.pauses
         ],
     )
@@ -136,20 +96,20 @@ def _explain_paused(
 
 
 def _explain_quota(
-    task: Task, _machine: MachineView, eligibility: TaskExplanation, info: ReadyExplanation
+    task: Task, _machine: MachineView, eligibility: TaskExplanation, info: ExplanationInfo
 ) -> Sequence[str]:
     running, allowed = eligibility.quota or (0, 0)
-    info.obstacle = BlockerInfo("quota", running=running, allowed=allowed)
+    info.blocked_by = BlockerInfo("quota", running=running, allowed=allowed)
     return [f"namespace {task.namespace} may run {allowed} tasks at once, and runs {running}"]
 
 
 def _explain_throttled(
-    task: Task, machine: MachineView, eligibility: TaskExplanation, info: ReadyExplanation
+    task: Task, machine: MachineView, eligibility: TaskExplanation, info: ExplanationInfo
 ) -> Sequence[str]:
     throttle = eligibility.throttle
     if throttle is None:
         return _explain_other(task, machine, eligibility, info)
-    info.obstacle = BlockerInfo(
+    info.blocked_by = BlockerInfo(
         "throttled",
         key=throttle.key,
         allowed=throttle.running or None,
@@ -168,22 +128,22 @@ def _explain_throttled(
 
 
 def _explain_circuit_open(
-    task: Task, machine: MachineView, eligibility: TaskExplanation, info: ReadyExplanation
+    task: Task, machine: MachineView, eligibility: TaskExplanation, info: ExplanationInfo
 ) -> Sequence[str]:
     breaker = eligibility.breaker
     if breaker is None:
         return _explain_other(task, machine, eligibility, info)
     left_ms = max(0, breaker.due - machine.elapsed)
-    until = format_time(wall_ms_of(machine.stamp) + left_ms) if breaker.state == "open" else ""
-    info.obstacle = BlockerInfo("circuit_open", key=breaker.name, since=format_hlc(breaker.since), until=until)
+    until = format_time(wall_ms_of(machine.stamp) + left_ms) if breaker.state == "open" else None
+    info.blocked_by = BlockerInfo("circuit_open", key=breaker.name, since=format_hlc(breaker.since), until=until)
     next_step = f"a few are tried from {until} on" if until else "a few are being tried now"
     return [f"handler {breaker.name} failed so often that it is not run since {format_hlc(breaker.since)}; {next_step}"]
 
 
 def _explain_no_suitable_peer(
-    task: Task, _machine: MachineView, eligibility: TaskExplanation, info: ReadyExplanation
+    task: Task, _machine: MachineView, eligibility: TaskExplanation, info: ExplanationInfo
 ) -> Sequence[str]:
-    info.obstacle = BlockerInfo("no_suitable_peer")
+    info.blocked_by = BlockerInfo("no_suitable_peer")
     with_handler = [peer for peer in eligibility.peers if peer.blocking_reason != "no_handler"]
     if not with_handler:
         return [f"no live peer has the handler {task.current_handler!r}; start a peer that has it"]
@@ -191,10 +151,10 @@ def _explain_no_suitable_peer(
 
 
 def _explain_no_free_peer(
-    task: Task, machine: MachineView, eligibility: TaskExplanation, info: ReadyExplanation
+    task: Task, machine: MachineView, eligibility: TaskExplanation, info: ExplanationInfo
 ) -> Sequence[str]:
     reserving_peer = machine.reserving_peer(task)
-    info.obstacle = BlockerInfo("no_free_peer", room_at=reserving_peer)
+    info.blocked_by = BlockerInfo("no_free_peer", reserved_on=reserving_peer)
     parts = [f"what it requires is taken by other attempts: {_describe_blocked_peers(eligibility)}"]
     if reserving_peer:
         parts.append(f"it has waited long, so {reserving_peer} gives what is missing to nothing that stands behind it")
@@ -202,13 +162,13 @@ def _explain_no_free_peer(
 
 
 def _explain_other(
-    _task: Task, _machine: MachineView, eligibility: TaskExplanation, info: ReadyExplanation
+    _task: Task, _machine: MachineView, eligibility: TaskExplanation, info: ExplanationInfo
 ) -> Sequence[str]:
-    info.obstacle = BlockerInfo(info.reason or "")
+    info.blocked_by = BlockerInfo(info.reason or "")
     return [f"{info.reason} keeps it: {_describe_blocked_peers(eligibility)}"]
 
 
-_EXPLAINERS: Final[Mapping[str, Callable[[Task, MachineView, TaskExplanation, ReadyExplanation], Sequence[str]]]] = {
+_EXPLAINERS: Final[Mapping[str, Callable[[Task, MachineView, TaskExplanation, ExplanationInfo], Sequence[str]]]] = {
     "paused": _explain_paused,
     "quota": _explain_quota,
     "throttled": _explain_throttled,

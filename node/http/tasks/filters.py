@@ -6,24 +6,14 @@ from typing import Any, Final
 
 import msgspec
 
+from quorate.api.bulk import TaskFilterRequest
+from quorate.api.tasks import MAX_FILTER_LABELS
+from quorate.api.types import ErrorName, HandlerName, Identifier, ScheduleName, Timestamp, UlidString
 from quorate.consensus.fsm import TaskFilter
 from quorate.node.admission.errors import invalid_field
 from quorate.node.admission.tasks import to_epoch_ms
-from quorate.node.wire.model import Timestamp
-from quorate.node.wire.names import ErrorName, HandlerName, Identifier, ScheduleName, UlidString
-from quorate.scheduling.model.task import State
+from quorate.scheduling.model.task import State, TaskId
 
-EVENT_FILTERS: Final = ("namespace", "queue", "state", "handler", "label", "group", "schedule")
-TASK_FILTERS: Final = (
-    *EVENT_FILTERS,
-    "reason",
-    "error",
-    "submitted_before",
-    "submitted_after",
-    "ended_before",
-    "ended_after",
-)
-MAX_FILTER_LABELS: Final = 16
 _PARAMETER_TYPES: Final[Mapping[str, Any]] = {
     "namespace": Identifier,
     "queue": Identifier,
@@ -94,3 +84,25 @@ def _parse_time(name: str, query: Mapping[str, str]) -> int | None:
         detail = f"got {query[name][:40]!r}, expected RFC 3339 with a zone, e.g. 2026-11-20T18:00:00Z"
         raise invalid_field(name, detail) from None
     return to_epoch_ms(at, name)
+
+
+def build_filter(body: TaskFilterRequest) -> TaskFilter:
+    """Build a filter from the body of a bulk request."""
+    times = {
+        f"{name}_ms": None if at is None else to_epoch_ms(at, f"filter.{name}")
+        for name in ("submitted_before", "submitted_after", "ended_before", "ended_after")
+        for at in [getattr(body, name)]
+    }
+    return TaskFilter(
+        namespace=body.namespace,
+        queue=body.queue,
+        state=body.state,
+        handler=body.handler,
+        labels=tuple(sorted(body.labels.items())),
+        group=body.group,
+        schedule=body.schedule,
+        reason=body.reason,
+        error=body.error,
+        ids=None if body.ids is None else frozenset(map(TaskId, body.ids)),
+        **times,
+    )

@@ -2,30 +2,20 @@
 
 from aiohttp import web
 
-from quorate.node.admission.errors import invalid_field, no_such_task
+from quorate.api import explain as explain_api
+from quorate.api import tasks as api
+from quorate.api.endpoint import NDJSON
+from quorate.api.types import MAX_WAIT_S
+from quorate.node.admission.errors import no_such_task
+from quorate.node.http.consistency import prepare_read
 from quorate.node.http.request import HttpRequest, parse_seconds
-from quorate.node.http.response import NDJSON, Headers
-from quorate.node.http.service import CONSISTENCIES, STALE, HttpService
+from quorate.node.http.route import route
+from quorate.node.http.serialization import encode
+from quorate.node.http.service import HttpService
 from quorate.node.http.tasks.explain import explain_task
-from quorate.node.http.tasks.task_info import encode, has_ended, render_timeline
-from quorate.node.wire.model import MAX_WAIT_S
+from quorate.node.http.tasks.task_info import has_ended, render_timeline
 from quorate.scheduling.model.task import Task
 from quorate.scheduling.model.ulid import is_task_id
-
-
-async def prepare_read(service: HttpService, request: HttpRequest, consistency: str | None) -> tuple[int, Headers]:
-    """Wait until the local replica can serve the request, and return its log index and response headers.
-
-    Reads are linearizable by default and fail with 503 without quorum. With `consistency=stale` this returns
-    immediately, and the headers report the age of the state. Call it once per request.
-    """
-    if consistency is not None and consistency not in CONSISTENCIES:
-        raise invalid_field("consistency", f"got {consistency[:40]!r}, expected one of {', '.join(CONSISTENCIES)}")
-    if consistency == STALE:
-        request.timeout_s()
-        status = service.peer.status()
-        return status.applied_index, {"Quorate-Stale-Seconds": f"{status.stale_s:.3f}"}
-    return await service.gateway.read_index(request.timeout_s()), {}
 
 
 def check_task_id(request: HttpRequest) -> None:
@@ -39,8 +29,9 @@ def _find_authorized(service: HttpService, request: HttpRequest) -> Task:
     return task
 
 
+@route(api.GET)
 async def get_task(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    query = request.query("wait", "consistency")
+    query = request.query
     wait_s = parse_seconds(query["wait"], "wait", 0.0, MAX_WAIT_S) if "wait" in query else request.preferred_wait_s()
     check_task_id(request)
     index, headers = await prepare_read(service, request, query.get("consistency"))
@@ -52,18 +43,18 @@ async def get_task(service: HttpService, request: HttpRequest) -> web.StreamResp
     return service.task_response(task, request, index, headers=headers)
 
 
+@route(api.EXISTS)
 async def head_task(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    query = request.query("consistency")
     check_task_id(request)
-    index, headers = await prepare_read(service, request, query.get("consistency"))
+    index, headers = await prepare_read(service, request, request.query.get("consistency"))
     _find_authorized(service, request)
     return service.responses.json(b"", index=index, headers=headers)
 
 
+@route(api.TIMELINE)
 async def get_timeline(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    query = request.query("consistency")
     check_task_id(request)
-    index, headers = await prepare_read(service, request, query.get("consistency"))
+    index, headers = await prepare_read(service, request, request.query.get("consistency"))
     info = render_timeline(_find_authorized(service, request))
     if NDJSON in request.raw.headers.get("Accept", ""):
         lines = b"".join([encode(event) + b"\n" for event in info.events])
@@ -71,9 +62,9 @@ async def get_timeline(service: HttpService, request: HttpRequest) -> web.Stream
     return service.responses.json(encode(info), index=index, headers=headers)
 
 
+@route(explain_api.WHY)
 async def get_why(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    query = request.query("consistency")
     check_task_id(request)
-    index, headers = await prepare_read(service, request, query.get("consistency"))
+    index, headers = await prepare_read(service, request, request.query.get("consistency"))
     info = explain_task(_find_authorized(service, request), service.peer.machine)
     return service.responses.json(encode(info), index=index, headers=headers)

@@ -12,18 +12,18 @@ from typing import Final
 import msgspec
 from aiohttp import web
 
+from quorate.api.endpoint import NDJSON
+from quorate.api.tasks import AcceptedLineInfo, RejectedLineInfo, TaskRequest
 from quorate.consensus.protocol.commands import Done, Outcome, Refused
 from quorate.node.admission.decode import decode
 from quorate.node.admission.errors import ProblemError, invalid_field, no_quorum, problem_from_outcome, too_large
 from quorate.node.admission.tasks import SubmissionContext, admit_task
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.resources.configs import refresh_configs
-from quorate.node.http.response import NDJSON
+from quorate.node.http.serialization import encode
 from quorate.node.http.service import HttpService
-from quorate.node.http.tasks.task_info import encode
 from quorate.node.http.tasks.validation import find_invalid_tasks, to_problem
-from quorate.node.wire.model import TaskRequest
-from quorate.scheduling.model.task import NewTask, State, TaskId
+from quorate.scheduling.model.task import NewTask, TaskId
 
 BATCH_LINES: Final = 500
 MAX_LINE_BYTES: Final = 1024 * 1024
@@ -34,24 +34,6 @@ BATCH_WIDE_REJECTIONS: Final = frozenset(
     {"no_quorum", "overloaded", "stopping", "quarantined", "disk_full", "history_incomplete"}
 )
 """Rejections that do not depend on the tasks, so resubmitting line by line would not help."""
-
-
-class AcceptedLineInfo(msgspec.Struct):
-    line: int
-    status: int
-    id: TaskId
-    state: State | None
-    replayed: bool
-
-
-class RejectedLineInfo(msgspec.Struct, omit_defaults=True, rename={"kind": "type"}):
-    line: int
-    status: int
-    kind: str
-    title: str
-    detail: str
-    outcome: str
-    field: str = ""
 
 
 class _InputLine(msgspec.Struct):

@@ -1,19 +1,20 @@
 """`GET /v1/tasks/{id}/placement`: ranks the suitable peers for a task and lists what the others lack."""
 
-from collections.abc import Mapping
-from typing import Any
-
-import msgspec
 from aiohttp import web
 
+from quorate.api import explain as api
+from quorate.api.explain import PlacementInfo, RecommendedPeerInfo, UnsuitablePeerInfo
 from quorate.consensus.execution.placement import RecommendedPeer, explain_placement
+from quorate.node.http.consistency import prepare_read
 from quorate.node.http.request import HttpRequest
+from quorate.node.http.route import route
+from quorate.node.http.serialization import encode, format_time
 from quorate.node.http.service import HttpService
-from quorate.node.http.tasks.get import check_task_id, prepare_read
-from quorate.node.http.tasks.task_info import current_reason, encode, format_time
+from quorate.node.http.tasks.get import check_task_id
+from quorate.node.http.tasks.task_info import current_reason
 from quorate.scheduling.model.hlc import wall_ms_of
 from quorate.scheduling.model.options import TaskOptions
-from quorate.scheduling.model.task import State, Task
+from quorate.scheduling.model.task import Task
 from quorate.scheduling.placement.constraints import dump_constraints
 from quorate.scheduling.placement.resources import to_units
 from quorate.scheduling.placement.score import Score
@@ -21,40 +22,10 @@ from quorate.scheduling.placement.score import Score
 SCORE_DIGITS = 4
 
 
-class RecommendedPeerInfo(msgspec.Struct):
-    peer: str
-    region: str
-    score: float
-    parts: dict[str, float]
-    free_places: int
-    obstacle: str | None
-    missing: tuple[str, ...]
-
-
-class UnsuitablePeerInfo(msgspec.Struct):
-    peer: str
-    missing: tuple[str, ...]
-
-
-class PlacementInfo(msgspec.Struct):
-    id: str
-    state: State
-    reason: str | None
-    strategy: str
-    recommended: list[RecommendedPeerInfo]
-    unsuitable: list[UnsuitablePeerInfo]
-    requires: Mapping[str, int | float]
-    where: Mapping[str, Any]
-    prefer: Mapping[str, Any]
-    tasks_ahead: int | None
-    expected_start: str | None
-    expected_run_s: float | None
-
-
+@route(api.PLACEMENT)
 async def get_placement(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    query = request.query("consistency")
     check_task_id(request)
-    index, headers = await prepare_read(service, request, query.get("consistency"))
+    index, headers = await prepare_read(service, request, request.query.get("consistency"))
     task = service.require_task(request.task_id)
     request.authorize(task.namespace)
     info = render_placement(service, task)

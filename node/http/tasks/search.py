@@ -11,27 +11,28 @@ import binascii
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 from collections.abc import Iterator, Sequence, Set
 from contextlib import contextmanager
-from typing import Final
 
 from aiohttp import web
 
+from quorate.api import tasks as api
 from quorate.consensus.fsm import LAST_SEQ, SeqRange, TaskFilter
 from quorate.consensus.protocol.events import TaskEvent
 from quorate.consensus.replica.reactor import IndexedEvent
 from quorate.node.admission.errors import invalid_field
+from quorate.node.http.consistency import prepare_read
+from quorate.node.http.pagination import parse_limit
 from quorate.node.http.request import HttpRequest
+from quorate.node.http.route import route
+from quorate.node.http.serialization import encode
 from quorate.node.http.service import HttpService
-from quorate.node.http.tasks.filters import TASK_FILTERS, parse_filter
-from quorate.node.http.tasks.get import prepare_read
-from quorate.node.http.tasks.task_info import current_reason, encode, render_task
+from quorate.node.http.tasks.filters import parse_filter
+from quorate.node.http.tasks.task_info import current_reason, render_task
 from quorate.scheduling.model.task import TERMINAL_STATES, Task, TaskId
 
-DEFAULT_PAGE_SIZE: Final = 100
-MAX_PAGE_SIZE: Final = 1_000
 
-
+@route(api.LIST)
 async def list_tasks(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    query = request.query(*TASK_FILTERS, "limit", "cursor", "consistency")
+    query = request.query
     task_filter = parse_filter(query)
     request.authorize(task_filter.namespace)
     limit = parse_limit(query.get("limit"))
@@ -122,14 +123,6 @@ async def find_live_tasks(service: HttpService, task_filter: TaskFilter, before_
         if below is not None and len(found) < limit:
             await asyncio.sleep(0)
     return found
-
-
-def parse_limit(text: str | None) -> int:
-    if text is None:
-        return DEFAULT_PAGE_SIZE
-    if not (text.isascii() and text.isdigit() and len(text) <= 6 and 1 <= int(text) <= MAX_PAGE_SIZE):
-        raise invalid_field("limit", f"got {text[:20]!r}, expected a whole number from 1 to {MAX_PAGE_SIZE}")
-    return int(text)
 
 
 def encode_cursor(seq: int) -> str:

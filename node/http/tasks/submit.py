@@ -6,18 +6,22 @@ from typing import Final
 
 from aiohttp import web
 
+from quorate.api import tasks as api
+from quorate.api.endpoint import JSON, NDJSON
+from quorate.api.tasks import TaskBatchRequest, TaskRequest
 from quorate.node.admission.decode import decode, is_batch
 from quorate.node.admission.errors import ProblemError, invalid_field, too_large
 from quorate.node.admission.tasks import SubmissionContext, admit_batch, admit_task
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.resources import outbox
 from quorate.node.http.resources.configs import refresh_configs
-from quorate.node.http.response import JSON, NDJSON, Headers
+from quorate.node.http.response import Headers
+from quorate.node.http.route import route
+from quorate.node.http.serialization import encode
 from quorate.node.http.service import HttpService
 from quorate.node.http.tasks.ndjson import post_stream
-from quorate.node.http.tasks.task_info import encode, render_task
+from quorate.node.http.tasks.task_info import render_task
 from quorate.node.http.tasks.validation import check_handlers
-from quorate.node.wire.model import TaskBatchRequest, TaskRequest
 from quorate.scheduling.model.task import TaskId
 
 YIELD_EVERY: Final = 200
@@ -40,8 +44,9 @@ def submission_context(service: HttpService, request: HttpRequest) -> Submission
     )
 
 
+@route(api.SUBMIT)
 async def post_tasks(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    is_local = outbox.accepts_locally(request.query(outbox.ACCEPT))
+    is_local = outbox.accepts_locally(request.query)
     context = submission_context(service, request)
     if request.content_type() == NDJSON:
         if is_local:

@@ -4,61 +4,31 @@ Invariant: a response is rendered from one consistent view of the record and is 
 stored as JSON and passed through without decoding.
 """
 
-from collections.abc import Mapping, Sequence
-from datetime import UTC, datetime
-from functools import lru_cache
-from typing import Any, Final
+from typing import Final
 
 import msgspec
-from msgspec import UNSET, UnsetType
 
+from quorate.api.tasks import (
+    ErrorInfo,
+    HandlerCallInfo,
+    RecoveryPlanInfo,
+    RetryInfo,
+    TaskInfo,
+    ThrottleInfo,
+    TimelineEventInfo,
+    TimelineInfo,
+)
 from quorate.node.http.ports import MachineView
-from quorate.node.wire.order_model import render_throttle
+from quorate.node.http.serialization import NULL, OMITTED, format_hlc, format_optional_hlc, format_optional_time
 from quorate.scheduling.model.group import user_key
 from quorate.scheduling.model.lifecycle import EVENT_DESCRIPTIONS
-from quorate.scheduling.model.options import IslandOptions, RecoveryPlan, TaskOptions
+from quorate.scheduling.model.options import IslandOptions, RecoveryPlan, TaskOptions, Throttle
 from quorate.scheduling.model.task import TERMINAL_STATES, State, Task, TaskError, TimelineEvent
 from quorate.scheduling.placement.constraints import dump_constraints
 from quorate.scheduling.placement.resources import to_units
 
-NULL: Final = msgspec.Raw(b"null")
-
-
-class ErrorInfo(msgspec.Struct):
-    type: str
-    message: str
-    code: str
-    traceback: str
-
-
-class RetryInfo(msgspec.Struct, omit_defaults=True):
-    max: int
-    schedule: tuple[float, ...]
-    on: tuple[str, ...]
-    preset: str = ""
-
-
-class HandlerCallInfo(msgspec.Struct):
-    handler: str
-    args: msgspec.Raw
-
-
-class RecoveryPlanInfo(msgspec.Struct):
-    failure: str
-    action: str
-    strategy: str
-    attempt: int
-    impact: int
-    delay: float
-    recovery: float
-    outcome: str | None
-
-
-class _FailureHandlerFields(msgspec.Struct, frozen=True):
-    phase: str
-    on_failure: HandlerCallInfo
-    failure_result: msgspec.Raw
-    failure_error: ErrorInfo | None
+_OPTIONAL_FIELDS: Final = (OMITTED,) * len(TaskInfo.__struct_fields__[TaskInfo.__struct_fields__.index("phase") :])
+"""Initial values of the fields that the response contains only if they apply to the task."""
 
 
 def render_error(error: TaskError | None) -> ErrorInfo | None:
@@ -68,20 +38,6 @@ def render_error(error: TaskError | None) -> ErrorInfo | None:
 def render_retry(task: Task) -> RetryInfo | None:
     retry = task.retry
     return None if retry is None else RetryInfo(retry.max, retry.schedule, retry.on, retry.preset)
-
-
-def _failure_handler_fields(task: Task) -> _FailureHandlerFields | None:
-    handler = task.options.on_failure if task.options is not None else None
-    if handler is None:
-        return None
-    runtime = task.runtime
-    handled = runtime.handled if runtime is not None else None
-    return _FailureHandlerFields(
-        phase="failure" if runtime is not None and runtime.failing else "main",
-        on_failure=HandlerCallInfo(handler.handler, msgspec.Raw(handler.args)),
-        failure_result=NULL if handled is None else msgspec.Raw(handled),
-        failure_error=render_error(runtime.handling_error) if runtime is not None else None,
-    )
 
 
 def render_recovery(task: Task) -> list[RecoveryPlanInfo]:
@@ -99,81 +55,6 @@ def _render_plan(plan: RecoveryPlan) -> RecoveryPlanInfo:
         plan.recovery_ms / 1000,
         plan.outcome or None,
     )
-
-
-encode: Final = msgspec.json.Encoder().encode
-
-
-class TaskInfo(msgspec.Struct):
-    id: str
-    state: State
-    reason: str | None
-    handler: str
-    args: msgspec.Raw
-    namespace: str
-    queue: str
-    priority: int
-    key: str | None
-    after: tuple[str, ...]
-    on_dependency_failure: str
-    not_before: str | None
-    deadline: str | None
-    timeout: float
-    retry: RetryInfo | None
-    labels: Mapping[str, str]
-    attempt: int
-    fence: int
-    peer: str | None
-    result: msgspec.Raw
-    error: ErrorInfo | None
-    submitted_at: str
-    started_at: str | None
-    ended_at: str | None
-    principal: str
-    phase: str | UnsetType = UNSET
-    on_failure: HandlerCallInfo | UnsetType = UNSET
-    failure_result: msgspec.Raw | UnsetType = UNSET
-    failure_error: ErrorInfo | UnsetType | None = UNSET
-    recovery: Sequence[RecoveryPlanInfo] | UnsetType = UNSET
-    requires: Mapping[str, int | float] | UnsetType = UNSET
-    where: Mapping[str, Any] | UnsetType = UNSET
-    prefer: Mapping[str, Any] | UnsetType = UNSET
-    strategy: str | UnsetType = UNSET
-    at_deadline: str | UnsetType = UNSET
-    total_timeout: float | UnsetType = UNSET
-    schedule: str | UnsetType = UNSET
-    occasion: str | UnsetType | None = UNSET
-    throttle: Mapping[str, Any] | UnsetType = UNSET
-    group: str | UnsetType = UNSET
-    stage: str | UnsetType = UNSET
-    compensate: HandlerCallInfo | UnsetType = UNSET
-    on_partition: str | UnsetType = UNSET
-    island: str | UnsetType = UNSET
-    on_conflict: str | UnsetType = UNSET
-    merge: str | UnsetType = UNSET
-    config: str | UnsetType = UNSET
-    version: str | UnsetType = UNSET
-
-
-class TaskListInfo(msgspec.Struct):
-    tasks: list[TaskInfo]
-    cursor: str | None
-
-
-class TimelineEventInfo(msgspec.Struct, omit_defaults=True):
-    kind: str
-    at: str
-    attempt: int
-    peer: str | None
-    detail: str
-    data: msgspec.Raw | None = None
-    meaning: str = ""
-
-
-class TimelineInfo(msgspec.Struct):
-    id: str
-    events: list[TimelineEventInfo]
-    dropped: int
 
 
 def render_task(task: Task, machine: MachineView) -> TaskInfo:
@@ -203,11 +84,12 @@ def render_task(task: Task, machine: MachineView) -> TaskInfo:
         format_optional_hlc(task.started_stamp),
         format_optional_hlc(task.ended_stamp),
         task.principal,
+        *_OPTIONAL_FIELDS,
     )
     if task.options is not None:
         _add_options(info, task.options)
         if task.options.schedule:
-            info.schedule, info.occasion = task.options.schedule, format_optional_time(task.options.occurrence_ms)
+            info.schedule, info.occurrence = task.options.schedule, format_optional_time(task.options.occurrence_ms)
         if task.options.island is not None:
             _add_island_options(info, task.options.island)
         _add_failure_handler(info, task)
@@ -219,10 +101,15 @@ def render_task(task: Task, machine: MachineView) -> TaskInfo:
 
 
 def _add_failure_handler(info: TaskInfo, task: Task) -> None:
-    handling = _failure_handler_fields(task)
-    if handling is not None:
-        info.phase, info.on_failure = handling.phase, handling.on_failure
-        info.failure_result, info.failure_error = handling.failure_result, handling.failure_error
+    call = task.options.on_failure if task.options is not None else None
+    if call is None:
+        return
+    info.on_failure = HandlerCallInfo(call.handler, msgspec.Raw(call.args))
+    info.phase, info.failure_result, info.failure_error = "main", None, None
+    if (runtime := task.runtime) is not None:
+        info.phase = "failure" if runtime.failing else "main"
+        info.failure_result = None if runtime.handled is None else msgspec.Raw(runtime.handled)
+        info.failure_error = render_error(runtime.handling_error)
 
 
 def _add_options(info: TaskInfo, options: TaskOptions) -> None:
@@ -239,7 +126,7 @@ def _add_options(info: TaskInfo, options: TaskOptions) -> None:
     if options.total_timeout_ms:
         info.total_timeout = options.total_timeout_ms / 1000
     if options.throttle is not None:
-        info.throttle = render_throttle(options.throttle)
+        info.throttle = _render_throttle(options.throttle)
     if options.group:
         info.group, info.stage = options.group, options.stage
     if options.compensate is not None:
@@ -309,23 +196,6 @@ def has_ended(task: Task) -> bool:
     return task.state in TERMINAL_STATES
 
 
-@lru_cache(maxsize=4096)
-def _format_second(second: int) -> str:
-    return datetime.fromtimestamp(second, UTC).strftime("%Y-%m-%dT%H:%M:%S")
-
-
-def format_time(at_ms: int) -> str:
-    second, ms = divmod(at_ms, 1000)
-    return f"{_format_second(second)}.{ms:03d}Z"
-
-
-def format_hlc(timestamp: int) -> str:
-    return format_time(timestamp >> 16)
-
-
-def format_optional_hlc(timestamp: int) -> str | None:
-    return format_hlc(timestamp) if timestamp else None
-
-
-def format_optional_time(ms: int) -> str | None:
-    return format_time(ms) if ms else None
+def _render_throttle(throttle: Throttle) -> ThrottleInfo:
+    period_s = throttle.per_ms / 1000 if throttle.starts else None
+    return ThrottleInfo(throttle.key, throttle.running or None, throttle.starts or None, period_s)

@@ -8,14 +8,13 @@ against the actual function again when an attempt starts.
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
-from quorate.node.admission.errors import ProblemError, invalid_field
+from quorate.api.tasks import TaskRequest
+from quorate.node.admission.errors import ProblemError, invalid_field, unknown_handler_message
 from quorate.node.http.service import HttpService
-from quorate.node.wire.model import TaskRequest
 from quorate.scheduling.model.declaration import find_mismatch
 
 BUILTIN_HANDLERS: Final = frozenset({"builtin.echo", "builtin.sleep", "builtin.fail", "builtin.noop", "builtin.http"})
 """Handlers that every peer provides. `builtin.shell` is excluded because it is disabled by default."""
-BUILTIN_SHELL: Final = "builtin.shell"
 
 
 RESULT: Final = "$result"
@@ -109,12 +108,3 @@ def _check_signature(
     if found is None:
         return None
     return (f".{found.argument}" if found.argument else ""), f"{handler}: {found.problem}"
-
-
-def unknown_handler_message(handler: str) -> str:
-    if handler == BUILTIN_SHELL:
-        return f"{BUILTIN_SHELL!r} is off in this cluster; `builtin_shell: true` in the cluster file turns it on"
-    return (
-        f"no peer has ever registered the handler {handler!r}; name one that is in a module of the cluster file, "
-        "or send `allow_unknown_handler: true` and the task waits for it"
-    )

@@ -8,31 +8,26 @@ Invariants:
 import asyncio
 from collections.abc import Callable, Sequence
 
-import msgspec
 from aiohttp import web
 
+from quorate.api import tasks as api
+from quorate.api.endpoint import NDJSON
+from quorate.api.tasks import MissingTaskInfo, WaitRequest
 from quorate.node.admission.decode import decode
-from quorate.node.admission.errors import ProblemInfo, invalid_field, no_such_task, too_large
+from quorate.node.admission.errors import invalid_field, no_such_task, too_large
+from quorate.node.http.consistency import prepare_read
 from quorate.node.http.request import HttpRequest
-from quorate.node.http.response import NDJSON
+from quorate.node.http.route import route
+from quorate.node.http.serialization import encode
 from quorate.node.http.service import HttpService
-from quorate.node.http.tasks.get import prepare_read
-from quorate.node.http.tasks.task_info import encode
-from quorate.node.wire.model import WaitRequest
 from quorate.scheduling.model.task import Task, TaskId
 
 LINES_PER_BATCH = 200
 """Number of lines to process before yielding to the event loop."""
 
 
-class MissingTaskInfo(msgspec.Struct):
-    id: str
-    status: int
-    problem: ProblemInfo
-
-
+@route(api.WAIT)
 async def post_wait(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    request.query()
     request.timeout_s()
     body = decode(await request.json_body(), WaitRequest)
     limit = service.settings.limits.request_tasks

@@ -5,8 +5,8 @@ from typing import Any
 import msgspec
 import pytest
 
+from quorate.api.tasks import TaskRequest
 from quorate.node.admission.defaults import TaskDefaults, apply_defaults
-from quorate.node.wire.model import TaskRequest
 from quorate.scheduling.model.declaration import Declaration
 from quorate.scheduling.model.task import Retry
 

@@ -60,8 +60,8 @@ async def test_any_authenticated_principal_can_list_peer_addresses(open_site: Op
     ("method", "path", "body", "permission"),
     [
         ("POST", "/v1/tasks", TASK, "submit"),
-        ("PUT", "/v1/values/k", 1, "submit"),
-        ("DELETE", "/v1/values/k", None, "submit"),
+        ("PUT", "/v1/kv/k", 1, "submit"),
+        ("DELETE", "/v1/kv/k", None, "submit"),
         ("POST", "/v1/tasks/{id}/cancel", {}, "operate"),
         ("POST", "/v1/tasks/{id}/retry", {}, "operate"),
         ("POST", "/v1/tasks/{id}/restore", {"checkpoint": 1}, "operate"),
@@ -94,8 +94,8 @@ async def test_namespace_scoped_principal_cannot_access_other_namespaces(site: S
         ("POST", f"/v1/tasks/{other}/restore", {"checkpoint": 1}),
         ("POST", "/v1/tasks/wait", {"ids": [own, other], "wait": 0}),
         ("GET", "/v1/events", None),
-        ("GET", "/v1/values/k", None),
-        ("PUT", "/v1/values/k", 1),
+        ("GET", "/v1/kv/k", None),
+        ("PUT", "/v1/kv/k", 1),
         ("GET", "/metrics", None),
     ]
     for method, path, body in forbidden:
@@ -107,8 +107,8 @@ async def test_namespace_scoped_principal_cannot_access_other_namespaces(site: S
         ("POST", "/v1/tasks", {**TASK, "namespace": "shop"}),
         ("GET", "/v1/tasks?namespace=shop", None),
         ("GET", f"/v1/tasks/{own}", None),
-        ("PUT", "/v1/values/k?namespace=shop", 1),
-        ("GET", "/v1/values?namespace=shop", None),
+        ("PUT", "/v1/kv/k?namespace=shop", 1),
+        ("GET", "/v1/kv?namespace=shop", None),
         ("POST", f"/v1/tasks/{own}/cancel", {}),
         ("GET", "/v1/cluster", None),
     ]

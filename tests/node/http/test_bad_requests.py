@@ -8,10 +8,7 @@ from typing import Any, NamedTuple
 import msgspec
 import pytest
 
-import quorate.node.http.server as http_server
 from quorate.node.http import HttpLimits, HttpSettings
-from quorate.node.http.route import Route
-from quorate.node.http.router import Router
 from tests.node.http.conftest import OpenSite, Site
 
 JSON = {"Content-Type": "application/json"}
@@ -349,15 +346,6 @@ async def test_corrupted_request_body_always_gets_4xx(site: Site) -> None:
             async with site.http.post("/v1/tasks", data=mutated, headers=JSON) as response:
                 assert 400 <= response.status < 500, mutated
     assert not site.peer.machine.tasks
-
-
-async def test_unimplemented_route_returns_501(open_site: OpenSite, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(http_server, "Router", lambda: Router((Route("GET", "/later", "later", "Something later"),)))
-    site = await open_site()
-    async with site.http.get("/later") as response:
-        data = await response.json(content_type="application/problem+json")
-        assert (response.status, data["outcome"]) == (501, "refused")
-        assert "not built yet" in data["detail"]
 
 
 async def test_unknown_path_returns_404_and_wrong_method_405(site: Site) -> None:

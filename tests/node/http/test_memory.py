@@ -5,10 +5,12 @@ import subprocess
 import sys
 
 PROGRAM = """
+import importlib, pkgutil
 import msgspec
-from quorate.node.http import model
+from quorate import api
 
-for kind in vars(model).values():
+modules = [importlib.import_module(found.name) for found in pkgutil.iter_modules(api.__path__, "quorate.api.")]
+for kind in {kind for module in modules for kind in vars(module).values() if isinstance(kind, type)}:
     if isinstance(kind, msgspec.StructMeta):
         for field in msgspec.structs.fields(kind):
             msgspec.json.Decoder(field.type)

@@ -11,11 +11,12 @@ import aiohttp
 import msgspec
 import pytest
 
+from quorate.api.types import ProblemInfo
 from quorate.consensus.protocol.commands import Done, Outcome, Refused, Unknown
 from quorate.node.admission import decode, errors, tasks
+from quorate.node.http.consistency import STALE, prepare_read
 from quorate.node.http.gateway import PeerGateway
 from quorate.node.http.request import HttpRequest
-from quorate.node.http.service import STALE
 from quorate.node.http.tasks import get
 from tests.node.http import test_bad_requests
 from tests.node.http.conftest import Site
@@ -43,7 +44,7 @@ def drop_unknown_fields(patch: Patch) -> None:
 def omit_field_name(patch: Patch) -> None:
     original = errors.ProblemError.to_info
 
-    def without_field(self: errors.ProblemError) -> errors.ProblemInfo:
+    def without_field(self: errors.ProblemError) -> ProblemInfo:
         return msgspec.structs.replace(original(self), field="")
 
     patch.setattr(errors.ProblemError, "to_info", without_field)
@@ -99,19 +100,15 @@ def report_rejected_as_success(patch: Patch) -> None:
 
 
 def read_stale_by_default(patch: Patch) -> None:
-    read_point = get.prepare_read
-
     async def stale(service: Any, call: HttpRequest, consistency: str | None) -> Any:
-        return await read_point(service, call, consistency or STALE)
+        return await prepare_read(service, call, consistency or STALE)
 
     patch.setattr(get, "prepare_read", stale)
 
 
 def omit_staleness(patch: Patch) -> None:
-    read_point = get.prepare_read
-
     async def without_age(service: Any, call: HttpRequest, consistency: str | None) -> Any:
-        index, _ = await read_point(service, call, consistency)
+        index, _ = await prepare_read(service, call, consistency)
         return index, {}
 
     patch.setattr(get, "prepare_read", without_age)

@@ -1,22 +1,36 @@
 """Check that the OpenAPI document matches the behaviour of the server."""
 
+import importlib
+import pkgutil
+from collections.abc import Iterator
 from typing import Any
 
 import msgspec
 import pytest
 
-from quorate.node.http.router import ROUTES
-from quorate.node.wire.model import TaskRequest
+from quorate import api
+from quorate.api.endpoint import JSON, Endpoint
+from quorate.api.tasks import TaskRequest
+from quorate.node.http.route import ROUTES
 from tests.node.http.conftest import Site
 from tests.node.http.tasks.test_submit import FULL
 from tests.node.http.test_bad_requests import SOME_ID
+
+
+def declared_endpoints() -> Iterator[Endpoint[Any]]:
+    """Yield every endpoint in `quorate.api`, in declaration order."""
+    for module in pkgutil.iter_modules(api.__path__, "quorate.api."):
+        for value in vars(importlib.import_module(module.name)).values():
+            candidates = value.values() if isinstance(value, dict) else [value]
+            yield from (candidate for candidate in candidates if isinstance(candidate, Endpoint))
 
 
 async def test_openapi_lists_exactly_the_served_routes(site: Site) -> None:
     status, document = await site.get("/openapi.json")
     assert (status, document["openapi"]) == (200, "3.1.0")
     described = {(method.upper(), path) for path, item in document["paths"].items() for method in item}
-    assert described == {(route.method, route.path) for route in ROUTES}
+    assert described == {(endpoint.method, endpoint.path) for endpoint in declared_endpoints()}
+    assert len(ROUTES) == len(described), "each endpoint has exactly one handler"
     names = [operation["operationId"] for item in document["paths"].values() for operation in item.values()]
     assert len(names) == len(set(names))
 
@@ -29,9 +43,9 @@ async def test_every_schema_reference_resolves(site: Site) -> None:
     assert {name.removeprefix("#/components/schemas/") for name in references} <= set(schemas)
 
 
-NOTHING_THERE = {"restore", "value", "peer_pause", "peer_resume", "breaker_reset", "session", "session_renew"}
+NOTHING_THERE = {"restore", "kv_get", "peer_pause", "peer_resume", "breaker_reset", "session", "session_renew"}
 NOTHING_THERE |= {"barrier_release", "latch_release", "peer_remove", "peer_drain"}
-NOTHING_THERE |= {"outbox_letter", "outbox_forget", "invitation_revoke", "authorities"}
+NOTHING_THERE |= {"outbox_entry", "outbox_delete", "join_token_revoke", "authorities"}
 NOTHING_THERE |= {"reconciliation", "conflict", "conflict_resolve"}
 
 
@@ -39,10 +53,10 @@ async def test_every_operation_returns_documented_status_and_content_type(site: 
     _, document = await site.get("/openapi.json")
     task = site.peer.put(held=True)
     bodies: dict[str, Any] = {"submit": {"handler": "shop.ship"}, "wait": {"ids": [task], "wait": 0}}
-    bodies |= {"restore": {"checkpoint": 1}, "value_put": 1, "value_count": {"delta": 2}}
+    bodies |= {"restore": {"checkpoint": 1}, "kv_put": 1, "kv_increment": {"delta": 2}}
     bodies |= {"namespace_set": {"weight": 2}, "pause": {"kind": "cluster"}}
-    _, join_token = await site.post("/v1/cluster/invitations", {})
-    joining_peer = {"newcomer": "n" * 43, "raft": "127.0.0.1:7109", "http": "127.0.0.1:8109"}
+    _, join_token = await site.post("/v1/cluster/join-tokens", {})
+    joining_peer = {"peer_secret": "n" * 43, "raft": "127.0.0.1:7109", "http": "127.0.0.1:8109"}
     bodies |= {"peer_add": {"id": "d"}, "join": {"token": join_token["token"], **joining_peer}}
     bodies["breaker_reset"] = {"kind": "handler", "name": "x"}
     worker = {"handler": "shop.ship"}
@@ -51,7 +65,7 @@ async def test_every_operation_returns_documented_status_and_content_type(site: 
     bodies |= {"group_submit": pool, "group_add": {"tasks": [worker]}, "group_items": {"items": [1]}}
     bodies |= {"config_put": {"retries": 1}, "rollout_set": {"new": "2"}, "conflict_resolve": {"keep": "cluster"}}
     await site.http.put("/v1/configs/x", json={})
-    bodies["bulk"] = {"action": "forget", "all": True}
+    bodies["bulk"] = {"action": "purge", "all": True}
     bodies["schedule_set"] = {"rule": "30 2 * * *", "task": {"handler": "shop.ship"}}
     owner_body = {"owner": "me", "ttl": 10}
     bodies |= {
@@ -65,37 +79,38 @@ async def test_every_operation_returns_documented_status_and_content_type(site: 
     for kind in ("lock", "semaphore", "election", "membership", "ring"):
         bodies |= {f"{kind}_{verb}": {"owner": "me"} for verb in ("renew", "release", "resign", "leave", "pass")}
         bodies[f"{kind}_proclaim"] = {"owner": "me", "fence": 1, "value": 1}
-    bodies["limiter_take"] = {"rate": 5}
+    bodies["limiter_acquire"] = {"rate": 5}
     party = {"party": "me", "parties": 1}
     bodies |= {"barrier_arrive": {**party, "style": "double"}, "barrier_leave": {"party": "me"}}
     bodies |= {"latch_count_down": {"count": 1}, "latch_wait": {"count": 1}}
     bodies |= {"vote_propose": {"value": 1, "voters": {"a": 1}}, "vote_cast": {"voter": "a", "choice": "yes"}}
     bodies["election_proclaim"] = {"owner": "me", "fence": 1, "value": 1}
-    for path, item in document["paths"].items():
-        for method, operation in item.items():
-            body = bodies.get(operation["operationId"])
-            resource_id = group["id"] if path.startswith("/v1/groups") else task
-            for dropped in ("schedule", "rollout"):  # Recreate the resource, because one operation deletes it.
-                if path.startswith(f"/v1/{dropped}s"):
-                    await site.http.put(f"/v1/{dropped}s/x", json=bodies[f"{dropped}_set"])
-            url = (
-                path.replace("{id}", resource_id).replace("{name}", "x").replace("{key}", "x").replace("{number}", "1")
-            )
-            async with site.http.request(method, url, json=body) as response:
-                allowed = set(operation["responses"]) - {"default"}
-                if operation["operationId"] in ("retry", "group_resolve"):
-                    assert response.status == 409, "it has not failed, and nothing waits for a person"
-                elif operation["operationId"].endswith(("_break", "_proclaim")):
-                    assert response.status == 409, "it was released just before"
-                elif operation["operationId"] in NOTHING_THERE:
-                    assert response.status == 404, "nothing is there"
-                elif operation["operationId"] == "resume":
-                    assert response.status == 400, "it does not say what"
-                else:
-                    assert str(response.status) in allowed, (method, path, response.status)
-                content = operation["responses"].get(str(response.status), {}).get("content", {})
-                if content:
-                    assert response.content_type in content
+    for endpoint in declared_endpoints():
+        method, path = endpoint.method, endpoint.path
+        operation = document["paths"][path][method.lower()]
+        body = bodies.get(operation["operationId"])
+        resource_id = group["id"] if path.startswith("/v1/groups") else task
+        for dropped in ("schedule", "rollout"):  # Recreate the resource, because one operation deletes it.
+            if path.startswith(f"/v1/{dropped}s"):
+                await site.http.put(f"/v1/{dropped}s/x", json=bodies[f"{dropped}_set"])
+        url = path.replace("{id}", resource_id).replace("{name}", "x").replace("{key}", "x").replace("{number}", "1")
+        async with site.http.request(method, url, json=body) as response:
+            allowed = set(operation["responses"]) - {"default"}
+            if operation["operationId"] in ("retry", "group_resolve"):
+                assert response.status == 409, "it has not failed, and nothing waits for a person"
+            elif operation["operationId"].endswith(("_break", "_proclaim")):
+                assert response.status == 409, "it was released just before"
+            elif operation["operationId"] in NOTHING_THERE:
+                assert response.status == 404, "nothing is there"
+            elif operation["operationId"] == "resume":
+                assert response.status == 400, "it does not say what"
+            else:
+                assert str(response.status) in allowed, (method, path, response.status)
+            content = operation["responses"].get(str(response.status), {}).get("content", {})
+            if content:
+                assert response.content_type in content
+            if response.ok and response.content_type == JSON:
+                endpoint.decode(await response.read())
 
 
 ELSEWHERE = {"config"}
@@ -104,7 +119,7 @@ ELSEWHERE = {"config"}
 
 async def test_task_schema_matches_server_validation(site: Site) -> None:
     _, document = await site.get("/openapi.json")
-    schema = document["components"]["schemas"]["TaskAsked"]
+    schema = document["components"]["schemas"]["TaskRequest"]
     assert (
         set(schema["properties"])
         == {field.name for field in msgspec.structs.fields(TaskRequest)}
@@ -124,16 +139,16 @@ async def test_task_schema_matches_server_validation(site: Site) -> None:
             assert status == 201, (name, data)
 
 
-@pytest.mark.parametrize("kind", ["TaskTold", "PageTold", "TimelineTold", "WhyTold", "ClusterTold"])
+@pytest.mark.parametrize("kind", ["TaskInfo", "TaskListInfo", "TimelineInfo", "ExplanationInfo", "ClusterInfo"])
 async def test_responses_match_documented_properties(site: Site, kind: str) -> None:
     _, document = await site.get("/openapi.json")
     task = site.peer.put()
     path = {
-        "TaskTold": f"/v1/tasks/{task}",
-        "PageTold": "/v1/tasks",
-        "TimelineTold": f"/v1/tasks/{task}/events",
-        "WhyTold": f"/v1/tasks/{task}/why",
-        "ClusterTold": "/v1/cluster",
+        "TaskInfo": f"/v1/tasks/{task}",
+        "TaskListInfo": "/v1/tasks",
+        "TimelineInfo": f"/v1/tasks/{task}/events",
+        "ExplanationInfo": f"/v1/tasks/{task}/why",
+        "ClusterInfo": "/v1/cluster",
     }[kind]
     _, data = await site.get(path)
     schema = document["components"]["schemas"][kind]
@@ -143,7 +158,7 @@ async def test_responses_match_documented_properties(site: Site, kind: str) -> N
 async def test_problem_response_matches_documented_properties(site: Site) -> None:
     _, document = await site.get("/openapi.json")
     _, data = await site.get(f"/v1/tasks/{SOME_ID}")
-    assert set(data) <= set(document["components"]["schemas"]["ProblemTold"]["properties"])
+    assert set(data) <= set(document["components"]["schemas"]["ProblemInfo"]["properties"])
 
 
 def _references(value: Any) -> list[str]:

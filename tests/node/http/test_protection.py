@@ -268,7 +268,11 @@ async def test_audit_log_records_principal_but_no_payload(open_site: OpenSite) -
         assert (await site.post(f"/v1/tasks/{data['id']}/cancel", {"reason": "card 4711"}, **alice))[0] == 200
         assert (await site.post("/v1/tasks/nobody/cancel", {}, **alice))[0] == 404
         assert (await site.get(f"/v1/tasks/{data['id']}", **alice))[0] == 200
-    seen = [(line["call"], line["by"], line["about"], line["status"]) for line in lines if line["event"] == "audit"]
+    seen = [
+        (line["operation"], line["principal"], line["target"], line["status"])
+        for line in lines
+        if line["event"] == "audit"
+    ]
     assert seen == [("cancel", "alice", data["id"], 200), ("cancel", "alice", "nobody", 404)]
     assert "4711" not in str(lines)
     assert "secret" not in str(lines)

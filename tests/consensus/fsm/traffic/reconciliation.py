@@ -11,7 +11,7 @@ from quorate.consensus.protocol.commands import (
     SetResult,
     StageTasks,
 )
-from quorate.consensus.protocol.commands.reconciliation import ConflictResolution
+from quorate.scheduling.model.limits import ConflictResolution
 from quorate.scheduling.model.options import Compensation, IslandOptions, OnConflict
 from quorate.scheduling.model.task import NewTask, TaskError, TaskOptions
 from tests.consensus.fsm.harness import id_of

@@ -14,7 +14,7 @@ from quorate.node.security import certs
 from quorate.node.security.tokens import create
 from tests.node.http.conftest import OpenSite, Site
 
-INVITATIONS = "/v1/cluster/invitations"
+INVITATIONS = "/v1/cluster/join-tokens"
 SECRET = "n" * 43
 
 
@@ -38,13 +38,13 @@ async def site(open_site: OpenSite, config: ClusterConfig) -> Site:
 
 
 def request(token: str, joiner_secret: str = SECRET, **overrides: Any) -> dict[str, Any]:
-    payload = {"token": token, "newcomer": joiner_secret, "raft": "127.0.0.1:7109", "http": "127.0.0.1:8109"}
-    return payload | {"request": certs.create_signing_request()[1].decode()} | overrides
+    payload = {"token": token, "peer_secret": joiner_secret, "raft": "127.0.0.1:7109", "http": "127.0.0.1:8109"}
+    return payload | {"csr": certs.create_signing_request()[1].decode()} | overrides
 
 
 async def create_join_token(site: Site, **payload: Any) -> str:
     status, data = await site.post(INVITATIONS, payload)
-    assert (status, data["join"], data["certificates"]) == (201, "https://127.0.0.1:8101", True)
+    assert (status, data["url"], data["issues_certificates"]) == (201, "https://127.0.0.1:8101", True)
     return str(data["token"])
 
 
@@ -55,14 +55,14 @@ async def test_joining_peer_receives_id_role_and_config_files(site: Site, tmp_pa
     assert site.peer.membership.changes == [ConfChange("d", "voter", "127.0.0.1:7109")]
     directory = tmp_path / "new"
     directory.mkdir()
-    (directory / "cluster.yaml").write_text(data["given"]["file"])
+    (directory / "cluster.yaml").write_text(data["bundle"]["file"])
     config = load(directory / "cluster.yaml")
     assert config.peer("d").raft == at(7109)
     assert config.peer("a").http == at(1), "where it says it is now"
     assert (config.peer("a").region, config.peer("a").bind) == ("eu-west", "")
     assert config.tls == certs.default_paths(directory / "certs")
-    assert "robot" in data["given"]["tokens"].values()
-    assert "BEGIN CERTIFICATE" in data["given"]["certificate"]
+    assert "robot" in data["bundle"]["tokens"].values()
+    assert "BEGIN CERTIFICATE" in data["bundle"]["certificate"]
 
 
 async def test_repeated_join_returns_same_peer_id(site: Site) -> None:
@@ -72,7 +72,7 @@ async def test_repeated_join_returns_same_peer_id(site: Site) -> None:
     status, problem = await site.post("/v1/cluster/join", request(token, joiner_secret="m" * 43))
     assert (status, problem["type"]) == (403, "urn:quorate:problem:join_token_exhausted")
     _, listed = await site.get(INVITATIONS)
-    assert listed["invitations"][0]["joined"] == [data[0]["id"]]
+    assert listed["tokens"][0]["joined"] == [data[0]["id"]]
 
 
 async def test_invalid_join_token_never_reaches_the_log(site: Site) -> None:
@@ -94,7 +94,7 @@ async def test_join_rejects_id_of_existing_member(site: Site) -> None:
 @pytest.mark.parametrize(
     ("overrides", "field"),
     [
-        ({"request": "none"}, "request"),
+        ({"csr": "none"}, "csr"),
         ({"raft": "127.0.0.1:7101"}, "raft"),
         ({"id": "D"}, "id"),
         ({"http": ""}, "http"),

@@ -37,11 +37,11 @@ async def test_feature_level_rises_only_to_level_all_voters_support(site: Site) 
 
 
 async def test_drain_is_committed_and_lasts_until_resume(site: Site) -> None:
-    status, data = await site.post("/v1/peers/a/drain", {"within": 2.5, "why": "new disk"})
+    status, data = await site.post("/v1/peers/a/drain", {"grace_period": 2.5, "reason": "new disk"})
     assert (status, data["id"]) == (200, "a")
     (pause,) = site.peer.called
     assert pause == Pause("peer", "a", "new disk", "anonymous", 2_500)
-    assert [item["why"] for item in (await site.get("/v1/pauses"))[1]["pauses"]] == ["new disk"]
+    assert [item["reason"] for item in (await site.get("/v1/pauses"))[1]["pauses"]] == ["new disk"]
     async with site.http.post("/v1/peers/a/resume") as response:
         assert response.status == 204
     assert not site.peer.machine.pauses
@@ -50,7 +50,7 @@ async def test_drain_is_committed_and_lasts_until_resume(site: Site) -> None:
 async def test_invalid_drain_request_changes_nothing(site: Site) -> None:
     for path, body, status, field in (
         ("/v1/peers/z/drain", {}, 404, "id"),
-        ("/v1/peers/a/drain", {"within": -1}, 400, "within"),
+        ("/v1/peers/a/drain", {"grace_period": -1}, 400, "grace_period"),
         ("/v1/peers/a/drain", {"until": 1}, 400, "until"),
     ):
         actual_status, data = await site.post(path, body)

@@ -16,9 +16,9 @@ async def test_peer_failure_has_assessment_plan_and_result(site: Site) -> None:
     _, data = await site.get("/v1/failures")
     (failure,) = data["failures"]
     assert (failure["id"], failure["peer"], failure["assessment"]["kind"]) == (1, ME, "restarted")
-    assert (failure["assessment"]["running"], failure["assessment"]["unserved"]) == (1, [])
+    assert (failure["assessment"]["running"], failure["assessment"]["unavailable_handlers"]) == (1, [])
     assert failure["plan"] == {"action": "elsewhere", "expected_s": 0.1}
-    assert failure["result"] == {"recovered_s": None, "returned_s": 0.0, "left": 1}
+    assert failure["result"] == {"recovered_s": None, "returned_s": 0.0, "remaining": 1}
 
 
 async def test_peer_failures_support_stale_reads_without_quorum(site: Site) -> None:

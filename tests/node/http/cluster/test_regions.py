@@ -2,8 +2,9 @@
 
 from typing import Any
 
+from quorate.api.cluster import RegionInfo
 from quorate.consensus.status import MemberStatus
-from quorate.node.http.cluster.health import RegionInfo, check_regions, summarize_regions
+from quorate.node.http.cluster.health import check_regions, summarize_regions
 from tests.node.http.conftest import Site
 
 

@@ -30,18 +30,18 @@ def test_metric_counts_occurrences_by_outcome() -> None:
     fires.log.done(msgspec.structs.replace(fires.fire(), fires_ms=0, next_ms=next_ms, missed=11))
     metrics.on_events(stamped(fires.log.changes))
     (family,) = registry.collect()
-    counted = {s.labels["outcome"]: s.value for s in family.samples if s.name == "quorate_occasions_total"}
+    counted = {s.labels["outcome"]: s.value for s in family.samples if s.name == "quorate_schedule_occurrences_total"}
     assert counted == {"fired": 1, "triggered": 1, "skipped": 1, "missed": 11}
 
 
 def test_occurrence_event_has_schedule_time_and_count() -> None:
     name, data = encode_event(OccurrenceEvent("missed", "shop", "report", START_MS, 3, START_MS << 16))
-    assert name == b"occasion"
+    assert name == b"occurrence"
     assert msgspec.json.decode(data) == {
         "kind": "missed",
         "namespace": "shop",
         "schedule": "report",
-        "occasion": "2023-11-14T22:13:20.000Z",
+        "occurrence": "2023-11-14T22:13:20.000Z",
         "count": 3,
         "at": "2023-11-14T22:13:20.000Z",
     }

@@ -28,8 +28,8 @@ async def test_arrive_responds_when_last_party_arrives(site: Site) -> None:
     await wait_for_arrivals(site, 1)
     _, response = await site.get("/v1/barriers/gate")
     assert (response["state"], response["present"], response["parties"]) == ("open", 1, 2)
-    assert [item["party"] for item in response["who"]] == ["a"]
-    assert [item["name"] for item in (await site.get("/v1/barriers"))[1]["found"]] == ["gate"]
+    assert [item["party"] for item in response["arrivals"]] == ["a"]
+    assert [item["name"] for item in (await site.get("/v1/barriers"))[1]["items"]] == ["gate"]
     status, passed = await post(site, "barriers/gate/arrive", party="b", parties=2)
     assert (status, passed["state"], passed["present"]) == (200, "passed", 2)
     assert await first == (200, passed)
@@ -108,7 +108,7 @@ async def test_latch_can_be_awaited_before_first_countdown(site: Site) -> None:
 async def test_forced_release_lets_waiting_parties_pass(site: Site) -> None:
     waiter = asyncio.create_task(post(site, "barriers/gate/arrive", party="a", parties=2))
     await wait_for_arrivals(site, 1)
-    assert (await post(site, "barriers/gate/release", why="b is ill"))[0] == 200
+    assert (await post(site, "barriers/gate/release", reason="b is ill"))[0] == 200
     status, response = await waiter
     assert (status, response["present"], "b is ill" in response["detail"]) == (200, 1, True)
     assert (await post(site, "barriers/gate/release"))[0] == 404
@@ -132,7 +132,7 @@ async def test_barrier_events_appear_on_event_stream(site: Site) -> None:
         ("barriers/a/arrive", {"party": "a", "parties": 2, "style": "thrice"}, "style"),
         ("barriers/a/arrive", {"party": "a", "parties": 2, "on_death": "wait"}, "on_death"),
         ("latches/a/count_down", {"count": 100_001}, "count"),
-        ("latches/a/wait", {"count": 1, "keep": -1}, "keep"),
+        ("latches/a/wait", {"count": 1, "retention": -1}, "retention"),
         ("barriers/a/release", {"outcome": "open"}, "outcome"),
     ],
 )

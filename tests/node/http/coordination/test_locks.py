@@ -159,7 +159,7 @@ async def test_multiple_locks_are_acquired_atomically(site: Site) -> None:
     assert (status, list(grant["fences"])) == (200, ["a", "b", "c"])
     assert (await post(site, "locks/c/acquire", owner="you", ttl=10, also=["d"]))[0] == 409
     assert (await site.get("/v1/locks/d"))[1]["holders"] == []
-    assert [item["name"] for item in (await site.get("/v1/locks"))[1]["found"]] == ["a", "b", "c"]
+    assert [item["name"] for item in (await site.get("/v1/locks"))[1]["items"]] == ["a", "b", "c"]
 
 
 async def test_readers_share_a_lock(site: Site) -> None:
@@ -182,10 +182,10 @@ async def test_acquire_that_would_deadlock_is_rejected(site: Site) -> None:
 
 async def test_forced_release_is_recorded(site: Site) -> None:
     _, grant = await post(site, "locks/door/acquire", owner="me", ttl=10)
-    status, response = await post(site, "locks/door/break", why="host failure")
+    status, response = await post(site, "locks/door/break", reason="host failure")
     assert (status, response) == (200, {"fences": [grant["fence"]]})
     _, door = await site.get("/v1/locks/door")
-    assert (door["holders"], door["broken"]["why"], door["broken"]["owner"]) == ([], "host failure", "me")
+    assert (door["holders"], door["broken"]["reason"], door["broken"]["owner"]) == ([], "host failure", "me")
     assert (await post(site, "locks/door/renew", owner="me", fence=grant["fence"]))[0] == 409
 
 
@@ -206,7 +206,7 @@ async def test_semaphore_grants_permits_up_to_limit(site: Site) -> None:
     assert (await post(site, "semaphores/pool/acquire", owner="y", permits=2, **pool))[0] == 409
     assert (await post(site, "semaphores/pool/acquire", owner="y", **pool))[0] == 200
     _, response = await site.get("/v1/semaphores/pool")
-    assert (response["limit"], [item["share"] for item in response["holders"]]) == (3, [2, 1])
+    assert (response["limit"], [item["permits"] for item in response["holders"]]) == (3, [2, 1])
 
 
 async def test_leader_updates_value_and_resigns(site: Site) -> None:
@@ -221,13 +221,13 @@ async def test_leader_updates_value_and_resigns(site: Site) -> None:
 
 async def test_session_can_be_renewed_inspected_and_closed(site: Site) -> None:
     status, response = await post(site, "sessions", "k", ttl=10, label="billing")
-    assert (status, response["ttl"], response["label"], response["places"]) == (201, 10, "billing", 0)
+    assert (status, response["ttl"], response["label"], response["acquisition_count"]) == (201, 10, "billing", 0)
     assert (await post(site, "sessions", "k", ttl=10, label="billing"))[1]["id"] == response["id"]
     mine = response["id"]
     await post(site, "locks/door/acquire", session=mine)
-    assert (await post(site, f"sessions/{mine}/renew"))[1]["places"] == 1
+    assert (await post(site, f"sessions/{mine}/renew"))[1]["acquisition_count"] == 1
     _, details = await site.get(f"/v1/sessions/{mine}")
-    assert [(item["kind"], item["name"]) for item in details["holds"]] == [("lock", "door")]
+    assert [(item["kind"], item["name"]) for item in details["acquisitions"]] == [("lock", "door")]
     async with site.http.delete(f"/v1/sessions/{mine}") as raw_response:
         assert raw_response.status == 204
     await wait_until(lambda: site.peer.machine.coordination.count == 0)
@@ -335,5 +335,5 @@ async def test_metrics_count_sessions_holders_and_waiters(site: Site) -> None:
     async with site.http.get("/metrics") as raw_response:
         text = await raw_response.text()
     assert "quorate_client_sessions 2.0" in text
-    assert 'quorate_places{kind="lock",state="held"} 1.0' in text
-    assert 'quorate_places{kind="lock",state="waiting"} 1.0' in text
+    assert 'quorate_lock_tickets{kind="lock",state="held"} 1.0' in text
+    assert 'quorate_lock_tickets{kind="lock",state="waiting"} 1.0' in text

@@ -21,14 +21,14 @@ async def test_vote_result_reaches_waiting_and_later_readers(site: Site) -> None
     waiter = asyncio.create_task(site.get("/v1/votes/plan?wait=60"))
     await post(site, "votes/plan/cast", voter="a", choice="yes")
     _, response = await post(site, "votes/plan/cast", voter="b", choice="yes")
-    assert (response["state"], response["cast"], response["value"]) == (
+    assert (response["state"], response["ballots"], response["value"]) == (
         "accepted",
         {"a": "yes", "b": "yes"},
         {"go": True},
     )
     assert (await waiter)[1]["state"] == "accepted"
     assert (await site.get("/v1/votes/plan"))[1]["detail"] == response["detail"]
-    assert [item["name"] for item in (await site.get("/v1/votes"))[1]["found"]] == ["plan"]
+    assert [item["name"] for item in (await site.get("/v1/votes"))[1]["items"]] == ["plan"]
 
 
 async def test_close_decides_vote_from_ballots_cast(site: Site) -> None:

@@ -36,7 +36,7 @@ async def test_sequential_group_passes_result_to_next_step(site: Site) -> None:
         "steps": [STEP, {"handler": "shop.ship", "args": [{"$result": "previous", "path": "id"}], "ref": "ship"}],
     }
     data = await submit_group(site, body)
-    assert (data["verdict"], data["progress"], data["members"], data["mode"]) == ("healthy", 0.0, 2, "sequential")
+    assert (data["health"], data["progress"], data["members"], data["mode"]) == ("healthy", 0.0, 2, "sequential")
     first, second = await members(site, data["id"])
     assert [(member["ref"], member["state"]) for member in (first, second)] == [
         ("step-1", "ready"),
@@ -50,7 +50,7 @@ async def test_sequential_group_passes_result_to_next_step(site: Site) -> None:
     site.peer.succeed(second["id"])
     status, data = await site.get(f"/v1/groups/{data['id']}?wait=5")
     assert status == 200
-    assert (data["verdict"], data["outcome"], data["progress"]) == ("done", "done", 100.0)
+    assert (data["health"], data["outcome"], data["progress"]) == ("done", "done", 100.0)
     assert data["peers"] == {"a": {"running": 0, "succeeded": 2, "failed": 0}}
 
 
@@ -159,19 +159,19 @@ async def test_saga_with_failed_compensation_waits_for_intervention(site: Site) 
     site.peer.succeed(ship["id"])
     site.peer.fail(noop["id"])
     *_, compensation = await members(site, data["id"])
-    assert (compensation["stage"], compensation["undoes"], compensation["ref"]) == (
+    assert (compensation["stage"], compensation["compensates"], compensation["ref"]) == (
         "compensation",
         ship["id"],
         "undo-ship",
     )
     site.peer.fail(compensation["id"])
     status, data = await site.get(path)
-    assert data["verdict"] == "needs_intervention"
-    assert data["saga"]["parked"] == {
+    assert data["health"] == "needs_intervention"
+    assert data["saga"]["intervention"] == {
         "step": {"ref": "ship", "task": ship["id"]},
         "compensation": compensation["id"],
         "error": "GatewayDown: no answer",
-        "left": [{"ref": "charge", "task": charge["id"]}],
+        "remaining": [{"ref": "charge", "task": charge["id"]}],
     }
     status, data = await site.post(f"{path}/retry", {})
     assert (status, data["phase"]) == (200, "compensating")
@@ -187,7 +187,7 @@ async def test_saga_with_failed_compensation_waits_for_intervention(site: Site) 
     await site.post(f"{path}/retry", {})
     site.peer.succeed((await members(site, data["id"]))[-1]["id"])
     status, data = await site.get(path)
-    assert (data["outcome"], data["saga"]["undone"], data["saga"]["resolved"]) == ("compensated", 1, 1)
+    assert (data["outcome"], data["saga"]["compensated"], data["saga"]["resolved"]) == ("compensated", 1, 1)
     status, data = await site.post(f"{path}/resolve", {})
     assert status == 409
 
@@ -214,12 +214,12 @@ async def test_group_with_max_parallel_rejects_added_task_with_throttle(site: Si
 async def test_items_can_be_added_to_worker_pool_queue(site: Site) -> None:
     body = {"mode": "worker_pool", "worker": STEP, "workers": 2, "items": [1, {"a": 2}], "open": True}
     data = await submit_group(site, body)
-    assert (data["members"], data["bag"]) == (2, {"items": 2, "done": 0})
+    assert (data["members"], data["work_queue"]) == (2, {"items": 2, "done": 0})
     status, data = await site.post(f"/v1/groups/{data['id']}/items", {"items": [3]})
-    assert (status, data["bag"]) == (200, {"items": 3, "done": 0})
+    assert (status, data["work_queue"]) == (200, {"items": 3, "done": 0})
     for _ in range(2):  # The second request simulates a retry after a lost response.
         status, data = await site.post(f"/v1/groups/{data['id']}/items", {"items": [4]}, Idempotency_Key="fourth")
-        assert (status, data["bag"]) == (200, {"items": 4, "done": 0})
+        assert (status, data["work_queue"]) == (200, {"items": 4, "done": 0})
     other = await submit_group(site, {"mode": "parallel", "tasks": [STEP], "open": True})
     status, data = await site.post(f"/v1/groups/{other['id']}/items", {"items": [3]})
     assert (status, data["field"]) == (409, "id")

@@ -18,14 +18,14 @@ from tests.node.http.conftest import OpenSite, Site
 
 async def put(site: Site, key: str, value: Any, **headers: str) -> tuple[int, Any, str]:
     header_map = {name.replace("_", "-"): text for name, text in headers.items()}
-    async with site.http.put(f"/v1/values/{key}", json=value, headers=header_map) as response:
+    async with site.http.put(f"/v1/kv/{key}", json=value, headers=header_map) as response:
         return response.status, await response.json(content_type=None), response.headers.get("ETag", "")
 
 
 async def test_kv_put_and_get_return_version_as_etag(site: Site) -> None:
     status, data, tag = await put(site, "rate", {"limit": 5})
     assert (status, data["version"], tag) == (200, 1, '"1"')
-    async with site.http.get("/v1/values/rate") as response:
+    async with site.http.get("/v1/kv/rate") as response:
         assert response.headers["ETag"] == '"1"'
         data = await response.json()
     assert (data["value"], data["key"], data["namespace"], data["task"]) == ({"limit": 5}, "rate", "default", None)
@@ -36,10 +36,10 @@ async def test_kv_key_can_be_percent_encoded(site: Site) -> None:
     """Many clients encode `:` (RFC 3986, section 2.4). Invalid UTF-8 and control characters are rejected."""
     await put(site, "shop:rate", 5)
     for path in ("shop%3Arate", "shop%3arate", "%73hop:rate"):
-        async with site.http.get(URL(f"http://127.0.0.1:{site.port}/v1/values/{path}", encoded=True)) as response:
+        async with site.http.get(URL(f"http://127.0.0.1:{site.port}/v1/kv/{path}", encoded=True)) as response:
             assert (response.status, (await response.json())["key"]) == (200, "shop:rate")
     for path in ("a%FF", "a%0D%0AX:1", "a%2"):
-        async with site.http.get(URL(f"http://127.0.0.1:{site.port}/v1/values/{path}", encoded=True)) as response:
+        async with site.http.get(URL(f"http://127.0.0.1:{site.port}/v1/kv/{path}", encoded=True)) as response:
             assert (response.status, (await response.json())["field"]) == (400, "key")
 
 
@@ -56,27 +56,27 @@ async def test_kv_put_honours_version_preconditions(site: Site) -> None:
 async def test_kv_delete_is_idempotent_without_precondition(site: Site) -> None:
     await put(site, "k", 1)
     for _ in range(2):
-        async with site.http.delete("/v1/values/k") as response:
+        async with site.http.delete("/v1/kv/k") as response:
             assert response.status == 204
-    async with site.http.delete("/v1/values/k", headers={"If-Match": '"1"'}) as response:
+    async with site.http.delete("/v1/kv/k", headers={"If-Match": '"1"'}) as response:
         assert response.status == 412
-    assert (await site.get("/v1/values/k"))[0] == 404
+    assert (await site.get("/v1/kv/k"))[0] == 404
 
 
 @pytest.mark.parametrize(
     ("path", "headers", "body", "status", "field"),
     [
-        ("/v1/values/.hidden", {}, b"1", 400, "key"),
-        (f"/v1/values/{'k' * 201}", {}, b"1", 400, "key"),
-        ("/v1/values/k?namespace=no%20spaces", {}, b"1", 400, "namespace"),
-        ("/v1/values/k?nomspace=x", {}, b"1", 400, "nomspace"),
-        ("/v1/values/k", {"If-Match": "*"}, b"1", 400, "If-Match"),
-        ("/v1/values/k", {"If-Match": 'W/"1"'}, b"1", 400, "If-Match"),
-        ("/v1/values/k", {"If-None-Match": '"1"'}, b"1", 400, "If-None-Match"),
-        ("/v1/values/k", {"If-None-Match": "*", "If-Match": '"1"'}, b"1", 400, "If-None-Match"),
-        ("/v1/values/k", {}, b"{", 400, "value"),
-        ("/v1/values/k", {}, b"[" * 80 + b"]" * 80, 400, "value"),
-        ("/v1/values/k", {}, b'"' + b"x" * 262_144 + b'"', 413, "value"),
+        ("/v1/kv/.hidden", {}, b"1", 400, "key"),
+        (f"/v1/kv/{'k' * 201}", {}, b"1", 400, "key"),
+        ("/v1/kv/k?namespace=no%20spaces", {}, b"1", 400, "namespace"),
+        ("/v1/kv/k?nomspace=x", {}, b"1", 400, "nomspace"),
+        ("/v1/kv/k", {"If-Match": "*"}, b"1", 400, "If-Match"),
+        ("/v1/kv/k", {"If-Match": 'W/"1"'}, b"1", 400, "If-Match"),
+        ("/v1/kv/k", {"If-None-Match": '"1"'}, b"1", 400, "If-None-Match"),
+        ("/v1/kv/k", {"If-None-Match": "*", "If-Match": '"1"'}, b"1", 400, "If-None-Match"),
+        ("/v1/kv/k", {}, b"{", 400, "value"),
+        ("/v1/kv/k", {}, b"[" * 80 + b"]" * 80, 400, "value"),
+        ("/v1/kv/k", {}, b'"' + b"x" * 262_144 + b'"', 413, "value"),
     ],
 )
 async def test_invalid_kv_request_is_rejected_before_the_log(
@@ -92,13 +92,13 @@ async def test_invalid_kv_request_is_rejected_before_the_log(
 async def test_kv_list_is_paginated_in_key_order(site: Site) -> None:
     for key in ("b.2", "a.1", "b.1", "b.3"):
         await put(site, key, key)
-    status, first = await site.get("/v1/values?prefix=b.&limit=2")
+    status, first = await site.get("/v1/kv?prefix=b.&limit=2")
     assert (status, [value["key"] for value in first["values"]]) == (200, ["b.1", "b.2"])
-    _, second = await site.get(f"/v1/values?prefix=b.&limit=2&cursor={first['cursor']}")
+    _, second = await site.get(f"/v1/kv?prefix=b.&limit=2&cursor={first['cursor']}")
     assert ([value["key"] for value in second["values"]], second["cursor"]) == (["b.3"], None)
-    status, data = await site.get("/v1/values?cursor=nonsense")
+    status, data = await site.get("/v1/kv?cursor=nonsense")
     assert (status, data["field"]) == (400, "cursor")
-    status, data = await site.get("/v1/values?prefix=%2F")
+    status, data = await site.get("/v1/kv?prefix=%2F")
     assert (status, data["field"]) == (400, "prefix")
 
 
@@ -118,9 +118,9 @@ async def test_checkpoints_can_be_listed_and_restored(site: Site) -> None:
         (2, {"n": 2}, True),
         (1, {"n": 1}, True),
     ]
-    assert data["begins_from"] == 2
+    assert data["resumes_from"] == 2
     status, data = await site.post(f"/v1/tasks/{task}/restore", {"checkpoint": 1})
-    assert (status, data["begins_from"], data["checkpoints"][1]["chosen"]) == (200, 1, True)
+    assert (status, data["resumes_from"], data["checkpoints"][1]["selected"]) == (200, 1, True)
     kinds = [event["kind"] for event in (await site.get(f"/v1/tasks/{task}/events"))[1]["events"]]
     assert kinds[-1] == "restoring"
 
@@ -222,7 +222,7 @@ async def test_kv_write_with_idempotency_key_applies_once(site: Site) -> None:
     assert (status, data["field"]) == (422, "Idempotency-Key")
     for _ in range(2):
         async with site.http.post(
-            "/v1/values/n/count", json={"delta": 5}, headers={"Idempotency-Key": "x"}
+            "/v1/kv/n/increment", json={"delta": 5}, headers={"Idempotency-Key": "x"}
         ) as response:
             assert (await response.json())["value"] == 5
 
@@ -232,13 +232,13 @@ async def test_kv_write_with_idempotency_key_applies_once(site: Site) -> None:
     [
         ("ttl=-1", 400, "ttl"),
         ("ttl=nan", 400, "ttl"),
-        ("older=101", 400, "older"),
+        ("older=101", 400, "previous"),
         ("session=gone", 404, "session"),
         ("session=01J.7", 400, "session"),
     ],
 )
 async def test_invalid_kv_retention_options_are_rejected(site: Site, query: str, status: int, field: str) -> None:
-    async with site.http.put(f"/v1/values/k?{query}", json=1) as response:
+    async with site.http.put(f"/v1/kv/k?{query}", json=1) as response:
         assert (response.status, (await response.json())["field"]) == (status, field)
     assert site.peer.machine.kv.value("default", "k") is None
 

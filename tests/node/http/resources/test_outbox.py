@@ -12,7 +12,7 @@ TASK = {"handler": "shop.charge"}
 async def test_accept_local_submits_normally_with_quorum(site: Site) -> None:
     status, data = await site.post("/v1/tasks?accept=local", TASK)
     assert (status, data["state"]) == (201, "ready")
-    assert (await site.get("/v1/outbox"))[1] == {"waiting": 0, "letters": [], "cursor": None}
+    assert (await site.get("/v1/outbox"))[1] == {"waiting": 0, "entries": [], "cursor": None}
 
 
 @pytest.mark.parametrize("partition_detected", [True, False])
@@ -22,7 +22,7 @@ async def test_accept_local_returns_202_without_quorum(site: Site, partition_det
     async with site.http.post("/v1/tasks?accept=local", json={"tasks": [TASK, TASK]}, headers=headers) as response:
         data = await response.json()
         assert (response.status, response.headers["Location"]) == (202, "/v1/outbox/1")
-    assert (data["state"], data["peer"], len(data["ids"]), data["became"]) == ("waiting", "a", 2, [])
+    assert (data["state"], data["peer"], len(data["ids"]), data["committed_ids"]) == ("waiting", "a", 2, [])
     assert (await site.get("/v1/outbox/1"))[1] == data
     async with site.http.post("/v1/tasks", json=TASK, headers=headers) as response:
         assert response.status == 503, "nobody gets it who has not asked for it"
@@ -38,7 +38,7 @@ async def test_partitioned_peer_reports_offline_results_and_island_header(
         task, None, 0, "c", 1, START_MS << 16, START_MS << 16, (SetResult(b"7"),)
     )
     _, data = await site.get("/v1/outbox/1")
-    (done,) = data["done"]
+    (done,) = data["offline_results"]
     assert (done["task"], done["peer"], done["result"], done["error"]) == (task, "c", 7, None)
     for path in ("/v1/outbox", "/readyz", "/metrics", "/v1/tasks/nothing", "/v1/cluster"):
         async with site.http.get(path) as response:
@@ -55,7 +55,7 @@ async def test_outbox_list_is_paginated(site: Site) -> None:
     seen, path = [], "/v1/outbox?limit=2"
     while True:
         _, page = await site.get(path)
-        seen.append([entry["number"] for entry in page["letters"]])
+        seen.append([entry["number"] for entry in page["entries"]])
         if page["cursor"] is None:
             break
         path = f"/v1/outbox?limit=2&cursor={page['cursor']}"

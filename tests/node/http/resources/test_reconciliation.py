@@ -34,10 +34,10 @@ async def test_reconciliation_reports_counts_and_phase_durations(site: Site) -> 
     status, data = await site.get("/v1/reconciliations")
     assert (status, data["cursor"]) == (200, None)
     (item,) = data["reconciliations"]
-    assert (item["peer"], item["phase"], item["seen"], item["deeds"]) == ("b", "open", ["b"], 2)
-    assert (item["taken"], item["conflicts"], item["open"]) == (1, 1, 1)
-    assert item["seconds"]["cut"] == 0.99
-    assert (item["seconds"]["told"], item["seconds"]["total"]) == (0.0, None)
+    assert (item["peer"], item["phase"], item["island_peers"], item["results"]) == ("b", "open", ["b"], 2)
+    assert (item["imported"], item["conflicts"], item["open"]) == (1, 1, 1)
+    assert item["seconds"]["partition"] == 0.99
+    assert (item["seconds"]["upload"], item["seconds"]["total"]) == (0.0, None)
     assert (await site.get(f"/v1/reconciliations/{item['id']}"))[1] == item
     assert (await site.get("/v1/reconciliations?phase=settled"))[1]["reconciliations"] == []
     assert (await site.get("/v1/reconciliations?peer=a"))[1]["reconciliations"] == []
@@ -47,7 +47,7 @@ async def test_peer_reports_blocked_upload_and_open_conflict_metric(site: Site) 
     heal(site)
     site.peer.uploader.last_rejection = "too_many_conflicts: settle some"
     _, data = await site.get("/v1/reconciliations")
-    assert (data["untold"], data["held_up"]) == (0, "too_many_conflicts: settle some")
+    assert (data["pending_uploads"], data["upload_error"]) == (0, "too_many_conflicts: settle some")
     async with site.http.get("/metrics") as response:
         assert "quorate_conflicts_open 1.0" in await response.text()
 
@@ -140,7 +140,7 @@ async def test_client_and_cli_list_and_resolve_conflicts(site: Site, capsys: pyt
         assert [
             item["id"] for item in await run_cli("conflict", "list", "--open", "--reconciliation", reconciliation.id)
         ] == [conflict.id]
-        assert (await run_cli("reconciliation", "show", reconciliation.id))["deeds"] == 2
+        assert (await run_cli("reconciliation", "show", reconciliation.id))["results"] == 2
         assert (await run_cli("conflict", "show", conflict.id))["phase"] == "needs_intervention"
         assert (await run_cli("conflict", "resolve", conflict.id, "island"))["outcome"] == "island"
         with pytest.raises(quorate.ConflictError):

@@ -43,12 +43,12 @@ async def test_rollout_reports_versions_that_no_peer_has(site: Site) -> None:
     async def missing_versions(name: str, **body: Any) -> list[str]:
         status, data = await put(site, name, body)
         assert status == 200, data
-        return list(data["lacking"])
+        return list(data["missing_versions"])
 
     assert await missing_versions("shop.ship", new="2") == ["2"]
     assert await missing_versions("shop.ship", new="2", percent=0) == []
-    assert (await site.post("/v1/rollouts/shop.ship/promote", {}))[1]["lacking"] == ["2"]
-    assert (await site.post("/v1/rollouts/shop.ship/rollback", {}))[1]["lacking"] == []
+    assert (await site.post("/v1/rollouts/shop.ship/promote", {}))[1]["missing_versions"] == ["2"]
+    assert (await site.post("/v1/rollouts/shop.ship/rollback", {}))[1]["missing_versions"] == []
     assert await missing_versions("shop.charge", new="1", old="0") == ["0"]
     assert await missing_versions("shop.charge", new="1", old="0", percent=100) == []
     assert await missing_versions("shop.charge", new="1", old="0", peers=["b"]) == ["0", "1"]
@@ -66,7 +66,7 @@ async def test_rollout_reports_versions_that_no_peer_has(site: Site) -> None:
         ({"kind": "flag", "new": "on"}, "new"),
         ({"kind": "strategy", "new": "dearest"}, "new"),
         ({"kind": "strategy", "new": "cost", "peers": ["a"]}, "peers"),
-        ({"new": "2", "roll_back": {"percent": 0}}, "roll_back.percent"),
+        ({"new": "2", "auto_rollback": {"percent": 0}}, "auto_rollback.percent"),
     ],
 )
 async def test_invalid_rollout_is_rejected(site: Site, body: dict[str, Any], field: str) -> None:

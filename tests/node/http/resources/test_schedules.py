@@ -43,13 +43,13 @@ async def test_upcoming_occurrences_flag_daylight_saving_changes(site: Site) -> 
     """Any 366 days in Berlin include one daylight-saving gap and one overlap."""
     await put(site, "/v1/schedules/nightly", NIGHTLY)
     _, data = await site.get("/v1/schedules/nightly/next?n=366")
-    assert len({item["at"] for item in data["occasions"]}) == 366
-    moved = [item for item in data["occasions"] if item["note"] and "jumps over" in item["note"]]
-    twice = [item for item in data["occasions"] if item["note"] and "twice" in item["note"]]
+    assert len({item["at"] for item in data["occurrences"]}) == 366
+    moved = [item for item in data["occurrences"] if item["note"] and "jumps over" in item["note"]]
+    twice = [item for item in data["occurrences"] if item["note"] and "twice" in item["note"]]
     assert [item["local"][10:] for item in moved] == ["T03:00:00+02:00"]
     assert [item["local"][10:] for item in twice] == ["T02:30:00+02:00"]
     assert [item["at"][10:] for item in moved] == ["T01:00:00.000Z"]
-    for item in data["occasions"]:
+    for item in data["occurrences"]:
         assert item in moved or item["local"][10:19] == "T02:30:00"
 
 
@@ -63,7 +63,7 @@ async def test_schedule_pause_resume_trigger_and_delete(site: Site) -> None:
     assert status == 201
     assert (await site.post("/v1/schedules/nightly/trigger", {}, Idempotency_Key="k"))[1] == triggered
     _, task = await site.get(f"/v1/tasks/{triggered['task']}")
-    assert (task["schedule"], task["occasion"], task["priority"]) == ("default/nightly", None, 7)
+    assert (task["schedule"], task["occurrence"], task["priority"]) == ("default/nightly", None, 7)
     status, problem = await site.post("/v1/schedules/nightly/trigger", {})
     assert (status, problem["outcome"]) == (409, "refused")
     assert (await site.post("/v1/schedules/nightly/trigger", {"force": True}))[0] == 201

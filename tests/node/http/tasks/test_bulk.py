@@ -67,7 +67,7 @@ async def test_bulk_purge_frees_idempotency_key(site: Site) -> None:
     task = site.peer.put(key="once", digest=b"1")
     site.peer.succeed(task)
     live = site.peer.put()
-    _, summary = await post_bulk(site, action="forget", filter={"handler": "shop.charge"})
+    _, summary = await post_bulk(site, action="purge", filter={"handler": "shop.charge"})
     assert summary["done"] == 1
     assert site.peer.machine.by_key("default", "once") is None
     status, _ = await site.post("/v1/tasks", {"handler": "shop.ship", "key": "once"})
@@ -79,7 +79,7 @@ async def test_bulk_purge_rejects_dependency_of_live_task(site: Site) -> None:
     dependency = site.peer.put()
     dependent = site.peer.put(after=(dependency,), held=True)
     site.peer.succeed(dependency)
-    lines, summary = await post_bulk(site, action="forget", all=True)
+    lines, summary = await post_bulk(site, action="purge", all=True)
     assert [(line["id"], line["status"], line["type"]) for line in lines] == [
         (dependency, 409, "urn:quorate:problem:needed")
     ]
@@ -144,7 +144,7 @@ BAD: list[tuple[dict[str, object], str]] = [
     ({"action": "cancel", "filter": {"queue": ""}}, "filter.queue"),
     ({"action": "cancel", "filter": {"state": "succeeded"}}, "filter.state"),
     ({"action": "retry", "filter": {"state": "cancelled"}}, "filter.state"),
-    ({"action": "forget", "filter": {"state": "ready"}}, "filter.state"),
+    ({"action": "purge", "filter": {"state": "ready"}}, "filter.state"),
     ({"action": "cancel", "filter": {"schedule": "nightly"}}, "filter.schedule"),
     ({"action": "cancel", "filter": {"ids": []}}, "filter.ids"),
     ({"action": "cancel", "filter": {"ids": ["x"]}}, "filter.ids[0]"),
@@ -155,7 +155,7 @@ BAD: list[tuple[dict[str, object], str]] = [
     ({"action": "priority", "all": True}, "priority"),
     ({"action": "priority", "all": True, "priority": 101}, "priority"),
     ({"action": "cancel", "all": True, "priority": 1}, "priority"),
-    ({"action": "forget", "all": True, "reason": "because"}, "reason"),
+    ({"action": "purge", "all": True, "reason": "because"}, "reason"),
 ]
 
 
@@ -170,7 +170,7 @@ async def test_invalid_bulk_request_is_rejected_before_the_log(site: Site, body:
 async def test_cursor_from_different_action_is_rejected(site: Site) -> None:
     site.peer.put()
     lines, _ = await post_bulk(site, action="cancel", all=True)
-    status, data = await site.post("/v1/tasks/bulk", {"action": "forget", "all": True, "cursor": lines[0]["cursor"]})
+    status, data = await site.post("/v1/tasks/bulk", {"action": "purge", "all": True, "cursor": lines[0]["cursor"]})
     assert (status, data["field"]) == (400, "cursor")
 
 
@@ -178,7 +178,7 @@ async def test_bulk_retries_batch_after_stale_history_lookup(site: Site) -> None
     task = site.peer.put()
     site.peer.succeed(task)
     site.peer.reject_once = Refused("stale_lookup", "look again")
-    _, summary = await post_bulk(site, action="forget", filter={"state": str(State.SUCCEEDED)})
+    _, summary = await post_bulk(site, action="purge", filter={"state": str(State.SUCCEEDED)})
     assert summary["done"] == 1
     assert sum(isinstance(command, PurgeTasks) for command in site.peer.called) == 2
 

@@ -26,7 +26,7 @@ async def explain(site: Site, task: TaskId) -> dict[str, Any]:
     status, data = await site.get(f"/v1/tasks/{task}/why")
     assert status == 200, data
     assert data["id"] == task
-    assert data["why"].endswith("."), data["why"]
+    assert data["explanation"].endswith("."), data["explanation"]
     return dict(data)
 
 
@@ -41,8 +41,8 @@ async def test_explains_task_submitted_as_held(site: Site) -> None:
     task = site.peer.put(held=True, principal="alice")
     data = await explain(site, task)
     assert (data["state"], data["reason"]) == ("held", None)
-    assert "submitted by alice to be held" in data["why"]
-    assert f"/v1/tasks/{task}/ready" in data["why"]
+    assert "submitted by alice to be held" in data["explanation"]
+    assert f"/v1/tasks/{task}/ready" in data["explanation"]
 
 
 async def test_explains_quarantined_task(site: Site) -> None:
@@ -51,7 +51,7 @@ async def test_explains_quarantined_task(site: Site) -> None:
     record.state, record.reason, record.peer_failures = record.state.HELD, "quarantined", 5
     data = await explain(site, task)
     assert data["reason"] == "quarantined"
-    assert "5 peers died while they ran it" in data["why"]
+    assert "5 peers died while they ran it" in data["explanation"]
 
 
 async def test_explains_task_that_needs_intervention(site: Site) -> None:
@@ -60,8 +60,8 @@ async def test_explains_task_that_needs_intervention(site: Site) -> None:
     record.state, record.reason = record.state.HELD, "needs_intervention"
     record.error = TaskError("Refund", "the bank said no")
     data = await explain(site, task)
-    assert "waits for a person" in data["why"]
-    assert "Refund: the bank said no" in data["why"]
+    assert "waits for a person" in data["explanation"]
+    assert "Refund: the bank said no" in data["explanation"]
 
 
 # --- scheduled and blocked --------------------------------------------------------------------------------------------
@@ -71,7 +71,7 @@ async def test_explains_not_before_time(site: Site) -> None:
     task = site.peer.put(not_before_ms=START_MS + 86_400_000)
     data = await explain(site, task)
     assert data["until"] == data["expected_start"] == "2026-05-29T20:26:40.000Z"
-    assert data["until"] in data["why"]
+    assert data["until"] in data["explanation"]
 
 
 async def test_explains_pending_retry_with_last_error(site: Site) -> None:
@@ -81,8 +81,8 @@ async def test_explains_pending_retry_with_last_error(site: Site) -> None:
     data = await explain(site, task)
     assert data["retry"]["number"] == 1
     assert (data["retry"]["max"], data["retry"]["error"]) == (3, "GatewayDown")
-    assert "Attempt 1 failed: GatewayDown: no answer." in data["why"]
-    assert "Retry 1 of 3 comes in 60.0 s." in data["why"]
+    assert "Attempt 1 failed: GatewayDown: no answer." in data["explanation"]
+    assert "Retry 1 of 3 comes in 60.0 s." in data["explanation"]
     assert data["until"] == data["expected_start"]
 
 
@@ -90,7 +90,7 @@ async def test_explains_snooze_without_reporting_failure(site: Site) -> None:
     task = site.peer.put()
     site.peer._apply(Finish(task, site.peer.start(task), (SnoozeAttempt(30_000, "not open yet"),)))
     data = await explain(site, task)
-    assert "Its handler asked to be run again later" in data["why"]
+    assert "Its handler asked to be run again later" in data["explanation"]
     assert data["retry"]["snoozes"] == 1
 
 
@@ -100,7 +100,7 @@ async def test_explains_blocked_task_with_dependency_states(site: Site) -> None:
     site.peer.start(first)
     data = await explain(site, task)
     assert [(need["id"], need["state"]) for need in data["waits_for"]] == [(first, "running"), (second, "held")]
-    assert "waits for 2 of the 2 tasks it comes after (1 running, 1 held)" in data["why"]
+    assert "waits for 2 of the 2 tasks it comes after (1 running, 1 held)" in data["explanation"]
     site.peer._apply(Finish(first, site.peer.machine.tasks[first].fence, ()))
 
 
@@ -111,11 +111,15 @@ async def test_explains_queue_position(site: Site) -> None:
     site.peer.put()
     low, high = site.peer.put(priority=-5), site.peer.put(priority=5)
     data = await explain(site, low)
-    assert (data["place"]["ahead"], data["place"]["priority"], data["place"]["head_start_s"]) == (2, -5, -50.0)
-    assert "2 tasks stand before it in queue default of namespace default" in data["why"]
+    assert (data["position"]["ahead"], data["position"]["priority"], data["position"]["priority_offset_s"]) == (
+        2,
+        -5,
+        -50.0,
+    )
+    assert "2 tasks stand before it in queue default of namespace default" in data["explanation"]
     data = await explain(site, high)
-    assert (data["place"]["ahead"], data["reason"], data["obstacle"]) == (0, None, None)
-    assert f"It may run at once on {ME}." in data["why"]
+    assert (data["position"]["ahead"], data["reason"], data["blocked_by"]) == (0, None, None)
+    assert f"It may run at once on {ME}." in data["explanation"]
 
 
 async def test_estimates_start_time_when_all_peers_are_busy(site: Site) -> None:
@@ -125,49 +129,51 @@ async def test_estimates_start_time_when_all_peers_are_busy(site: Site) -> None:
         site.peer.start(site.peer.put())
     task = site.peer.put()
     data = await explain(site, task)
-    assert [(peer["peer"], peer["obstacle"]) for peer in data["peers"]] == [(ME, "busy")]
-    assert f"Every peer that may run it is busy ({ME})" in data["why"]
+    assert [(peer["peer"], peer["blocked_by"]) for peer in data["peers"]] == [(ME, "busy")]
+    assert f"Every peer that may run it is busy ({ME})" in data["explanation"]
     assert data["expected_start"] is not None
-    assert "should start by" in data["why"]
+    assert "should start by" in data["explanation"]
 
 
 async def test_explains_missing_handler(site: Site) -> None:
     data = await explain(site, site.peer.put(handler="shop.pack"))
-    assert (data["reason"], data["obstacle"]["reason"]) == ("no_suitable_peer", "no_suitable_peer")
-    assert "no live peer has the handler 'shop.pack'; start a peer that has it".capitalize()[1:] in data["why"][1:]
+    assert (data["reason"], data["blocked_by"]["reason"]) == ("no_suitable_peer", "no_suitable_peer")
+    assert (
+        "no live peer has the handler 'shop.pack'; start a peer that has it".capitalize()[1:] in data["explanation"][1:]
+    )
 
 
 async def test_explains_unmet_requirements_per_peer(site: Site) -> None:
     open_session(site, resources={"cpu": 2_000}, region="us")
     open_session(site, "b", resources={"cpu": 8_000, "gpu": 1_000}, region="us")
     where = (Constraint("region", "=", ("eu",)),)
-    task = site.peer.put(terms=TaskOptions(requires={"cpu": 4_000, "gpu": 1_000}, where=where))
+    task = site.peer.put(options=TaskOptions(requires={"cpu": 4_000, "gpu": 1_000}, where=where))
     data = await explain(site, task)
     assert data["reason"] == "no_suitable_peer"
     assert {peer["peer"]: peer["missing"] for peer in data["peers"]} == {
         "a": ["region = eu", "cpu 4: the peer has 2", "gpu 1: the peer has 0"],
         "b": ["region = eu"],
     }
-    assert "a (region = eu, cpu 4: the peer has 2, gpu 1: the peer has 0), b (region = eu)" in data["why"]
+    assert "a (region = eu, cpu 4: the peer has 2, gpu 1: the peer has 0), b (region = eu)" in data["explanation"]
 
 
 async def test_explains_insufficient_free_resources(site: Site) -> None:
     open_session(site, resources={"gpu": 2_000})
-    site.peer.start(site.peer.put(terms=TaskOptions(requires={"gpu": 1_500})))
-    data = await explain(site, site.peer.put(terms=TaskOptions(requires={"gpu": 1_000})))
+    site.peer.start(site.peer.put(options=TaskOptions(requires={"gpu": 1_500})))
+    data = await explain(site, site.peer.put(options=TaskOptions(requires={"gpu": 1_000})))
     assert data["reason"] == "no_free_peer"
-    assert data["peers"] == [{"peer": ME, "obstacle": "no_free_peer", "missing": ["gpu 1: 0.5 of 2 is free"]}]
+    assert data["peers"] == [{"peer": ME, "blocked_by": "no_free_peer", "missing": ["gpu 1: 0.5 of 2 is free"]}]
 
 
 async def test_explains_capacity_reservation(site: Site) -> None:
     open_session(site, resources={"gpu": 2_000})
-    site.peer.start(site.peer.put(terms=TaskOptions(requires={"gpu": 1_500})))
-    task = site.peer.put(terms=TaskOptions(requires={"gpu": 1_000}))
-    assert "room_at" not in (await explain(site, task))["obstacle"]
+    site.peer.start(site.peer.put(options=TaskOptions(requires={"gpu": 1_500})))
+    task = site.peer.put(options=TaskOptions(requires={"gpu": 1_000}))
+    assert "reserved_on" not in (await explain(site, task))["blocked_by"]
     site.peer.advance_time(10.0)
     data = await explain(site, task)
-    assert data["obstacle"] == {"reason": "no_free_peer", "room_at": ME}
-    assert f"{ME} gives what is missing to nothing that stands behind it" in data["why"]
+    assert data["blocked_by"] == {"reason": "no_free_peer", "reserved_on": ME}
+    assert f"{ME} gives what is missing to nothing that stands behind it" in data["explanation"]
 
 
 async def test_explains_pause_with_principal_and_reason(site: Site) -> None:
@@ -175,12 +181,12 @@ async def test_explains_pause_with_principal_and_reason(site: Site) -> None:
     site.peer._apply(Pause("queue", "default/slow", "the printer burns", "alice"))
     data = await explain(site, task)
     assert data["reason"] == "paused"
-    (paused,) = data["obstacle"]["pauses"]
-    assert (paused["kind"], paused["name"], paused["why"], paused["by"]) == (
+    (paused,) = data["blocked_by"]["pauses"]
+    assert (paused["kind"], paused["name"], paused["reason"], paused["principal"]) == (
         "queue", "default/slow", "the printer burns", "alice",
     )  # fmt: skip
-    assert "Queue default/slow is paused since" in data["why"]
-    assert "by alice: the printer burns." in data["why"]
+    assert "Queue default/slow is paused since" in data["explanation"]
+    assert "by alice: the printer burns." in data["explanation"]
 
 
 async def test_explains_pause_of_every_eligible_peer(site: Site) -> None:
@@ -188,30 +194,33 @@ async def test_explains_pause_of_every_eligible_peer(site: Site) -> None:
     open_session(site, "b")
     task = site.peer.put()
     site.peer._apply(Pause("peer", ME, "disk", "alice"))
-    assert (await explain(site, task))["obstacle"] is None
+    assert (await explain(site, task))["blocked_by"] is None
     site.peer._apply(Pause("peer", "b", "a look"))
     data = await explain(site, task)
     assert data["reason"] == "paused"
-    assert sorted((item["kind"], item["name"]) for item in data["obstacle"]["pauses"]) == [("peer", ME), ("peer", "b")]
-    assert f"eer {ME} is paused since" in data["why"]
+    assert sorted((item["kind"], item["name"]) for item in data["blocked_by"]["pauses"]) == [
+        ("peer", ME),
+        ("peer", "b"),
+    ]
+    assert f"eer {ME} is paused since" in data["explanation"]
 
 
 async def test_explains_namespace_concurrency_quota(site: Site) -> None:
     site.peer._apply(SetNamespace("default", running=1))
     site.peer.start(site.peer.put())
     data = await explain(site, site.peer.put())
-    assert data["obstacle"] == {"reason": "quota", "running": 1, "allowed": 1}
-    assert "Namespace default may run 1 tasks at once, and runs 1." in data["why"]
+    assert data["blocked_by"] == {"reason": "quota", "running": 1, "allowed": 1}
+    assert "Namespace default may run 1 tasks at once, and runs 1." in data["explanation"]
 
 
 async def test_explains_throttle_limits_and_queue_position(site: Site) -> None:
     options = TaskOptions(throttle=Throttle("bank", running=1, starts=10, per_ms=60_000))
     for _ in range(2):
-        site.peer.put(terms=options)
-    data = await explain(site, site.peer.put(terms=options))
-    assert data["obstacle"] == {"reason": "throttled", "key": "bank", "allowed": 1, "starts": 10, "per_s": 60.0}
-    assert "'bank' are limited to 1 at once and 10 starts in 60 s" in data["why"]
-    assert data["place"]["ahead"] == 2
+        site.peer.put(options=options)
+    data = await explain(site, site.peer.put(options=options))
+    assert data["blocked_by"] == {"reason": "throttled", "key": "bank", "allowed": 1, "starts": 10, "per_s": 60.0}
+    assert "'bank' are limited to 1 at once and 10 starts in 60 s" in data["explanation"]
+    assert data["position"]["ahead"] == 2
 
 
 async def test_explains_open_circuit_breaker(site: Site) -> None:
@@ -222,8 +231,8 @@ async def test_explains_open_circuit_breaker(site: Site) -> None:
     store.breaker_index.add(breaker)
     data = await explain(site, task)
     assert data["reason"] == "circuit_open"
-    assert data["obstacle"]["key"] == "shop.charge"
-    assert data["obstacle"]["until"] in data["why"]
+    assert data["blocked_by"]["key"] == "shop.charge"
+    assert data["blocked_by"]["until"] in data["explanation"]
 
 
 # --- running and ended ------------------------------------------------------------------------------------------------
@@ -238,17 +247,17 @@ async def test_explains_running_task_with_peer_and_timeout(site: Site) -> None:
     assert (run["peer"], run["attempt"], run["phase"], run["checkpoint"]) == (ME, 1, "main", None)
     assert run["timeout_left_s"] == 60.0
     assert run["expected_s"] is not None
-    assert f"Attempt 1 runs on peer {ME} since {run['since']}" in data["why"]
-    assert "Its timeout is in 60.0 s." in data["why"]
+    assert f"Attempt 1 runs on peer {ME} since {run['since']}" in data["explanation"]
+    assert "Its timeout is in 60.0 s." in data["explanation"]
 
 
 async def test_explains_running_failure_handler(site: Site) -> None:
-    task = site.peer.put(terms=TaskOptions(on_failure=HandlerCall("builtin.noop", b"{}")))
+    task = site.peer.put(options=TaskOptions(on_failure=HandlerCall("builtin.noop", b"{}")))
     site.peer.fail(task)
     site.peer.start(task)
     data = await explain(site, task)
     assert data["run"]["phase"] == "failure"
-    assert "It is that of the failure handler builtin.noop." in data["why"]
+    assert "It is that of the failure handler builtin.noop." in data["explanation"]
 
 
 async def test_explains_finished_tasks(site: Site) -> None:
@@ -256,22 +265,22 @@ async def test_explains_finished_tasks(site: Site) -> None:
     site.peer.succeed(done)
     site.peer.fail(failed)
     site.peer._apply(Cancel(cancelled, "changed my mind"))
-    assert f"Attempt 1 succeeded on peer {ME} at" in (await explain(site, done))["why"]
+    assert f"Attempt 1 succeeded on peer {ME} at" in (await explain(site, done))["explanation"]
     data = await explain(site, failed)
-    assert "failed for good at" in data["why"]
-    assert "GatewayDown: no answer" in data["why"]
+    assert "failed for good at" in data["explanation"]
+    assert "GatewayDown: no answer" in data["explanation"]
     assert data["plan"]["action"] == "fail"
-    assert f"/v1/tasks/{failed}/retry" in data["why"]
-    assert "was cancelled at" in (await explain(site, cancelled))["why"]
-    assert "changed my mind" in (await explain(site, cancelled))["why"]
+    assert f"/v1/tasks/{failed}/retry" in data["explanation"]
+    assert "was cancelled at" in (await explain(site, cancelled))["explanation"]
+    assert "changed my mind" in (await explain(site, cancelled))["explanation"]
 
 
 async def test_explains_deadline_and_total_timeout(site: Site) -> None:
     options = TaskOptions(at_deadline="cancel", total_timeout_ms=90_000)
-    task = site.peer.put(held=True, deadline_ms=START_MS + 86_400_000, terms=options)
+    task = site.peer.put(held=True, deadline_ms=START_MS + 86_400_000, options=options)
     data = await explain(site, task)
-    assert "Its deadline is 2026-05-29T20:26:40.000Z, and then it is cancelled." in data["why"]
-    assert "Its total timeout is in 90.0 s." in data["why"]
+    assert "Its deadline is 2026-05-29T20:26:40.000Z, and then it is cancelled." in data["explanation"]
+    assert "Its total timeout is in 90.0 s." in data["explanation"]
 
 
 async def test_reports_no_suitable_peer_when_no_peer_is_live(site: Site) -> None:

@@ -129,10 +129,10 @@ async def test_placement_lists_unmet_requirements_until_suitable_peer_joins(site
     assert data["reason"] is None
     _, placement = await site.get(f"/v1/tasks/{data['id']}/placement")
     (best,) = placement["recommended"]
-    assert (best["peer"], best["region"], best["obstacle"]) == ("b", "eu", None)
+    assert (best["peer"], best["region"], best["blocked_by"]) == ("b", "eu", None)
     assert best["score"] == pytest.approx(
         sum(
-            weight * best["parts"][name]
+            weight * best["score_components"][name]
             for name, weight in {"capability": 0.5, "performance": 0.3, "availability": 0.2}.items()
         ),
         abs=0.001,

@@ -103,7 +103,7 @@ async def test_timeline_is_ordered_oldest_first(site: Site) -> None:
     assert kinds[-1] == "failed"
     assert data["dropped"] == 0
     assert [event["at"] for event in data["events"]] == sorted(event["at"] for event in data["events"])
-    assert [event["meaning"] for event in data["events"]] == [
+    assert [event["description"] for event in data["events"]] == [
         EVENT_DESCRIPTIONS[event["kind"]] for event in data["events"]
     ]
 
@@ -119,12 +119,12 @@ async def test_why_endpoint_explains_waiting_tasks(site: Site) -> None:
         "blocked",
         [(first, "ready")],
     )
-    assert "/ready" in (await site.get(f"/v1/tasks/{held}/why"))[1]["why"]
+    assert "/ready" in (await site.get(f"/v1/tasks/{held}/why"))[1]["explanation"]
     assert (await site.get(f"/v1/tasks/{later}/why"))[1]["until"] == "2033-05-18T03:33:20.000Z"
     _, data = await site.get(f"/v1/tasks/{lost}/why")
-    assert (data["reason"], "shop.gone" in data["why"]) == ("no_suitable_peer", True)
+    assert (data["reason"], "shop.gone" in data["explanation"]) == ("no_suitable_peer", True)
     site.peer.start(first)
-    assert "runs on peer a" in (await site.get(f"/v1/tasks/{first}/why"))[1]["why"]
+    assert "runs on peer a" in (await site.get(f"/v1/tasks/{first}/why"))[1]["explanation"]
 
 
 async def test_task_list_merges_live_and_finished_tasks_in_stable_pages(site: Site) -> None:
@@ -270,7 +270,7 @@ async def test_cluster_status_is_available_without_quorum(site: Site) -> None:
         "leader": "a",
         "term": 3,
         "cluster": "test",
-        "partitions": ["b"],
+        "unreachable": ["b"],
         "versions": {"a": "1"},
         "skew_ms": 4,
     }
@@ -306,10 +306,10 @@ async def test_metrics_report_http_requests_and_cluster_state(site: Site) -> Non
     async with site.http.get("/metrics") as response:
         text = await response.text()
         assert response.headers["Content-Type"].startswith("text/plain")
-    assert 'quorate_http_requests_total{call="submit",status="201"} 1.0' in text
-    assert 'quorate_http_requests_total{call="submit",status="400"} 1.0' in text
-    assert 'quorate_http_requests_total{call="get",status="404"} 1.0' in text
-    assert 'quorate_http_request_seconds_bucket{call="submit",le="+Inf"} 2.0' in text
+    assert 'quorate_http_requests_total{operation="submit",status="201"} 1.0' in text
+    assert 'quorate_http_requests_total{operation="submit",status="400"} 1.0' in text
+    assert 'quorate_http_requests_total{operation="get",status="404"} 1.0' in text
+    assert 'quorate_http_request_seconds_bucket{le="+Inf",operation="submit"} 2.0' in text
     assert "quorate_is_leader 1.0" in text
     assert 'quorate_tasks{queue="default",state="ready"} 1.0' in text
     async with site.http.get("/metrics", headers={"Accept": "application/openmetrics-text; version=1.0.0"}) as response:

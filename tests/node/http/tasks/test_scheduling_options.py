@@ -143,8 +143,8 @@ async def test_rate_limited_submission_has_retry_after_header(site: Site) -> Non
     [("cluster", ""), ("namespace", "shop"), ("queue", "shop/slow"), ("handler", "shop.charge"), ("peer", "a")],
 )
 async def test_pause_is_listed_until_resumed_and_resume_is_idempotent(site: Site, kind: str, name: str) -> None:
-    status, data = await site.post("/v1/pauses", {"kind": kind, "name": name, "why": "a look"})
-    assert (status, data["kind"], data["name"], data["why"]) == (200, kind, name, "a look")
+    status, data = await site.post("/v1/pauses", {"kind": kind, "name": name, "reason": "a look"})
+    assert (status, data["kind"], data["name"], data["reason"]) == (200, kind, name, "a look")
     (shown,) = (await site.get("/v1/pauses"))[1]["pauses"]
     assert shown["since"] == data["since"]
     for _ in range(2):
@@ -153,7 +153,7 @@ async def test_pause_is_listed_until_resumed_and_resume_is_idempotent(site: Site
 
 
 async def test_peer_pause_and_resume(site: Site) -> None:
-    status, data = await site.post("/v1/peers/a/pause", {"why": "disk"})
+    status, data = await site.post("/v1/peers/a/pause", {"reason": "disk"})
     assert (status, data["kind"], data["name"]) == (200, "peer", "a")
     async with site.http.post("/v1/peers/a/resume") as response:
         assert response.status == 204
@@ -171,7 +171,7 @@ async def test_peer_pause_and_resume(site: Site) -> None:
         {"kind": "queue", "name": "a/b/c"},
         {"kind": "handler", "name": "no blanks"},
         {"name": "x"},
-        {"kind": "cluster", "why": "x" * 501},
+        {"kind": "cluster", "reason": "x" * 501},
     ],
 )
 async def test_invalid_pause_request_is_rejected(site: Site, body: dict[str, str]) -> None:

@@ -306,7 +306,7 @@ async def test_events_are_available_as_ndjson(site: Site) -> None:
         assert stream.content_type == "application/x-ndjson"
         task = site.peer.put()
         data = json.loads(await stream.content.readline())
-    assert (data["event"], data["task"], data["kind"], data["meaning"]) == ("task", task, "submitted", "accepted")
+    assert (data["event"], data["task"], data["kind"], data["description"]) == ("task", task, "submitted", "accepted")
     assert data["id"].endswith(".0")
     site.peer.succeed(task)
     async with site.http.get(f"/v1/tasks/{task}/events", headers=lines) as response:

@@ -1,0 +1,26 @@
+"""Read consistency: linearizable by default, or stale on request."""
+
+from typing import Final
+
+from quorate.node.admission.errors import invalid_field
+from quorate.node.http.request import HttpRequest
+from quorate.node.http.response import Headers
+from quorate.node.http.service import HttpService
+
+STALE: Final = "stale"
+CONSISTENCIES: Final = ("linearizable", STALE)
+
+
+async def prepare_read(service: HttpService, request: HttpRequest, consistency: str | None) -> tuple[int, Headers]:
+    """Wait until the local replica can serve the request, and return its log index and response headers.
+
+    Reads are linearizable by default and fail with 503 without quorum. With `consistency=stale` this returns
+    immediately, and the headers report the age of the state. Call it once per request.
+    """
+    if consistency is not None and consistency not in CONSISTENCIES:
+        raise invalid_field("consistency", f"got {consistency[:40]!r}, expected one of {', '.join(CONSISTENCIES)}")
+    if consistency == STALE:
+        request.timeout_s()
+        status = service.peer.status()
+        return status.applied_index, {"Quorate-Stale-Seconds": f"{status.stale_s:.3f}"}
+    return await service.gateway.read_index(request.timeout_s()), {}

@@ -1,0 +1,33 @@
+"""Parses the page size of listings, and the cursor of those that are sorted by name."""
+
+import binascii
+from base64 import urlsafe_b64decode, urlsafe_b64encode
+
+from quorate.api.types import DEFAULT_PAGE_SIZE, MAX_NAME_LENGTH, MAX_PAGE_SIZE
+from quorate.node.admission.errors import invalid_field
+
+
+def parse_limit(text: str | None) -> int:
+    if text is None:
+        return DEFAULT_PAGE_SIZE
+    if not (text.isascii() and text.isdigit() and len(text) <= 6 and 1 <= int(text) <= MAX_PAGE_SIZE):
+        raise invalid_field("limit", f"got {text[:20]!r}, expected a whole number from 1 to {MAX_PAGE_SIZE}")
+    return int(text)
+
+
+def encode_name_cursor(name: str) -> str:
+    return urlsafe_b64encode(name.encode()).rstrip(b"=").decode()
+
+
+def decode_name_cursor(cursor: str | None) -> str:
+    if cursor is None:
+        return ""
+    try:
+        name = urlsafe_b64decode(cursor.encode("ascii") + b"=" * (-len(cursor) % 4)).decode()
+    except (binascii.Error, ValueError):
+        name = ""
+    if not 0 < len(name) <= MAX_NAME_LENGTH or encode_name_cursor(name) != cursor:
+        raise invalid_field(
+            "cursor", "this is no cursor of such a list; send back what the last page gave, or leave it out"
+        )
+    return name
