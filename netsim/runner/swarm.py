@@ -15,11 +15,11 @@ from quorate.consensus.protocol.levels import NEWEST
 from quorate.netsim.runner.crossover import combine_profiles, pick_parents
 from quorate.netsim.runner.profiles import Profile
 from quorate.netsim.scenario.scenario import Fault, Load, Operation, Scenario, peer_names
-from quorate.netsim.scenario.streams import PROFILE_STREAMS
+from quorate.netsim.scenario.streams import FAILPOINT_ORDER, PROFILE_STREAMS
 from quorate.netsim.workload.dags import random_flow
 from quorate.netsim.workload.generators import add_task_options, generate_controls
 from quorate.netsim.world.clock import SeededEntropy
-from quorate.netsim.world.failpoints import ALL_FAILPOINTS, ISLAND_FAILPOINTS
+from quorate.netsim.world.failpoints import ISLAND_FAILPOINTS
 from quorate.netsim.world.faults.registry import FAULT_KINDS
 
 FIRST_FAULT_S = 1.5
@@ -61,7 +61,7 @@ class FaultRanges(NamedTuple):
     is_cluster_wide: bool = False
 
 
-_POINTS = sorted(ALL_FAILPOINTS.difference(ISLAND_FAILPOINTS))
+_POINTS = [point for point in FAILPOINT_ORDER if point not in ISLAND_FAILPOINTS]
 FAULT_RANGES: dict[str, FaultRanges] = {
     "partition": FaultRanges((0.3, 3.0), multi_target=True),
     "partial": FaultRanges((0.3, 3.0), has_other_side=True),

@@ -51,3 +51,19 @@ FAULT_STREAMS = {
     "power_all": "everybody_power",
     "kill_twice": "twice",
 }
+
+FAILPOINT_ORDER = (
+    "apply.after", "apply.before", "apply.history", "batch.reply", "batch.reject", "batch.propose", "batch.accept",
+    "offline.delete", "claim.propose", "claim.grant", "commit.advance", "compaction.trim", "offline.uploaded",
+    "offline.durable", "offline.write", "offline.upload", "disk.create", "disk.remove", "disk.rename", "disk.sync",
+    "disk.write", "divergence.verdict", "flush.done", "flush.release", "flush.submit", "bootstrap.agree",
+    "bootstrap.join", "backfill.request", "backfill.write", "backfill.rewrite", "transfer.begin", "transfer.receive",
+    "transfer.send", "identity.save", "install.begin", "install.done", "install.feed", "install.finish",
+    "install.receive", "install.rename", "wal.append", "wal.truncate", "wal.preallocate", "wal.reset", "wal.rotate",
+    "wal.trim", "lead.begin", "lead.end", "lead.stamp", "outbox.write", "outbox.delivered", "keepalive.propose",
+    "member.promote", "member.change", "op.send", "read.confirm", "recover.replay", "recover.restore", "send.ack",
+    "send.append", "send.reject", "send.snapshot_chunk", "session.lost", "session.renew", "snapshot.begin",
+    "snapshot.chunk", "snapshot.drop", "snapshot.rename", "snapshot.taken", "term.adopt", "term.save", "waiter.wake",
+    "vote.request", "vote.count", "vote.grant", "vote.save", "work.done", "work.finish", "work.start",
+)  # fmt: skip
+"""All failpoints, in the order in which seeds select them. Rename entries in place, and append new ones."""

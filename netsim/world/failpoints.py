@@ -11,6 +11,7 @@ from typing import Protocol
 
 from quorate.consensus.protocol.failpoints import FAILPOINTS
 from quorate.consensus.protocol.ports import Create, DiskOp, Remove, Rename, Sync, Write
+from quorate.netsim.scenario.streams import FAILPOINT_ORDER
 
 DISK_FAILPOINTS: Mapping[type[DiskOp], str] = {
     Create: "disk.create",
@@ -24,7 +25,7 @@ DISK_FAILPOINTS: Mapping[type[DiskOp], str] = {
 ALL_FAILPOINTS = frozenset(FAILPOINTS) | frozenset(DISK_FAILPOINTS.values())
 
 
-ISLAND_FAILPOINTS = tuple(sorted(point for point in FAILPOINTS if point.startswith(("outbox.", "offline."))))
+ISLAND_FAILPOINTS = tuple(point for point in FAILPOINT_ORDER if point.startswith(("outbox.", "offline.")))
 """Failpoints that only outbox workloads reach."""
 
 

@@ -7,6 +7,7 @@ import pytest
 from quorate.consensus.protocol.ports import Create, Remove, Rename, Sync, Write
 from quorate.netsim.runner import soak
 from quorate.netsim.runner.play import play
+from quorate.netsim.scenario.streams import FAILPOINT_ORDER
 from quorate.netsim.world.failpoints import ALL_FAILPOINTS, DISK_FAILPOINTS, Killed, SimFailpoints
 
 
@@ -18,6 +19,10 @@ class _World:
 class _Machine:
     id = "b"
     armed: str | None = None
+
+
+def test_seeds_can_select_every_failpoint() -> None:
+    assert sorted(FAILPOINT_ORDER) == sorted(ALL_FAILPOINTS)
 
 
 def test_every_hit_is_counted() -> None:
