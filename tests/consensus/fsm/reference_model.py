@@ -58,6 +58,7 @@ class Model:
         self.elapsed = 0
         self.wall_ms = 0
         self.fence = 0
+        self.stale_priorities: list[int] = []
 
     def record_activity(self, peer: str, incarnation: int) -> None:
         session = self.sessions.get(peer)
@@ -139,6 +140,7 @@ class Model:
 
     def end(self, task: ModelTask, state: str) -> None:
         task.state = state
+        self.stale_priorities += task.after
         for other in self.tasks.values():
             if task.number in other.waits and other.state in LIVE:
                 other.waits.discard(task.number)
@@ -171,6 +173,18 @@ class Model:
             now = self.elapsed if task.by_elapsed else self.wall_ms
             if task.state == "scheduled" and task.due <= now:
                 task.state, task.ready_ms = "ready", self.wall_ms
+        self.recompute_priorities()
+
+    def recompute_priorities(self) -> None:
+        """Remove the priority that tasks inherited from dependents that have ended."""
+        live = [task for task in self.tasks.values() if task.state in LIVE]
+        while self.stale_priorities:
+            task = self.tasks[self.stale_priorities.pop()]
+            offered = [max(other.priority, other.inherited_priority) for other in live if task.number in other.after]
+            inherited = max([priority for priority in offered if priority > task.priority], default=-100)
+            if task.state in LIVE and inherited != task.inherited_priority:
+                task.inherited_priority = inherited
+                self.stale_priorities += task.after
 
     def lose(self, peer: str) -> None:
         lost = self.held_by(peer)

@@ -55,7 +55,7 @@ def test_snapshot_omits_fields_above_cluster_feature_level() -> None:
         descriptors[level] = dict(msgspec.msgpack.decode(chunk)[1])["sessions"][0][4]
         assert restored([chunk]).dump() == log.machine.dump()
     assert descriptors[1] == descriptors[2][: len(descriptors[1])]
-    assert len(descriptors[1]) == len(command_schema(1).fields["SessionInfo"]) < len(descriptors[2])
+    assert len(descriptors[1]) == len(command_schema(1).fields["PeerDescriptor"]) < len(descriptors[2])
 
 
 def test_chunks_respect_size_limit() -> None:
