@@ -14,7 +14,7 @@ from typing import Any
 
 import msgspec
 
-from quorate.client.resources.invitations import NewInvitation
+from quorate.api.join_tokens import NewJoinTokenInfo
 from quorate.launcher import QUORATE_COMMAND, ProcessLauncher
 from quorate.netsim.live.network.ports import free_ports
 
@@ -79,13 +79,13 @@ class BenchCluster:
         if self._module is INSTRUMENTED:
             self._instrumented[name] = process
 
-    def join(self, name: str, join_token: NewInvitation) -> None:
+    def join(self, name: str, join_token: NewJoinTokenInfo) -> None:
         """Start an additional peer with `quorate peer --join`."""
         raft, http = free_ports(2)
         self.ports[name] = http
         identity = ["--dir", str(self.directory / name), "--id", name]
         addresses = ["--raft", f"127.0.0.1:{raft}", "--http", f"127.0.0.1:{http}"]
-        command = [*QUORATE_COMMAND, "peer", "--join", join_token.join, "--token", join_token.token]
+        command = [*QUORATE_COMMAND, "peer", "--join", join_token.url, "--token", join_token.token]
         self.processes.start(name, [*command, *identity, *addresses])
 
     def is_voter(self, name: str) -> bool:

@@ -24,22 +24,28 @@ from quorate.scheduling.model.task import Retry, State
 from quorate.tasks import TaskFunction, task
 
 if TYPE_CHECKING:
-    from quorate.client.aio import AsyncClient, AsyncHandle
-    from quorate.client.coordination.arrivals import GatheringInfo, RoundInfo
-    from quorate.client.coordination.ballots import VoteInfo
+    from quorate.api.barriers import BarrierInfo, GenerationInfo
+    from quorate.api.breakers import BreakerInfo
+    from quorate.api.cluster import ClusterInfo
+    from quorate.api.groups import GroupInfo
+    from quorate.api.kv import KeyValueInfo
+    from quorate.api.locks import HolderInfo, PrimitiveInfo
+    from quorate.api.namespaces import NamespaceInfo
+    from quorate.api.pauses import PauseInfo
+    from quorate.api.rollouts import RolloutInfo
+    from quorate.api.schedules import OccurrenceInfo, ScheduleInfo
+    from quorate.api.tasks import CheckpointInfo, TaskInfo
+    from quorate.api.votes import VoteInfo
+    from quorate.client.aio import AsyncClient
+    from quorate.client.aio_handle import AsyncHandle
+    from quorate.client.blocking import GroupHandle
     from quorate.client.coordination.grants import AsyncGrant, AsyncLeadership, Grant, Leadership
-    from quorate.client.coordination.holders import PartyInfo, PrimitiveInfo
-    from quorate.client.coordination.membership import owner_of
+    from quorate.client.coordination.holders import owner_of
     from quorate.client.executor import Executor
     from quorate.client.handle import Handle, as_completed, gather
-    from quorate.client.protocol.groups import GroupFailedError, GroupInfo, step
-    from quorate.client.protocol.responses import Event, TaskInfo
-    from quorate.client.resources.breakers import BreakerInfo
-    from quorate.client.resources.groups import AsyncGroupHandle, GroupHandle
-    from quorate.client.resources.kv import CheckpointInfo, ValueInfo
-    from quorate.client.resources.namespaces import NamespaceInfo, PauseInfo
-    from quorate.client.resources.rollouts import RolloutInfo
-    from quorate.client.resources.schedules import OccasionInfo, ScheduleInfo
+    from quorate.client.protocol.groups import GroupFailedError, step
+    from quorate.client.protocol.sse import Event
+    from quorate.client.resources.groups import AsyncGroupHandle
     from quorate.client.standby import standby
     from quorate.client.sync import Client
     from quorate.context import Context, current
@@ -51,30 +57,33 @@ __all__ = [
     "AsyncGroupHandle",
     "AsyncHandle",
     "AsyncLeadership",
+    "BarrierInfo",
     "Breaker",
     "BreakerInfo",
     "CheckpointInfo",
     "Client",
+    "ClusterInfo",
     "ConflictError",
     "ConnectError",
     "Context",
     "Event",
     "Executor",
     "Fail",
-    "GatheringInfo",
+    "GenerationInfo",
     "Grant",
     "GroupFailedError",
     "GroupHandle",
     "GroupInfo",
     "Handle",
+    "HolderInfo",
+    "KeyValueInfo",
     "Leadership",
     "LeaseLostError",
     "NamespaceInfo",
     "NoQuorumError",
     "NotFoundError",
-    "OccasionInfo",
+    "OccurrenceInfo",
     "OutcomeUnknownError",
-    "PartyInfo",
     "PauseInfo",
     "Peer",
     "PrimitiveInfo",
@@ -83,7 +92,6 @@ __all__ = [
     "Retry",
     "RetryAfter",
     "RolloutInfo",
-    "RoundInfo",
     "ScheduleInfo",
     "Snooze",
     "State",
@@ -91,7 +99,6 @@ __all__ = [
     "TaskFailedError",
     "TaskFunction",
     "TaskInfo",
-    "ValueInfo",
     "VoteInfo",
     "as_completed",
     "current",
@@ -106,37 +113,38 @@ _LAZY_EXPORTS = {
     "AsyncClient": "quorate.client.aio",
     "AsyncGrant": "quorate.client.coordination.grants",
     "AsyncGroupHandle": "quorate.client.resources.groups",
-    "AsyncHandle": "quorate.client.aio",
+    "AsyncHandle": "quorate.client.aio_handle",
     "AsyncLeadership": "quorate.client.coordination.grants",
-    "BreakerInfo": "quorate.client.resources.breakers",
-    "CheckpointInfo": "quorate.client.resources.kv",
+    "BarrierInfo": "quorate.api.barriers",
+    "BreakerInfo": "quorate.api.breakers",
+    "CheckpointInfo": "quorate.api.tasks",
     "Client": "quorate.client.sync",
+    "ClusterInfo": "quorate.api.cluster",
     "Context": "quorate.context",
-    "Event": "quorate.client.protocol.responses",
+    "Event": "quorate.client.protocol.sse",
     "Executor": "quorate.client.executor",
-    "GatheringInfo": "quorate.client.coordination.arrivals",
+    "GenerationInfo": "quorate.api.barriers",
     "Grant": "quorate.client.coordination.grants",
     "GroupFailedError": "quorate.client.protocol.groups",
-    "GroupHandle": "quorate.client.resources.groups",
-    "GroupInfo": "quorate.client.protocol.groups",
+    "GroupHandle": "quorate.client.blocking",
+    "GroupInfo": "quorate.api.groups",
     "Handle": "quorate.client.handle",
+    "HolderInfo": "quorate.api.locks",
+    "KeyValueInfo": "quorate.api.kv",
     "Leadership": "quorate.client.coordination.grants",
-    "OccasionInfo": "quorate.client.resources.schedules",
-    "PartyInfo": "quorate.client.coordination.holders",
+    "NamespaceInfo": "quorate.api.namespaces",
+    "OccurrenceInfo": "quorate.api.schedules",
+    "PauseInfo": "quorate.api.pauses",
     "Peer": "quorate.node.embedded",
-    "PrimitiveInfo": "quorate.client.coordination.holders",
-    "RolloutInfo": "quorate.client.resources.rollouts",
-    "RoundInfo": "quorate.client.coordination.arrivals",
-    "ScheduleInfo": "quorate.client.resources.schedules",
-    "TaskInfo": "quorate.client.protocol.responses",
-    "NamespaceInfo": "quorate.client.resources.namespaces",
-    "PauseInfo": "quorate.client.resources.namespaces",
-    "ValueInfo": "quorate.client.resources.kv",
-    "VoteInfo": "quorate.client.coordination.ballots",
+    "PrimitiveInfo": "quorate.api.locks",
+    "RolloutInfo": "quorate.api.rollouts",
+    "ScheduleInfo": "quorate.api.schedules",
+    "TaskInfo": "quorate.api.tasks",
+    "VoteInfo": "quorate.api.votes",
     "as_completed": "quorate.client.handle",
     "current": "quorate.context",
     "gather": "quorate.client.handle",
-    "owner_of": "quorate.client.coordination.membership",
+    "owner_of": "quorate.client.coordination.holders",
     "standby": "quorate.client.standby",
     "step": "quorate.client.protocol.groups",
 }

@@ -1,8 +1,13 @@
-"""What can go wrong for whoever uses a cluster, as exceptions.
+"""The exceptions that Quorate raises.
 
-Law: an exception says whose fault it is and whether asking again helps. `Refused`: surely nothing was done. `Unknown`:
-it may have been done, and repeating it under the same key is safe. `CannotConnect`: nobody answered, surely nothing was
-done. `TaskFailed` and `TaskCancelled` speak of the awaited task, not of the request.
+A failed request raises one of three errors, which tell the caller whether it took effect:
+
+- `RequestRejectedError`: the cluster rejected it, and it had no effect.
+- `ConnectError`: no peer responded, and it had no effect.
+- `OutcomeUnknownError`: it may have taken effect. Retrying with the same idempotency key is safe.
+
+The errors of `quorate.context`, `quorate.guards` and `quorate.testing` also derive from `QuorateError`. `Fail`,
+`RetryAfter` and `Snooze` do not, because they are instructions that a handler raises and must not catch by accident.
 """
 
 from collections.abc import Mapping
@@ -10,14 +15,19 @@ from typing import Any
 
 
 class QuorateError(Exception):
-    """Base of all errors of this package."""
+    """The base class of all errors that Quorate raises."""
 
 
 class RequestRejectedError(QuorateError):
-    """Surely not done.
+    """The cluster rejected a request, which therefore had no effect.
 
-    `status`: of HTTP. `kind`: the reason as one word. `field`: where in the request, "" if nowhere in particular.
-    `problem`: the body of the answer (RFC 9457). `retry_after_s`: > 0 where the same request may soon succeed.
+    Attributes:
+        status: HTTP status code.
+        kind: Machine-readable reason, such as "bad_field" or "held".
+        field: Path of the offending request field, or an empty string.
+        detail: Human-readable explanation.
+        problem: The complete response body (RFC 9457).
+        retry_after_s: Seconds after which the same request may succeed, or 0 if the server gave no hint.
     """
 
     def __init__(self, status: int, problem: Mapping[str, Any], retry_after_s: float = 0.0) -> None:
@@ -31,34 +41,38 @@ class RequestRejectedError(QuorateError):
 
 
 class NotFoundError(RequestRejectedError):
-    """There is no such task (404)."""
+    """The task, key or other resource does not exist (404)."""
 
 
 class ConflictError(RequestRejectedError):
-    """The state of things forbids it: the task has ended, or is in another state (409), or a value has another version
-    (412)."""
+    """The resource's state does not allow the operation (409), or its version is not the expected one (412)."""
 
 
 class NoQuorumError(RequestRejectedError):
-    """No peer that answered reaches a majority, or none takes requests now (503)."""
+    """No responding peer had quorum and was ready to serve the request (503)."""
 
 
 class LeaseLostError(QuorateError):
-    """What was held (a lock, an election) could not be trusted until the end: another may have had it meanwhile."""
+    """A lease expired or was revoked, so another process may have taken over the lock or leadership."""
 
 
 class OutcomeUnknownError(QuorateError):
-    """It may have been done or not: no answer came within the deadline. Repeating it under the same key is safe."""
+    """A write timed out and may or may not have taken effect. Retrying with the same idempotency key is safe."""
 
 
 class ConnectError(QuorateError):
-    """No peer could be reached, or none answered a question that changes nothing."""
+    """No peer was reachable, or no peer responded to a read. The request had no effect."""
 
 
 class TaskFailedError(QuorateError):
     """The awaited task failed.
 
-    `type`, `message`, `code`, `traceback`: of its last attempt's error, as the handler's peer told them.
+    Attributes:
+        task: Task ID.
+        type: Class name of the exception that the last attempt raised.
+        message: Message of that exception.
+        code: Application-specific error code, or an empty string.
+        traceback: Formatted traceback from the peer that ran the attempt.
     """
 
     def __init__(self, task: str, error: Mapping[str, str]) -> None:
@@ -71,17 +85,17 @@ class TaskFailedError(QuorateError):
 
 
 class TaskCancelledError(QuorateError):
-    """The awaited task was cancelled."""
+    """The awaited task was cancelled.
+
+    Attributes:
+        task: Task ID.
+        reason: The reason given for the cancellation, or an empty string.
+    """
 
     def __init__(self, task: str, reason: str) -> None:
         self.task = task
         self.reason = reason
         super().__init__(f"task {task} was cancelled" + (f": {reason}" if reason else ""))
-
-
-def make_rejection_error(status: int, problem: Mapping[str, Any], retry_after_s: float = 0.0) -> RequestRejectedError:
-    """The exception for an answer that surely did nothing."""
-    return _BY_STATUS.get(status, RequestRejectedError)(status, problem, retry_after_s)
 
 
 _BY_STATUS: dict[int, type[RequestRejectedError]] = {
@@ -90,3 +104,8 @@ _BY_STATUS: dict[int, type[RequestRejectedError]] = {
     412: ConflictError,
     503: NoQuorumError,
 }
+
+
+def make_rejection_error(status: int, problem: Mapping[str, Any], retry_after_s: float = 0.0) -> RequestRejectedError:
+    """Create the most specific `RequestRejectedError` for an error response."""
+    return _BY_STATUS.get(status, RequestRejectedError)(status, problem, retry_after_s)

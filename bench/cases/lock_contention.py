@@ -33,7 +33,7 @@ async def lock_contention(options: BenchOptions, cluster: BenchCluster) -> list[
                 served_at.append(time.perf_counter())
 
         async def entries() -> int:
-            return int((await clients[0].cluster())["commit_index"])
+            return int((await clients[0].cluster()).commit_index)
 
         held = await lock.acquire()
         before, memory_mb = await entries(), _memory_mb(cluster)

@@ -10,7 +10,8 @@ from bench.cases import BenchOptions
 from bench.cluster import IDS, BenchCluster
 from bench.measurement import Measurement
 from bench.probes import monitor_host
-from quorate.client.rolling_restart import RestartTimeouts, View, rolling_restart
+from quorate.api.cluster import ClusterInfo
+from quorate.client.rolling_restart import RestartTimeouts, rolling_restart
 
 BASELINE_S = 10.0
 TIMEOUTS = RestartTimeouts(drain_s=5.0, ready_s=60.0)
@@ -59,10 +60,10 @@ class ClusterAdapter:
     def __init__(self, client: quorate.Client) -> None:
         self._client = client
 
-    def view(self) -> View:
+    def view(self) -> ClusterInfo:
         return self._client.cluster()
 
-    def view_of(self, http: str) -> View:
+    def view_of(self, http: str) -> ClusterInfo:
         with quorate.Client(http, timeout=2.0) as client:
             return client.cluster()
 

@@ -34,7 +34,7 @@ def run(client: quorate.Client) -> dict[str, Any]:
     group = client.groups.parallel([total.request("thursday"), total.request("friday")], config="nightly")
     return {
         "timeouts": (before.timeout, after.timeout, own.timeout),
-        "retries": after.retry and after.retry["max"],
+        "retries": after.retry and after.retry.max,
         "group": group.result(timeout=30),
         "tolerated": group.info().failure_tolerance,
         "refused": out_of_range(client),

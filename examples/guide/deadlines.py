@@ -34,7 +34,7 @@ def run(client: quorate.Client) -> dict[str, Any]:
     cancelled, failed = late.exception(timeout=30), given_up.exception(timeout=30)
     return {
         "deadline": (type(cancelled).__name__, late.info().reason),
-        "total timeout": (type(failed).__name__, (given_up.info().error or {})["type"]),
+        "total timeout": (type(failed).__name__, (error := given_up.info().error) and error.type),
         "escalated": urgent.info().priority,
     }
 

@@ -38,7 +38,7 @@ def run(client: quorate.Client) -> dict[str, Any]:
     )
     results: dict[str, Any] = {}
     for label, entry in (("counted", counted), ("booked", booked)):
-        (task,) = entry.became
+        (task,) = entry.committed_ids
         info = client.task(task)
         results[label] = (entry.state, info.on_partition, info.island, info.on_conflict)
     try:

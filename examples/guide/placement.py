@@ -16,7 +16,7 @@ def run(client: quorate.Client) -> dict[str, Any]:
     licensed = [client.options(requires={"licences": 1}).submit("builtin.sleep", seconds=0.05) for _ in range(6)]
     preferred = client.options(prefer={"region": "eu-central"}, strategy="load").submit("builtin.echo")
     impossible = client.options(requires={"licences": 50}).submit("builtin.echo")
-    unsuitable = impossible.placement()["unsuitable"]
+    unsuitable = impossible.placement().unsuitable
     reason = impossible.info().reason
     impossible.cancel("no peer has fifty licences")
     return {
@@ -24,12 +24,12 @@ def run(client: quorate.Client) -> dict[str, Any]:
         "licences held by": sorted({handle.future().result().peer for handle in licensed}),
         "preferred region": region_of(client, preferred.future().result().peer),
         "reason": reason,
-        "lacking": {peer["peer"]: peer["missing"] for peer in unsuitable},
+        "lacking": {peer.peer: peer.missing for peer in unsuitable},
     }
 
 
 def region_of(client: quorate.Client, peer: str | None) -> str:
-    return str(next(member["region"] for member in client.cluster()["peers"] if member["id"] == peer))
+    return str(next(member.region for member in client.cluster().peers if member.id == peer))
 
 
 if __name__ == "__main__":

@@ -38,14 +38,14 @@ def run(client: quorate.Client) -> dict[str, Any]:
     seen: dict[str, Any] = {"before": prices(client)}
     client.rollouts.start("guide.price", "2", percent=30)
     seen["canary"] = prices(client)
-    old, new = client.rollouts.get("guide.price").compared
+    old, new = client.rollouts.get("guide.price").variants
     seen["compared"] = (old.succeeded, new.succeeded)
     client.rollouts.promote("guide.price")
     seen["promoted"] = prices(client)
-    client.rollouts.start("guide.price", "3", percent=50, roll_back={"percent": 20, "failures": 3})
+    client.rollouts.start("guide.price", "3", percent=50, auto_rollback={"percent": 20, "failures": 3})
     seen["broken"] = prices(client)
     rollout = client.rollouts.get("guide.price")
-    seen["then"] = (rollout.state, rollout.old, [step.did for step in rollout.trail])
+    seen["then"] = (rollout.state, rollout.old, [step.action for step in rollout.history])
     seen["after"] = prices(client)
     client.rollouts.delete("guide.price")
     client.rollouts.start("generous", kind="flag", percent=100)

@@ -32,7 +32,7 @@ def run(client: quorate.Client) -> dict[str, Any]:
     paused = client.schedules.pause("often")
     client.schedules.remove("often")
     return {
-        "every night at": sorted({item.local[11:16] for item in upcoming}),
+        "every night at": sorted({f"{item.local:%H:%M}" for item in upcoming}),
         "daylight-saving changes": [item.note for item in upcoming if item.note],
         "triggered": done,
         "fired": paused.fired >= 2,

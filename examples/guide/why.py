@@ -13,7 +13,7 @@ def run(client: quorate.Client) -> list[str]:
     nowhere = client.options(where={"region": "atlantis"}).submit("builtin.noop")
     explanations = [client.why(handle.id) for handle in (held, waits, nowhere)]
     client.bulk.cancel(ids=[held.id, waits.id, nowhere.id])
-    return [f"{item['state']} ({item['reason']}): {item['why']}" for item in explanations]
+    return [f"{item.state} ({item.reason}): {item.explanation}" for item in explanations]
 
 
 if __name__ == "__main__":

@@ -1,7 +1,9 @@
 """The exception that checkers raise."""
 
+from quorate.errors import QuorateError
 
-class Violation(AssertionError):
+
+class Violation(QuorateError, AssertionError):
     """An invariant was violated. `check` is the checker's name, and `at` is the time in virtual seconds."""
 
     def __init__(self, check: str, text: str, at: float = 0.0) -> None:

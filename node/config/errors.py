@@ -6,6 +6,8 @@ together.
 
 import msgspec
 
+from quorate.errors import QuorateError
+
 
 class ConfigProblem(msgspec.Struct, frozen=True):
     """One error or warning. `line` is 0 if it is unknown or the configuration was built in code."""
@@ -24,7 +26,7 @@ class ConfigProblem(msgspec.Struct, frozen=True):
         return f"{subject}: {self.message}. Fix: {self.fix}."
 
 
-class ConfigError(Exception):
+class ConfigError(QuorateError):
     """The configuration is invalid. The message lists one problem per line."""
 
     def __init__(self, problems: list[ConfigProblem]) -> None:

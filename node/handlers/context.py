@@ -18,6 +18,7 @@ import structlog
 from quorate.consensus.protocol.commands import RejectCheckpoint, SaveCheckpoint
 from quorate.consensus.protocol.handler_rpc import GetValue
 from quorate.consensus.protocol.ports import Clock
+from quorate.errors import QuorateError
 from quorate.node.handlers.barriers import build_barrier_arrival, build_latch_arrival
 from quorate.node.handlers.checkpoints import CheckpointValidator, latest_valid_checkpoint
 from quorate.node.handlers.effects import (
@@ -42,7 +43,7 @@ from quorate.scheduling.model.task import Attempt, NewTask, TaskError, TaskId
 NULL_CHANNEL = NullChannel()
 
 
-class NoContextError(RuntimeError):
+class NoContextError(QuorateError, RuntimeError):
     """`quorate.current()` was called outside a handler."""
 
 

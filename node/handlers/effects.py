@@ -16,6 +16,7 @@ import msgspec
 
 from quorate.api.endpoint import Permission
 from quorate.consensus.protocol.handler_rpc import DefaultsReply, GetDefaults, RpcResponse
+from quorate.errors import QuorateError
 from quorate.node.security.authorization import UNRESTRICTED, Permissions, permissions_for
 from quorate.scheduling.model import ulid
 from quorate.scheduling.model.effects import (
@@ -96,7 +97,7 @@ NO_DEFAULTS = DefaultsReply(None, None, None)
 """Fallback for when the peer does not respond. Such a peer cannot commit the staged task either."""
 
 
-class InvalidEffectError(ValueError):
+class InvalidEffectError(QuorateError, ValueError):
     """A `Context` method received an argument that is invalid, too large or not permitted.
 
     Attributes:

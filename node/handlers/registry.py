@@ -12,6 +12,7 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from types import ModuleType
 
+from quorate.errors import QuorateError
 from quorate.scheduling.model.declaration import Declaration, declare
 from quorate.scheduling.model.handler import Handler, HandlerDefinition
 from quorate.scheduling.model.rollout import FIRST_VERSION, oldest_version
@@ -20,7 +21,7 @@ _PACKAGE_ROOT = str(Path(__file__).parents[2])
 """Traceback frames under this directory belong to Quorate, not to user code."""
 
 
-class HandlerModuleError(Exception):
+class HandlerModuleError(QuorateError):
     """A handler module cannot be imported or has no handlers. `file` and `line` locate the error, if known."""
 
     def __init__(self, module: str, problem: str, file: str = "", line: int = 0) -> None:
@@ -31,7 +32,7 @@ class HandlerModuleError(Exception):
         self.line = line
 
 
-class DuplicateHandlerError(ValueError):
+class DuplicateHandlerError(QuorateError, ValueError):
     """Two handlers have the same name and version."""
 
 

@@ -12,6 +12,7 @@ from typing import Protocol
 
 from quorate.consensus.protocol.commands import Done, Refused, Unknown
 from quorate.consensus.protocol.handler_rpc import RPC_TIMEOUT_S, RpcRequest, RpcResponse, ValueReply
+from quorate.errors import LeaseLostError, QuorateError
 
 GRACE_S = 2.0
 """Extra time to wait for a response after the peer's own deadline."""
@@ -24,7 +25,7 @@ class RpcChannel(Protocol):
         """Send a request from the handler's thread and wait for the response."""
 
 
-class OperationFailedError(RuntimeError):
+class OperationFailedError(QuorateError, RuntimeError):
     """A cluster operation that a handler requested did not complete.
 
     Attributes:
@@ -36,7 +37,7 @@ class OperationFailedError(RuntimeError):
         self.reason = reason
 
 
-class StaleFenceError(OperationFailedError):
+class StaleFenceError(OperationFailedError, LeaseLostError):
     """The attempt no longer owns its task, which was reassigned or cancelled. The handler should stop."""
 
 

@@ -63,6 +63,10 @@ class NewJoinTokenInfo(msgspec.Struct):
     uses: int
     issues_certificates: bool
 
+    def __repr__(self) -> str:
+        """Omit the secret, so that it does not end up in logs."""
+        return f"<join token {self.id}, expires {self.expires_at}>"
+
 
 class JoinTokenInfo(msgspec.Struct):
     """A join token, without its secret.

@@ -1,82 +1,33 @@
-"""What `AsyncClient` has by subject, each in a class of its own.
+"""The asyncio client."""
 
-The client for programs that have an event loop.
-
-Law: the same names as `quorate.Client`; what blocks there is awaited here. A client belongs to one event loop, and to
-any number of its tasks.
-"""
-
-import asyncio
 from collections.abc import AsyncIterator, Coroutine, Iterable, Mapping, Sequence
-from datetime import datetime
 from types import TracebackType
 from typing import Any, ParamSpec, Self, TypeVar, Unpack, overload
 
 from quorate.client.aio_handle import AsyncHandle, as_completed, gather, make_batch_handles
-from quorate.client.coordination.aio_clients import AsyncCoordinating
-from quorate.client.core import CONNECT_TIMEOUT_S, TIMEOUT_S, ClientCore
+from quorate.client.coordination.aio_barriers import AsyncBarrier, AsyncLatch
+from quorate.client.coordination.aio_locks import AsyncElection, AsyncLock, AsyncMembership
+from quorate.client.coordination.factories import CoordinationFactories
+from quorate.client.coordination.grants import AsyncGrant, AsyncLeadership
+from quorate.client.coordination.limiter import AsyncRateLimiter
+from quorate.client.coordination.specs import BarrierSpec, LimiterSpec, LockSpec
+from quorate.client.coordination.votes import AsyncVoteHandle
+from quorate.client.core import CONNECT_TIMEOUT_S, TIMEOUT_S, ClientCore, PreparedTasks
 from quorate.client.protocol import completion_token
-from quorate.client.protocol.filters import Consistency, StreamFilters, TaskFilters, build_query
-from quorate.client.protocol.responses import Event, TaskInfo
+from quorate.client.protocol.responses import task_result
 from quorate.client.protocol.settings import resolve_settings
 from quorate.client.protocol.tasks import RequestFactory, TaskOptions, TypedHandler, build_task_request
-from quorate.client.resources.breakers import BreakerInfo, breakers, reset_breaker
-from quorate.client.resources.bulk import AsyncBulk
-from quorate.client.resources.cluster import AsyncOperations
-from quorate.client.resources.configs import AsyncConfigs
-from quorate.client.resources.groups import AsyncGroups
-from quorate.client.resources.kv import AsyncKeyValues, CheckpointInfo, checkpoints, restore
-from quorate.client.resources.members import MemberChange, MemberRole, remove_member, set_member
-from quorate.client.resources.namespaces import AsyncNamespaces, PauseInfo, PauseKind, pause, pauses, resume
-from quorate.client.resources.outbox import AsyncOutboxEntries
-from quorate.client.resources.reconciliation import AsyncReconciliations
-from quorate.client.resources.rollouts import AsyncRollouts
-from quorate.client.resources.schedules import AsyncSchedules
+from quorate.client.resources.root import AsyncResources
 
-
-class AsyncSections:
-    _core: ClientCore
-
-    @property
-    def operations(self) -> AsyncOperations:
-        """Who leads, and what peers take on: `await client.operations.transfer_leadership("b")`."""
-        return AsyncOperations(self._core.transport)
-
-    @property
-    def configs(self) -> AsyncConfigs:
-        """Named configurations: `await client.configs.put("nightly", max_parallel=4, retries=3)`."""
-        return AsyncConfigs(self._core.transport)
-
-    @property
-    def rollouts(self) -> AsyncRollouts:
-        """Canaries: `await client.rollouts.start("orders.charge", "2", percent=5)`."""
-        return AsyncRollouts(self._core.transport)
-
-    @property
-    def kv(self) -> AsyncKeyValues:
-        """Kept values: `await client.values.put("rate", 5)`, `(await client.values.get("rate")).value`."""
-        return AsyncKeyValues(self._core.transport)
-
-    @property
-    def outbox(self) -> AsyncOutboxEntries:
-        """Work that the peer beside you takes in while it reaches no majority: `await client.outbox.put(task)`."""
-        return AsyncOutboxEntries(self._core.transport)
-
-    @property
-    def reconciliations(self) -> AsyncReconciliations:
-        """What peers that had been cut off have brought back: `await client.reconciliations.list()`."""
-        return AsyncReconciliations(self._core.transport)
-
+__all__ = ["AsyncClient", "AsyncHandle", "AsyncSubmitter", "as_completed", "gather"]
 
 P = ParamSpec("P")
 R = TypeVar("R")
 T = TypeVar("T")
 
-__all__ = ["AsyncClient", "AsyncHandle", "AsyncSubmitter", "as_completed", "gather"]
-
 
 class AsyncSubmitter:
-    """Ways to submit, under the same options."""
+    """Submits tasks with a fixed set of options, as returned by `client.options()`."""
 
     def __init__(self, client: "AsyncClient", options: TaskOptions) -> None:
         self._client = client
@@ -93,9 +44,19 @@ class AsyncSubmitter:
     @overload
     async def submit(self, handler: str, /, *args: Any, **kwargs: Any) -> AsyncHandle[Any]: ...
     async def submit(self, handler: Any, /, *args: Any, **kwargs: Any) -> AsyncHandle[Any]:
-        """A task for a handler, by name or by the function under `@quorate.task`; a majority has it on disk then.
+        """Submit a task, and return once a majority of the voters has stored it on disk.
 
-        Raises Refused (with the field), NoQuorum, CannotConnect, or Unknown; TypeError if the arguments do not fit.
+        Args:
+            handler: A function decorated with `@quorate.task`, or a handler name.
+            *args: Positional arguments for the handler.
+            **kwargs: Keyword arguments for the handler.
+
+        Returns:
+            A handle for waiting on the task.
+
+        Raises:
+            TypeError: The arguments do not match the handler's signature, or cannot be encoded as JSON.
+            RequestRejectedError: A field is invalid, or a quota is exceeded.
         """
         return await self._client.submit_task(build_task_request(handler, args, kwargs, self._options))
 
@@ -110,9 +71,20 @@ class AsyncSubmitter:
     @overload
     async def run(self, handler: str, /, *args: Any, **kwargs: Any) -> Any: ...
     async def run(self, handler: Any, /, *args: Any, **kwargs: Any) -> Any:
-        """Submit and wait for the result, in one request where it comes soon.
+        """Submit a task and wait indefinitely for its result. A short task needs only one request.
 
-        Raises as `submit`, and TaskFailed, TaskCancelled.
+        Args:
+            handler: A function decorated with `@quorate.task`, or a handler name.
+            *args: Positional arguments for the handler.
+            **kwargs: Keyword arguments for the handler.
+
+        Returns:
+            The handler's return value, decoded from JSON.
+
+        Raises:
+            TypeError: The arguments do not match the handler's signature, or cannot be encoded as JSON.
+            TaskFailedError: The task failed.
+            TaskCancelledError: The task was cancelled.
         """
         return await self._client.run_task(build_task_request(handler, args, kwargs, self._options))
 
@@ -125,10 +97,18 @@ class AsyncSubmitter:
     @overload
     def map(self, handler: str, items: Iterable[Any], /) -> AsyncIterator[Any]: ...
     async def map(self, handler: Any, items: Iterable[Any], /) -> AsyncIterator[Any]:
-        """One task per item, each with the item as its one argument; the results in the order of the items.
+        """Run one task per item. All tasks are submitted, not atomically, at the first iteration.
 
-        All are submitted by the first step, in batches of which each task stands for itself. Raises as `submit`; and
-        TaskFailed or TaskCancelled where the result of such a task would come.
+        Args:
+            handler: A function decorated with `@quorate.task`, or a handler name.
+            items: Values to pass as the handler's only argument.
+
+        Yields:
+            The results, in input order.
+
+        Raises:
+            TaskFailedError: The next task failed.
+            TaskCancelledError: The next task was cancelled.
         """
         handles = await self._client.submit_stream(
             build_task_request(handler, (item,), {}, self._options) for item in items
@@ -137,13 +117,36 @@ class AsyncSubmitter:
             yield await handle.result()
 
 
-class AsyncClient(AsyncSubmitter, AsyncCoordinating, AsyncSections):
-    """endpoints: `host:port` or URLs, the first is asked first (else QUORATE_ENDPOINTS, else the example's). Who names
-    more than one stays with the cluster when its machines are replaced; who names one means that peer alone.
+class AsyncClient(
+    AsyncSubmitter,
+    AsyncResources,
+    CoordinationFactories[
+        AsyncLock[AsyncGrant],
+        AsyncElection,
+        AsyncBarrier,
+        AsyncLatch,
+        AsyncMembership,
+        AsyncRateLimiter,
+        AsyncVoteHandle,
+    ],
+):
+    """The asyncio counterpart of `Client`. Any number of tasks on one event loop may share it.
 
-    token, ca, cert, key: who asks, and PEM files (else QUORATE_TOKEN, QUORATE_CA, QUORATE_CERT, QUORATE_KEY). timeout:
-    seconds for each call, over all peers it is tried on. connect_timeout: the same once all were
-    tried and none was reached. Raises ValueError.
+    Every method that contacts the cluster retries until `timeout`, and can raise `RequestRejectedError`,
+    `NoQuorumError`, `ConnectError` or `OutcomeUnknownError`. The individual methods list only their specific errors.
+
+    Args:
+        endpoints: Peer addresses (`host:port` or URL), tried in order. With two or more, the client also discovers the
+            other members. Defaults to `QUORATE_ENDPOINTS`, then to ports 8101-8103 on 127.0.0.1.
+        token: Bearer token. Defaults to `QUORATE_TOKEN`.
+        ca: Path of the CA certificate (PEM). Defaults to `QUORATE_CA`.
+        cert: Path of the client certificate. Defaults to `QUORATE_CERT`.
+        key: Path of the client key. Defaults to `QUORATE_KEY`.
+        timeout: Seconds allowed per request, including failover. Defaults to 30.
+        connect_timeout: Seconds allowed when no peer is reachable. Defaults to 10.
+
+    Raises:
+        ValueError: An endpoint, the token or a TLS file is invalid.
     """
 
     def __init__(
@@ -157,179 +160,118 @@ class AsyncClient(AsyncSubmitter, AsyncCoordinating, AsyncSections):
         timeout: float = TIMEOUT_S,
         connect_timeout: float = CONNECT_TIMEOUT_S,
     ) -> None:
-        super().__init__(self, {})
         self._settings = resolve_settings(endpoints, token=token, ca=ca, cert=cert, key=key)
-        self._core = ClientCore(self._settings, timeout, connect_timeout)
+        AsyncResources.__init__(self, ClientCore(self._settings, timeout, connect_timeout))
+        AsyncSubmitter.__init__(self, self, {})
 
     @property
     def endpoints(self) -> tuple[str, ...]:
-        """As `Client.endpoints`."""
-        return self._core.transport.endpoints
+        """The URLs of the configured peers, followed by those of the discovered ones."""
+        return self._transport.endpoints
 
     @property
     def island(self) -> tuple[str, ...]:
-        """As `Client.island`."""
-        return self._core.transport.island
-
-    # --- submitting ---------------------------------------------------------------------------------------------------
+        """The members of the minority partition that the last responding peer is in. Empty if it has quorum."""
+        return self._transport.island
 
     def options(self, **options: Unpack[TaskOptions]) -> AsyncSubmitter:
-        """`await client.options(priority=5, after=[first]).submit(...)`: how tasks submitted through it are run."""
+        """Set task options, as in `client.options(priority=5, after=[first]).submit(...)`.
+
+        Args:
+            **options: See `TaskOptions`.
+
+        Returns:
+            An object whose `submit`, `run` and `map` methods apply the options.
+        """
         return AsyncSubmitter(self, options)
 
     async def submit_task(self, task: Mapping[str, Any]) -> AsyncHandle[Any]:
-        """One task object, as `POST /v1/tasks` takes it. Raises as `submit`."""
+        """Submit a prepared task request.
+
+        Args:
+            task: A request body for `POST /v1/tasks`, such as `charge.request("o-1", 999)`.
+
+        Returns:
+            A handle for waiting on the task.
+        """
         return (await self.submit_many([task]))[0]
 
     async def submit_many(self, tasks: Iterable[Mapping[str, Any]]) -> list[AsyncHandle[Any]]:
-        """Up to 10,000 task objects (`charge.request("o-1", 999)` makes one), all or none. Raises as `submit`."""
-        prepared = self._core.prepare(tasks)
-        return make_batch_handles(self, await self._core.submit(prepared), prepared.keys)
+        """Submit up to 10,000 tasks atomically.
+
+        Args:
+            tasks: Task requests, such as `charge.request("o-1", 999)`.
+
+        Returns:
+            One handle per task, in order.
+
+        Raises:
+            ValueError: The batch is empty or too large.
+            RequestRejectedError: A task is invalid, so none was accepted.
+        """
+        prepared = PreparedTasks(tasks)
+        ids = await self._core.submit(prepared)
+        return make_batch_handles(self._core, ids, prepared.keys)
 
     async def submit_stream(self, tasks: Iterable[Mapping[str, Any]]) -> list[AsyncHandle[Any]]:
-        """Any number of task objects, each for itself. The first refusal is raised; those before it are accepted."""
-        prepared = self._core.prepare(tasks)
-        return make_batch_handles(self, await self._core.submit_stream(prepared), prepared.keys)
+        """Submit any number of tasks, each of which is accepted independently.
+
+        Args:
+            tasks: Task requests, such as `charge.request("o-1", 999)`.
+
+        Returns:
+            One handle per task, in order.
+
+        Raises:
+            RequestRejectedError: A task was rejected. All earlier tasks, and possibly some later ones, were accepted.
+        """
+        prepared = PreparedTasks(tasks)
+        ids = await self._core.submit_stream(prepared)
+        return make_batch_handles(self._core, ids, prepared.keys)
 
     async def run_task(self, task: Mapping[str, Any]) -> Any:
-        """Submit one task object and wait for its result. Raises as `run`."""
-        ended = await self._core.run(self._core.prepare([task]))
-        if failure := ended.failure():
-            raise failure
-        return ended.result
+        """Submit a prepared task request and wait indefinitely for its result.
 
-    # --- tasks --------------------------------------------------------------------------------------------------------
+        Args:
+            task: A request body for `POST /v1/tasks`, such as `charge.request("o-1", 999)`.
+
+        Returns:
+            The handler's return value, decoded from JSON.
+
+        Raises:
+            TaskFailedError: The task failed.
+            TaskCancelledError: The task was cancelled.
+        """
+        prepared = PreparedTasks([task])
+        return task_result(await self._core.run(prepared))
+
+    def task_handle(self, task: str) -> AsyncHandle[Any]:
+        """Refer to an existing task by its ID, without contacting the cluster.
+
+        Args:
+            task: Task ID.
+
+        Returns:
+            A handle whose `key` is empty.
+        """
+        return AsyncHandle(self._core, task, "")
 
     def handle(self, token: str) -> AsyncHandle[Any]:
-        """The handle whose `token` this is, made by whichever process. Raises ValueError if it is none."""
-        return AsyncHandle(self, *completion_token.decode(token))
+        """Recreate a task handle from its completion token, without contacting the cluster.
 
-    async def task(self, task: str, consistency: Consistency = "linearizable") -> TaskInfo:
-        """Raises NotFound for an id that never was, or that history no longer keeps."""
-        return await self._core.transport.task(task, query={"consistency": consistency})
+        Args:
+            token: The `token` of a handle, which may come from another process.
 
-    async def tasks(self, **filters: Unpack[TaskFilters]) -> AsyncIterator[TaskInfo]:
-        """Live ones and history, newest first, fetched page by page."""
-        query = build_query(filters)
-        while True:
-            page = await self._core.transport.page(query)
-            for task in page.tasks:
-                yield task
-            if not page.cursor:
-                return
-            query = {**query, "cursor": page.cursor}
+        Returns:
+            A handle for the same task.
 
-    async def timeline(self, task: str) -> list[dict[str, Any]]:
-        """What happened to it, oldest first: `kind`, `at`, `attempt`, `peer`, `detail`."""
-        return await self._core.transport.timeline(task)
-
-    async def why(self, task: str) -> dict[str, Any]:
-        """Why it is where it is: `why` in words, and the same as fields (`docs/guide/why.md`)."""
-        return await self._core.transport.why(task)
-
-    async def placement(self, task: str) -> dict[str, Any]:
-        """Which peers should run it: `recommended` with scores, `unsuitable` with what each lacks, `expected_start`."""
-        return await self._core.transport.placement(task)
-
-    async def ready(self, task: str, not_before: datetime | str | None = None) -> TaskInfo:
-        """Let a held task go, perhaps with another earliest time (with a zone). Raises Conflict if it is not held."""
-        return await self._core.transport.ready(task, not_before)
-
-    async def cancel(self, task: str, reason: str = "") -> TaskInfo:
-        """Raises Conflict if it has ended otherwise; cancelled again it is as before."""
-        return await self._core.transport.cancel(task, reason)
-
-    async def retry(self, task: str) -> TaskInfo:
-        """A fresh round of attempts for a failed task. Raises Conflict if it has not failed."""
-        return await self._core.transport.retry(task)
-
-    @property
-    def bulk(self) -> AsyncBulk:
-        """`await client.bulk.cancel(queue="slow")`: one action on everything that a filter matches."""
-        return AsyncBulk(self._core.transport)
-
-    @property
-    def groups(self) -> AsyncGroups:
-        """Tasks that belong together: `await client.groups.map_reduce(days, map=sales, reduce=total)`."""
-        return AsyncGroups(self._core.transport)
-
-    @property
-    def namespaces(self) -> AsyncNamespaces:
-        """Tenants: `await client.namespaces.set("shop", weight=3, running=100)`."""
-        return AsyncNamespaces(self._core.transport)
-
-    async def pauses(self) -> list[PauseInfo]:
-        """What is paused, by kind and name."""
-        return await pauses(self._core.transport)
-
-    async def pause(self, kind: PauseKind, name: str = "", *, reason: str = "") -> PauseInfo:
-        """Start nothing more of it; what runs goes on. A queue is named `namespace/queue`, the cluster not at all."""
-        return await pause(self._core.transport, kind, name, reason)
-
-    async def resume(self, kind: PauseKind, name: str = "") -> None:
-        """End a pause, whether or not it is there."""
-        await resume(self._core.transport, kind, name)
-
-    @property
-    def schedules(self) -> AsyncSchedules:
-        """Recurring tasks: `await client.schedules.set("nightly", "30 2 * * *", report, zone="Europe/Berlin")`."""
-        return AsyncSchedules(self._core.transport, lambda task, key: AsyncHandle(self, task, key))
-
-    async def checkpoints(self, task: str) -> list[CheckpointInfo]:
-        """What a task has saved of its progress, newest first."""
-        return await checkpoints(self._core.transport, task)
-
-    async def restore(self, task: str, checkpoint: int) -> list[CheckpointInfo]:
-        """The next attempt begins from that checkpoint. Raises NotFound naming those there are."""
-        return await restore(self._core.transport, task, checkpoint)
-
-    # --- the cluster --------------------------------------------------------------------------------------------------
-
-    async def cluster(self) -> dict[str, Any]:
-        """Peers, leader, term, commit index, as one peer sees them."""
-        return await self._core.transport.cluster()
-
-    async def add_member(self, peer: str, role: MemberRole = "voter", raft: str = "") -> MemberChange:
-        """Make a peer a member, or change its role or address. raft: `host:port` for other peers."""
-        return await set_member(self._core.transport, peer, role, raft)
-
-    async def remove_member(self, peer: str) -> MemberChange:
-        """Raises NotFound if it is none."""
-        return await remove_member(self._core.transport, peer)
-
-    async def breakers(self) -> list[BreakerInfo]:
-        """Circuit breakers that are not at rest."""
-        return await breakers(self._core.transport)
-
-    async def reset_breaker(self, kind: str, name: str) -> None:
-        """Close the breaker of a `handler` or a `peer` now. Raises NotFound if it has none."""
-        await reset_breaker(self._core.transport, kind, name)
-
-    async def openapi(self) -> dict[str, Any]:
-        """What the peers accept and answer (OpenAPI)."""
-        return await self._core.transport.openapi()
-
-    async def events(self, after: str = "", **filters: Unpack[StreamFilters]) -> AsyncIterator[Event]:
-        """What happens from now on, or from behind the event with the id `after`; endless, across peers that fail.
-
-        Raises CannotConnect or NoQuorum when for `timeout` seconds no peer would send any.
+        Raises:
+            ValueError: The token is malformed.
         """
-        stream = self._core.transport.events(after, build_query(filters))
-        try:
-            async for events in stream:
-                for event in events:
-                    yield event
-        finally:
-            await stream.aclose()
-
-    # --- the connections behind ---------------------------------------------------------------------------------------
-
-    def watch(self, futures: Sequence[tuple[str, "asyncio.Future[TaskInfo]"]]) -> None:
-        """For handles: settle each future with the end of its task."""
-        self._core.watch(futures)
+        return AsyncHandle(self._core, *completion_token.decode(token))
 
     async def close(self) -> None:
-        """Ends the waits that are under way; the tasks go on."""
+        """Release this client's locks, fail its pending waits and close its connections. Tasks keep running."""
         await self._core.close()
 
     async def __aenter__(self) -> Self:
@@ -342,3 +284,24 @@ class AsyncClient(AsyncSubmitter, AsyncCoordinating, AsyncSections):
 
     def __repr__(self) -> str:
         return f"<client of {', '.join(self.endpoints)}>"
+
+    def _make_lock(self, spec: LockSpec, wait: float | None) -> AsyncLock[AsyncGrant]:
+        return AsyncLock(self._core, spec, wait, AsyncGrant)
+
+    def _make_election(self, spec: LockSpec, wait: float | None) -> AsyncElection:
+        return AsyncElection(self._core, spec, wait, AsyncLeadership)
+
+    def _make_membership(self, spec: LockSpec, member: str) -> AsyncMembership:
+        return AsyncMembership(self._core, spec, 0, AsyncLeadership, member)
+
+    def _make_barrier(self, spec: BarrierSpec, party: str, timeout: float) -> AsyncBarrier:
+        return AsyncBarrier(self._core, spec, party, timeout)
+
+    def _make_latch(self, spec: BarrierSpec) -> AsyncLatch:
+        return AsyncLatch(self._core, spec)
+
+    def _make_limiter(self, spec: LimiterSpec) -> AsyncRateLimiter:
+        return AsyncRateLimiter(self._core, spec)
+
+    def _make_vote(self, name: str, namespace: str) -> AsyncVoteHandle:
+        return AsyncVoteHandle(self._core, name, namespace)

@@ -3,15 +3,16 @@
 import asyncio
 import weakref
 from collections.abc import AsyncIterator, Iterable, Sequence
-from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
+from typing import Any, Generic, TypeVar, cast
 
+from quorate.api.explain import PlacementInfo
+from quorate.api.tasks import TaskInfo
+from quorate.client.core import ClientCore
 from quorate.client.protocol import completion_token
-from quorate.client.protocol.responses import TaskInfo
+from quorate.client.protocol.responses import task_error, task_result
+from quorate.client.resources.tasks import AsyncTaskMethods
 from quorate.errors import ConflictError, TaskCancelledError, TaskFailedError
 from quorate.scheduling.model.task import State
-
-if TYPE_CHECKING:
-    from quorate.client.aio import AsyncClient
 
 R = TypeVar("R")
 
@@ -24,63 +25,93 @@ class AsyncHandle(Generic[R]):
         key: Idempotency key of the submission.
     """
 
-    __slots__ = ("__weakref__", "_batch", "_client", "_future", "id", "key")
+    __slots__ = ("__weakref__", "_batch", "_core", "_future", "id", "key")
 
-    def __init__(self, client: "AsyncClient", task: str, key: str) -> None:
+    def __init__(self, core: ClientCore, task: str, key: str) -> None:
         self.id = task
         self.key = key
-        self._client = client
+        self._core = core
         self._future: asyncio.Future[TaskInfo] | None = None
         self._batch: Sequence[weakref.ref[AsyncHandle[Any]]] = ()
 
     @property
     def token(self) -> str:
-        """A text that survives this process: `client.handle(token)` gives this handle again."""
+        """A serializable completion token. Any process can pass it to `client.handle()` to recreate this handle."""
         return completion_token.encode(self.id, self.key)
 
     async def result(self, timeout: float | None = None) -> R:  # noqa: ASYNC109  # as in concurrent.futures
-        """The result, once the task has ended.
+        """Wait for the task to finish and return its result.
 
-        Raises TaskFailed, TaskCancelled, TimeoutError, or a QuorateError if no peer can say.
+        Args:
+            timeout: Seconds to wait, or None to wait indefinitely. A timeout does not cancel the task.
+
+        Returns:
+            The handler's return value, decoded from JSON.
+
+        Raises:
+            TaskFailedError: The task failed.
+            TaskCancelledError: The task was cancelled.
+            TimeoutError: The task did not finish in time.
         """
-        info = await self._wait(timeout)
-        if failure := info.failure():
-            raise failure
-        return cast(R, info.result)
+        return cast(R, task_result(await self._wait(timeout)))
 
     async def exception(self, timeout: float | None = None) -> TaskFailedError | TaskCancelledError | None:  # noqa: ASYNC109
-        """What `result` would raise of the task's own; None if it succeeded. Raises as `result` otherwise."""
-        return (await self._wait(timeout)).failure()
+        """Wait for the task to finish and return its error instead of raising it.
+
+        Args:
+            timeout: Seconds to wait, or None to wait indefinitely.
+
+        Returns:
+            The error that `result` would raise, or None if the task succeeded.
+
+        Raises:
+            TimeoutError: The task did not finish in time.
+        """
+        return task_error(await self._wait(timeout))
 
     async def done(self) -> bool:
-        """Whether it has ended, as the cluster says now."""
+        """Return whether the task has succeeded, failed or been cancelled."""
         return (await self.info()).has_ended
 
     async def state(self) -> State:
-        """As the cluster says now."""
+        """Return the current state of the task, fetched from the cluster."""
         return (await self.info()).state
 
     async def info(self) -> TaskInfo:
-        """Everything the cluster tells of it now."""
+        """Return the current details of the task.
+
+        Raises:
+            NotFoundError: The task does not exist or has expired from history.
+        """
         future = self._future
         if future is not None and future.done() and future.exception() is None:
             return future.result()
-        return await self._client.task(self.id)
+        return await AsyncTaskMethods(self._core).task(self.id)
 
-    async def placement(self) -> dict[str, Any]:
-        """Which peers should run it, as `AsyncClient.placement` tells."""
-        return await self._client.placement(self.id)
+    async def placement(self) -> PlacementInfo:
+        """Return the peers that can run the task, with their scores, and the reasons why the others cannot."""
+        return await AsyncTaskMethods(self._core).placement(self.id)
 
     async def cancel(self, reason: str = "") -> bool:
-        """Whether it is cancelled now; False if it ended before."""
+        """Cancel the task.
+
+        Args:
+            reason: Explanation to record with the task.
+
+        Returns:
+            True if the task is now cancelled, or False if it had already succeeded or failed.
+        """
         try:
-            await self._client.cancel(self.id, reason)
+            await AsyncTaskMethods(self._core).cancel(self.id, reason)
         except ConflictError:
             return False
         return True
 
     def future(self) -> "asyncio.Future[TaskInfo]":
-        """Settled with the ended task. The first call begins to wait, for all that were submitted together."""
+        """Return a future that resolves to the task's final details.
+
+        The first call starts one shared long poll for all tasks that were submitted in the same batch.
+        """
         if _needs_watch(self):
             watch_all([self, *(other for ref in self._batch if (other := ref()) is not None)])
             self._batch = ()
@@ -102,8 +133,9 @@ class AsyncHandle(Generic[R]):
         return f"<handle of task {self.id}>"
 
 
-def make_batch_handles(client: "AsyncClient", tasks: Iterable[str], keys: Iterable[str]) -> list[AsyncHandle[Any]]:
-    handles = [AsyncHandle[Any](client, task, key) for task, key in zip(tasks, keys, strict=True)]
+def make_batch_handles(core: ClientCore, tasks: Iterable[str], keys: Iterable[str]) -> list[AsyncHandle[Any]]:
+    """Create handles that share a long poll, because a caller usually waits for the whole batch."""
+    handles = [AsyncHandle[Any](core, task, key) for task, key in zip(tasks, keys, strict=True)]
     batch = [weakref.ref(handle) for handle in handles]
     for handle in handles:
         handle._batch = batch
@@ -111,16 +143,16 @@ def make_batch_handles(client: "AsyncClient", tasks: Iterable[str], keys: Iterab
 
 
 def watch_all(handles: Iterable[AsyncHandle[Any]]) -> None:
-    """Begin to wait for those that nobody awaits yet, one request for all of a client."""
+    """Start watching every handle that is not watched yet, with one request per client."""
     loop = asyncio.get_running_loop()
     for handle in handles:
         if _needs_watch(handle):
             handle._future = loop.create_future()
-            handle._client.watch([(handle.id, handle._future)])
+            handle._core.watch([(handle.id, handle._future)])
 
 
 def _needs_watch(handle: AsyncHandle[Any]) -> bool:
-    """Nobody waits yet, or the wait broke off: what no peer could say then, one may say now."""
+    """Return whether the handle has never been watched, or its last watch failed."""
     future = handle._future
     return future is None or (future.done() and (future.cancelled() or future.exception() is not None))
 
@@ -129,10 +161,17 @@ async def as_completed(
     handles: Iterable[AsyncHandle[R]],
     timeout: float | None = None,  # noqa: ASYNC109  # as in concurrent.futures
 ) -> AsyncIterator[AsyncHandle[R]]:
-    """The handles in the order in which their tasks end, however they end.
+    """Iterate over handles in the order in which their tasks finish.
 
-    Raises TimeoutError when `timeout` seconds after the first step some have not, CannotConnect or NoQuorum when no
-    peer can say.
+    Args:
+        handles: Handles to wait for.
+        timeout: Seconds to wait for all tasks, counted from the first iteration, or None to wait indefinitely.
+
+    Yields:
+        Each handle, once its task has succeeded, failed or been cancelled.
+
+    Raises:
+        TimeoutError: Some tasks did not finish in time.
     """
     pending = list(handles)
     watch_all(pending)
@@ -154,9 +193,19 @@ async def as_completed(
 
 
 async def gather(handles: Iterable[AsyncHandle[R]], timeout: float | None = None) -> list[R]:  # noqa: ASYNC109
-    """The results in the order of the handles.
+    """Wait for several tasks and return their results.
 
-    Raises as `AsyncHandle.result` for the first in that order that has none.
+    Args:
+        handles: Handles to wait for.
+        timeout: Seconds to wait for all tasks, or None to wait indefinitely.
+
+    Returns:
+        The results, in the order of `handles`.
+
+    Raises:
+        TaskFailedError: The first unsuccessful task in `handles` failed.
+        TaskCancelledError: The first unsuccessful task in `handles` was cancelled.
+        TimeoutError: Some tasks did not finish in time.
     """
     pending = list(handles)
     watch_all(pending)

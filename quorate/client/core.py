@@ -4,18 +4,26 @@ Every task is sent with an idempotency key, so a retried submission never create
 """
 
 import asyncio
+import time
 import weakref
 from collections.abc import Iterable, Mapping, Sequence
 from concurrent.futures import Future
 from typing import Any
 
+import msgspec
+
+from quorate.api import tasks as tasks_api
+from quorate.api.endpoint import NDJSON
+from quorate.api.tasks import AcceptedLineInfo, RejectedLineInfo, TaskBatchInfo, TaskInfo
 from quorate.client.coordination.session import SessionPool
-from quorate.client.protocol.responses import TaskInfo
+from quorate.client.protocol.failover import MAX_BACKOFF_S, TRANSIENT_STATUSES, UNKNOWN_STATUSES
+from quorate.client.protocol.messages import build_request, format_seconds
+from quorate.client.protocol.responses import decode_submit_line, line_error
 from quorate.client.protocol.settings import ConnectionSettings
-from quorate.client.protocol.tasks import KeyGenerator, encode_tasks, resolve_refs
-from quorate.client.transport.http import LONG_POLL_S, HttpTransport
+from quorate.client.protocol.tasks import encode_tasks, ensure_key, resolve_refs
+from quorate.client.transport.http import LONG_POLL_S, REOPEN_PAUSE_S, HttpTransport
 from quorate.client.transport.waiter import TaskWaiter, WaitOutcome
-from quorate.errors import QuorateError
+from quorate.errors import OutcomeUnknownError, QuorateError
 
 TIMEOUT_S = 30.0
 CONNECT_TIMEOUT_S = 10.0
@@ -28,13 +36,13 @@ AnyFuture = Future[TaskInfo] | asyncio.Future[TaskInfo]
 
 
 class PreparedTasks:
-    """Task requests that have idempotency keys and have been encoded as JSON."""
+    """Task requests with idempotency keys, encoded as JSON in the caller's thread."""
 
     __slots__ = ("bodies", "tasks")
 
-    def __init__(self, tasks: list[Mapping[str, Any]]) -> None:
-        self.tasks = tasks
-        self.bodies = encode_tasks(tasks)
+    def __init__(self, tasks: Iterable[Mapping[str, Any]]) -> None:
+        self.tasks = [ensure_key(task) for task in tasks]
+        self.bodies = encode_tasks(self.tasks)
 
     @property
     def keys(self) -> list[str]:
@@ -42,33 +50,28 @@ class PreparedTasks:
 
 
 class ClientCore:
-    """Owns a client's transport, task waiter and sessions. Only `prepare` may be called outside the event loop."""
+    """Owns a client's transport, task waiter and sessions. Not thread-safe."""
 
     def __init__(self, settings: ConnectionSettings, timeout_s: float, connect_s: float) -> None:
         self.transport = HttpTransport(settings, timeout_s, connect_s)
         self.waiter = TaskWaiter(self.transport)
         self.sessions = SessionPool(self.transport)
-        self._make_key = KeyGenerator()
 
     async def close(self) -> None:
         await self.sessions.close()
         await self.waiter.close()
         await self.transport.close()
 
-    def prepare(self, tasks: Iterable[Mapping[str, Any]]) -> PreparedTasks:
-        """Add missing idempotency keys and encode the tasks, raising `TypeError` or `ValueError` for non-JSON values."""
-        return PreparedTasks([task if task.get("key") else {**task, "key": self._make_key()} for task in tasks])
-
     async def submit(self, prepared: PreparedTasks) -> list[str]:
         """Submit 1 to `MAX_BATCH_SIZE` tasks atomically and return their IDs in order."""
         count = len(prepared.bodies)
         if count == 1:
-            return [(await self.transport.submit(prepared.bodies[0])).id]
+            return [(await self.transport.call(tasks_api.SUBMIT, body=prepared.bodies[0])).id]
         if not 1 <= count <= MAX_BATCH_SIZE:
-            raise ValueError(
-                f"got {count} tasks, expected 1 to {MAX_BATCH_SIZE} to be submitted as one; `map` takes any number"
-            )
-        return [task.id for task in await self.transport.submit_all(prepared.bodies)]
+            raise ValueError(f"got {count} tasks, expected 1 to {MAX_BATCH_SIZE} per batch; use submit_stream for more")
+        body = b'{"tasks":[' + b",".join(prepared.bodies) + b"]}"
+        response = await self.transport.send(build_request(tasks_api.SUBMIT, body=body))
+        return [task.id for task in msgspec.json.decode(response.body, type=TaskBatchInfo).tasks]
 
     async def submit_stream(self, prepared: PreparedTasks) -> list[str]:
         """Submit any number of tasks in batches. The first rejection is raised; earlier tasks stay accepted."""
@@ -79,24 +82,56 @@ class ClientCore:
             bodies = prepared.bodies[offset : offset + STREAM_BATCH_SIZE]
             if ids_by_ref:
                 bodies = encode_tasks(resolve_refs(task, ids_by_ref) for task in tasks)
-            accepted = await self.transport.submit_lines(bodies, offset)
+            accepted = await self._submit_lines(bodies, offset)
             ids_by_ref |= {
                 task["ref"]: task_id for task, task_id in zip(tasks, accepted, strict=True) if task.get("ref")
             }
             ids += accepted
         return ids
 
+    async def _submit_lines(self, bodies: Sequence[bytes], offset: int) -> list[str]:
+        request = build_request(tasks_api.SUBMIT, body=b"\n".join(bodies) + b"\n", content_type=NDJSON)
+        deadline = time.monotonic() + self.transport.timeout_s
+        pause_s = REOPEN_PAUSE_S
+        while True:
+            response = await self.transport.send(request)
+            lines = [decode_submit_line(line) for line in response.body.splitlines() if line]
+            ids: list[str] = [line.id for line in lines if isinstance(line, AcceptedLineInfo)]
+            if len(ids) == len(bodies):
+                return ids
+            rejected = next((line for line in lines if isinstance(line, RejectedLineInfo)), None)
+            is_last_try = time.monotonic() + pause_s > deadline
+            if rejected is None or rejected.status in UNKNOWN_STATUSES:
+                if is_last_try:
+                    raise OutcomeUnknownError("some streamed tasks got no response; resubmit them with the same keys")
+            elif is_last_try or rejected.status not in TRANSIENT_STATUSES:
+                raise line_error(rejected, offset)
+            # Resend every line, because a line may refer to an earlier one. The keys prevent duplicates.
+            await asyncio.sleep(pause_s)
+            pause_s = min(2 * pause_s, MAX_BACKOFF_S)
+
     async def run(self, prepared: PreparedTasks) -> TaskInfo:
         """Submit one task and wait for it to finish. A short task needs only one request."""
-        task = await self.transport.submit(prepared.bodies[0], wait_s=LONG_POLL_S)
+        call, wait = self.transport.call, format_seconds(LONG_POLL_S)
+        task = await call(
+            tasks_api.SUBMIT, body=prepared.bodies[0], headers={"Prefer": f"wait={wait}"}, wait_s=LONG_POLL_S
+        )
         while not task.has_ended:
-            task = await self.transport.task(task.id, wait_s=LONG_POLL_S)
+            task = await call(tasks_api.GET, task.id, query={"wait": wait}, wait_s=LONG_POLL_S)
         return task
 
     def watch(self, futures: Sequence[tuple[str, AnyFuture]]) -> None:
         """Resolve each future with its finished task, or with the error that ended the wait."""
         for task, future in futures:
             self.waiter.watch(task, _FutureListener(future))
+
+
+class AsyncResource:
+    """The base class of objects whose methods call API endpoints."""
+
+    def __init__(self, core: ClientCore) -> None:
+        self._core = core
+        self._transport = core.transport
 
 
 class _FutureListener:

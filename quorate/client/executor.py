@@ -8,8 +8,9 @@ from concurrent.futures import Future
 from concurrent.futures import wait as wait_for
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, cast, overload
 
+from quorate.api.tasks import TaskInfo
 from quorate.client.handle import Handle, watch_all
-from quorate.client.protocol.responses import TaskInfo
+from quorate.client.protocol.responses import task_error
 from quorate.client.protocol.tasks import RequestFactory, TaskOptions, TypedHandler, build_task_request
 from quorate.errors import TaskCancelledError
 
@@ -39,7 +40,7 @@ class TaskFuture(Future[R]):
 
     def _complete(self, awaited: "Future[TaskInfo]") -> None:
         """Copy the task's outcome to this future. A task cancelled by any client cancels the future."""
-        error = awaited.exception() or awaited.result().failure()
+        error = awaited.exception() or task_error(awaited.result())
         if isinstance(error, TaskCancelledError):
             super().cancel()
         if not self.set_running_or_notify_cancel():

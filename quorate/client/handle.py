@@ -9,15 +9,16 @@ import weakref
 from collections.abc import Iterable, Iterator, Sequence
 from concurrent.futures import Future
 from concurrent.futures import as_completed as futures_as_completed
-from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
+from typing import Any, Generic, TypeVar, cast
 
+from quorate.api.explain import PlacementInfo
+from quorate.api.tasks import TaskInfo
 from quorate.client.protocol import completion_token
-from quorate.client.protocol.responses import TaskInfo
+from quorate.client.protocol.responses import task_error, task_result
+from quorate.client.resources.tasks import AsyncTaskMethods
+from quorate.client.runner import BlockingRunner
 from quorate.errors import ConflictError, TaskCancelledError, TaskFailedError
 from quorate.scheduling.model.task import State
-
-if TYPE_CHECKING:
-    from quorate.client.sync import Client
 
 R = TypeVar("R")
 
@@ -30,12 +31,12 @@ class Handle(Generic[R]):
         key: Idempotency key of the submission.
     """
 
-    __slots__ = ("__weakref__", "_batch", "_client", "_future", "id", "key")
+    __slots__ = ("__weakref__", "_batch", "_future", "_runner", "id", "key")
 
-    def __init__(self, client: "Client", task: str, key: str) -> None:
+    def __init__(self, runner: BlockingRunner, task: str, key: str) -> None:
         self.id = task
         self.key = key
-        self._client = client
+        self._runner = runner
         self._future: Future[TaskInfo] | None = None
         self._batch: Sequence[weakref.ref[Handle[Any]]] = ()
 
@@ -58,10 +59,7 @@ class Handle(Generic[R]):
             TaskCancelledError: The task was cancelled.
             TimeoutError: The task did not finish in time.
         """
-        info = self._wait(timeout)
-        if failure := info.failure():
-            raise failure
-        return cast(R, info.result)
+        return cast(R, task_result(self._wait(timeout)))
 
     def exception(self, timeout: float | None = None) -> TaskFailedError | TaskCancelledError | None:
         """Wait for the task to finish and return its error instead of raising it.
@@ -75,7 +73,7 @@ class Handle(Generic[R]):
         Raises:
             TimeoutError: The task did not finish in time.
         """
-        return self._wait(timeout).failure()
+        return task_error(self._wait(timeout))
 
     def done(self) -> bool:
         """Return whether the task has succeeded, failed or been cancelled."""
@@ -93,11 +91,11 @@ class Handle(Generic[R]):
             NotFoundError: The task does not exist or has expired from history.
         """
         cached = self._cached_info()
-        return cached if cached is not None else self._client.task(self.id)
+        return cached if cached is not None else self._runner.run(lambda core: AsyncTaskMethods(core).task(self.id))
 
-    def placement(self) -> dict[str, Any]:
+    def placement(self) -> PlacementInfo:
         """Return the peers that can run the task, with their scores, and the reasons why the others cannot."""
-        return self._client.placement(self.id)
+        return self._runner.run(lambda core: AsyncTaskMethods(core).placement(self.id))
 
     def cancel(self, reason: str = "") -> bool:
         """Cancel the task.
@@ -109,7 +107,7 @@ class Handle(Generic[R]):
             True if the task is now cancelled, or False if it had already succeeded or failed.
         """
         try:
-            self._client.cancel(self.id, reason)
+            self._runner.run(lambda core: AsyncTaskMethods(core).cancel(self.id, reason))
         except ConflictError:
             return False
         return True
@@ -139,9 +137,9 @@ class Handle(Generic[R]):
         return f"<handle of task {self.id}>"
 
 
-def make_batch_handles(client: "Client", tasks: Iterable[str], keys: Iterable[str]) -> list[Handle[Any]]:
+def make_batch_handles(runner: BlockingRunner, tasks: Iterable[str], keys: Iterable[str]) -> list[Handle[Any]]:
     """Create handles that share a long poll, because a caller usually waits for the whole batch."""
-    handles = [Handle[Any](client, task, key) for task, key in zip(tasks, keys, strict=True)]
+    handles = [Handle[Any](runner, task, key) for task, key in zip(tasks, keys, strict=True)]
     batch = [weakref.ref(handle) for handle in handles]
     for handle in handles:
         handle._batch = batch
@@ -150,13 +148,13 @@ def make_batch_handles(client: "Client", tasks: Iterable[str], keys: Iterable[st
 
 def watch_all(handles: Iterable[Handle[Any]]) -> None:
     """Start watching every handle that is not watched yet, with one request per client."""
-    by_client: dict[Client, list[tuple[str, Future[TaskInfo]]]] = {}
+    by_runner: dict[BlockingRunner, list[tuple[str, Future[TaskInfo]]]] = {}
     for handle in handles:
         if _needs_watch(handle):
             handle._future = Future()
-            by_client.setdefault(handle._client, []).append((handle.id, handle._future))
-    for client, futures in by_client.items():
-        client.watch(futures)
+            by_runner.setdefault(handle._runner, []).append((handle.id, handle._future))
+    for runner, futures in by_runner.items():
+        runner.watch(futures)
 
 
 def _needs_watch(handle: Handle[Any]) -> bool:

@@ -5,20 +5,18 @@ failure stops the procedure and leaves the affected peer drained.
 """
 
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import Any, NamedTuple, Protocol
+from collections.abc import Callable, Iterator, Sequence
+from typing import NamedTuple, Protocol
 
+from quorate.api.cluster import ClusterInfo, MemberInfo
 from quorate.errors import QuorateError
 
 POLL_S = 0.25
 MAX_LAG_ENTRIES = 1_000
 """Replication lag that still counts as caught up, because followers always lag under load."""
 
-View = Mapping[str, Any]
-"""The cluster as one peer tells it (`GET /v1/cluster`)."""
 
-
-class RollingRestartError(Exception):
+class RollingRestartError(QuorateError):
     """A rolling restart was aborted. `drained` names the peer that was left drained, or is empty."""
 
     def __init__(self, reason: str, drained: str = "") -> None:
@@ -29,8 +27,8 @@ class RollingRestartError(Exception):
 class RestartableCluster(Protocol):
     """The cluster operations that a rolling restart needs. Each may raise `QuorateError`."""
 
-    def view(self) -> View: ...
-    def view_of(self, http: str) -> View:
+    def view(self) -> ClusterInfo: ...
+    def view_of(self, http: str) -> ClusterInfo:
         """Return the cluster status as seen by the peer at this address."""
 
     def drain(self, peer: str, timeout_s: float) -> None:
@@ -61,19 +59,19 @@ def rolling_restart(
     Raises:
         RollingRestartError: A peer is unknown, is unhealthy, or did not come back in time.
     """
-    known = {member["id"]: member for member in cluster.view()["peers"]}
+    known = {member.id: member for member in cluster.view().peers}
     if unknown := [peer for peer in peers if peer not in known]:
         raise RollingRestartError(f"unknown peer {unknown[0]!r}; the members are {', '.join(known)}")
     remaining = list(peers or known)
     while remaining:
         _wait_for(lambda: _check_health(cluster), timeouts.ready_s, "")
-        leader = cluster.view()["leader"]
+        leader = cluster.view().leader
         peer = next((name for name in remaining if name != leader), remaining[0])
         remaining.remove(peer)
-        before = next(member for member in cluster.view()["peers"] if member["id"] == peer)
+        before = next(member for member in cluster.view().peers if member.id == peer)
         cluster.drain(peer, timeouts.drain_s)
         yield peer, "drained"
-        restart(peer, before["http"])
+        restart(peer, before.http or "")
         yield peer, "restarting"
         _wait_for(lambda: _check_restarted(cluster, peer, before), timeouts.ready_s, peer)  # noqa: B023  # called within this iteration
         cluster.resume(peer)
@@ -83,24 +81,24 @@ def rolling_restart(
 def _check_health(cluster: RestartableCluster) -> str:
     """Return the reason why a restart is unsafe, or an empty string if all peers are ready and caught up."""
     views = []
-    for member in cluster.view()["peers"]:
-        if not member["http"]:
-            return f"{member['id']} is offline"
-        view = cluster.view_of(member["http"])
-        if not view["ready"]:
-            return f"{member['id']} is not ready"
+    for member in cluster.view().peers:
+        if not member.http:
+            return f"{member.id} is offline"
+        view = cluster.view_of(member.http)
+        if not view.ready:
+            return f"{member.id} is not ready"
         views.append(view)
-    committed = max((view["commit_index"] for view in views if view["role"] == "leader"), default=None)
+    committed = max((view.commit_index for view in views if view.role == "leader"), default=None)
     if committed is None:
         return "the cluster has no leader"
-    lagging = [view["peer"] for view in views if view["applied_index"] + MAX_LAG_ENTRIES < committed]
+    lagging = [view.peer for view in views if view.applied_index + MAX_LAG_ENTRIES < committed]
     return f"{lagging[0]} has not caught up" if lagging else ""
 
 
-def _check_restarted(cluster: RestartableCluster, peer: str, before: View) -> str:
+def _check_restarted(cluster: RestartableCluster, peer: str, before: MemberInfo) -> str:
     """Return the reason why the peer's restart is incomplete, or an empty string."""
-    member = next(member for member in cluster.view()["peers"] if member["id"] == peer)
-    if member["incarnation"] <= before["incarnation"]:
+    member = next(member for member in cluster.view().peers if member.id == peer)
+    if member.incarnation <= before.incarnation:
         return f"{peer} has not been restarted by the command"
     return _check_health(cluster)
 

@@ -1,39 +1,26 @@
-"""The client for programs without an event loop.
+"""The blocking client."""
 
-Law: every call ends within its timeout and says which it is: done, `Refused` (surely not), or `Unknown`. A client may
-be used from any number of threads; it talks to one peer and goes to the next when that one fails.
-"""
-
-import os
-import threading
-import weakref
-from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
-from concurrent.futures import Future
-from datetime import datetime
+from collections.abc import Coroutine, Iterable, Iterator, Mapping, Sequence
+from functools import partial
 from types import TracebackType
 from typing import Any, ParamSpec, Self, TypeVar, Unpack, overload
 
-from quorate.client.coordination.clients import Coordinating
-from quorate.client.core import CONNECT_TIMEOUT_S, TIMEOUT_S, ClientCore
+from quorate.client.blocking import RateLimiter, Resources, VoteHandle
+from quorate.client.coordination.barriers import Barrier, Latch
+from quorate.client.coordination.factories import CoordinationFactories
+from quorate.client.coordination.grants import Grant, Leadership
+from quorate.client.coordination.limiter import AsyncRateLimiter
+from quorate.client.coordination.locks import Election, Lock, Membership
+from quorate.client.coordination.specs import BarrierSpec, LimiterSpec, LockSpec
+from quorate.client.coordination.votes import AsyncVoteHandle
+from quorate.client.core import CONNECT_TIMEOUT_S, TIMEOUT_S, ClientCore, PreparedTasks
 from quorate.client.handle import Handle, make_batch_handles
 from quorate.client.protocol import completion_token
-from quorate.client.protocol.filters import Consistency, StreamFilters, TaskFilters, build_query
-from quorate.client.protocol.responses import Event, TaskInfo
+from quorate.client.protocol.responses import task_result
 from quorate.client.protocol.settings import resolve_settings
 from quorate.client.protocol.tasks import RequestFactory, TaskOptions, TypedHandler, build_task_request
-from quorate.client.resources.breakers import BreakerInfo, breakers, reset_breaker
-from quorate.client.resources.bulk import Bulk
-from quorate.client.resources.cluster import Operations
-from quorate.client.resources.configs import Configs
-from quorate.client.resources.groups import Groups
-from quorate.client.resources.kv import CheckpointInfo, KeyValues, checkpoints, restore
-from quorate.client.resources.members import MemberChange, MemberRole, remove_member, set_member
-from quorate.client.resources.namespaces import Namespaces, PauseInfo, PauseKind, pause, pauses, resume
-from quorate.client.resources.outbox import OutboxEntries
-from quorate.client.resources.reconciliation import Reconciliations
-from quorate.client.resources.rollouts import Rollouts
-from quorate.client.resources.schedules import Schedules
-from quorate.client.transport.loop_thread import LoopThread
+from quorate.client.resources.root import AsyncResources
+from quorate.client.runner import BlockingRunner
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -41,7 +28,7 @@ T = TypeVar("T")
 
 
 class Submitter:
-    """Ways to submit, under the same options."""
+    """Submits tasks with a fixed set of options, as returned by `client.options()`."""
 
     def __init__(self, client: "Client", options: TaskOptions) -> None:
         self._client = client
@@ -58,9 +45,19 @@ class Submitter:
     @overload
     def submit(self, handler: str, /, *args: Any, **kwargs: Any) -> Handle[Any]: ...
     def submit(self, handler: Any, /, *args: Any, **kwargs: Any) -> Handle[Any]:
-        """A task for a handler, by name or by the function under `@quorate.task`; a majority has it on disk then.
+        """Submit a task, and return once a majority of the voters has stored it on disk.
 
-        Raises Refused (with the field), NoQuorum, CannotConnect, or Unknown; TypeError if the arguments do not fit.
+        Args:
+            handler: A function decorated with `@quorate.task`, or a handler name.
+            *args: Positional arguments for the handler.
+            **kwargs: Keyword arguments for the handler.
+
+        Returns:
+            A handle for waiting on the task.
+
+        Raises:
+            TypeError: The arguments do not match the handler's signature, or cannot be encoded as JSON.
+            RequestRejectedError: A field is invalid, or a quota is exceeded.
         """
         return self._client.submit_task(build_task_request(handler, args, kwargs, self._options))
 
@@ -73,9 +70,20 @@ class Submitter:
     @overload
     def run(self, handler: str, /, *args: Any, **kwargs: Any) -> Any: ...
     def run(self, handler: Any, /, *args: Any, **kwargs: Any) -> Any:
-        """Submit and wait for the result, in one request where it comes soon.
+        """Submit a task and wait indefinitely for its result. A short task needs only one request.
 
-        Raises as `submit`, and TaskFailed, TaskCancelled.
+        Args:
+            handler: A function decorated with `@quorate.task`, or a handler name.
+            *args: Positional arguments for the handler.
+            **kwargs: Keyword arguments for the handler.
+
+        Returns:
+            The handler's return value, decoded from JSON.
+
+        Raises:
+            TypeError: The arguments do not match the handler's signature, or cannot be encoded as JSON.
+            TaskFailedError: The task failed.
+            TaskCancelledError: The task was cancelled.
         """
         return self._client.run_task(build_task_request(handler, args, kwargs, self._options))
 
@@ -88,22 +96,42 @@ class Submitter:
     @overload
     def map(self, handler: str, items: Iterable[Any], /) -> Iterator[Any]: ...
     def map(self, handler: Any, items: Iterable[Any], /) -> Iterator[Any]:
-        """One task per item, each with the item as its one argument; the results in the order of the items.
+        """Run one task per item. All tasks are submitted, not atomically, before this method returns.
 
-        All are submitted before this returns, in batches of which each task stands for itself. Raises as `submit`; the
-        iterator raises TaskFailed or TaskCancelled where the result of such a task would come.
+        Args:
+            handler: A function decorated with `@quorate.task`, or a handler name.
+            items: Values to pass as the handler's only argument.
+
+        Returns:
+            An iterator over the results, in input order. It raises `TaskFailedError` or `TaskCancelledError` when it
+            reaches an unsuccessful task.
         """
         handles = self._client.submit_stream(build_task_request(handler, (item,), {}, self._options) for item in items)
         return (handle.result() for handle in handles)
 
 
-class Client(Submitter, Coordinating):
-    """endpoints: `host:port` or URLs, the first is asked first (else QUORATE_ENDPOINTS, else the example's). Who names
-    more than one stays with the cluster when its machines are replaced; who names one means that peer alone.
+class Client(
+    Submitter,
+    Resources,
+    CoordinationFactories[Lock[Grant], Election, Barrier, Latch, Membership, RateLimiter, VoteHandle],
+):
+    """A thread-safe, blocking client that fails over between peers.
 
-    token, ca, cert, key: who asks, and PEM files (else QUORATE_TOKEN, QUORATE_CA, QUORATE_CERT, QUORATE_KEY). timeout:
-    seconds for each call, over all peers it is tried on. connect_timeout: the same once all were
-    tried and none was reached. Raises ValueError.
+    Every method that contacts the cluster retries until `timeout`, and can raise `RequestRejectedError`,
+    `NoQuorumError`, `ConnectError` or `OutcomeUnknownError`. The individual methods list only their specific errors.
+
+    Args:
+        endpoints: Peer addresses (`host:port` or URL), tried in order. With two or more, the client also discovers the
+            other members. Defaults to `QUORATE_ENDPOINTS`, then to ports 8101-8103 on 127.0.0.1.
+        token: Bearer token. Defaults to `QUORATE_TOKEN`.
+        ca: Path of the CA certificate (PEM). Defaults to `QUORATE_CA`.
+        cert: Path of the client certificate. Defaults to `QUORATE_CERT`.
+        key: Path of the client key. Defaults to `QUORATE_KEY`.
+        timeout: Seconds allowed per request, including failover. Defaults to 30.
+        connect_timeout: Seconds allowed when no peer is reachable. Defaults to 10.
+
+    Raises:
+        ValueError: An endpoint, the token or a TLS file is invalid.
     """
 
     def __init__(
@@ -117,229 +145,122 @@ class Client(Submitter, Coordinating):
         timeout: float = TIMEOUT_S,
         connect_timeout: float = CONNECT_TIMEOUT_S,
     ) -> None:
-        super().__init__(self, {})
         self._settings = resolve_settings(endpoints, token=token, ca=ca, cert=cert, key=key)
-        self._settings.ssl_context()  # an unreadable file is told now, not at the first call
-        self._timeouts = timeout, connect_timeout
-        self._start_lock = threading.Lock()
-        self._runtime: _Runtime | None = None
-        self._island: tuple[str, ...] = ()
-        """As it was when the client was closed."""
-        self._closed = False
+        self._settings.ssl_context()  # report unusable TLS files now instead of at the first call
+        runner = BlockingRunner(partial(ClientCore, self._settings, timeout, connect_timeout))
+        Resources.__init__(self, runner, AsyncResources)
+        Submitter.__init__(self, self, {})
 
     @property
     def endpoints(self) -> tuple[str, ...]:
-        """The peers it may ask: those that were named, and behind them other members it has learned of."""
-        running = self._runtime
-        return self._settings.endpoints if running is None else running.core.transport.endpoints
+        """The URLs of the configured peers, followed by those of the discovered ones."""
+        return (self._runner.transport or self._settings).endpoints
 
     @property
     def island(self) -> tuple[str, ...]:
-        """Of the peer that answered last, if it is cut off from the majority: the peers that are so together with it.
-        Empty: it reaches the majority."""
-        running = self._runtime
-        return self._island if running is None else running.core.transport.island
-
-    # --- submitting ---------------------------------------------------------------------------------------------------
+        """The members of the minority partition that the last responding peer is in. Empty if it has quorum."""
+        transport = self._runner.transport
+        return () if transport is None else transport.island
 
     def options(self, **options: Unpack[TaskOptions]) -> Submitter:
-        """`client.options(priority=5, after=[first]).submit(...)`: how the tasks submitted through it are to be run."""
+        """Set task options, as in `client.options(priority=5, after=[first]).submit(...)`.
+
+        Args:
+            **options: See `TaskOptions`.
+
+        Returns:
+            An object whose `submit`, `run` and `map` methods apply the options.
+        """
         return Submitter(self, options)
 
     def submit_task(self, task: Mapping[str, Any]) -> Handle[Any]:
-        """One task object, as `POST /v1/tasks` takes it. Raises as `submit`."""
-        return self.submit_many([task])[0]
+        """Submit a prepared task request.
+
+        Args:
+            task: A request body for `POST /v1/tasks`, such as `charge.request("o-1", 999)`.
+
+        Returns:
+            A handle for waiting on the task.
+        """
+        return (self.submit_many([task]))[0]
 
     def submit_many(self, tasks: Iterable[Mapping[str, Any]]) -> list[Handle[Any]]:
-        """Up to 10,000 task objects (`charge.request("o-1", 999)` makes one), all or none. Raises as `submit`."""
-        running = self._start()
-        prepared = running.core.prepare(tasks)
-        return make_batch_handles(self, running.run(running.core.submit(prepared)), prepared.keys)
+        """Submit up to 10,000 tasks atomically.
+
+        Args:
+            tasks: Task requests, such as `charge.request("o-1", 999)`.
+
+        Returns:
+            One handle per task, in order.
+
+        Raises:
+            ValueError: The batch is empty or too large.
+            RequestRejectedError: A task is invalid, so none was accepted.
+        """
+        prepared = PreparedTasks(tasks)
+        ids = self._runner.run(lambda core: core.submit(prepared))
+        return make_batch_handles(self._runner, ids, prepared.keys)
 
     def submit_stream(self, tasks: Iterable[Mapping[str, Any]]) -> list[Handle[Any]]:
-        """Any number of task objects, each for itself. The first refusal is raised; those before it are accepted."""
-        running = self._start()
-        prepared = running.core.prepare(tasks)
-        return make_batch_handles(self, running.run(running.core.submit_stream(prepared)), prepared.keys)
+        """Submit any number of tasks, each of which is accepted independently.
+
+        Args:
+            tasks: Task requests, such as `charge.request("o-1", 999)`.
+
+        Returns:
+            One handle per task, in order.
+
+        Raises:
+            RequestRejectedError: A task was rejected. All earlier tasks, and possibly some later ones, were accepted.
+        """
+        prepared = PreparedTasks(tasks)
+        ids = self._runner.run(lambda core: core.submit_stream(prepared))
+        return make_batch_handles(self._runner, ids, prepared.keys)
 
     def run_task(self, task: Mapping[str, Any]) -> Any:
-        """Submit one task object and wait for its result. Raises as `run`."""
-        running = self._start()
-        ended = running.run(running.core.run(running.core.prepare([task])))
-        if failure := ended.failure():
-            raise failure
-        return ended.result
+        """Submit a prepared task request and wait indefinitely for its result.
 
-    # --- tasks --------------------------------------------------------------------------------------------------------
+        Args:
+            task: A request body for `POST /v1/tasks`, such as `charge.request("o-1", 999)`.
+
+        Returns:
+            The handler's return value, decoded from JSON.
+
+        Raises:
+            TaskFailedError: The task failed.
+            TaskCancelledError: The task was cancelled.
+        """
+        prepared = PreparedTasks([task])
+        return task_result(self._runner.run(lambda core: core.run(prepared)))
+
+    def task_handle(self, task: str) -> Handle[Any]:
+        """Refer to an existing task by its ID, without contacting the cluster.
+
+        Args:
+            task: Task ID.
+
+        Returns:
+            A handle whose `key` is empty.
+        """
+        return Handle(self._runner, task, "")
 
     def handle(self, token: str) -> Handle[Any]:
-        """The handle whose `token` this is, made by whichever process. Raises ValueError if it is none."""
-        return Handle(self, *completion_token.decode(token))
+        """Recreate a task handle from its completion token, without contacting the cluster.
 
-    def task(self, task: str, consistency: Consistency = "linearizable") -> TaskInfo:
-        """Raises NotFound for an id that never was, or that history no longer keeps."""
-        return self._run(lambda talk: talk.transport.task(task, query={"consistency": consistency}))
+        Args:
+            token: The `token` of a handle, which may come from another process.
 
-    def tasks(self, **filters: Unpack[TaskFilters]) -> Iterator[TaskInfo]:
-        """Live ones and history, newest first, fetched page by page."""
-        query = build_query(filters)
-        while True:
-            page = self._run(lambda talk, query=query: talk.transport.page(query))  # type: ignore[misc]  # mypy: default of a lambda
-            yield from page.tasks
-            if not page.cursor:
-                return
-            query = {**query, "cursor": page.cursor}
+        Returns:
+            A handle for the same task.
 
-    def timeline(self, task: str) -> list[dict[str, Any]]:
-        """What happened to it, oldest first: `kind`, `at`, `attempt`, `peer`, `detail`."""
-        return self._run(lambda talk: talk.transport.timeline(task))
-
-    def why(self, task: str) -> dict[str, Any]:
-        """Why it is where it is: `why` in words, and the same as fields (`docs/guide/why.md`)."""
-        return self._run(lambda talk: talk.transport.why(task))
-
-    def placement(self, task: str) -> dict[str, Any]:
-        """Which peers should run it: `recommended` with scores, `unsuitable` with what each lacks, `expected_start`."""
-        return self._run(lambda talk: talk.transport.placement(task))
-
-    def ready(self, task: str, not_before: datetime | str | None = None) -> TaskInfo:
-        """Let a held task go, perhaps with another earliest time (with a zone). Raises Conflict if it is not held."""
-        return self._run(lambda talk: talk.transport.ready(task, not_before))
-
-    def cancel(self, task: str, reason: str = "") -> TaskInfo:
-        """Raises Conflict if it has ended otherwise; cancelled again it is as before."""
-        return self._run(lambda talk: talk.transport.cancel(task, reason))
-
-    def retry(self, task: str) -> TaskInfo:
-        """A fresh round of attempts for a failed task. Raises Conflict if it has not failed."""
-        return self._run(lambda talk: talk.transport.retry(task))
-
-    @property
-    def bulk(self) -> Bulk:
-        """`client.bulk.cancel(queue="slow")`: one action on everything that a filter matches."""
-        return Bulk(self._run)
-
-    @property
-    def groups(self) -> Groups:
-        """Tasks that belong together: `client.groups.map_reduce(days, map=sales, reduce=total).result()`."""
-        return Groups(self._run)
-
-    @property
-    def namespaces(self) -> Namespaces:
-        """Tenants: `client.namespaces.set("shop", weight=3, running=100)`."""
-        return Namespaces(lambda call: self._run(lambda talk: call(talk.transport)))
-
-    def pauses(self) -> list[PauseInfo]:
-        """What is paused, by kind and name."""
-        return self._run(lambda talk: pauses(talk.transport))
-
-    def pause(self, kind: PauseKind, name: str = "", *, reason: str = "") -> PauseInfo:
-        """Start nothing more of it; what runs goes on. A queue is named `namespace/queue`, the cluster not at all."""
-        return self._run(lambda talk: pause(talk.transport, kind, name, reason))
-
-    def resume(self, kind: PauseKind, name: str = "") -> None:
-        """End a pause, whether or not it is there."""
-        self._run(lambda talk: resume(talk.transport, kind, name))
-
-    @property
-    def operations(self) -> Operations:
-        """Who leads, and what peers take on: `client.operations.transfer_leadership("b")`."""
-        run = self._run
-        return Operations(lambda call: run(lambda talk: call(talk.transport)))
-
-    @property
-    def schedules(self) -> Schedules:
-        """Recurring tasks: `client.schedules.set("nightly", "30 2 * * *", report, zone="Europe/Berlin")`."""
-        run = self._run
-        return Schedules(lambda call: run(lambda talk: call(talk.transport)), lambda task, key: Handle(self, task, key))
-
-    @property
-    def configs(self) -> Configs:
-        """Named configurations: `client.configs.put("nightly", max_parallel=4, retries=3)`."""
-        return Configs(self._run)
-
-    @property
-    def rollouts(self) -> Rollouts:
-        """Canaries: `client.rollouts.start("orders.charge", "2", percent=5)`, `client.rollouts.roll_back(...)`."""
-        return Rollouts(self._run)
-
-    @property
-    def kv(self) -> KeyValues:
-        """Kept values: `client.values.put("rate", 5)`, `client.values.get("rate").value`."""
-        return KeyValues(lambda call: self._run(lambda talk: call(talk.transport)))
-
-    @property
-    def outbox(self) -> OutboxEntries:
-        """Work that the peer beside you takes in while it reaches no majority: `client.outbox.put(task)`."""
-        return OutboxEntries(lambda call: self._run(lambda talk: call(talk.transport)))
-
-    @property
-    def reconciliations(self) -> Reconciliations:
-        """What peers that had been cut off have brought back: `client.reconciliations.conflicts(phase="open")`."""
-        return Reconciliations(lambda call: self._run(lambda talk: call(talk.transport)))
-
-    def checkpoints(self, task: str) -> list[CheckpointInfo]:
-        """What a task has saved of its progress, newest first."""
-        return self._run(lambda talk: checkpoints(talk.transport, task))
-
-    def restore(self, task: str, checkpoint: int) -> list[CheckpointInfo]:
-        """The next attempt begins from that checkpoint. Raises NotFound naming those there are."""
-        return self._run(lambda talk: restore(talk.transport, task, checkpoint))
-
-    # --- the cluster --------------------------------------------------------------------------------------------------
-
-    def cluster(self) -> dict[str, Any]:
-        """Peers, leader, term, commit index, as one peer sees them."""
-        return self._run(lambda talk: talk.transport.cluster())
-
-    def add_member(self, peer: str, role: MemberRole = "voter", raft: str = "") -> MemberChange:
-        """Make a peer a member, or change its role or address. raft: `host:port` for other peers."""
-        return self._run(lambda talk: set_member(talk.transport, peer, role, raft))
-
-    def remove_member(self, peer: str) -> MemberChange:
-        """Raises NotFound if it is none."""
-        return self._run(lambda talk: remove_member(talk.transport, peer))
-
-    def breakers(self) -> list[BreakerInfo]:
-        """Circuit breakers that are not at rest."""
-        return self._run(lambda talk: breakers(talk.transport))
-
-    def reset_breaker(self, kind: str, name: str) -> None:
-        """Close the breaker of a `handler` or a `peer` now. Raises NotFound if it has none."""
-        self._run(lambda talk: reset_breaker(talk.transport, kind, name))
-
-    def openapi(self) -> dict[str, Any]:
-        """What the peers accept and answer (OpenAPI)."""
-        return self._run(lambda talk: talk.transport.openapi())
-
-    def events(self, after: str = "", **filters: Unpack[StreamFilters]) -> Iterator[Event]:
-        """What happens from now on, or from behind the event with the id `after`; endless, across peers that fail.
-
-        Raises CannotConnect or NoQuorum when for `timeout` seconds no peer would send any.
+        Raises:
+            ValueError: The token is malformed.
         """
-        running = self._start()
-        stream = running.core.transport.events(after, build_query(filters))
-        try:
-            while True:
-                yield from running.run(anext(stream))
-        finally:
-            if not self._closed:
-                running.run(stream.aclose())
-
-    # --- the loop behind ----------------------------------------------------------------------------------------------
-
-    def watch(self, futures: Sequence[tuple[str, Future[TaskInfo]]]) -> None:
-        """For handles: settle each future with the end of its task."""
-        running = self._start()
-        running.thread.call(lambda: running.core.watch(futures))
+        return Handle(self._runner, *completion_token.decode(token))
 
     def close(self) -> None:
-        """Ends the waits that are under way; the tasks go on."""
-        with self._start_lock:
-            running, self._runtime, self._closed = self._runtime, None, True
-        if running is not None:
-            self._island = running.core.transport.island
-            running.finalizer()
+        """Release this client's locks, fail its pending waits and close its connections. Tasks keep running."""
+        self._runner.close()
 
     def __enter__(self) -> Self:
         return self
@@ -352,28 +273,23 @@ class Client(Submitter, Coordinating):
     def __repr__(self) -> str:
         return f"<client of {', '.join(self.endpoints)}>"
 
-    def _run(self, call: Callable[[ClientCore], Coroutine[Any, Any, T]]) -> T:
-        running = self._start()
-        return running.run(call(running.core))
+    def _make_lock(self, spec: LockSpec, wait: float | None) -> Lock[Grant]:
+        return Lock(self._runner, spec, wait, Grant)
 
-    def _start(self) -> "_Runtime":
-        running = self._runtime
-        if running is not None and running.pid == os.getpid():
-            return running
-        with self._start_lock:
-            if self._closed:
-                raise RuntimeError("this client was closed; make another")
-            if self._runtime is None or self._runtime.pid != os.getpid():
-                self._runtime = _Runtime(self, ClientCore(self._settings, *self._timeouts))
-            return self._runtime
+    def _make_election(self, spec: LockSpec, wait: float | None) -> Election:
+        return Election(self._runner, spec, wait, Leadership)
 
+    def _make_membership(self, spec: LockSpec, member: str) -> Membership:
+        return Membership(self._runner, spec, 0, Leadership, member)
 
-class _Runtime:
-    """What a client has once it was used: a loop in a thread, and the talk in it."""
+    def _make_barrier(self, spec: BarrierSpec, party: str, timeout: float) -> Barrier:
+        return Barrier(self._runner, spec, party, timeout)
 
-    def __init__(self, owner: Client, talk: ClientCore) -> None:
-        self.pid = os.getpid()
-        self.core = talk
-        self.thread = LoopThread("quorate-client")
-        self.run = self.thread.run
-        self.finalizer = weakref.finalize(owner, self.thread.stop, talk.close)
+    def _make_latch(self, spec: BarrierSpec) -> Latch:
+        return Latch(self._runner, spec)
+
+    def _make_limiter(self, spec: LimiterSpec) -> RateLimiter:
+        return RateLimiter(self._runner, lambda core: AsyncRateLimiter(core, spec))
+
+    def _make_vote(self, name: str, namespace: str) -> VoteHandle:
+        return VoteHandle(self._runner, lambda core: AsyncVoteHandle(core, name, namespace))

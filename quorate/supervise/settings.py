@@ -6,6 +6,7 @@ from pathlib import Path
 from types import MappingProxyType
 from typing import Any
 
+from quorate.errors import QuorateError
 from quorate.supervise.lease import StopPolicy
 
 HEARTBEAT_S = 1.0
@@ -20,7 +21,7 @@ ELECTION_ALLOWANCE_S = 0.5
 """Time allowed, beyond one second, for a Raft election and for starting the command."""
 
 
-class StandbySettingsError(ValueError):
+class StandbySettingsError(QuorateError, ValueError):
     """The standby settings are invalid. The message names the file and the fields."""
 
 

@@ -11,9 +11,9 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from quorate.api.tasks import TaskRequest
+from quorate.api import tasks as tasks_api
+from quorate.api.tasks import TaskInfo, TaskRequest
 from quorate.client.protocol.failover import PEER_TIMEOUT_S, TRANSIENT_STATUSES
-from quorate.client.protocol.responses import TaskInfo, read_task
 from quorate.client.protocol.tasks import encode_tasks
 from quorate.consensus.fsm import StateMachine
 from quorate.consensus.fsm.records.groups import GroupRecord
@@ -100,7 +100,7 @@ class FixtureClient:
         found = self.find(task)
         if found is None:
             raise NotFoundError(404, {"detail": f"task {task} not found on any running peer"})
-        return read_task(encode(render_task(found[0], found[1].machine)))
+        return tasks_api.GET.decode(encode(render_task(found[0], found[1].machine)))
 
     def group(self, group: TaskId) -> GroupRecord:
         """Return a group's record, or raise `NotFoundError`."""

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from types import ModuleType, TracebackType
 from typing import Any, ParamSpec, TypeVar
 
-from quorate.client.protocol.responses import TaskInfo
+from quorate.api.tasks import TaskInfo
 from quorate.consensus.protocol.commands import PeerDescriptor
 from quorate.consensus.protocol.ports import WorkerPort
 from quorate.netsim.scenario.scenario import MAX_PEERS, Conditions

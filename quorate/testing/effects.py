@@ -14,6 +14,7 @@ from concurrent.futures import Future
 from contextlib import contextmanager
 from typing import Any, NamedTuple, ParamSpec, TypeVar
 
+from quorate.errors import QuorateError
 from quorate.netsim.world.world import World
 from quorate.node.handlers.context import NoContextError, current
 from quorate.testing.attempt import VirtualContext
@@ -59,11 +60,11 @@ class Effect(NamedTuple):
 Action = Callable[[Effect], object]
 
 
-class TooManyEffectsError(RuntimeError):
+class TooManyEffectsError(QuorateError, RuntimeError):
     """A test recorded too many effects, which usually means that a handler is looping."""
 
 
-class UnknownEffectError(LookupError):
+class UnknownEffectError(QuorateError, LookupError):
     """The effect name passed to `cluster.when` appears to be misspelled."""
 
 

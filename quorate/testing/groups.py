@@ -6,17 +6,15 @@ from typing import Any, TypeVar, Unpack
 
 import msgspec
 
-from quorate.api.groups import GroupRequest
+from quorate.api import groups as groups_api
+from quorate.api.groups import GroupInfo, GroupMemberInfo, GroupRequest
 from quorate.client.protocol.groups import (
-    GroupInfo,
     GroupOptions,
-    MemberInfo,
     TaskObject,
     TaskTemplate,
     build_group_request,
     build_template,
     encode_members,
-    read_group,
 )
 from quorate.client.protocol.tasks import encode_tasks
 from quorate.consensus.peer import Peer
@@ -34,7 +32,7 @@ T = TypeVar("T")
 
 MAX_MEMBERS = 10_000
 SETTLED_PHASES = frozenset({"ended", "parked"})
-_read_member = msgspec.json.Decoder(MemberInfo).decode
+_read_member = msgspec.json.Decoder(GroupMemberInfo).decode
 
 
 class SimulatedGroupHandle:
@@ -54,7 +52,7 @@ class SimulatedGroupHandle:
         """Return the group's details, without advancing time."""
         return self._groups.get(self.id)
 
-    def members(self) -> list[MemberInfo]:
+    def members(self) -> list[GroupMemberInfo]:
         """Return the group's tasks in submission order, including compensations, without advancing time."""
         return self._groups.members(self.id)
 
@@ -88,35 +86,83 @@ class SimulatedGroups:
         self._keys = itertools.count(1)
 
     def sequential(self, steps: Iterable[TaskObject], **options: Unpack[GroupOptions]) -> SimulatedGroupHandle:
-        """One after the other."""
+        """Submit tasks that run one after another.
+
+        Args:
+            steps: Task requests. An argument of `{"$result": "previous"}` receives the previous step's result.
+            **options: See `GroupOptions`.
+
+        Returns:
+            A handle for the group.
+        """
         return self.submit(build_group_request("sequential", {"steps": encode_members(steps)}, options))
 
     def parallel(self, tasks: Iterable[TaskObject], **options: Unpack[GroupOptions]) -> SimulatedGroupHandle:
-        """All at once, but for what they say `after`."""
+        """Submit tasks that run concurrently, subject to their `after` dependencies.
+
+        Args:
+            tasks: Task requests, such as `charge.request("o-1", 999)`.
+            **options: See `GroupOptions`.
+
+        Returns:
+            A handle for the group.
+        """
         return self.submit(build_group_request("parallel", {"tasks": encode_members(tasks)}, options))
 
     def saga(self, steps: Iterable[TaskObject], **options: Unpack[GroupOptions]) -> SimulatedGroupHandle:
-        """Steps in turn (`quorate.step` makes one); if one fails, what was done is undone in reverse order."""
+        """Submit steps that run in order, and that are compensated in reverse order if one fails.
+
+        Args:
+            steps: Steps built with `quorate.step`.
+            **options: See `GroupOptions`.
+
+        Returns:
+            A handle for the group.
+        """
         return self.submit(build_group_request("saga", {"steps": encode_members(steps)}, options))
 
     def pipelined(
         self, items: Iterable[Any], stages: Sequence[TaskTemplate], *, buffer: int = 10, **options: Unpack[GroupOptions]
     ) -> SimulatedGroupHandle:
-        """Items stream through stages, each handed what the stage before made of the item."""
+        """Submit a pipeline that passes each item through a series of stages.
+
+        Args:
+            items: Input values.
+            stages: Handlers. The first receives an item, and each later one receives the previous stage's result.
+            buffer: Number of items that may wait between two stages.
+            **options: See `GroupOptions`.
+
+        Returns:
+            A handle for the group.
+        """
         fields = {"items": list(items), "stages": [build_template(stage) for stage in stages], "buffer": buffer}
         return self.submit(build_group_request("pipelined", fields, options))
 
     def worker_pool(
         self, worker: TaskTemplate, items: Iterable[Any], *, workers: int = 1, **options: Unpack[GroupOptions]
     ) -> SimulatedGroupHandle:
-        """Workers that live as long as there are items; the handler says `for item in quorate.current().bag():`. No
-        items can be added later."""
+        """Submit long-running workers that consume a shared work queue.
+
+        Args:
+            worker: Handler that iterates over `quorate.current().work_items()`.
+            items: Initial items of the work queue.
+            workers: Number of worker tasks.
+            **options: See `GroupOptions`.
+
+        Returns:
+            A handle for the group.
+        """
         fields = {"worker": build_template(worker), "workers": workers, "items": list(items)}
         return self.submit(build_group_request("worker_pool", fields, options))
 
     def submit(self, group: TaskObject) -> SimulatedGroupHandle:
-        """A group as `POST /v1/groups` takes it; time passes until a majority has it on disk. Raises as
-        `Cluster.submit`.
+        """Submit a prepared group request.
+
+        Args:
+            group: A request body for `POST /v1/groups`.
+
+        Returns:
+            A handle for the group.
         """
         self._advance(lambda: True, 0.0)
         keyed = group if group.get("key") else {**group, "key": f"auto-group-{next(self._keys)}"}
@@ -142,9 +188,9 @@ class SimulatedGroups:
     def get(self, group: str) -> GroupInfo:
         """Return a group's details, or raise `NotFoundError`."""
         machine = self._client.latest_state()
-        return read_group(encode(render_group(self._client.group(TaskId(group)), machine)))
+        return groups_api.GET.decode(encode(render_group(self._client.group(TaskId(group)), machine)))
 
-    def members(self, group: str) -> list[MemberInfo]:
+    def members(self, group: str) -> list[GroupMemberInfo]:
         """Return a group's tasks in submission order."""
         machine = self._client.latest_state()
         found = machine.groups.members(TaskId(group), 0, MAX_MEMBERS)

@@ -2,7 +2,8 @@
 
 from typing import TYPE_CHECKING, Generic, TypeVar, cast
 
-from quorate.client.protocol.responses import TaskInfo
+from quorate.api.tasks import TaskInfo
+from quorate.client.protocol.responses import task_error, task_result
 from quorate.errors import ConflictError, TaskCancelledError, TaskFailedError
 from quorate.scheduling.model.task import State, TaskId
 
@@ -43,10 +44,7 @@ class Handle(Generic[R]):
             TaskCancelledError: The task was cancelled.
             TimeoutError: The task did not finish in time.
         """
-        info = self._wait(timeout)
-        if failure := info.failure():
-            raise failure
-        return cast(R, info.result)
+        return cast(R, task_result(self._wait(timeout)))
 
     def exception(self, timeout: float = DEFAULT_TIMEOUT_S) -> TaskFailedError | TaskCancelledError | None:
         """Advance time until the task finishes, and return its error instead of raising it.
@@ -60,7 +58,7 @@ class Handle(Generic[R]):
         Raises:
             TimeoutError: The task did not finish in time.
         """
-        return self._wait(timeout).failure()
+        return task_error(self._wait(timeout))
 
     def done(self) -> bool:
         """Return whether the task has finished, without advancing time."""

@@ -7,12 +7,13 @@ accepted, as it would be by most real services.
 from collections.abc import Mapping
 from typing import Any
 
+from quorate.errors import LeaseLostError
 from quorate.testing.effects import ExternalSystems
 
 Entry = Mapping[str, Any]
 
 
-class LedgerFenceError(Exception):
+class LedgerFenceError(LeaseLostError):
     """A ledger rejected a fencing token because a later attempt has already used the key.
 
     Attributes:

@@ -13,6 +13,8 @@ import threading
 import traceback
 from collections.abc import Callable
 
+from quorate.errors import QuorateError
+
 STUCK_TIMEOUT_S = 10.0
 """Real time for which a handler may run between two yield points."""
 STOP_TIMEOUT_S = 1.0
@@ -22,11 +24,11 @@ class PeerDied(BaseException):
     """Unwinds a handler whose peer was killed. Do not catch it. Unlike a real `kill -9`, it runs `finally` blocks."""
 
 
-class HandlerStuckError(AssertionError):
+class HandlerStuckError(QuorateError, AssertionError):
     """A handler computed or blocked for too long in real time without using its context."""
 
 
-class WrongThreadError(RuntimeError):
+class WrongThreadError(QuorateError, RuntimeError):
     """The simulated cluster was used from an unrelated thread, or a handler called a method reserved for the test."""
 
 

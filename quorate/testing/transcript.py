@@ -53,9 +53,8 @@ def _task_names(events: Sequence[TraceEvent]) -> dict[str, str]:
         if event.kind in {"submit", "attempt"}:
             task = str(event.fields["task"])
             key = keys.get(task, GENERATED_KEY_PREFIX)
-            names[task] = (
-                f"{event.fields['handler']} {f'…{task[-ID_SUFFIX_LENGTH:]}' if key.startswith(GENERATED_KEY_PREFIX) else key}"
-            )
+            label = f"…{task[-ID_SUFFIX_LENGTH:]}" if key.startswith(GENERATED_KEY_PREFIX) else key
+            names[task] = f"{event.fields['handler']} {label}"
     return names
 
 

@@ -11,6 +11,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Literal, get_args
 
+from quorate.errors import QuorateError
 from quorate.scheduling.model.breaker import BreakerRule
 from quorate.scheduling.model.islands import EMPTY_ISLAND_RULE, InvalidIslandRuleError, IslandRule, check_handler_rule
 from quorate.scheduling.model.rollout import FIRST_VERSION, VERSION_DESCRIPTION, VERSION_PATTERN
@@ -27,7 +28,7 @@ Arguments = Sequence[Any] | Mapping[str, Any]
 """Decoded task arguments: an array of positional arguments or an object of keyword arguments."""
 
 
-class BadArguments(TypeError):
+class BadArguments(QuorateError, TypeError):
     """A task's arguments do not match its handler's signature."""
 
 

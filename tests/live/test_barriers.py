@@ -21,7 +21,7 @@ def test_barrier_waiter_survives_kill_of_its_peer(cluster: LiveCluster) -> None:
         barrier = last.barrier("gate", 2, ttl=30)
         eventually(lambda: barrier.info().present == 1, TIMEOUT_S, "the first party")
         cluster.kill("b")
-        assert barrier.wait(TIMEOUT_S).round == future.result(TIMEOUT_S).round
+        assert barrier.wait(TIMEOUT_S).generation == future.result(TIMEOUT_S).generation
         assert barrier.info().state == "idle", "nobody counts for a second round"
 
 

@@ -129,4 +129,4 @@ async def test_two_clusters_on_one_event_loop_are_independent(tmp_path: Path) ->
         assert await handle.result(timeout=30) == {"x": 1}
         with pytest.raises(quorate.NotFoundError):
             await other.task(handle.id)
-        assert (await other.cluster())["cluster"] == "two"
+        assert (await other.cluster()).cluster == "two"

@@ -80,7 +80,7 @@ async def test_holders_and_wait_queue_survive_killing_all_peers(cluster: LiveClu
             inside -= 1
 
     async def wait_queue() -> list[str]:
-        return [party.owner for party in (await clients[0].lock("door").info()).line]
+        return [party.owner for party in (await clients[0].lock("door").info()).waiters]
 
     async def all_waiting() -> bool:
         return (await clients[0].lock("door").info()).waiting == waiters

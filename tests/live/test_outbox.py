@@ -59,17 +59,17 @@ def test_outbox_and_offline_results_survive_kill_and_reach_cluster(linked: Proxi
         eventually(lambda: site.outbox.list() == [] and site.island == ("c",), 30, "it says that it is cut off")
         queued = site.outbox.put({"handler": "builtin.echo", "args": {"order": 1}})
         offline = site.outbox.put({"handler": "builtin.echo", "args": {"order": 2}, "island": "run"})
-        assert (queued.state, queued.peer, queued.became) == ("waiting", "c", ())
-        eventually(lambda: bool(site.outbox.get(offline.number).done), 30, "it has run there")
+        assert (queued.state, queued.peer, queued.committed_ids) == ("waiting", "c", [])
+        eventually(lambda: bool(site.outbox.get(offline.number).offline_results), 30, "it has run there")
         linked.kill("c")
         linked.start("c")
         eventually(lambda: linked.request("c", "GET", "/livez")[0] == 200, 60, "it is back")
-        (done,) = site.outbox.get(offline.number).done
+        (done,) = site.outbox.get(offline.number).offline_results
         assert (done.peer, done.result) == ("c", {"order": 2})
         linked.loop.run(linked.links.remove_rules(partition))
         for entry, order in ((queued, 1), (offline, 2)):
             eventually(partial(is_delivered, site, entry.number), 60, "the cluster has it")
-            (task,) = site.outbox.get(entry.number).became
+            (task,) = site.outbox.get(entry.number).committed_ids
             ended = linked.wait_for_task("c", task)
             assert (ended["result"], ended["attempt"]) == ({"order": order}, 1)
         assert site.island == ()

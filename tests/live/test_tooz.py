@@ -13,7 +13,7 @@ from tooz import ToozError
 from tooz.coordination import GroupNotCreated, GroupNotEmpty, get_coordinator
 from tooz.tests import test_coordination, test_partitioner
 
-from quorate.client.coordination.holders import PartyInfo
+from quorate.api.locks import HolderInfo
 from quorate.contrib.tooz import QuorateDriver
 from quorate.contrib.tooz.groups import ToozGroups
 from tests.live.processes import LiveCluster
@@ -107,7 +107,7 @@ def test_concurrent_join_prevents_group_deletion(
     list_holders = ToozGroups._holders
     joined: list[str] = []
 
-    def list_then_join(groups: ToozGroups, name: str) -> tuple[PartyInfo, ...]:
+    def list_then_join(groups: ToozGroups, name: str) -> tuple[HolderInfo, ...]:
         holders = list_holders(groups, name)
         if not joined:
             joined.append(name)

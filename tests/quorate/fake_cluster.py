@@ -13,12 +13,16 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import Any
 
+import msgspec
 from aiohttp import web
+
+from tests.quorate.responses import cluster_info, member_info
 
 ACCEPT_ITERATIONS = 5
 """Event-loop iterations needed to finish accepting a pending connection, so that shutdown closes it too."""
 
 ScriptedResponse = tuple[int, dict[str, str], dict[str, Any]]
+REJECTED = {"title": "Rejected", "outcome": "refused"}
 ENDED = {"succeeded", "failed", "cancelled"}
 NO_QUORUM: ScriptedResponse = (
     503,
@@ -49,6 +53,8 @@ class FakeCluster:
     def __init__(self, peers: int) -> None:
         self.peers = [FakePeer(name) for name in "abcde"[:peers]]
         self.tasks: dict[str, dict[str, Any]] = {}
+        self.submitted: dict[str, dict[str, Any]] = {}
+        """The unmodified request body of each task."""
         self.ready_keys: set[str | None] = set()
         """Idempotency keys of successful `ready` requests."""
         self.keys: dict[str, tuple[str, str]] = {}
@@ -145,7 +151,8 @@ class FakeCluster:
             case "GET", ["v1", "events"]:
                 return await self._events(request)
             case "GET", ["v1", "cluster"]:
-                return web.json_response({"leader": "a", "peers": [{"id": peer.name} for peer in self.peers]})
+                status = cluster_info(peers=[member_info(peer.name) for peer in self.peers])
+                return web.json_response(msgspec.to_builtins(status))
             case "GET", ["v1", "cluster", "peers"]:
                 members = [{"id": peer.name, "http": peer.url, "incarnation": 1} for peer in self.peers]
                 identity = {"cluster": "fake", "peer": responder.name, "incarnation": 1, "ready": True}
@@ -171,12 +178,12 @@ class FakeCluster:
 
     def _line(self, number: int, line: bytes) -> dict[str, Any]:
         if self.line_script:
-            return {"line": number, **self.line_script.popleft()}
+            return {"line": number, **REJECTED, **self.line_script.popleft()}
         body = json.loads(line)
         if rejection := self._validate(body):
             status, kind, detail, where = rejection
-            return {"line": number, "status": status, "type": kind, "detail": detail, "field": where}
-        return {"line": number, "status": 201, "id": self._store(body)["id"]}
+            return {"line": number, "status": status, "type": kind, "detail": detail, "field": where, **REJECTED}
+        return {"line": number, "status": 201, "id": self._store(body)["id"], "state": None, "replayed": False}
 
     def _validate(self, body: dict[str, Any]) -> tuple[int, str, str, str] | None:
         if body["handler"] == "nobody.knows":
@@ -200,6 +207,9 @@ class FakeCluster:
         }
         end = {"state": "held"} if body.get("held") else ends.get(body["handler"], {"state": "running"})
         self.tasks[task] = {"id": task, "attempt": 1, **{k: v for k, v in body.items() if k != "ref"}, **end}
+        if "retry" in body:
+            self.tasks[task]["retry"] = {"max": 0, "schedule": [], "on": [], **body["retry"]}
+        self.submitted[task] = body
         return self.tasks[task]
 
     async def _handle_task(self, request: web.BaseRequest, name: str, verb: str) -> web.StreamResponse:
@@ -210,9 +220,12 @@ class FakeCluster:
             case "GET", "":
                 await self._wait_for_end(name, float(request.query.get("wait", "0")))
             case "GET", "events":
-                return web.json_response({"id": name, "events": [{"kind": "submitted", "at": "2026-11-20T18:00:00Z"}]})
+                event = {"kind": "submitted", "at": "2026-11-20T18:00:00Z", "attempt": 0, "peer": None, "detail": ""}
+                return web.json_response({"id": name, "events": [event], "dropped": 0})
             case "GET", "why":
-                return web.json_response({"id": name, "state": task["state"], "why": f"it is {task['state']}"})
+                return web.json_response(
+                    {"id": name, "state": task["state"], "reason": None, "explanation": f"it is {task['state']}"}
+                )
             case "POST", "cancel" if task["state"] in ENDED - {"cancelled"}:
                 return _problem(409, "already_ended", f"it has {task['state']}")
             case "POST", "cancel":
@@ -238,7 +251,11 @@ class FakeCluster:
         left = dict.fromkeys(body["ids"])
         for name in [name for name in left if name not in self.tasks]:
             del left[name]
-            missing = {"id": name, "status": 404, "problem": {"type": "x:not_found", "detail": f"no task {name}"}}
+            missing = {
+                "id": name,
+                "status": 404,
+                "problem": {"type": "x:not_found", "status": 404, **REJECTED, "detail": f"no task {name}"},
+            }
             await response.write(json.dumps(missing).encode() + b"\n")
         until = self._loop.time() + body["wait"]
         while True:

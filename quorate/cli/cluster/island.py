@@ -11,10 +11,10 @@ from quorate.cli.common.help import examples
 from quorate.cli.common.options import CONSISTENCY, LIMIT
 from quorate.cli.common.output import to_dict
 from quorate.client.protocol.filters import Consistency
-from quorate.client.resources.reconciliation import Keep
 from quorate.errors import QuorateError
+from quorate.scheduling.model.limits import ConflictResolution
 
-COLUMNS = ("id", "peer", "phase", "cut_at", "healed_at", "deeds", "taken", "joined", "conflicts", "open")
+COLUMNS = ("id", "peer", "phase", "partitioned_at", "healed_at", "results", "imported", "adopted", "conflicts", "open")
 CONFLICT_COLUMNS = ("id", "task", "handler", "cause", "on_conflict", "phase", "outcome", "detail")
 
 
@@ -34,7 +34,9 @@ def reconciliation() -> None:
 
 @reconciliation.command("list")
 @click.option("--peer", default="", help="Only reconciliations of this peer.")
-@click.option("--phase", type=click.Choice(["telling", "open", "settled"]), help="Only reconciliations in this phase.")
+@click.option(
+    "--phase", type=click.Choice(["uploading", "open", "settled"]), help="Only reconciliations in this phase."
+)
 @LIMIT
 @CONSISTENCY
 @with_connection
@@ -47,11 +49,11 @@ def list_reconciliations(
     """
     with connection.client() as client:
         found = client.reconciliations.list(peer=peer, phase=phase or "", limit=limit, consistency=consistency)
-        members = client.cluster()["peers"]
+        members = client.cluster().peers
     connection.output.rows(COLUMNS, [msgspec.to_builtins(info) for info in found])
     for member in members:
-        if member["connected"] and member["http"] and peer in ("", member["id"]):
-            _report_pending_uploads(connection, member["id"], member["http"])
+        if member.connected and member.http and peer in ("", member.id):
+            _report_pending_uploads(connection, member.id, member.http)
 
 
 def _report_pending_uploads(connection: CliConnection, peer: str, http: str) -> None:
@@ -62,9 +64,9 @@ def _report_pending_uploads(connection: CliConnection, peer: str, http: str) -> 
     except QuorateError as error:
         click.echo(f"Cannot check peer {peer} for pending uploads: {error}", err=True)
         return
-    if info.untold or info.held_up:
-        blocker = f" (blocked by {info.held_up})" if info.held_up else ""
-        click.echo(f"Peer {peer} has {info.untold} offline result(s) left to upload{blocker}.", err=True)
+    if info.pending_uploads or info.upload_error:
+        blocker = f" (blocked by {info.upload_error})" if info.upload_error else ""
+        click.echo(f"Peer {peer} has {info.pending_uploads} offline result(s) left to upload{blocker}.", err=True)
 
 
 @reconciliation.command("show", epilog=examples("island reconciliation show 12"))
@@ -112,7 +114,7 @@ def resolve(connection: CliConnection, conflict_id: str, keep: str) -> None:
     keeps the cluster's result and compensates the island's execution.
     """
     with connection.client() as client:
-        info = client.reconciliations.resolve(conflict_id, cast("Keep", keep))
+        info = client.reconciliations.resolve(conflict_id, cast("ConflictResolution", keep))
     connection.output.record(msgspec.to_builtins(info))
 
 

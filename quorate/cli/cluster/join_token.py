@@ -35,8 +35,8 @@ def create(connection: CliConnection, uses: int, ttl: float, voter: bool) -> Non
     if connection.output.is_json:
         connection.output.record(msgspec.to_builtins(created))
         return
-    click.echo(f"quorate peer --join {created.join} --token {created.token}")
-    if created.join.startswith("https:") and not created.certificates:
+    click.echo(f"quorate peer --join {created.url} --token {created.token}")
+    if created.url.startswith("https:") and not created.issues_certificates:
         click.echo(
             (
                 "This peer cannot issue certificates. Use a peer that has ca.key next to its ca.pem, or "
@@ -52,7 +52,7 @@ def list_tokens(connection: CliConnection) -> None:
     """List join tokens and the peers that have used them."""
     with connection.client() as client:
         found = [msgspec.to_builtins(entry) for entry in client.operations.join_tokens()]
-    connection.output.rows(("id", "role", "uses", "joined", "expires_at", "by"), found)
+    connection.output.rows(("id", "role", "uses", "joined", "expires_at", "principal"), found)
 
 
 @join_token.command(epilog=examples('member join-token revoke "$TOKEN_ID"'))

@@ -5,6 +5,7 @@ import msgspec
 
 from quorate.cli.common.connection import CliConnection, with_connection
 from quorate.cli.common.help import examples
+from quorate.cli.common.output import to_dict
 
 
 @click.group()
@@ -17,7 +18,7 @@ def leader() -> None:
 def show_leader(connection: CliConnection) -> None:
     """Show the leader and term, as seen by the responding peer."""
     with connection.client() as client:
-        cluster = client.cluster()
+        cluster = to_dict(client.cluster())
     names = ("leader", "term", "commit_index", "peer", "role", "stale_s", "island")
     connection.output.record({name: cluster.get(name) for name in names})
 

@@ -5,6 +5,7 @@ import msgspec
 
 from quorate.cli.common.connection import CliConnection, with_connection
 from quorate.cli.common.help import examples
+from quorate.cli.common.output import to_dict
 
 COLUMNS = ("id", "role", "connected", "version", "levels")
 
@@ -19,7 +20,7 @@ def level() -> None:
 def show_level(connection: CliConnection) -> None:
     """List each member's version and supported feature levels."""
     with connection.client() as client:
-        cluster = client.cluster()
+        cluster = to_dict(client.cluster())
     connection.output.rows(COLUMNS, cluster["peers"])
 
 

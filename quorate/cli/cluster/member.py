@@ -5,13 +5,15 @@ from collections.abc import Callable
 import click
 import msgspec
 
+from quorate.api.cluster import MemberChangeInfo
 from quorate.cli.cluster.join_token import join_token
 from quorate.cli.common.connection import CliConnection, with_connection
 from quorate.cli.common.errors import CommandError, ExitCode
 from quorate.cli.common.help import examples
 from quorate.cli.common.options import CONSISTENCY, DRAIN_TIMEOUT, REASON
+from quorate.cli.common.output import to_dict
 from quorate.client.protocol.filters import Consistency
-from quorate.client.resources.members import MemberChange, MemberRole
+from quorate.client.resources.cluster import MemberRole
 from quorate.client.sync import Client
 
 MEMBER_COLUMNS = (
@@ -19,9 +21,9 @@ MEMBER_COLUMNS = (
     "role",
     "leads",
     "connected",
-    "behind",
+    "lag",
     "session",
-    "duty",
+    "state",
     "running",
     "slots",
     "region",
@@ -36,11 +38,11 @@ FAILURE_COLUMNS = (
     "kind",
     "running",
     "quarantined",
-    "waiting_behind",
+    "dependents",
     "plan",
     "expected_s",
     "recovered_s",
-    "left",
+    "remaining",
     "returned_s",
 )
 
@@ -59,11 +61,11 @@ def list_members(connection: CliConnection) -> None:
     to run tasks. SLOTS is the number of attempts that it can hold, including prefetched ones.
     """
     with connection.client() as client:
-        cluster = client.cluster()
+        cluster = to_dict(client.cluster())
     peers = [{**peer, "leads": peer["id"] == cluster["leader"]} for peer in cluster["peers"]]
     connection.output.rows(MEMBER_COLUMNS, peers)
     for peer in peers:
-        if peer.get("duty") == "offline" and not connection.output.is_json:
+        if peer.get("state") == "offline" and not connection.output.is_json:
             hint = f"{peer['id']} is offline. Start it, or remove it with: quorate member remove {peer['id']}"
             click.echo(hint, err=True)
 
@@ -113,15 +115,15 @@ def demote(connection: CliConnection, peer: str) -> None:
     _change(connection, lambda client: _set_role(client, peer, "nonvoter"))
 
 
-def _set_role(client: Client, peer: str, role: MemberRole) -> MemberChange:
+def _set_role(client: Client, peer: str, role: MemberRole) -> MemberChangeInfo:
     """Change a member's role. Check that it exists first, because `add_member` would add a mistyped ID."""
-    if peer not in (known := [info["id"] for info in client.cluster()["peers"]]):
+    if peer not in (known := [info.id for info in client.cluster().peers]):
         hint = f"The members are {', '.join(known)}. To add a peer, run `quorate member add {peer}`."
         raise CommandError(f"{peer!r} is not a member of this cluster", hint, ExitCode.NOT_FOUND)
     return client.add_member(peer, role)
 
 
-def _change(connection: CliConnection, change: Callable[[Client], MemberChange]) -> None:
+def _change(connection: CliConnection, change: Callable[[Client], MemberChangeInfo]) -> None:
     with connection.client() as client:
         changed = change(client)
     connection.output.record({"id": changed.id, "role": changed.role or "none"})

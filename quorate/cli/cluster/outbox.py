@@ -11,7 +11,7 @@ from quorate.cli.common.help import examples
 from quorate.cli.common.options import KEY, with_options
 from quorate.cli.common.task_options import PARTITION_OPTIONS
 
-COLUMNS = ("number", "state", "accepted_at", "ids", "became", "done", "why")
+COLUMNS = ("number", "state", "accepted_at", "ids", "committed_ids", "offline_results", "reason")
 
 
 @click.group()
@@ -49,7 +49,7 @@ def list_entries(connection: CliConnection) -> None:
     with connection.client() as client:
         found = [msgspec.to_builtins(entry) for entry in client.outbox.list()]
     if not connection.output.is_json:
-        found = [{**entry, "done": len(entry["done"]) or None} for entry in found]
+        found = [{**entry, "offline_results": len(entry["offline_results"]) or None} for entry in found]
     connection.output.rows(COLUMNS, found)
 
 

@@ -5,13 +5,13 @@ from typing import get_args
 import click
 import msgspec
 
+from quorate.api.pauses import PauseScope
 from quorate.cli.common.connection import CliConnection, with_connection
 from quorate.cli.common.help import examples
 from quorate.cli.common.options import REASON
-from quorate.client.resources.namespaces import PauseKind
 
-PAUSE_COLUMNS = ("kind", "name", "since", "principal", "why")
-KINDS = get_args(PauseKind)
+PAUSE_COLUMNS = ("kind", "name", "since", "principal", "reason")
+KINDS = get_args(PauseScope)
 
 
 @click.command(epilog=examples("cluster pause queue shop/imports --reason maintenance", "cluster pause cluster"))
@@ -19,7 +19,7 @@ KINDS = get_args(PauseKind)
 @click.argument("name", default="")
 @REASON
 @with_connection
-def pause(connection: CliConnection, kind: PauseKind, name: str, reason: str) -> None:
+def pause(connection: CliConnection, kind: PauseScope, name: str, reason: str) -> None:
     """Stop starting tasks in all or part of the cluster.
 
     Running tasks continue. Name a queue as NAMESPACE/QUEUE, and omit NAME to pause the whole cluster.
@@ -32,7 +32,7 @@ def pause(connection: CliConnection, kind: PauseKind, name: str, reason: str) ->
 @click.argument("kind", type=click.Choice(KINDS))
 @click.argument("name", default="")
 @with_connection
-def resume(connection: CliConnection, kind: PauseKind, name: str) -> None:
+def resume(connection: CliConnection, kind: PauseScope, name: str) -> None:
     """Remove a pause, if it exists."""
     with connection.client() as client:
         client.resume(kind, name)

@@ -15,7 +15,7 @@ from quorate.cli.common.help import examples
 from quorate.cli.common.options import DRAIN_TIMEOUT
 
 if TYPE_CHECKING:
-    from quorate.client.rolling_restart import View
+    from quorate.api.cluster import ClusterInfo
     from quorate.client.sync import Client
 
 
@@ -83,10 +83,10 @@ class _ClusterAdapter:
         self._connection = connection
         self._client = client
 
-    def view(self) -> View:
+    def view(self) -> ClusterInfo:
         return self._client.cluster()
 
-    def view_of(self, http: str) -> View:
+    def view_of(self, http: str) -> ClusterInfo:
         with self._connection.client(http) as client:
             return client.cluster()
 

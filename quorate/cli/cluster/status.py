@@ -3,9 +3,10 @@
 import click
 
 from quorate.cli.common.connection import CliConnection, with_connection
+from quorate.cli.common.output import to_dict
 
 STATUS_FIELDS = (
-    "cluster", "peer", "leader", "ready", "level", "next_level", "live_tasks", "stale_s", "partitions", "quarantined",
+    "cluster", "peer", "leader", "ready", "level", "next_level", "live_tasks", "stale_s", "unreachable", "quarantined",
 )  # fmt: skip
 
 
@@ -17,5 +18,5 @@ def status(connection: CliConnection) -> None:
     `level` is the active feature level. `partitions` lists the members that this peer cannot reach.
     """
     with connection.client() as client:
-        cluster = client.cluster()
+        cluster = to_dict(client.cluster())
     connection.output.record({name: cluster.get(name) for name in STATUS_FIELDS})

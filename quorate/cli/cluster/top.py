@@ -17,11 +17,12 @@ from typing import TYPE_CHECKING
 import click
 import msgspec
 
+from quorate.api.cluster import ClusterInfo
 from quorate.cli.common.connection import CliConnection, with_connection
 from quorate.errors import QuorateError
 
 if TYPE_CHECKING:
-    from quorate.client.protocol.responses import TaskInfo
+    from quorate.api.tasks import TaskInfo
     from quorate.client.sync import Client
 
 MAX_RUNNING_TASKS = 200
@@ -29,36 +30,10 @@ MAX_RUNNING_TASKS = 200
 _LATEST = datetime.max.replace(tzinfo=UTC)
 
 
-class MemberSummary(msgspec.Struct, frozen=True):
-    id: str
-    connected: bool = True
-    duty: str = ""
-    region: str | None = None
-    running: int = 0
-    slots: int = 0
-    behind: int | None = None
-    version: str | None = None
-
-
-class ClusterSummary(msgspec.Struct, frozen=True):
-    """The displayed fields of `GET /v1/cluster`. The defaults cover fields that older peers omit."""
-
-    leader: str | None = None
-    cluster: str = ""
-    peer: str = ""
-    term: int = 0
-    peers: list[MemberSummary] = []
-    partitions: list[str] = []
-    live_tasks: int = 0
-    accepted: int = 0
-    ended: int = 0
-    tasks: dict[str, int] = {}
-
-
 class ClusterSample(msgspec.Struct, frozen=True):
     """The data for one refresh. `running` is sorted by start time, and the rates are None in the first sample."""
 
-    cluster: ClusterSummary
+    cluster: ClusterInfo
     running: list[TaskInfo]
     accepted_per_s: float | None = None
     ended_per_s: float | None = None
@@ -69,10 +44,10 @@ class ClusterSampler:
 
     def __init__(self, client: Client) -> None:
         self._client = client
-        self._previous: tuple[float, ClusterSummary] | None = None
+        self._previous: tuple[float, ClusterInfo] | None = None
 
     def sample(self) -> ClusterSample:
-        cluster, at = msgspec.convert(self._client.cluster(), ClusterSummary), time.monotonic()
+        cluster, at = self._client.cluster(), time.monotonic()
         found = islice(self._client.tasks(state="running", consistency="stale"), MAX_RUNNING_TASKS)
         running = sorted(found, key=lambda task: (task.started_at or _LATEST, task.id))
         before, self._previous = self._previous, (at, cluster)

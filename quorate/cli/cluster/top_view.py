@@ -10,11 +10,12 @@ from rich.console import Group, RenderableType
 from rich.table import Table
 from rich.text import Text
 
+from quorate.api.cluster import ClusterInfo, MemberInfo
 from quorate.cli.common.output import format_value
 
 if TYPE_CHECKING:
-    from quorate.cli.cluster.top import ClusterSample, ClusterSummary, MemberSummary
-    from quorate.client.protocol.responses import TaskInfo
+    from quorate.api.tasks import TaskInfo
+    from quorate.cli.cluster.top import ClusterSample
 
 ALERT_STYLE = "bold red"
 HEADER_LINES = 7
@@ -38,14 +39,14 @@ def render(sample: ClusterSample, height: int | None, last_error: str = "") -> R
     return Group(*parts)
 
 
-def _status_line(cluster: ClusterSummary, last_error: str) -> Text:
+def _status_line(cluster: ClusterInfo, last_error: str) -> Text:
     line = Text.assemble((format_value(cluster.cluster), "bold"), f" (via {cluster.peer}): ")
     if cluster.leader:
         line.append(f"leader {cluster.leader}, term {cluster.term}")
     else:
         line.append("no leader", style=ALERT_STYLE)
-    if cluster.partitions:
-        line.append(f"; cannot reach {', '.join(cluster.partitions)}", style=ALERT_STYLE)
+    if cluster.unreachable:
+        line.append(f"; cannot reach {', '.join(cluster.unreachable)}", style=ALERT_STYLE)
     if last_error:
         line.append(f"; refresh failed: {format_value(last_error)}", style=ALERT_STYLE)
     return _one_line(line)
@@ -64,11 +65,11 @@ def _one_line(text: Text) -> Text:
     return text
 
 
-def _peer_row(peer: MemberSummary) -> Sequence[str | Text]:
-    state = peer.duty if peer.connected else Text("unreachable", style=ALERT_STYLE)
-    behind = "" if peer.behind is None else f"{peer.behind:,}"
+def _peer_row(peer: MemberInfo) -> Sequence[str | Text]:
+    state = peer.state if peer.connected else Text("unreachable", style=ALERT_STYLE)
+    lag = "" if peer.lag is None else f"{peer.lag:,}"
     running = f"{peer.running} of {peer.slots}"
-    return peer.id, state, format_value(peer.region), running, behind, format_value(peer.version)
+    return peer.id, state, format_value(peer.region), running, lag, format_value(peer.version)
 
 
 def _task_row(task: TaskInfo) -> Sequence[str | Text]:

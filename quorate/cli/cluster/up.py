@@ -139,7 +139,7 @@ class PeerSupervisor:
 
 def _current_leader(client: Client) -> str | None:
     try:
-        leader = client.cluster().get("leader")
+        leader = client.cluster().leader
     except QuorateError:
         return None
     return None if leader is None else str(leader)

@@ -57,7 +57,7 @@ def describe_error(error: BaseException) -> ErrorReport | None:
         case click.ClickException():
             return ErrorReport(error.format_message(), "", ExitCode.REJECTED)
         case QuorateError():
-            return _describe_cluster_error(error)
+            return _describe_local_error(error) or _describe_cluster_error(error)
         case click.Abort() | KeyboardInterrupt():
             return ErrorReport("Interrupted.", "", ExitCode.INTERRUPTED)
     return _describe_local_error(error)

@@ -8,7 +8,7 @@ from quorate.cli.common.help import examples
 from quorate.cli.common.options import NAMESPACE, REASON
 from quorate.cli.common.output import to_dict
 
-COLUMNS = ("name", "state", "present", "parties", "round", "ends_in")
+COLUMNS = ("name", "state", "present", "parties", "generation", "ends_in")
 ARRIVAL_TIMEOUT = click.option(
     "--wait-timeout",
     type=click.FloatRange(0.001),

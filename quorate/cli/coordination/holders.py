@@ -13,17 +13,17 @@ from quorate.cli.common.help import examples
 from quorate.cli.common.options import NAMESPACE, REASON
 
 if TYPE_CHECKING:
-    from quorate.client.coordination.holders import PrimitiveInfo
+    from quorate.api.locks import PrimitiveInfo
     from quorate.client.coordination.locks import Lock
-    from quorate.client.coordination.specs import LockKind
     from quorate.client.sync import Client
+    from quorate.scheduling.model.limits import PrimitiveKind
 
 Find = Callable[["Client", str, str], "Lock[Any]"]
 """Looks up a primitive from a client, a name and a namespace."""
 COLUMNS = ("name", "holder", "fence", "since", "waiting")
 
 
-def holder_commands(kind: LockKind, summary: str, find: Find) -> click.Group:
+def holder_commands(kind: PrimitiveKind, summary: str, find: Find) -> click.Group:
     """Build the command group for one kind of primitive."""
 
     group = click.Group(kind, help=summary)
@@ -70,7 +70,7 @@ def _row(info: PrimitiveInfo) -> dict[str, Any]:
     holder = info.holders[0] if info.holders else None
     if holder is not None:
         row |= {
-            "holder": holder.program or holder.owner or holder.session,
+            "holder": holder.session_label or holder.owner or holder.session,
             "fence": holder.fence,
             "since": row["holders"][0]["since"],
         }

@@ -20,7 +20,7 @@ from quorate.supervise.settings import parse_settings
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from quorate.client.coordination.holders import PrimitiveInfo
+    from quorate.api.locks import PrimitiveInfo
 
 COMMAND = "quorate.command"
 COLUMNS = ("candidate", "state", "fence", "since")
@@ -145,14 +145,14 @@ def _show_status(connection: CliConnection, settings: StandbySettings, namespace
             ExitCode.NOT_FOUND,
         )
     connection.output.rows(COLUMNS, _candidates(info))
-    if len(info.line) < info.waiting:
-        warn(f"{info.waiting - len(info.line)} more standbys are not shown")
+    if len(info.waiters) < info.waiting:
+        warn(f"{info.waiting - len(info.waiters)} more standbys are not shown")
     return ExitCode.SUCCESS
 
 
 def _candidates(info: PrimitiveInfo) -> Iterator[dict[str, Any]]:
     """Yield the active instance, then the standbys in takeover order."""
-    for state, parties in (("active", info.holders), ("waiting", info.line)):
+    for state, parties in (("active", info.holders), ("waiting", info.waiters)):
         for party in parties:
             since = msgspec.to_builtins(party.since)
             yield {"candidate": party.value, "state": state, "fence": party.fence, "since": since}

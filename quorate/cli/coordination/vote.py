@@ -11,7 +11,7 @@ from quorate.cli.common.help import examples
 from quorate.cli.common.options import NAMESPACE
 
 if TYPE_CHECKING:
-    from quorate.client.coordination.ballots import VoteInfo
+    from quorate.api.votes import VoteInfo
 
 COLUMNS = ("name", "state", "detail", "value", "ends_in")
 

@@ -1,5 +1,7 @@
 """The `quorate breaker` commands."""
 
+from typing import Literal
+
 import click
 import msgspec
 
@@ -27,7 +29,7 @@ def list_breakers(connection: CliConnection) -> None:
 @click.argument("kind", type=click.Choice(["handler", "peer"]))
 @click.argument("name")
 @with_connection
-def reset(connection: CliConnection, kind: str, name: str) -> None:
+def reset(connection: CliConnection, kind: Literal["handler", "peer"], name: str) -> None:
     """Close a handler's or peer's breaker and clear its counts."""
     with connection.client() as client:
         client.reset_breaker(kind, name)

@@ -5,10 +5,11 @@ from typing import Any, Literal
 import click
 import msgspec
 
+from quorate.api.rollouts import RolloutInfo
 from quorate.cli.common.connection import CliConnection, with_connection
 from quorate.cli.common.help import examples
 from quorate.cli.common.options import REASON
-from quorate.client.resources.rollouts import RollBackRule, RolloutFields, RolloutInfo
+from quorate.client.resources.rollouts import AutoRollback, RolloutFields
 
 COLUMNS = ("name", "kind", "state", "percent", "value", "succeeded", "failed", "lost", "failed_percent", "mean_run")
 
@@ -16,13 +17,13 @@ COLUMNS = ("name", "kind", "state", "percent", "value", "succeeded", "failed", "
 def _variant_rows(info: RolloutInfo) -> list[dict[str, Any]]:
     """Return one table row for the old variant and one for the new."""
     common = {"name": info.name, "kind": info.kind, "state": info.state, "percent": info.percent}
-    return [common | msgspec.to_builtins(variant) for variant in info.compared]
+    return [common | msgspec.to_builtins(variant) for variant in info.variants]
 
 
 def _show(connection: CliConnection, info: RolloutInfo) -> None:
     """Print a rollout. A missing version is only a warning, because a rollout can start before the deployment."""
     connection.output.rows(COLUMNS, _variant_rows(info))
-    for version in info.lacking:
+    for version in info.missing_versions:
         click.echo(
             (f"No peer in the rollout has version {version} of {info.name} yet. Tasks assigned to it will wait."),
             err=True,
@@ -85,7 +86,7 @@ def start(
     if old is not None:
         fields["old"] = old
     if roll_back_at is not None:
-        fields["roll_back"] = rule = RollBackRule(percent=roll_back_at)
+        fields["auto_rollback"] = rule = AutoRollback(percent=roll_back_at)
         if failures is not None:
             rule["failures"] = failures
         if window is not None:

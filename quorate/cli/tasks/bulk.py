@@ -6,12 +6,14 @@ from typing import Any
 import click
 import msgspec
 
+from quorate.api.bulk import BulkAction, BulkPreviewInfo
 from quorate.cli.common.connection import CliConnection, with_connection
 from quorate.cli.common.errors import CommandError, ExitCode
 from quorate.cli.common.filters import FILTERS
 from quorate.cli.common.help import examples
 from quorate.cli.common.options import REASON, with_options
-from quorate.client.protocol.bulk import LIMIT, BulkAction, BulkPreview, BulkReport
+from quorate.cli.common.output import to_dict
+from quorate.client.protocol.bulk import DEFAULT_LIMIT, BulkReport
 
 _SELECTION = (
     *FILTERS,
@@ -20,7 +22,7 @@ _SELECTION = (
     click.option(
         "--limit",
         type=click.IntRange(1, 1_000_000),
-        default=LIMIT,
+        default=DEFAULT_LIMIT,
         show_default=True,
         help="Maximum number of tasks to change.",
     ),
@@ -58,7 +60,7 @@ def _execute(
     connection: CliConnection,
     action: BulkAction,
     act: Callable[..., BulkReport],
-    preview: Callable[..., BulkPreview],
+    preview: Callable[..., BulkPreviewInfo],
     options: dict[str, Any],
 ) -> None:
     dry_run, yes = options.pop("dry_run"), options.pop("yes")
@@ -72,16 +74,16 @@ def _execute(
     _print_report(connection, report)
 
 
-def _print_preview(connection: CliConnection, matches: BulkPreview) -> None:
+def _print_preview(connection: CliConnection, matches: BulkPreviewInfo) -> None:
     if connection.output.is_json:
         connection.output.document(msgspec.to_builtins(matches))
         return
     click.echo(f"{matches.matched}{' and more' if matches.more else ''} tasks match")
     if matches.sample:
-        connection.output.rows(SAMPLE_COLUMNS, matches.sample)
+        connection.output.rows(SAMPLE_COLUMNS, map(to_dict, matches.sample))
 
 
-def _confirm(action: BulkAction, matches: BulkPreview, yes: int | None) -> None:
+def _confirm(action: BulkAction, matches: BulkPreviewInfo, yes: int | None) -> None:
     if yes is not None:
         if matches.matched > yes:
             raise CommandError(
@@ -160,4 +162,4 @@ def purge(connection: CliConnection, **options: Any) -> None:
     """
     with connection.client() as client:
         act = client.bulk
-        _execute(connection, "forget", act.purge, act.preview, options)
+        _execute(connection, "purge", act.purge, act.preview, options)

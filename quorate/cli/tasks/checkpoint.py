@@ -9,9 +9,9 @@ from quorate.cli.common.connection import CliConnection, with_connection
 from quorate.cli.common.help import examples
 
 if TYPE_CHECKING:
-    from quorate.client.resources.kv import CheckpointInfo
+    from quorate.api.tasks import CheckpointInfo
 
-COLUMNS = ("checkpoint", "at", "attempt", "size_bytes", "valid", "rejected", "chosen")
+COLUMNS = ("checkpoint", "at", "attempt", "size_bytes", "valid", "rejected", "selected")
 
 
 @click.group()

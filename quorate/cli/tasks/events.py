@@ -1,6 +1,7 @@
 """The `quorate events` command."""
 
 from collections.abc import Iterator
+from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -9,7 +10,7 @@ from quorate.cli.common.connection import CliConnection, with_connection
 from quorate.cli.common.filters import STREAM_FILTERS
 from quorate.cli.common.help import examples
 from quorate.cli.common.options import with_options
-from quorate.cli.common.output import format_value
+from quorate.cli.common.output import format_value, to_dict
 from quorate.scheduling.model.task import TERMINAL_STATES
 
 if TYPE_CHECKING:
@@ -41,17 +42,20 @@ def events(connection: CliConnection, task: str | None, follow: bool, after: str
 
 
 def _task_events(client: "Client", task: str, *, follow: bool) -> Iterator[dict[str, Any]]:
-    index = client.cluster()["commit_index"] if follow else 0
+    index = client.cluster().commit_index if follow else 0
     seen = set()
     for entry in client.timeline(task):
-        seen.add((entry["kind"], entry["at"], entry.get("attempt")))
-        yield entry
+        seen.add((entry.kind, entry.at, entry.attempt))
+        yield to_dict(entry) | {"at": entry.at.isoformat(timespec="milliseconds").replace("+00:00", "Z")}
     if not follow or client.task(task).has_ended:
         return
     # The stream starts before the timeline was read, so skip the events that were already printed.
     for event in client.events(f"{index}.{MAX_EVENT_NUMBER}"):
         data = event.data
-        if data.get("task") == task and (data["kind"], data["at"], data.get("attempt")) not in seen:
+        if (
+            data.get("task") == task
+            and (data["kind"], datetime.fromisoformat(data["at"]), data.get("attempt")) not in seen
+        ):
             yield {name: data.get(name) for name in ("kind", "at", "attempt", "peer", "detail")}
             if data["state"] in TERMINAL_STATES:
                 return

@@ -13,8 +13,8 @@ from quorate.cli.common.options import KEY, LIMIT, REASON
 from quorate.cli.common.output import to_dict
 from quorate.cli.tasks.wait import WAIT_TIMEOUT
 
-COLUMNS = ("id", "mode", "name", "verdict", "progress", "members", "submitted_at", "ended_at")
-MEMBER_COLUMNS = ("number", "ref", "stage", "state", "handler", "attempt", "peer", "undo", "error", "id")
+COLUMNS = ("id", "mode", "name", "health", "progress", "members", "submitted_at", "ended_at")
+MEMBER_COLUMNS = ("number", "ref", "stage", "state", "handler", "attempt", "peer", "compensation_state", "error", "id")
 GROUP = click.argument("group_id", metavar="ID")
 
 
@@ -53,7 +53,7 @@ def submit(
             hint = f"The group is still running. Check its progress with `quorate group show {handle.id}`."
             raise CommandError(f"{timeout}.", hint, ExitCode.FAILED) from None
     connection.output.record(to_dict(ended))
-    if ended.verdict != "done":
+    if ended.health != "done":
         hint = f"Run `quorate group show {ended.id} --tasks` for details."
         raise CommandError(f"Group {ended.id} did not succeed: {ended.cause or ended.phase}.", hint, ExitCode.FAILED)
 

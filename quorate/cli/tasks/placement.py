@@ -6,9 +6,20 @@ import click
 
 from quorate.cli.common.connection import CliConnection, with_connection
 from quorate.cli.common.help import examples
+from quorate.cli.common.output import to_dict
 from quorate.scheduling.placement.constraints import InvalidConstraintError, parse_constraints, parse_expressions
 
-COLUMNS = ("peer", "score", "capability", "performance", "availability", "free_places", "region", "obstacle", "missing")
+COLUMNS = (
+    "peer",
+    "score",
+    "capability",
+    "performance",
+    "availability",
+    "free_slots",
+    "region",
+    "blocked_by",
+    "missing",
+)
 SUMMARY = ("id", "state", "reason", "strategy", "requires", "where", "prefer", "tasks_ahead")
 
 
@@ -43,13 +54,13 @@ def placement(connection: CliConnection, task: str) -> None:
     and what is missing.
     """
     with connection.client() as client:
-        report = client.placement(task)
+        report = to_dict(client.placement(task))
     if connection.output.is_json:
         connection.output.record(report)
         return
     connection.output.record({name: report[name] for name in (*SUMMARY, "expected_start", "expected_run_s")})
-    suitable = [peer | peer["parts"] for peer in report["recommended"]]
-    unsuitable = [peer | {"obstacle": "unsuitable"} for peer in report["unsuitable"]]
+    suitable = [peer | peer["score_components"] for peer in report["recommended"]]
+    unsuitable = [peer | {"blocked_by": "unsuitable"} for peer in report["unsuitable"]]
     connection.output.rows(
         COLUMNS, [peer | {"missing": "; ".join(peer["missing"])} for peer in [*suitable, *unsuitable]]
     )

@@ -84,16 +84,16 @@ def retry(connection: CliConnection, task_id: str) -> None:
 def why(connection: CliConnection, task_id: str) -> None:
     """Explain why a task is in its current state."""
     with connection.client() as client:
-        explanation = client.why(task_id)
+        explanation = to_dict(client.why(task_id))
     if connection.output.is_json:
         connection.output.document(explanation)
         return
     reason = f" ({explanation['reason']})" if explanation.get("reason") else ""
     click.echo(f"{explanation['id']}  {explanation['state']}{reason}")
-    click.echo(format_value(explanation["why"]))
+    click.echo(format_value(explanation["explanation"]))
     if explanation.get("expected_start"):
         click.echo(f"Expected start: {explanation['expected_start']}")
     if explanation.get("waits_for"):
         connection.output.rows(("id", "state", "reason", "handler", "attempt", "expected_s"), explanation["waits_for"])
     if explanation.get("peers"):
-        connection.output.rows(("peer", "obstacle", "missing"), explanation["peers"])
+        connection.output.rows(("peer", "blocked_by", "missing"), explanation["peers"])

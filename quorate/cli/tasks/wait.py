@@ -8,12 +8,13 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 import click
 
+from quorate.api.tasks import TaskInfo
 from quorate.cli.common.connection import CliConnection, with_connection
 from quorate.cli.common.errors import CommandError, ExitCode
 from quorate.cli.common.help import examples
 from quorate.cli.common.output import to_dict
 from quorate.client.handle import as_completed
-from quorate.client.protocol.responses import TaskInfo
+from quorate.client.protocol.responses import task_error
 from quorate.scheduling.model.task import State
 
 if TYPE_CHECKING:
@@ -35,11 +36,10 @@ def wait(connection: CliConnection, tasks: tuple[str, ...], wait_timeout: float 
 
     Use - to read IDs from standard input. Exits with code 7 if any task does not succeed.
     """
-    from quorate.client.handle import Handle
 
     ids = dict.fromkeys(name for word in tasks for name in (sys.stdin.read().split() if word == "-" else [word]))
     with connection.client() as client:
-        ended = wait_for_tasks([Handle[Any](client, task, "") for task in ids], wait_timeout)
+        ended = wait_for_tasks([client.task_handle(task) for task in ids], wait_timeout)
     print_results(connection, ended)
 
 
@@ -70,7 +70,7 @@ def print_results(connection: CliConnection, ended: Sequence[TaskInfo]) -> None:
         connection.output.record(shown[0])
     else:
         connection.output.rows(COLUMNS, shown)
-    failures = [failure for task in ended if (failure := task.failure())]
+    failures = [failure for task in ended if (failure := task_error(task))]
     if len(failures) == 1:
         raise failures[0]
     if failures:

@@ -8,19 +8,19 @@ Invariants:
 import asyncio
 import secrets
 from collections.abc import Iterable
-from typing import Any
 
 import msgspec
 
-from quorate.client.coordination.batcher import STATUS_HELD, STATUS_WAITING, AcquireResult
-from quorate.client.coordination.session import KeepaliveSession, PlaceInfo, SessionPool, boottime_s, withdraw
-from quorate.client.coordination.specs import VERBS, LockSpec, Slot, path_of
-from quorate.client.protocol.messages import ClientRequest, Effect
+from quorate.api import locks as locks_api
+from quorate.api.endpoint import RetrySafety
+from quorate.api.locks import MAX_QUEUE_WAIT_S, ReleaseRequest
+from quorate.api.sessions import BatchItemInfo, BatchItemRequest
+from quorate.client.coordination.batcher import STATUS_HELD, STATUS_WAITING
+from quorate.client.coordination.session import KeepaliveSession, SessionPool, boottime_s, withdraw
+from quorate.client.coordination.specs import LockSpec, Slot
 from quorate.errors import ConflictError, NotFoundError, QuorateError, RequestRejectedError, make_rejection_error
 from quorate.scheduling.policy.lease import safe_lease_s
 
-MAX_WAIT_S = 365 * 24 * 3600.0
-"""The longest wait that the server accepts."""
 POLL_HOLD_FRACTION = 1 / 8
 """Poll interval as a fraction of the hold time, which is counted from the last poll that found the request waiting."""
 GRACE_S = 1.0
@@ -91,16 +91,16 @@ class Acquisition:
         finally:
             timer.cancel()
 
-    def build_request(self) -> dict[str, Any]:
+    def build_request(self) -> BatchItemRequest:
         """Build this acquisition's item of a batch request, with the wait time that remains."""
         self._sent_at = boottime_s()
         spec = self.spec
         name, *also = spec.names
-        wait_s = min(max(0.0, self._deadline - self._sent_at), MAX_WAIT_S)
+        wait_s = min(max(0.0, self._deadline - self._sent_at), MAX_QUEUE_WAIT_S)
         body = {"owner": self.owner, "wait": wait_s, **spec.options, **({"also": also} if also else {})}
-        return {"kind": spec.kind, "namespace": spec.namespace, "name": name, "key": self.key, "body": body}
+        return BatchItemRequest(spec.kind, name, self.key, msgspec.Raw(msgspec.json.encode(body)), spec.namespace)
 
-    def on_result(self, result: AcquireResult) -> None:
+    def on_result(self, result: BatchItemInfo) -> None:
         if self.has_ended:  # abandoned while the request was in flight
             if result.status in (STATUS_HELD, STATUS_WAITING):
                 self.session.run_in_background(self._withdraw)
@@ -110,7 +110,7 @@ class Acquisition:
             if not self._granted.done():  # a cancelled `acquire` withdraws the request itself
                 self._granted.set_result(result.fences)
         else:
-            self.fail(make_rejection_error(result.status, result.problem))
+            self.fail(make_rejection_error(result.status, msgspec.to_builtins(result.problem) or {}))
 
     def fail(self, error: Exception) -> None:
         """End the wait with an error, unless it has already ended."""
@@ -119,15 +119,12 @@ class Acquisition:
 
     def _on_deadline(self) -> None:
         if self._is_queued:  # otherwise no peer has responded, and the transport reports that
-            names = ", ".join(map(repr, self.spec.names))
-            detail = f"timed out waiting for {self.spec.kind} {names}"
+            detail = f"timed out waiting for {self.spec}"
             self.fail(ConflictError(409, {"type": "urn:quorate:problem:held", "status": 409, "detail": detail}))
             self.session.run_in_background(self._withdraw)
 
     async def _withdraw(self) -> None:
-        spec = self.spec
-        name, *also = spec.names
-        await withdraw(self.session, PlaceInfo(spec.kind, spec.namespace, name, self.owner), self.key, tuple(also))
+        await withdraw(self.session, self.spec, self.owner, self.key)
 
     async def release(self) -> bool:
         """Release the grant, and return whether it was held without interruption.
@@ -144,16 +141,13 @@ class Acquisition:
 
     async def _release(self, name: str, fence: int) -> bool:
         spec = self.spec
-        body = {"session": self.session.id, "owner": self.owner, "fence": fence, "key": self.key}
-        call = ClientRequest(
-            "POST",
-            path_of(spec.kind, name, VERBS[spec.kind][1]),
-            Effect.ONCE,
-            query={"namespace": spec.namespace},
-            body=msgspec.json.encode(body),
-        )
+        body = ReleaseRequest(session=self.session.id, owner=self.owner, fence=fence, key=self.key)
+        # A retry of a successful release is rejected, which must not be mistaken for a lost grant.
+        retry = RetrySafety.NOT_IDEMPOTENT
         try:
-            await self.session.transport.send(call)
+            await self.session.transport.call(
+                locks_api.RELEASE[spec.kind], name, body=body, query={"namespace": spec.namespace}, retry=retry
+            )
         except (ConflictError, NotFoundError):
             return False
         except QuorateError:
@@ -166,7 +160,7 @@ async def acquire(sessions: SessionPool, spec: LockSpec, owner: str, wait_s: flo
 
     If the session ends during the wait, the request joins the end of the queue with a new session.
     """
-    deadline = boottime_s() + (MAX_WAIT_S if wait_s is None else wait_s)
+    deadline = boottime_s() + (MAX_QUEUE_WAIT_S if wait_s is None else wait_s)
     while True:
         session = await sessions.get(spec.ttl_s, spec.renew_interval_s, spec.slots(owner, ""))
         acquisition = Acquisition(session, spec, owner)

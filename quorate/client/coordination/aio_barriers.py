@@ -1,92 +1,224 @@
-"""`AsyncClient.barrier`, `AsyncClient.latch`.
+"""Barriers and countdown latches for `AsyncClient`. Each asyncio task is a party, unless a party name is given.
 
-Law: as in `barriers`, with the asyncio task as the party; what blocks there is awaited here.
+Invariant: an arrival keeps one idempotency key across all its long polls and peers, so it is counted only once.
 """
 
 import asyncio
+import contextlib
+import math
 import secrets
+from collections.abc import Mapping
+from http import HTTPStatus
 from types import TracebackType
-from typing import Literal
+from typing import Any, Literal
 
-from quorate.client.coordination import arrivals
-from quorate.client.coordination.arrivals import BarrierSpec, GatheringInfo, Participation, RoundInfo
-from quorate.client.coordination.specs import task_owner
-from quorate.client.core import ClientCore
+from quorate.api import barriers as barriers_api
+from quorate.api.barriers import BarrierInfo, BarrierReleaseRequest, GenerationInfo
+from quorate.api.endpoint import Endpoint
+from quorate.client.coordination.session import KeepaliveSession, boottime_s
+from quorate.client.coordination.specs import BarrierSpec, Slot, task_owner
+from quorate.client.core import AsyncResource, ClientCore
+from quorate.client.protocol.messages import ClientResponse, build_request
+from quorate.client.protocol.tasks import new_key
+from quorate.client.transport.http import LONG_POLL_S
+from quorate.errors import LeaseLostError, NotFoundError, QuorateError, RequestRejectedError
+
+MIN_POLL_S = 0.5
+"""The cluster decides when a barrier times out. After the local deadline, the client polls at this interval."""
+
+_background_tasks: set[asyncio.Task[None]] = set()
 
 
-class AsyncBarrierBase:
-    """What barriers and latches have in common."""
+class _Participation:
+    """Keeps a session from being closed as idle while its party is at a barrier."""
 
-    def __init__(self, talk: ClientCore, gate: BarrierSpec) -> None:
-        self._talk = talk
-        self._gate = gate
+    is_held = False
+    slots: tuple[Slot, ...] = ()
 
-    async def info(self) -> GatheringInfo:
-        """Who is there now."""
-        return await arrivals.look(self._talk.transport, self._gate)
+    def __init__(self, session: KeepaliveSession) -> None:
+        self.key = secrets.token_urlsafe(16)
+        self._session = session
+        session.attach(self)
+
+    def end(self) -> None:
+        """Do nothing, because the cluster decides how the loss of the session affects the barrier."""
+
+    def detach(self) -> None:
+        self._session.detach(self)
+
+
+class AsyncBarrierBase(AsyncResource):
+    """The operations shared by barriers and latches."""
+
+    def __init__(self, core: ClientCore, spec: BarrierSpec) -> None:
+        super().__init__(core)
+        self._spec = spec
+        self._query = {"namespace": spec.namespace}
+
+    async def info(self) -> BarrierInfo:
+        """Return the current state and the parties that have arrived."""
+        return await self._transport.call(barriers_api.GET[self._spec.kind], self._spec.name, query=self._query)
 
     async def release(self, outcome: Literal["passed", "broken"] = "passed", reason: str = "") -> None:
-        """As `Barrier.release`."""
-        await arrivals.release(self._talk.transport, self._gate, outcome, reason)
+        """End the current wait without the missing parties. This requires the `operate` permission.
+
+        Args:
+            outcome: "passed" lets the waiting parties continue, and "broken" fails them.
+            reason: Explanation to record for operators.
+
+        Raises:
+            NotFoundError: No party is waiting.
+        """
+        body = BarrierReleaseRequest(outcome=outcome, reason=reason)
+        await self._transport.call(barriers_api.RELEASE[self._spec.kind], self._spec.name, body=body, query=self._query)
+
+    async def _post(
+        self, endpoint: Endpoint[GenerationInfo], body: Mapping[str, Any], key: str, wait_s: float
+    ) -> ClientResponse:
+        headers = {"Prefer": f"wait={wait_s:.3f}"}
+        request = build_request(
+            endpoint, self._spec.name, body=body, query=self._query, headers=headers, key=key, wait_s=wait_s
+        )
+        return await self._transport.send(request)
 
     def __repr__(self) -> str:
-        return f"<{self._gate.kind} {self._gate.name!r}>"
+        return f"<{self._spec.kind} {self._spec.name!r}>"
 
 
 class AsyncBarrier(AsyncBarrierBase):
-    """May be used by many tasks, and again and again."""
+    """A barrier, created by `client.barrier`. It is reusable, and several asyncio tasks may share it.
 
-    def __init__(self, talk: ClientCore, gate: BarrierSpec, party: str, timeout: float) -> None:
-        super().__init__(talk, gate)
+    Use a double barrier as a context manager to synchronize both entry and exit. If the block raises an error, this
+    party leaves without waiting for the others.
+    """
+
+    def __init__(self, core: ClientCore, spec: BarrierSpec, party: str, timeout: float) -> None:
+        super().__init__(core, spec)
         self._party = party
         self._timeout_s = timeout
-        self._of = secrets.token_hex(4)
-        self._inside: dict[str, Participation] = {}
+        self._suffix = secrets.token_hex(4)  # makes default party names unique across processes
+        self._entered: dict[str, _Participation] = {}
 
-    async def wait(self, timeout: float | None = None) -> RoundInfo:  # noqa: ASYNC109  # of all parties together
-        """Until all parties are there. As `Barrier.wait`."""
-        told, attendance = await self._arrive(timeout)
-        attendance.go()
-        return told
+    async def wait(self, timeout: float | None = None) -> GenerationInfo:  # noqa: ASYNC109
+        """Arrive at the barrier and wait for all other parties.
 
-    async def leave(self, timeout: float | None = None) -> RoundInfo:  # noqa: ASYNC109
-        """Of a barrier with two doors: until all who entered together are ready to leave."""
-        return await arrivals.leave(self._talk.transport, self._gate, self._name(), self._patience(timeout))
+        Args:
+            timeout: Seconds to wait. Defaults to the barrier's timeout. The earliest timeout applies to all parties.
 
-    async def __aenter__(self) -> RoundInfo:
-        told, self._inside[self._name()] = await self._arrive(None)
-        return told
+        Returns:
+            The completed generation (one use of the barrier).
+
+        Raises:
+            ConflictError: The barrier timed out (`kind` is "timed_out") or lost a party (`kind` is "broken").
+            LeaseLostError: This party's session expired.
+        """
+        generation, participation = await self._arrive(timeout)
+        participation.detach()
+        return generation
+
+    async def leave(self, timeout: float | None = None) -> GenerationInfo:  # noqa: ASYNC109
+        """Wait until all parties are ready to leave a double barrier.
+
+        Args:
+            timeout: Seconds to wait. Defaults to the barrier's timeout. The earliest timeout applies to all parties.
+
+        Returns:
+            The completed generation (one use of the barrier).
+
+        Raises:
+            ConflictError: The barrier timed out (`kind` is "timed_out") or lost a party (`kind` is "broken").
+        """
+        return await self._poll(barriers_api.LEAVE, {"party": self._party_name()}, new_key(), timeout)
+
+    async def __aenter__(self) -> GenerationInfo:
+        generation, self._entered[self._party_name()] = await self._arrive(None)
+        return generation
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        """The others do not wait for one that has failed."""
-        party = self._name()
+        party = self._party_name()
         try:
             if error is None:
                 await self.leave()
             else:
-                await asyncio.shield(arrivals.go_without_waiting(self._talk.transport, self._gate, party))
+                await asyncio.shield(self._abandon(party))
         finally:
-            self._inside.pop(party).go()
+            self._entered.pop(party).detach()
 
-    async def _arrive(self, timeout: float | None) -> tuple[RoundInfo, Participation]:  # noqa: ASYNC109
-        return await arrivals.arrive(self._talk, self._gate, self._name(), self._patience(timeout))
+    def _party_name(self) -> str:
+        return self._party or f"{task_owner()} {self._suffix}"
 
-    def _name(self) -> str:
-        return self._party or f"{task_owner()} {self._of}"
+    async def _arrive(self, timeout_s: float | None) -> tuple[GenerationInfo, _Participation]:
+        party, ttl_s = self._party_name(), self._spec.ttl_s
+        session = await self._core.sessions.get(ttl_s)
+        participation = _Participation(session)
+        body = {"party": party, "session": session.id, **self._spec.options}
+        try:
+            return await self._poll(barriers_api.ARRIVE, body, participation.key, timeout_s), participation
+        except BaseException as error:
+            participation.detach()
+            if isinstance(error, NotFoundError) and error.kind == "no_session":
+                session.mark_ended()
+                raise LeaseLostError(f"the session of party {party!r} expired: no keepalive for {ttl_s:g} s") from None
+            if not isinstance(error, RequestRejectedError):
+                task = asyncio.create_task(self._abandon(party))
+                _background_tasks.add(task)
+                task.add_done_callback(_background_tasks.discard)
+            raise
 
-    def _patience(self, timeout: float | None) -> float:
-        return self._timeout_s if timeout is None else timeout
+    async def _poll(
+        self, endpoint: Endpoint[GenerationInfo], body: Mapping[str, Any], key: str, timeout_s: float | None
+    ) -> GenerationInfo:
+        """Repeat a request until the generation has ended."""
+        timeout_s = self._timeout_s if timeout_s is None else timeout_s
+        deadline = boottime_s() + timeout_s
+        while True:
+            wait_s = min(LONG_POLL_S, max(MIN_POLL_S, deadline - boottime_s()))
+            response = await self._post(endpoint, {**body, "timeout": timeout_s}, key, wait_s)
+            if response.status != HTTPStatus.ACCEPTED:
+                return endpoint.decode(response.body)
+
+    async def _abandon(self, party: str) -> None:
+        """Leave on a best-effort basis, so that the other parties do not count on this one."""
+        with contextlib.suppress(QuorateError):
+            await self._post(barriers_api.LEAVE, {"party": party}, new_key(), 0)
 
 
 class AsyncLatch(AsyncBarrierBase):
-    """Opens when it has been counted down, and stays open."""
+    """A countdown latch, created by `client.latch`. It opens when its count reaches zero, and stays open."""
 
-    async def count_down(self, party: str = "") -> RoundInfo:
-        """One less to wait for. A `party` counts once, however often it says so."""
-        return await arrivals.count_down(self._talk.transport, self._gate, party)
+    async def count_down(self, party: str = "") -> GenerationInfo:
+        """Decrement the count.
 
-    async def wait(self, timeout: float | None = None) -> bool:  # noqa: ASYNC109  # as `Latch.wait`
-        """Whether it has opened within `timeout` seconds; None: as long as it takes."""
-        return await arrivals.wait_for_latch(self._talk.transport, self._gate, timeout)
+        Args:
+            party: A name that is counted only once. If it is empty, every call counts.
+
+        Returns:
+            The state of the latch.
+        """
+        response = await self._post(
+            barriers_api.COUNT_DOWN, {**self._spec.options, "party": party or None}, new_key(), 0
+        )
+        return barriers_api.COUNT_DOWN.decode(response.body)
+
+    async def wait(self, timeout: float | None = None) -> bool:  # noqa: ASYNC109
+        """Wait for the latch to open.
+
+        Args:
+            timeout: Seconds to wait, or None to wait indefinitely.
+
+        Returns:
+            Whether the latch opened in time.
+
+        Raises:
+            ConflictError: The latch expired or was broken by an operator.
+        """
+        deadline = math.inf if timeout is None else boottime_s() + timeout
+        while True:
+            wait_s = max(0.0, min(LONG_POLL_S, deadline - boottime_s()))
+            response = await self._post(barriers_api.WAIT_LATCH, self._spec.options, new_key(), wait_s)
+            if response.status != HTTPStatus.ACCEPTED:
+                return True
+            if not wait_s:
+                return False

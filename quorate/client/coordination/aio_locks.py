@@ -1,53 +1,83 @@
-"""`AsyncClient.lock` and its like.
-
-Law: as in `locks`, with the asyncio task as the owner; what blocks there is awaited here.
-"""
+"""Locks, semaphores, rings, elections and memberships for `AsyncClient`. The owner is the calling asyncio task."""
 
 import asyncio
-from collections.abc import AsyncIterator, Callable
+from collections.abc import Callable
 from types import TracebackType
 from typing import Generic, TypeVar
 
+from quorate.api import locks as locks_api
+from quorate.api.locks import BreakRequest, HolderInfo, PrimitiveInfo
 from quorate.client.coordination.acquisition import Acquisition, acquire
 from quorate.client.coordination.grants import AsyncGrant, AsyncLeadership
-from quorate.client.coordination.holders import PartyInfo, PrimitiveInfo, break_open, leaders, look
+from quorate.client.coordination.holders import Holders, watch_holders
 from quorate.client.coordination.specs import LockSpec, task_owner
-from quorate.client.core import ClientCore
+from quorate.client.core import AsyncResource, ClientCore
+from quorate.client.transport.streams import AsyncStream
 from quorate.errors import LeaseLostError
 
 G = TypeVar("G", bound=AsyncGrant)
 
 
-class AsyncLock(Generic[G]):
-    """Nothing is asked before `acquire`, or before it is entered as a context manager. May be used by many tasks, and
-    again and again."""
+class AsyncLock(AsyncResource, Generic[G]):
+    """A lock, semaphore or token ring. It is reusable, and several asyncio tasks may share it.
+
+    As a context manager, it acquires on entry and releases on exit. The exit raises `LeaseLostError` if the grant was
+    lost in between, unless the block raised an error of its own.
+    """
 
     def __init__(
-        self, talk: ClientCore, wanted: LockSpec, wait: float | None, grant: Callable[[Acquisition], G]
+        self,
+        core: ClientCore,
+        spec: LockSpec,
+        wait: float | None,
+        make_grant: Callable[[Acquisition], G],
+        owner: str = "",
     ) -> None:
-        self._core = talk
-        self._spec = wanted
+        super().__init__(core)
+        self._spec = spec
         self._wait = wait
-        self._make_grant = grant
+        self._make_grant = make_grant
+        self._owner = owner
         self._entered: dict[str, list[G]] = {}
 
     async def acquire(self, wait: float | None = None) -> G:
-        """Until it is held. wait: in seconds, 0 for not at all; as it was made with if it is not said.
+        """Wait until the lock is held.
 
-        Raises Conflict if it was not free in time (`kind` is "held"), or would never be ("deadlock", with who waits for
-        whom); another QuorateError if no peer can say.
+        Args:
+            wait: Seconds to wait, or 0 to fail immediately. Defaults to the value that this object was created with.
+
+        Returns:
+            The grant, which carries the fencing token.
+
+        Raises:
+            ConflictError: The wait timed out (`kind` is "held") or would deadlock (`kind` is "deadlock").
         """
-        wait_s = self._wait if wait is None else wait
-        return self._make_grant(await acquire(self._core.sessions, self._spec, task_owner(), wait_s))
+        owner, wait_s = self._owner or task_owner(), self._wait if wait is None else wait
+        return self._make_grant(await acquire(self._core.sessions, self._spec, owner, wait_s))
 
     async def info(self) -> PrimitiveInfo:
-        """Who holds it now, and who waits. Of several names the first."""
-        return await look(self._core.transport, self._spec.kind, self._spec.names[0], self._spec.namespace)
+        """Return the current holders and waiters. For several locks, this describes the first in sorted order."""
+        spec = self._spec
+        return await self._transport.call(locks_api.GET[spec.kind], spec.names[0], query={"namespace": spec.namespace})
 
     async def force_release(self, reason: str = "", *, fence: int | None = None) -> list[int]:
-        """Take it from its holder, as an operator; it is remembered. The fences that are worth nothing any more."""
-        wanted = self._spec
-        return await break_open(self._core.transport, wanted.kind, wanted.names[0], wanted.namespace, fence, reason)
+        """Revoke the current grants. This requires the `operate` permission.
+
+        Args:
+            reason: Explanation to record for operators.
+            fence: Revoke only the grant with this fencing token.
+
+        Returns:
+            The fencing tokens of the revoked grants.
+
+        Raises:
+            ConflictError: There is no such grant.
+        """
+        spec, body = self._spec, BreakRequest(fence=fence, reason=reason)
+        revoked = await self._transport.call(
+            locks_api.BREAK[spec.kind], spec.names[0], body=body, query={"namespace": spec.namespace}
+        )
+        return revoked.fences
 
     async def __aenter__(self) -> G:
         grant = await self.acquire()
@@ -57,39 +87,79 @@ class AsyncLock(Generic[G]):
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        """Raises Lost if another may have had it before now, unless something else went wrong already."""
         owner = task_owner()
         grants = self._entered[owner]
         grant = grants.pop()
         if not grants:
             del self._entered[owner]
         try:
-            # Whoever is cancelled meanwhile lets go all the same.
+            # Complete the release even if this task is cancelled.
             await asyncio.shield(grant.release())
         except LeaseLostError:
             if error is None:
                 raise
 
     def __repr__(self) -> str:
-        return f"<{self._spec.kind} {', '.join(map(repr, self._spec.names))}>"
+        return f"<{self._spec}>"
 
 
 class AsyncElection(AsyncLock[AsyncLeadership]):
-    """One of many leads. `campaign` waits until it is this one."""
+    """A leader election, created by `client.election`. As a context manager, it campaigns and then resigns."""
 
     async def campaign(self, wait: float | None = None) -> AsyncLeadership:
-        """As `acquire`."""
+        """Wait until this candidate is the leader.
+
+        Args:
+            wait: Seconds to wait, or 0 to fail immediately. Defaults to the value that this object was created with.
+
+        Returns:
+            The leadership. Release it to resign.
+
+        Raises:
+            ConflictError: There is no such grant.
+        """
         return await self.acquire(wait)
 
-    async def leader(self) -> PartyInfo | None:
-        """Who leads now, and what it proclaims."""
-        return (await self.info()).leader
+    async def leader(self) -> HolderInfo | None:
+        """Return the current leader and its published value, or None if there is no leader."""
+        return next(iter((await self.info()).holders), None)
 
-    async def observe(self) -> AsyncIterator[PartyInfo | None]:
-        """The leader now, then each new one and whatever is proclaimed; None while there is none. Endless."""
-        stream = leaders(self._core.transport, self._spec.names[0], self._spec.namespace)
-        try:
-            async for leader in stream:
-                yield leader
-        finally:
-            await stream.aclose()
+    def observe(self) -> AsyncStream[HolderInfo | None]:
+        """Watch the election.
+
+        Returns:
+            An endless iterator that yields the current leader, and then each change of the leader or its value. None
+            means that there is no leader.
+        """
+        return AsyncStream(watch_holders(self._transport, self._spec, lambda holders: next(iter(holders), None)))
+
+
+class AsyncMembership(AsyncLock[AsyncLeadership]):
+    """A group of live processes, created by `client.membership`. As a context manager, it joins and then leaves."""
+
+    async def join(self, wait: float | None = None) -> AsyncLeadership:
+        """Join the group. The membership lasts until it is released or the client's session ends.
+
+        Args:
+            wait: Seconds to wait if the group is full. Defaults to 0.
+
+        Returns:
+            A grant. Release it to leave the group.
+
+        Raises:
+            ConflictError: The group is full.
+        """
+        return await self.acquire(wait)
+
+    async def members(self) -> Holders:
+        """Return the current members, in the order in which they joined."""
+        return tuple((await self.info()).holders)
+
+    def observe(self) -> AsyncStream[Holders]:
+        """Watch the group.
+
+        Returns:
+            An endless iterator that yields the current members, and then the members after each join, departure or
+            change of a published value.
+        """
+        return AsyncStream(watch_holders(self._transport, self._spec, lambda holders: holders))

@@ -1,113 +1,131 @@
-"""`client.barrier`, `client.latch`: for programs without an event loop.
-
-Law: a thread is a party, unless it is given a name.
-"""
+"""Barriers and countdown latches for `Client`. Each thread is a party, unless a party name is given."""
 
 import secrets
 import threading
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable
 from types import TracebackType
-from typing import Any, Literal
+from typing import Literal, TypeVar
 
-from quorate.client.coordination import arrivals
-from quorate.client.coordination.arrivals import BarrierSpec, GatheringInfo, Participation, RoundInfo
-from quorate.client.coordination.specs import thread_owner
+from quorate.api.barriers import BarrierInfo, GenerationInfo
+from quorate.client.coordination.aio_barriers import AsyncBarrier, AsyncBarrierBase, AsyncLatch
+from quorate.client.coordination.specs import BarrierSpec, thread_owner
 from quorate.client.core import ClientCore
+from quorate.client.runner import BlockingRunner, BlockingWrapper
 
-Talk = Callable[[Callable[[ClientCore], Coroutine[Any, Any, Any]]], Any]
+B = TypeVar("B", bound=AsyncBarrierBase)
 
 
-class BarrierBase:
-    """What barriers and latches have in common."""
+class BarrierBase(BlockingWrapper[B]):
+    """The operations shared by barriers and latches."""
 
-    def __init__(self, talk: Talk, gate: BarrierSpec) -> None:
-        self._talk = talk
-        self._gate = gate
+    def __init__(self, runner: BlockingRunner, spec: BarrierSpec, bind: Callable[[ClientCore], B]) -> None:
+        super().__init__(runner, bind)
+        self._spec = spec
 
-    def info(self) -> GatheringInfo:
-        """Who is there now."""
-        told: GatheringInfo = self._talk(lambda talk: arrivals.look(talk.transport, self._gate))
-        return told
+    def info(self) -> BarrierInfo:
+        """Return the current state and the parties that have arrived."""
+        return self._call(lambda barrier: barrier.info())
 
     def release(self, outcome: Literal["passed", "broken"] = "passed", reason: str = "") -> None:
-        """End the waiting, as an operator: those who are there pass without the others, or none does. Raises NotFound
-        if nobody waits."""
-        self._talk(lambda talk: arrivals.release(talk.transport, self._gate, outcome, reason))
+        """End the current wait without the missing parties. This requires the `operate` permission.
+
+        Args:
+            outcome: "passed" lets the waiting parties continue, and "broken" fails them.
+            reason: Explanation to record for operators.
+
+        Raises:
+            NotFoundError: No party is waiting.
+        """
+        self._call(lambda barrier: barrier.release(outcome, reason))
 
     def __repr__(self) -> str:
-        return f"<{self._gate.kind} {self._gate.name!r}>"
+        return f"<{self._spec.kind} {self._spec.name!r}>"
 
 
-class Barrier(BarrierBase):
-    """May be used by many threads, and again and again."""
+class Barrier(BarrierBase[AsyncBarrier]):
+    """A barrier, created by `client.barrier`. It is reusable, and several threads may share it.
 
-    def __init__(self, talk: Talk, gate: BarrierSpec, party: str, timeout: float) -> None:
-        super().__init__(talk, gate)
-        self._party = party
-        self._timeout_s = timeout
-        self._of = secrets.token_hex(4)
-        """Sets its threads apart from those of other programs."""
-        self._inside = threading.local()
+    Use a double barrier as a context manager to synchronize both entry and exit. If the block raises an error, this
+    party leaves without waiting for the others.
+    """
 
-    def wait(self, timeout: float | None = None) -> RoundInfo:
-        """Blocks until all parties are there; then all of them go on. timeout: seconds, as it was made with if it is
-        not said; the shortest of all parties counts.
+    def __init__(self, runner: BlockingRunner, spec: BarrierSpec, party: str, timeout: float) -> None:
+        suffix = secrets.token_hex(4)  # makes default party names unique across processes
+        super().__init__(
+            runner, spec, lambda core: AsyncBarrier(core, spec, party or f"{thread_owner()} {suffix}", timeout)
+        )
+        self._entered = threading.local()
 
-        Raises Conflict if none passes: `kind` is "timed_out", or "broken" because a party has died; Lost if this one
-        counted as dead itself; another QuorateError if no peer can say.
+    def wait(self, timeout: float | None = None) -> GenerationInfo:
+        """Arrive at the barrier and wait for all other parties.
+
+        Args:
+            timeout: Seconds to wait. Defaults to the barrier's timeout. The earliest timeout applies to all parties.
+
+        Returns:
+            The completed generation (one use of the barrier).
+
+        Raises:
+            ConflictError: The barrier timed out (`kind` is "timed_out") or lost a party (`kind` is "broken").
+            LeaseLostError: This party's session expired.
         """
-        told, attendance = self._arrive(timeout)
-        attendance.go()
-        return told
+        return self._call(lambda barrier: barrier.wait(timeout))
 
-    def leave(self, timeout: float | None = None) -> RoundInfo:
-        """Of a barrier with two doors: blocks until all who entered together are ready to leave. Raises as `wait`."""
-        party, patience_s = self._name(), self._patience(timeout)
-        left: RoundInfo = self._talk(lambda talk: arrivals.leave(talk.transport, self._gate, party, patience_s))
-        return left
+    def leave(self, timeout: float | None = None) -> GenerationInfo:
+        """Wait until all parties are ready to leave a double barrier.
 
-    def __enter__(self) -> RoundInfo:
-        """Enter together, and leave together at the end of the block."""
-        told, self._inside.attendance = self._arrive(None)
-        return told
+        Args:
+            timeout: Seconds to wait. Defaults to the barrier's timeout. The earliest timeout applies to all parties.
+
+        Returns:
+            The completed generation (one use of the barrier).
+
+        Raises:
+            ConflictError: The barrier timed out (`kind` is "timed_out") or lost a party (`kind` is "broken").
+        """
+        return self._call(lambda barrier: barrier.leave(timeout))
+
+    def __enter__(self) -> GenerationInfo:
+        async def enter(barrier: AsyncBarrier) -> tuple[GenerationInfo, AsyncBarrier]:
+            return await barrier.__aenter__(), barrier
+
+        generation, self._entered.barrier = self._call(enter)
+        return generation
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        """The others do not wait for one that has failed."""
-        try:
-            if error is None:
-                self.leave()
-            else:
-                party = self._name()
-                self._talk(lambda talk: arrivals.go_without_waiting(talk.transport, self._gate, party))
-        finally:
-            self._inside.attendance.go()
-
-    def _arrive(self, timeout: float | None) -> tuple[RoundInfo, Participation]:
-        party, patience_s = self._name(), self._patience(timeout)
-        found: tuple[RoundInfo, Participation] = self._talk(
-            lambda talk: arrivals.arrive(talk, self._gate, party, patience_s)
-        )
-        return found
-
-    def _name(self) -> str:
-        return self._party or f"{thread_owner()} {self._of}"
-
-    def _patience(self, timeout: float | None) -> float:
-        return self._timeout_s if timeout is None else timeout
+        barrier: AsyncBarrier = self._entered.barrier
+        self._runner.run(lambda _: barrier.__aexit__(kind, error, traceback))
 
 
-class Latch(BarrierBase):
-    """Opens when it has been counted down, and stays open."""
+class Latch(BarrierBase[AsyncLatch]):
+    """A countdown latch, created by `client.latch`. It opens when its count reaches zero, and stays open."""
 
-    def count_down(self, party: str = "") -> RoundInfo:
-        """One less to wait for. A `party` counts once, however often it says so."""
-        told: RoundInfo = self._talk(lambda talk: arrivals.count_down(talk.transport, self._gate, party))
-        return told
+    def __init__(self, runner: BlockingRunner, spec: BarrierSpec) -> None:
+        super().__init__(runner, spec, lambda core: AsyncLatch(core, spec))
+
+    def count_down(self, party: str = "") -> GenerationInfo:
+        """Decrement the count.
+
+        Args:
+            party: A name that is counted only once. If it is empty, every call counts.
+
+        Returns:
+            The state of the latch.
+        """
+        return self._call(lambda latch: latch.count_down(party))
 
     def wait(self, timeout: float | None = None) -> bool:
-        """Whether it has opened within `timeout` seconds; None: as long as it takes. Raises Conflict if it was given
-        up."""
-        opened: bool = self._talk(lambda talk: arrivals.wait_for_latch(talk.transport, self._gate, timeout))
-        return opened
+        """Wait for the latch to open.
+
+        Args:
+            timeout: Seconds to wait, or None to wait indefinitely.
+
+        Returns:
+            Whether the latch opened in time.
+
+        Raises:
+            ConflictError: The latch expired or was broken by an operator.
+        """
+        return self._call(lambda latch: latch.wait(timeout))

@@ -9,17 +9,15 @@ Invariants:
 
 import asyncio
 from itertools import islice
-from typing import Any, Protocol
+from typing import Protocol
 
-import msgspec
-
+from quorate.api import sessions as sessions_api
+from quorate.api.sessions import MAX_BATCH_SIZE, BatchAcquireRequest, BatchItemInfo, BatchItemRequest
 from quorate.client.protocol.failover import PEER_TIMEOUT_S
-from quorate.client.protocol.messages import ClientRequest, Effect
+from quorate.client.protocol.messages import ClientRequest, build_request
 from quorate.client.transport.http import LONG_POLL_S, HttpTransport
 from quorate.errors import ConnectError
 
-MAX_BATCH_SIZE = 1_000
-"""The server's limit on acquisitions per request."""
 POLL_TTL_FRACTION = 1 / 2
 """The long-poll duration and the additional per-peer timeout, each as a fraction of the TTL.
 
@@ -27,18 +25,6 @@ A waiter therefore leaves a dead peer by the time the session of a holder on the
 """
 STATUS_HELD = 200
 STATUS_WAITING = 202
-
-
-class AcquireResult(msgspec.Struct, frozen=True):
-    """What became of one request: it holds what it asked for, it waits, or `problem` says why it does not."""
-
-    key: str
-    status: int
-    fences: dict[str, int] = {}
-    problem: dict[str, Any] = {}
-
-
-_read = msgspec.json.Decoder(AcquireResult).decode
 
 
 class PendingAcquire(Protocol):
@@ -53,11 +39,11 @@ class PendingAcquire(Protocol):
         """Whether the caller has abandoned the acquisition."""
         ...
 
-    def build_request(self) -> dict[str, Any]:
+    def build_request(self) -> BatchItemRequest:
         """Build this acquisition's item of the next batch request."""
         ...
 
-    def on_result(self, result: AcquireResult) -> None: ...
+    def on_result(self, result: BatchItemInfo) -> None: ...
 
     def fail(self, error: Exception) -> None:
         """Handle the failure of the batch request."""
@@ -107,7 +93,7 @@ class AcquireBatcher:
         def on_lines(lines: list[bytes]) -> None:
             self._on_response(request)
             for line in lines:
-                _deliver(waiters, _read(line))
+                _deliver(waiters, sessions_api.ACQUIRE.decode(line))
 
         try:
             if waiters:
@@ -142,12 +128,13 @@ class AcquireBatcher:
     def _build_request(self, waiters: dict[str, PendingAcquire]) -> ClientRequest:
         peer_timeout_s = min(PEER_TIMEOUT_S, self._session.ttl_s * POLL_TTL_FRACTION)
         wait_s = min(LONG_POLL_S, peer_timeout_s, *[waiter.poll_interval_s for waiter in waiters.values()])
-        body = {"requests": [waiter.build_request() for waiter in waiters.values()], "wait": wait_s}
-        path, encoded = f"/v1/sessions/{self._session.id}/acquire", msgspec.json.encode(body)
-        return ClientRequest("POST", path, Effect.SAFE, body=encoded, wait_s=wait_s, peer_timeout_s=peer_timeout_s)
+        body = BatchAcquireRequest([waiter.build_request() for waiter in waiters.values()], wait_s)
+        return build_request(
+            sessions_api.ACQUIRE, self._session.id, body=body, wait_s=wait_s, peer_timeout_s=peer_timeout_s
+        )
 
 
-def _deliver(waiters: dict[str, PendingAcquire], result: AcquireResult) -> None:
+def _deliver(waiters: dict[str, PendingAcquire], result: BatchItemInfo) -> None:
     waiter = waiters.get(result.key)
     if waiter is not None:
         if result.status != STATUS_WAITING:

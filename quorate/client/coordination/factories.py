@@ -7,29 +7,31 @@ from abc import ABC, abstractmethod
 from collections.abc import Sequence
 from typing import Any, Generic, TypeVar
 
-from quorate.client.coordination.arrivals import TIMEOUT_S, BarrierSpec, BarrierStyle, OnDeath
-from quorate.client.coordination.limiter import LimiterSpec
+from quorate.api.barriers import MINUTE_S
 from quorate.client.coordination.specs import (
-    DEFAULT_NAMESPACE,  # fmt: skip
-    TTL_S,  # fmt: skip
-    LockSpec,  # fmt: skip
-    election_spec,  # fmt: skip
-    lock_spec,  # fmt: skip
-    membership_spec,  # fmt: skip
-    ring_spec,  # fmt: skip
-    semaphore_spec,  # fmt: skip
+    TTL_S,
+    BarrierSpec,
+    LimiterSpec,
+    LockSpec,
+    election_spec,
+    lock_spec,
+    membership_spec,
+    ring_spec,
+    semaphore_spec,
 )
+from quorate.client.protocol.filters import DEFAULT_NAMESPACE
+from quorate.scheduling.model.barrier import BarrierStyle, OnDeath
 
-H = TypeVar("H")
-E = TypeVar("E")
-B = TypeVar("B")
-L = TypeVar("L")
-M = TypeVar("M")
-R = TypeVar("R")
-V = TypeVar("V")
+LockT = TypeVar("LockT")
+ElectionT = TypeVar("ElectionT")
+BarrierT = TypeVar("BarrierT")
+LatchT = TypeVar("LatchT")
+MembershipT = TypeVar("MembershipT")
+LimiterT = TypeVar("LimiterT")
+VoteT = TypeVar("VoteT")
 
 
-class CoordinationFactories(ABC, Generic[H, E, B, L, M, R, V]):
+class CoordinationFactories(ABC, Generic[LockT, ElectionT, BarrierT, LatchT, MembershipT, LimiterT, VoteT]):
     """Factory methods for coordination primitives, generic in the blocking or async classes that they return."""
 
     def lock(
@@ -41,7 +43,7 @@ class CoordinationFactories(ABC, Generic[H, E, B, L, M, R, V]):
         priority: int = 0,
         delay: float = 0,
         namespace: str = DEFAULT_NAMESPACE,
-    ) -> H:
+    ) -> LockT:
         """Create a distributed lock, which is reentrant for the thread or asyncio task that holds it.
 
         Use it as a context manager: `with client.lock("report") as grant:`.
@@ -73,7 +75,7 @@ class CoordinationFactories(ABC, Generic[H, E, B, L, M, R, V]):
         wait: float | None = None,
         priority: int = 0,
         namespace: str = DEFAULT_NAMESPACE,
-    ) -> H:
+    ) -> LockT:
         """Create a distributed counting semaphore.
 
         Args:
@@ -102,7 +104,7 @@ class CoordinationFactories(ABC, Generic[H, E, B, L, M, R, V]):
         prefer: Sequence[str] = (),
         heartbeat: float | None = None,
         namespace: str = DEFAULT_NAMESPACE,
-    ) -> E:
+    ) -> ElectionT:
         """Create a candidacy in a leader election.
 
         `with client.election("primary", value="10.0.0.7:80") as leadership:` waits until this process is the leader.
@@ -133,7 +135,7 @@ class CoordinationFactories(ABC, Generic[H, E, B, L, M, R, V]):
         ttl: float = TTL_S,
         wait: float | None = None,
         namespace: str = DEFAULT_NAMESPACE,
-    ) -> H:
+    ) -> LockT:
         """Create a participant in a token ring: a lock that rotates among its waiters.
 
         The token passes from the highest priority to the lowest and then starts over.
@@ -157,12 +159,12 @@ class CoordinationFactories(ABC, Generic[H, E, B, L, M, R, V]):
         parties: int,
         *,
         party: str = "",
-        timeout: float = TIMEOUT_S,
+        timeout: float = MINUTE_S,
         style: BarrierStyle = "cyclic",
         on_death: OnDeath = "break",
         ttl: float = TTL_S,
         namespace: str = DEFAULT_NAMESPACE,
-    ) -> B:
+    ) -> BarrierT:
         """Create a barrier, which blocks its parties until all of them have arrived.
 
         Args:
@@ -184,7 +186,7 @@ class CoordinationFactories(ABC, Generic[H, E, B, L, M, R, V]):
         options = {"parties": parties, "style": style, "on_death": on_death}
         return self._make_barrier(BarrierSpec("barrier", name, namespace, ttl, options), party, timeout)
 
-    def latch(self, name: str, count: int, *, namespace: str = DEFAULT_NAMESPACE) -> L:
+    def latch(self, name: str, count: int, *, namespace: str = DEFAULT_NAMESPACE) -> LatchT:
         """Create a countdown latch.
 
         Args:
@@ -199,7 +201,7 @@ class CoordinationFactories(ABC, Generic[H, E, B, L, M, R, V]):
 
     def membership(
         self, name: str, value: Any = None, *, member: str = "", ttl: float = TTL_S, namespace: str = DEFAULT_NAMESPACE
-    ) -> M:
+    ) -> MembershipT:
         """Create a group membership, for service discovery or sharding.
 
         Inside `with client.membership("workers", value={"host": "a"}):`, this process is a member.
@@ -216,7 +218,9 @@ class CoordinationFactories(ABC, Generic[H, E, B, L, M, R, V]):
         """
         return self._make_membership(membership_spec(name, value, namespace, ttl), member)
 
-    def limiter(self, name: str, rate: int, *, per: float = 1, burst: int = 0, namespace: str = DEFAULT_NAMESPACE) -> R:
+    def limiter(
+        self, name: str, rate: int, *, per: float = 1, burst: int = 0, namespace: str = DEFAULT_NAMESPACE
+    ) -> LimiterT:
         """Create a cluster-wide rate limiter. All users must specify the same rate.
 
         Args:
@@ -231,7 +235,7 @@ class CoordinationFactories(ABC, Generic[H, E, B, L, M, R, V]):
         """
         return self._make_limiter(LimiterSpec(name, rate, per, burst or rate, namespace))
 
-    def vote(self, name: str, *, namespace: str = DEFAULT_NAMESPACE) -> V:
+    def vote(self, name: str, *, namespace: str = DEFAULT_NAMESPACE) -> VoteT:
         """Refer to a vote, in which named voters accept or reject a proposal.
 
         Args:
@@ -244,22 +248,22 @@ class CoordinationFactories(ABC, Generic[H, E, B, L, M, R, V]):
         return self._make_vote(name, namespace)
 
     @abstractmethod
-    def _make_lock(self, spec: LockSpec, wait: float | None) -> H: ...
+    def _make_lock(self, spec: LockSpec, wait: float | None) -> LockT: ...
 
     @abstractmethod
-    def _make_election(self, spec: LockSpec, wait: float | None) -> E: ...
+    def _make_election(self, spec: LockSpec, wait: float | None) -> ElectionT: ...
 
     @abstractmethod
-    def _make_barrier(self, spec: BarrierSpec, party: str, timeout: float) -> B: ...
+    def _make_barrier(self, spec: BarrierSpec, party: str, timeout: float) -> BarrierT: ...
 
     @abstractmethod
-    def _make_latch(self, spec: BarrierSpec) -> L: ...
+    def _make_latch(self, spec: BarrierSpec) -> LatchT: ...
 
     @abstractmethod
-    def _make_membership(self, spec: LockSpec, member: str) -> M: ...
+    def _make_membership(self, spec: LockSpec, member: str) -> MembershipT: ...
 
     @abstractmethod
-    def _make_limiter(self, rate: LimiterSpec) -> R: ...
+    def _make_limiter(self, rate: LimiterSpec) -> LimiterT: ...
 
     @abstractmethod
-    def _make_vote(self, name: str, namespace: str) -> V: ...
+    def _make_vote(self, name: str, namespace: str) -> VoteT: ...

@@ -1,117 +1,124 @@
-"""What a program has in hand while it holds something.
+"""Grants: the objects that represent a held lock, leadership or membership.
 
-Law: `lost` and `trusted_until` are answered by the program's own clock, without asking anybody: also right after it was
-frozen, or cut off.
+`lost` and `trusted_until` use only the local clock, so they are correct even during a partition or just after the
+process was frozen.
 """
 
-from collections.abc import Callable, Coroutine, Mapping
+from collections.abc import Mapping
 from typing import Any
 
 import msgspec
 
+from quorate.api import locks as locks_api
+from quorate.api.locks import ProclaimRequest
 from quorate.client.coordination.acquisition import Acquisition
-from quorate.client.coordination.specs import path_of
-from quorate.client.protocol.messages import ClientRequest, Effect
+from quorate.client.runner import BlockingRunner
 from quorate.errors import LeaseLostError
-
-Run = Callable[[Callable[[], Coroutine[Any, Any, Any]]], Any]
-"""Blocks until it is done, in the client's loop."""
 
 
 class GrantBase:
-    """What both clients tell of it."""
+    """The properties shared by blocking and async grants."""
 
-    def __init__(self, request: Acquisition) -> None:
-        self._acquisition = request
+    def __init__(self, acquisition: Acquisition) -> None:
+        self._acquisition = acquisition
 
     @property
     def fence(self) -> int:
-        """Greater than that of every earlier grant: hand it to the resource, which refuses whoever comes with a smaller
-        one. Of several names that of the first."""
+        """The fencing token, which is greater than that of every earlier grant.
+
+        Pass it to the protected resource (see `quorate.guards`). For several locks, this is the token of the first name
+        in sorted order.
+        """
         return next(iter(self._acquisition.fences.values()))
 
     @property
     def fences(self) -> Mapping[str, int]:
-        """By name."""
+        """The fencing token of each lock, by name."""
         return dict(self._acquisition.fences)
 
     @property
     def trusted_until(self) -> float:
-        """By CLOCK_BOOTTIME, in seconds: nobody else can have it before. Moves on with every renewal; 0 when it has
-        ended."""
-        return (
-            0.0
-            if self._acquisition.has_ended
-            else min(self._acquisition.session.trusted_until, self._acquisition.held_until)
-        )
+        """The lease deadline in CLOCK_BOOTTIME seconds. Each renewal extends it, and it is 0 after the grant ends."""
+        acquisition = self._acquisition
+        return 0.0 if acquisition.has_ended else min(acquisition.session.trusted_until, acquisition.held_until)
 
     @property
     def lost(self) -> bool:
-        """Whether another may have it by now. Stop what you do under it."""
+        """Whether another process may hold the lock by now. If so, stop using the protected resource."""
         return not self._acquisition.is_trusted
 
     @property
     def has_ended(self) -> bool:
-        """It was let go, or the cluster has said that it is gone for good."""
+        """Whether the grant was released, or the cluster has confirmed its loss."""
         return self._acquisition.has_ended
 
     def __repr__(self) -> str:
-        wanted = self._acquisition.spec
-        return f"<{wanted.kind} {', '.join(map(repr, wanted.names))}, fence {self.fence}>"
-
-
-class Grant(GrantBase):
-    """Held until it is released, or lost with the client's session."""
-
-    def __init__(self, request: Acquisition, run: Run) -> None:
-        super().__init__(request)
-        self._run = run
-
-    def release(self) -> None:
-        """Raises Lost if another may have had it before now. Released again, nothing happens."""
-        if not self._run(lambda: released(self._acquisition)):
-            raise lost(self)
-
-
-class Leadership(Grant):
-    """An election won."""
-
-    def proclaim(self, value: Any) -> None:
-        """Say something else with it, for everybody who looks. Raises Conflict if it is held no more."""
-        self._run(lambda: proclaim(self._acquisition, value))
+        return f"<{self._acquisition.spec}, fence {self.fence}>"
 
 
 class AsyncGrant(GrantBase):
-    """As `Grant`; what blocks there is awaited here."""
+    """A held lock. It lasts until it is released or the client's session ends."""
 
     async def release(self) -> None:
-        """Raises Lost if another may have had it before now. Released again, nothing happens."""
-        if not await released(self._acquisition):
-            raise lost(self)
+        """Release the grant. Further calls do nothing.
+
+        Raises:
+            LeaseLostError: The grant was lost earlier, so another process may have held the lock in the meantime.
+        """
+        if not self._acquisition.was_released and not await self._acquisition.release():
+            raise LeaseLostError(f"{self!r} was lost before it was released; another process may have acquired it")
 
 
 class AsyncLeadership(AsyncGrant):
-    """An election won."""
+    """A grant with a published value: the leadership of an election, or membership in a group."""
 
     async def proclaim(self, value: Any) -> None:
-        """Say something else with it, for everybody who looks. Raises Conflict if it is held no more."""
-        await proclaim(self._acquisition, value)
+        """Replace the value that observers see.
+
+        Args:
+            value: Any JSON value up to 4 KiB.
+
+        Raises:
+            ConflictError: The grant is no longer held.
+        """
+        session, spec = self._acquisition.session, self._acquisition.spec
+        body = ProclaimRequest(
+            session=session.id,
+            owner=self._acquisition.owner,
+            fence=self.fence,
+            value=msgspec.Raw(msgspec.json.encode(value)),
+        )
+        await session.transport.call(
+            locks_api.PROCLAIM[spec.kind], spec.names[0], body=body, query={"namespace": spec.namespace}
+        )
 
 
-async def released(request: Acquisition) -> bool:
-    """False: another may have had it before now."""
-    return request.was_released or await request.release()
+class Grant(GrantBase):
+    """A held lock. It lasts until it is released or the client's session ends."""
+
+    def __init__(self, acquisition: Acquisition, runner: BlockingRunner) -> None:
+        super().__init__(acquisition)
+        self._runner = runner
+
+    def release(self) -> None:
+        """Release the grant. Further calls do nothing.
+
+        Raises:
+            LeaseLostError: The grant was lost earlier, so another process may have held the lock in the meantime.
+        """
+        self._runner.run(lambda _: AsyncGrant(self._acquisition).release())
 
 
-def lost(grant: GrantBase) -> LeaseLostError:
-    return LeaseLostError(f"{grant!r} was lost before it was released: another may have had it meanwhile")
+class Leadership(Grant):
+    """A grant with a published value: the leadership of an election, or membership in a group."""
 
+    def proclaim(self, value: Any) -> None:
+        """Replace the value that observers see.
 
-async def proclaim(request: Acquisition, value: Any) -> None:
-    wanted = request.spec
-    body = {"session": request.session.id, "owner": request.owner, "fence": next(iter(request.fences.values()))}
-    path = path_of(wanted.kind, wanted.names[0], "proclaim")
-    encoded = msgspec.json.encode({**body, "value": value})
-    await request.session.transport.send(
-        ClientRequest("POST", path, Effect.SAFE, query={"namespace": wanted.namespace}, body=encoded)
-    )
+        Args:
+            value: Any JSON value up to 4 KiB.
+
+        Raises:
+            ConflictError: The grant is no longer held.
+        """
+        self._runner.run(lambda _: AsyncLeadership(self._acquisition).proclaim(value))

@@ -1,63 +1,31 @@
-"""`client.limiter`: no more than so much in a span, for all programs together."""
+"""Cluster-wide rate limiters. A reservation is replicated, so the wait for it survives failover."""
 
-from typing import NamedTuple
-from urllib.parse import quote
-
-import msgspec
-
-from quorate.client.coordination.locks import Talk
-from quorate.client.core import ClientCore
-from quorate.client.protocol.messages import ClientRequest, Effect
-from quorate.client.protocol.tasks import KeyGenerator
-from quorate.client.transport.http import HttpTransport
-
-LONGEST_S = 300.0
-_make_key = KeyGenerator()
+from quorate.api import limiters as limiters_api
+from quorate.api.limiters import RateLimitRequest
+from quorate.client.coordination.specs import LimiterSpec
+from quorate.client.core import AsyncResource, ClientCore
+from quorate.client.protocol.tasks import new_key
 
 
-class LimiterSpec(NamedTuple):
-    """So many in `per` seconds, `burst` of them at once."""
+class AsyncRateLimiter(AsyncResource):
+    """A rate limiter shared by all clients, created by `client.limiter`."""
 
-    name: str
-    rate: int
-    per: float
-    burst: int
-    namespace: str
+    def __init__(self, core: ClientCore, spec: LimiterSpec) -> None:
+        super().__init__(core)
+        self._spec = spec
 
+    async def acquire(self, count: int = 1, *, wait: float = 300.0) -> None:
+        """Wait for permits.
 
-async def take(calls: HttpTransport, rate: LimiterSpec, count: int, wait: float) -> None:
-    """Its turn is in the log: should the peer that holds the answer back die, another goes on waiting for it."""
-    body = {"rate": rate.rate, "per": rate.per, "burst": rate.burst, "count": count, "wait": wait}
-    await calls.send(
-        ClientRequest(
-            "POST",
-            f"/v1/limiters/{quote(rate.name, safe='')}/take",
-            Effect.SAFE,
-            query={"namespace": rate.namespace},
-            body=msgspec.json.encode(body),
-            headers={"Idempotency-Key": _make_key()},
-            wait_s=wait,
+        Args:
+            count: Number of permits to acquire.
+            wait: Longest acceptable wait, in seconds.
+
+        Raises:
+            ConflictError: The wait would exceed `wait`. This is raised immediately.
+        """
+        spec = self._spec
+        body = RateLimitRequest(spec.rate, spec.per, spec.burst, count, wait)
+        await self._transport.call(
+            limiters_api.ACQUIRE, spec.name, body=body, query={"namespace": spec.namespace}, key=new_key(), wait_s=wait
         )
-    )
-
-
-class RateLimiter:
-    def __init__(self, talk: Talk, rate: LimiterSpec) -> None:
-        self._talk = talk
-        self._rate = rate
-
-    def acquire(self, count: int = 1, *, wait: float = LONGEST_S) -> None:
-        """Blocks until it may be done. Raises Conflict at once if that would take more than `wait` seconds."""
-        self._talk(lambda talk: take(talk.transport, self._rate, count, wait))
-
-
-class AsyncRateLimiter:
-    """As `Limiter`; what blocks there is awaited here."""
-
-    def __init__(self, talk: ClientCore, rate: LimiterSpec) -> None:
-        self._talk = talk
-        self._rate = rate
-
-    async def acquire(self, count: int = 1, *, wait: float = LONGEST_S) -> None:
-        """Until it may be done. Raises Conflict at once if that would take more than `wait` seconds."""
-        await take(self._talk.transport, self._rate, count, wait)

@@ -1,65 +1,78 @@
-"""`client.lock`, `client.semaphore`, `client.election`: for programs without an event loop.
-
-Law: the owner is the thread. Who holds a lock gets it again at once, and a circle of threads that wait for each other,
-in whichever programs, is refused when it would close.
-"""
+"""Locks, semaphores, rings, elections and memberships for `Client`. The owner is the calling thread."""
 
 import threading
-from collections.abc import Callable, Coroutine, Iterator
+from collections.abc import Callable, Iterator
 from types import TracebackType
-from typing import Any, Generic, TypeVar
+from typing import Generic, TypeVar
 
+from quorate.api.locks import HolderInfo, PrimitiveInfo
 from quorate.client.coordination.acquisition import Acquisition, acquire
-from quorate.client.coordination.grants import Grant, Leadership
-from quorate.client.coordination.holders import PartyInfo, PrimitiveInfo, break_open, leaders, look
+from quorate.client.coordination.aio_locks import AsyncElection, AsyncLock, AsyncMembership
+from quorate.client.coordination.grants import AsyncGrant, AsyncLeadership, Grant, Leadership
+from quorate.client.coordination.holders import Holders
 from quorate.client.coordination.specs import LockSpec, thread_owner
-from quorate.client.core import ClientCore
+from quorate.client.runner import BlockingRunner, BlockingWrapper
 from quorate.errors import LeaseLostError
 
-T = TypeVar("T")
 G = TypeVar("G", bound=Grant)
-Talk = Callable[[Callable[[ClientCore], Coroutine[Any, Any, Any]]], Any]
 
 
-class Lock(Generic[G]):
-    """Nothing is asked before `acquire`, or before it is entered as a context manager. May be used by many threads, and
-    again and again."""
+class Lock(BlockingWrapper[AsyncLock[AsyncGrant]], Generic[G]):
+    """A lock, semaphore or token ring. It is reusable, and several threads may share it.
+
+    As a context manager, it acquires on entry and releases on exit. The exit raises `LeaseLostError` if the grant was
+    lost in between, unless the block raised an error of its own.
+    """
 
     def __init__(
-        self, talk: Talk, wanted: LockSpec, wait: float | None, grant: Callable[[Acquisition, Any], G]
+        self,
+        runner: BlockingRunner,
+        spec: LockSpec,
+        wait: float | None,
+        make_grant: Callable[[Acquisition, BlockingRunner], G],
+        owner: str = "",
     ) -> None:
-        self._run = talk
-        self._spec = wanted
+        super().__init__(runner, lambda core: AsyncLock(core, spec, wait, AsyncGrant))
+        self._spec = spec
         self._wait = wait
-        self._make_grant = grant
+        self._make_grant = make_grant
+        self._owner = owner
         self._entered = threading.local()
 
     def acquire(self, wait: float | None = None) -> G:
-        """Blocks until it is held. wait: in seconds, 0 for not at all; as it was made with if it is not said.
+        """Wait until the lock is held.
 
-        Raises Conflict if it was not free in time (`kind` is "held"), or would never be ("deadlock", with who waits for
-        whom); another QuorateError if no peer can say.
+        Args:
+            wait: Seconds to wait, or 0 to fail immediately. Defaults to the value that this object was created with.
+
+        Returns:
+            The grant, which carries the fencing token.
+
+        Raises:
+            ConflictError: The wait timed out (`kind` is "held") or would deadlock (`kind` is "deadlock").
         """
-        wait_s = self._wait if wait is None else wait
-        owner = thread_owner()
-        request: Acquisition = self._run(lambda talk: acquire(talk.sessions, self._spec, owner, wait_s))
-        return self._make_grant(request, lambda work: self._run(lambda _: work()))
+        owner, wait_s = self._owner or thread_owner(), self._wait if wait is None else wait
+        acquisition = self._runner.run(lambda core: acquire(core.sessions, self._spec, owner, wait_s))
+        return self._make_grant(acquisition, self._runner)
 
     def info(self) -> PrimitiveInfo:
-        """Who holds it now, and who waits. Of several names the first."""
-        wanted = self._spec
-        told: PrimitiveInfo = self._run(
-            lambda talk: look(talk.transport, wanted.kind, wanted.names[0], wanted.namespace)
-        )
-        return told
+        """Return the current holders and waiters. For several locks, this describes the first in sorted order."""
+        return self._call(lambda lock: lock.info())
 
     def force_release(self, reason: str = "", *, fence: int | None = None) -> list[int]:
-        """Take it from its holder, as an operator; it is remembered. The fences that are worth nothing any more."""
-        wanted = self._spec
-        told: list[int] = self._run(
-            lambda talk: break_open(talk.transport, wanted.kind, wanted.names[0], wanted.namespace, fence, reason)
-        )
-        return told
+        """Revoke the current grants. This requires the `operate` permission.
+
+        Args:
+            reason: Explanation to record for operators.
+            fence: Revoke only the grant with this fencing token.
+
+        Returns:
+            The fencing tokens of the revoked grants.
+
+        Raises:
+            ConflictError: There is no such grant.
+        """
+        return self._call(lambda lock: lock.force_release(reason, fence=fence))
 
     def __enter__(self) -> G:
         grant = self.acquire()
@@ -71,7 +84,6 @@ class Lock(Generic[G]):
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        """Raises Lost if another may have had it before now, unless something else went wrong already."""
         try:
             self._entered.grants.pop().release()
         except LeaseLostError:
@@ -79,31 +91,66 @@ class Lock(Generic[G]):
                 raise
 
     def __repr__(self) -> str:
-        return f"<{self._spec.kind} {', '.join(map(repr, self._spec.names))}>"
+        return f"<{self._spec}>"
 
 
 class Election(Lock[Leadership]):
-    """One of many leads. `campaign` waits until it is this one."""
+    """A leader election, created by `client.election`. As a context manager, it campaigns and then resigns."""
 
     def campaign(self, wait: float | None = None) -> Leadership:
-        """As `acquire`."""
+        """Wait until this candidate is the leader.
+
+        Args:
+            wait: Seconds to wait, or 0 to fail immediately. Defaults to the value that this object was created with.
+
+        Returns:
+            The leadership. Release it to resign.
+
+        Raises:
+            ConflictError: There is no such grant.
+        """
         return self.acquire(wait)
 
-    def leader(self) -> PartyInfo | None:
-        """Who leads now, and what it proclaims."""
-        return self.info().leader
+    def leader(self) -> HolderInfo | None:
+        """Return the current leader and its published value, or None if there is no leader."""
+        return next(iter(self.info().holders), None)
 
-    def observe(self) -> Iterator[PartyInfo | None]:
-        """The leader now, then each new one and whatever is proclaimed; None while there is none. Endless."""
-        wanted = self._spec
-        opened: list[Any] = []
+    def observe(self) -> Iterator[HolderInfo | None]:
+        """Watch the election.
 
-        async def begin(talk: ClientCore) -> None:
-            opened.append(leaders(talk.transport, wanted.names[0], wanted.namespace))
+        Returns:
+            An endless iterator that yields the current leader, and then each change of the leader or its value. None
+            means that there is no leader.
+        """
+        return self._runner.iterate(lambda core: AsyncElection(core, self._spec, 0, AsyncLeadership).observe())
 
-        self._run(begin)
-        try:
-            while True:
-                yield self._run(lambda _: anext(opened[0]))
-        finally:
-            self._run(lambda _: opened[0].aclose())
+
+class Membership(Lock[Leadership]):
+    """A group of live processes, created by `client.membership`. As a context manager, it joins and then leaves."""
+
+    def join(self, wait: float | None = None) -> Leadership:
+        """Join the group. The membership lasts until it is released or the client's session ends.
+
+        Args:
+            wait: Seconds to wait if the group is full. Defaults to 0.
+
+        Returns:
+            A grant. Release it to leave the group.
+
+        Raises:
+            ConflictError: The group is full.
+        """
+        return self.acquire(wait)
+
+    def members(self) -> Holders:
+        """Return the current members, in the order in which they joined."""
+        return tuple(self.info().holders)
+
+    def observe(self) -> Iterator[Holders]:
+        """Watch the group.
+
+        Returns:
+            An endless iterator that yields the current members, and then the members after each join, departure or
+            change of a published value.
+        """
+        return self._runner.iterate(lambda core: AsyncMembership(core, self._spec, 0, AsyncLeadership).observe())

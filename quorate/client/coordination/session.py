@@ -16,17 +16,21 @@ import socket
 import sys
 import time
 from collections import Counter
-from collections.abc import Callable, Coroutine, Iterable, Mapping
+from collections.abc import Callable, Coroutine, Iterable
 from pathlib import Path
-from typing import Any, Protocol
+from typing import Any, Protocol, Unpack, cast
 
-import msgspec
-
+from quorate.api import locks as locks_api
+from quorate.api import sessions as sessions_api
+from quorate.api.endpoint import Endpoint
+from quorate.api.locks import ReleaseRequest
+from quorate.api.sessions import SessionInfo, SessionRequest
 from quorate.client.coordination.batcher import AcquireBatcher
-from quorate.client.coordination.specs import VERBS, Slot, path_of
-from quorate.client.protocol.messages import ClientRequest, Effect
+from quorate.client.coordination.specs import LockSpec, Slot
+from quorate.client.protocol.messages import RequestOptions
 from quorate.client.transport.http import HttpTransport
 from quorate.errors import NotFoundError, QuorateError
+from quorate.scheduling.model.limits import PrimitiveKind
 from quorate.scheduling.policy.lease import safe_lease_s
 
 RENEWAL_TTL_FRACTION = 1 / 5
@@ -45,15 +49,6 @@ def boottime_s() -> float:
     return time.clock_gettime(_BOOT_CLOCK)
 
 
-class PlaceInfo(msgspec.Struct, frozen=True):
-    kind: str
-    namespace: str
-    name: str
-    owner: str = ""
-    fence: int | None = None
-    keys: tuple[str, ...] = ()
-
-
 class SessionResource(Protocol):
     """A pending request or a grant that belongs to a session."""
 
@@ -67,15 +62,6 @@ class SessionResource(Protocol):
 
     def end(self) -> None:
         """Handle the loss of the resource, because its session ended or it was forcibly released."""
-
-
-class _Session(msgspec.Struct, frozen=True):
-    id: str
-    places: int = 0
-    holds: list[PlaceInfo] = []
-
-
-_read = msgspec.json.Decoder(_Session).decode
 
 
 class KeepaliveSession:
@@ -149,9 +135,9 @@ class KeepaliveSession:
         task.add_done_callback(self._background_tasks.discard)
 
     async def _open(self) -> None:
-        body = {"ttl": self.ttl_s, "label": process_label(Path(sys.argv[0]).name)}
+        body = SessionRequest(self.ttl_s, process_label(Path(sys.argv[0]).name))
         try:
-            await self._send_keepalive(self._call("/v1/sessions", body, {"Idempotency-Key": self._key}))
+            await self._send_keepalive(sessions_api.OPEN, body=body, key=self._key)
         except NotFoundError as error:
             if error.kind == "no_session":  # an earlier, unanswered attempt opened it, and it has ended
                 self.mark_ended()
@@ -188,7 +174,7 @@ class KeepaliveSession:
             # If this request fails, the session expires after its TTL.
             with contextlib.suppress(QuorateError, TimeoutError):
                 async with asyncio.timeout(CLOSE_TIMEOUT_S):
-                    await self.transport.send(ClientRequest("DELETE", f"/v1/sessions/{self.id}", Effect.SAFE))
+                    await self.transport.call(sessions_api.CLOSE, self.id)
 
     async def _keep_alive(self) -> None:
         while not self.has_ended:
@@ -203,52 +189,47 @@ class KeepaliveSession:
 
     async def _renew(self) -> None:
         try:
-            count = await self._send_keepalive(self._call(f"/v1/sessions/{self.id}/renew", {}))
+            count = await self._send_keepalive(sessions_api.RENEW)
         except NotFoundError:
             self.mark_ended()
             raise
         if not len(self._held) <= count <= len(self._requested):
             await self._reconcile()
 
-    async def _send_keepalive(self, request: ClientRequest) -> int:
+    async def _send_keepalive(self, endpoint: Endpoint[SessionInfo], **options: Unpack[RequestOptions]) -> int:
         """Extend the lease, and return the number of locks that the session holds or awaits."""
+        # A short per-peer timeout leaves time to try three peers before the lease expires.
+        min_s, max_s = PEER_TIMEOUT_RANGE_S
+        options["peer_timeout_s"] = max(min_s, min(max_s, self.ttl_s * RENEWAL_TTL_FRACTION))
         sent_at = boottime_s()
-        info = _read((await self.transport.send(request)).body)
+        info = await self.transport.call(endpoint, self.id, **options)
         self.id = info.id
         self.trusted_until = max(self.trusted_until, sent_at + safe_lease_s(self.ttl_s))
-        return info.places
-
-    def _call(self, path: str, body: Any, headers: Mapping[str, str] | None = None) -> ClientRequest:
-        """Build a request whose per-peer timeout leaves time to try three peers before the lease expires."""
-        min_s, max_s = PEER_TIMEOUT_RANGE_S
-        peer_timeout_s = max(min_s, min(max_s, self.ttl_s * RENEWAL_TTL_FRACTION))
-        encoded = msgspec.json.encode(body)
-        return ClientRequest(
-            "POST", path, Effect.SAFE, body=encoded, headers=headers or {}, peer_timeout_s=peer_timeout_s
-        )
+        return info.acquisition_count
 
     async def _reconcile(self) -> None:
         """End local grants that the cluster no longer lists, and withdraw listed ones that are unknown locally."""
         before = dict(self._resources)
         held = [resource for resource in before.values() if resource.is_held]
-        info = _read((await self.transport.send(ClientRequest("GET", f"/v1/sessions/{self.id}", Effect.READ))).body)
-        known = {key for entry in info.holds for key in entry.keys}
-        if info.places == len(info.holds):
+        info = await self.transport.call(sessions_api.GET, self.id)
+        known = {key for entry in info.acquisitions for key in entry.keys}
+        if info.acquisition_count == len(info.acquisitions):
             for resource in held:
                 if resource.key not in known and resource.key in self._resources:
                     self.detach(resource)
                     resource.end()
-        for entry in info.holds:
+        for entry in info.acquisitions:
             for key in entry.keys:
                 if key not in before and key not in self._resources:
-                    await withdraw(self, entry, key)
+                    spec = LockSpec(cast(PrimitiveKind, entry.kind), (entry.name,), entry.namespace, self.ttl_s)
+                    await withdraw(self, spec, entry.owner, key)
 
 
-async def withdraw(session: KeepaliveSession, entry: PlaceInfo, key: str, also: tuple[str, ...] = ()) -> None:
+async def withdraw(session: KeepaliveSession, spec: LockSpec, owner: str, key: str) -> None:
     """Release whatever the request with this key has acquired, or remove it from the wait queue."""
-    body = {"session": session.id, "owner": entry.owner, "key": key, "also": also}
-    path, query = path_of(entry.kind, entry.name, VERBS[entry.kind][1]), {"namespace": entry.namespace}
-    await session.transport.send(ClientRequest("POST", path, Effect.SAFE, query=query, body=msgspec.json.encode(body)))
+    name, *also = spec.names
+    body = ReleaseRequest(session=session.id, owner=owner, key=key, also=also)
+    await session.transport.call(locks_api.RELEASE[spec.kind], name, body=body, query={"namespace": spec.namespace})
 
 
 def process_label(program: str) -> str:

@@ -1,4 +1,4 @@
-"""Descriptions of the lock-like primitives, and the owner names under which they are acquired.
+"""Descriptions of the coordination primitives, and the owner names under which they are acquired.
 
 The owner is the calling thread or asyncio task. The cluster uses it for reentrancy and deadlock detection.
 """
@@ -7,23 +7,17 @@ import asyncio
 import itertools
 import threading
 from collections.abc import Mapping, Sequence
-from typing import Any, Literal, NamedTuple
-from urllib.parse import quote
+from typing import Any, NamedTuple
 from weakref import WeakKeyDictionary
+
+from quorate.scheduling.model.barrier import BarrierKind
+from quorate.scheduling.model.limits import PrimitiveKind
 
 Slot = tuple[str, ...]
 """Identifies one holder or waiter entry in the cluster. Reentrant acquisitions share a slot."""
-LockKind = Literal["lock", "semaphore", "election", "membership", "ring"]
-DEFAULT_NAMESPACE = "default"
+
+
 TTL_S = 10.0
-VERBS: Mapping[str, tuple[str, str]] = {
-    "lock": ("acquire", "release"),
-    "semaphore": ("acquire", "release"),
-    "election": ("campaign", "resign"),
-    "membership": ("join", "leave"),
-    "ring": ("take", "pass"),
-}
-"""To get it, and to let it go."""
 
 
 class LockSpec(NamedTuple):
@@ -35,12 +29,15 @@ class LockSpec(NamedTuple):
         renew_interval_s: Session renewal interval, or None to derive it from the TTL.
     """
 
-    kind: LockKind
+    kind: PrimitiveKind
     names: tuple[str, ...]
     namespace: str
     ttl_s: float
     options: Mapping[str, Any] = {}
     renew_interval_s: float | None = None
+
+    def __str__(self) -> str:
+        return f"{self.kind} {', '.join(map(repr, self.names))}"
 
     def slots(self, owner: str, key: str) -> list[Slot]:
         """Return the slots that an acquisition occupies. Semaphores are not reentrant, so each request has its own."""
@@ -48,15 +45,31 @@ class LockSpec(NamedTuple):
         return [(self.kind, self.namespace, name, owner, discriminator) for name in self.names]
 
 
+class BarrierSpec(NamedTuple):
+    """The parameters of a barrier or latch. `options` holds the request fields specific to `kind`."""
+
+    kind: BarrierKind
+    name: str
+    namespace: str
+    ttl_s: float = TTL_S
+    options: Mapping[str, Any] = {}
+
+
+class LimiterSpec(NamedTuple):
+    """A limit of `rate` permits every `per` seconds, of which `burst` are available at once."""
+
+    name: str
+    rate: int
+    per: float
+    burst: int
+    namespace: str
+
+
 def _sort_names(names: Sequence[str]) -> tuple[str, ...]:
     """Sort lock names, because a global acquisition order prevents deadlocks."""
     if not names or not all(names):
         raise ValueError("name: got {names!r}, expected one or more non-empty names")
     return tuple(sorted(set(names)))
-
-
-def path_of(kind: str, name: str, *verb: str) -> str:
-    return "/".join((f"/v1/{kind}s", quote(name, safe=""), *verb))
 
 
 _threads = threading.local()

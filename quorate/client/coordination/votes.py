@@ -1,99 +1,117 @@
-"""`client.vote`, for both clients.
+"""Application-level votes. A vote belongs to no session, and every operation on it is idempotent."""
 
-Law: nothing here depends on who asks: a vote belongs to the cluster, and every call may be repeated.
-"""
-
-from collections.abc import Callable, Coroutine, Sequence
+import math
+from collections.abc import Mapping, Sequence
 from typing import Any
 
-from quorate.client.coordination import ballots
-from quorate.client.coordination.arrivals import TIMEOUT_S
-from quorate.client.coordination.ballots import A_DAY_S, Choice, Proposal, Rule, VoteInfo, Voters
-from quorate.client.core import ClientCore
+import msgspec
 
-Talk = Callable[[Callable[[ClientCore], Coroutine[Any, Any, VoteInfo]]], VoteInfo]
-
-
-class VoteHandle:
-    """One question, by its name."""
-
-    def __init__(self, talk: Talk, name: str, namespace: str) -> None:
-        self._talk = talk
-        self._at = name, namespace
-
-    def propose(
-        self,
-        value: Any,
-        voters: Voters,
-        *,
-        rule: Rule = "majority",
-        quorum: int | None = None,
-        veto: Sequence[str] = (),
-        timeout: float = TIMEOUT_S,
-        retention: float = A_DAY_S,
-    ) -> VoteInfo:
-        """Put `value` to the vote. voters: names, or names with weights, which count by the rule "weighted". quorum:
-        how many, or how much weight, has to vote; None: more than half, where all have to agree ("unanimous") all.
-        veto: voters whose no is enough. timeout: seconds, after which it is decided by what was cast. keep: seconds for
-        which the result is told.
-
-        Proposed again alike, it is the same vote. Raises Conflict if another vote has the name.
-        """
-        body = Proposal(value, voters, rule, quorum, veto, timeout, retention).body()
-        return self._talk(lambda talk: ballots.tell(talk.transport, *self._at, "propose", body))
-
-    def cast(self, voter: str, choice: Choice) -> VoteInfo:
-        """Raises Conflict if it is decided already, or this voter has voted otherwise."""
-        body = {"voter": voter, "choice": choice}
-        return self._talk(lambda talk: ballots.tell(talk.transport, *self._at, "cast", body))
-
-    def result(self, timeout: float | None = None) -> VoteInfo:
-        """Blocks until it is decided. Raises TimeoutError, or NotFound if it is forgotten."""
-        return self._talk(lambda talk: ballots.result(talk.transport, *self._at, timeout))
-
-    def info(self) -> VoteInfo:
-        """As it stands."""
-        return self._talk(lambda talk: ballots.look(talk.transport, *self._at))
-
-    def close(self) -> VoteInfo:
-        """Decide now by what was cast, as an operator."""
-        return self._talk(lambda talk: ballots.tell(talk.transport, *self._at, "close", {}))
+from quorate.api import votes as votes_api
+from quorate.api.barriers import DAY_S, MINUTE_S
+from quorate.api.votes import BallotRequest, ProposalRequest, VoteInfo
+from quorate.client.coordination.session import boottime_s
+from quorate.client.core import AsyncResource, ClientCore
+from quorate.client.protocol.messages import format_seconds
+from quorate.client.transport.http import LONG_POLL_S
+from quorate.scheduling.policy.votes import Choice, VoteRule
 
 
-class AsyncVoteHandle:
-    """As `Vote`; what blocks there is awaited here."""
+class AsyncVoteHandle(AsyncResource):
+    """A reference to a named vote, created by `client.vote`."""
 
-    def __init__(self, talk: ClientCore, name: str, namespace: str) -> None:
-        self._calls = talk.transport
-        self._at = name, namespace
+    def __init__(self, core: ClientCore, name: str, namespace: str) -> None:
+        super().__init__(core)
+        self._name = name
+        self._query = {"namespace": namespace}
 
     async def propose(
         self,
         value: Any,
-        voters: Voters,
+        voters: Sequence[str] | Mapping[str, int],
         *,
-        rule: Rule = "majority",
+        rule: VoteRule = "majority",
         quorum: int | None = None,
         veto: Sequence[str] = (),
-        timeout: float = TIMEOUT_S,  # noqa: ASYNC109  # of the vote, not of the call
-        retention: float = A_DAY_S,
+        timeout: float = MINUTE_S,  # noqa: ASYNC109
+        retention: float = DAY_S,
     ) -> VoteInfo:
-        """As `Vote.propose`."""
-        body = Proposal(value, voters, rule, quorum, veto, timeout, retention).body()
-        return await ballots.tell(self._calls, *self._at, "propose", body)
+        """Start the vote. Repeating an identical proposal returns the existing vote.
+
+        Args:
+            value: JSON value to vote on, up to 4 KiB.
+            voters: Voter names, or a mapping from names to weights.
+            rule: "majority" ignores weights, "weighted" uses them, and "unanimous" fails on any "no".
+            quorum: Number or weight of ballots required. Defaults to more than half, or to all for "unanimous".
+            veto: Voters whose "no" rejects the proposal.
+            timeout: Seconds after which the vote is decided from the ballots cast.
+            retention: Seconds for which the result stays available.
+
+        Returns:
+            The state of the vote.
+
+        Raises:
+            ConflictError: A different vote already has this name.
+        """
+        body = ProposalRequest(
+            value=msgspec.Raw(msgspec.json.encode(value)),
+            voters=dict(voters) if isinstance(voters, Mapping) else dict.fromkeys(voters, 1),
+            rule=rule,
+            quorum=quorum,
+            veto=list(veto),
+            timeout=timeout,
+            retention=retention,
+        )
+        return await self._transport.call(votes_api.PROPOSE, self._name, body=body, query=self._query)
 
     async def cast(self, voter: str, choice: Choice) -> VoteInfo:
-        """Raises Conflict if it is decided already, or this voter has voted otherwise."""
-        return await ballots.tell(self._calls, *self._at, "cast", {"voter": voter, "choice": choice})
+        """Cast a ballot.
 
-    async def result(self, timeout: float | None = None) -> VoteInfo:  # noqa: ASYNC109  # as in concurrent.futures
-        """Once it is decided. Raises TimeoutError, or NotFound if it is forgotten."""
-        return await ballots.result(self._calls, *self._at, timeout)
+        Args:
+            voter: Name of a voter in the proposal.
+            choice: "yes", "no" or "abstain".
+
+        Returns:
+            The state of the vote.
+
+        Raises:
+            ConflictError: The vote is already decided, or this voter has cast a different ballot.
+        """
+        body = BallotRequest(voter=voter, choice=choice)
+        return await self._transport.call(votes_api.CAST, self._name, body=body, query=self._query)
+
+    async def result(self, timeout: float | None = None) -> VoteInfo:  # noqa: ASYNC109
+        """Wait until the vote is decided.
+
+        Args:
+            timeout: Seconds to wait, or None to wait indefinitely.
+
+        Returns:
+            The decided vote.
+
+        Raises:
+            TimeoutError: The vote is still open.
+            NotFoundError: The vote does not exist, or its retention has ended.
+        """
+        deadline = math.inf if timeout is None else boottime_s() + timeout
+        while True:
+            wait_s = max(0.0, min(LONG_POLL_S, deadline - boottime_s()))
+            query = {**self._query, "wait": format_seconds(wait_s)}
+            vote = await self._transport.call(votes_api.GET, self._name, query=query, wait_s=wait_s)
+            if vote.state != "open":
+                return vote
+            if not wait_s:
+                raise TimeoutError(
+                    f"vote {self._name!r} is still open: {len(vote.ballots)} of {len(vote.voters)} voters have voted"
+                )
 
     async def info(self) -> VoteInfo:
-        """As it stands."""
-        return await ballots.look(self._calls, *self._at)
+        """Return the current state of the vote."""
+        return await self._transport.call(votes_api.GET, self._name, query=self._query)
 
     async def close(self) -> VoteInfo:
-        """Decide now by what was cast, as an operator."""
-        return await ballots.tell(self._calls, *self._at, "close", {})
+        """Decide the vote now from the ballots cast. This requires the `operate` permission.
+
+        Returns:
+            The decided vote.
+        """
+        return await self._transport.call(votes_api.CLOSE, self._name, query=self._query)

@@ -1,31 +1,37 @@
-"""One action on many tasks: what is asked, and what is told of each.
+"""Build bulk requests and count their results."""
 
-Law: read tolerantly, count by lines: a stream that breaks off has told what it has told.
-"""
-
+from collections import Counter
 from collections.abc import Mapping
 from datetime import datetime
-from typing import Any, Literal, TypedDict
+from typing import Any
 
 import msgspec
 
-from quorate.scheduling.model.task import State
+from quorate.api import bulk as bulk_api
+from quorate.api.bulk import BulkAction, BulkResultInfo, BulkSummaryInfo, BulkTrailerInfo
+from quorate.client.protocol.filters import EventFilters
 
-BulkAction = Literal["cancel", "retry", "priority", "forget"]
-LIMIT = 100_000
-PROBLEMS_KEPT = 100
+DEFAULT_LIMIT = 100_000
+MAX_PROBLEMS = 100
+_REQUEST_FIELDS = ("all", "limit", "cursor")
 
 
-class BulkFilters(TypedDict, total=False):
-    """Which tasks, and how many at most. An empty filter needs `all=True`."""
+class BulkFilters(EventFilters, total=False):
+    """Selects the tasks for a bulk action, together with the fields of `EventFilters`.
 
-    namespace: str
-    queue: str
-    state: State | str
-    handler: str
-    labels: Mapping[str, str]
-    group: str
-    schedule: str
+    Attributes:
+        reason: Reason why the task is waiting, such as "quota" or "paused".
+        error: Type of the task's last error.
+        submitted_before: Upper bound on the submission time.
+        submitted_after: Lower bound on the submission time.
+        ended_before: Upper bound on the end time.
+        ended_after: Lower bound on the end time.
+        ids: Task IDs.
+        all: Must be true if no filter is given, to confirm that all tasks are meant.
+        limit: Maximum number of tasks to process. Defaults to 100,000.
+        cursor: The cursor of an earlier report, from which to continue.
+    """
+
     reason: str
     error: str
     submitted_before: datetime | str
@@ -38,86 +44,60 @@ class BulkFilters(TypedDict, total=False):
     cursor: str
 
 
-_BESIDE_THE_FILTER = ("all", "limit", "cursor")
-
-
-def request(action: BulkAction, said: Mapping[str, Any], what: Mapping[str, Any]) -> dict[str, Any]:
-    """The body of `POST /v1/tasks/bulk`. said: what the action itself needs."""
-    beside = {name: what[name] for name in _BESIDE_THE_FILTER if what.get(name)}
-    chosen = {name: value for name, value in what.items() if name not in _BESIDE_THE_FILTER and value is not None}
-    return {"action": action, "filter": chosen, "limit": LIMIT, **beside, **said}
-
-
-class BulkLine(msgspec.Struct, frozen=True):
-    """What became of one task. outcome: `done`, `refused` or `unknown`; then `detail` says why."""
-
-    id: str
-    status: int
-    outcome: str
-    cursor: str = ""
-    type: str = ""
-    detail: str = ""
-
-
-class BulkPreview(msgspec.Struct, frozen=True):
-    """more: there are more than the limit. sample: the first few, with id, state, handler, namespace and queue."""
-
-    matched: int
-    more: bool = False
-    sample: list[dict[str, Any]] = []
-
-
 class BulkReport(msgspec.Struct, frozen=True):
-    """What became of all. problems: the first that were not done. cursor: where to go on, if not all was looked at,
-    and stopped says why."""
+    """The result of a bulk action, summed over all the requests that it needed.
+
+    Attributes:
+        matched: Number of tasks processed.
+        done: Number of tasks for which the action succeeded.
+        refused: Number of tasks for which it was rejected.
+        unknown: Number of tasks for which the outcome is unknown.
+        problems: The first 100 results that did not succeed.
+        cursor: Position from which to continue, if the action stopped early.
+        stopped: Reason for stopping early, such as "limit". Otherwise empty.
+    """
 
     matched: int
     done: int
     refused: int
     unknown: int
-    problems: tuple[BulkLine, ...] = ()
+    problems: tuple[BulkResultInfo, ...] = ()
     cursor: str | None = None
     stopped: str = ""
 
 
-class Tally:
-    """Counts lines."""
+class BulkTally:
+    """Counts result lines. The server's summary is not enough, because an interrupted response has none."""
 
     def __init__(self) -> None:
-        self.counts = {"done": 0, "refused": 0, "unknown": 0}
-        self.problems: list[BulkLine] = []
+        self._counts: Counter[str] = Counter()
+        self._problems: list[BulkResultInfo] = []
 
     @property
     def matched(self) -> int:
-        return sum(self.counts.values())
+        return self._counts.total()
 
-    def take(self, line: BulkLine) -> None:
-        self.counts[line.outcome] = self.counts.get(line.outcome, 0) + 1
-        if line.outcome != "done" and len(self.problems) < PROBLEMS_KEPT:
-            self.problems.append(line)
+    def add(self, result: BulkResultInfo) -> None:
+        self._counts[result.outcome] += 1
+        if result.outcome != "done" and len(self._problems) < MAX_PROBLEMS:
+            self._problems.append(result)
 
     def report(self, cursor: str | None, stopped: str) -> BulkReport:
-        counts = self.counts
+        counts = self._counts
         return BulkReport(
-            self.matched, counts["done"], counts["refused"], counts["unknown"], tuple(self.problems), cursor, stopped
+            self.matched, counts["done"], counts["refused"], counts["unknown"], tuple(self._problems), cursor, stopped
         )
 
 
-class _Summary(msgspec.Struct):
-    cursor: str | None = None
-    stopped: str = ""
+def build_bulk_request(action: BulkAction, filters: Mapping[str, Any], **arguments: Any) -> dict[str, Any]:
+    """Build the body of `POST /v1/tasks/bulk` from `BulkFilters` and the arguments of the action."""
+    options = {name: filters[name] for name in _REQUEST_FIELDS if filters.get(name)}
+    selector = {name: value for name, value in filters.items() if name not in _REQUEST_FIELDS and value is not None}
+    return {"action": action, "filter": selector, "limit": DEFAULT_LIMIT, **options, **arguments}
 
 
-class End(msgspec.Struct):
-    """The last line of a stream."""
-
-    summary: _Summary
-
-
-_read_end = msgspec.json.Decoder(End).decode
-_read_line = msgspec.json.Decoder(BulkLine).decode
-read_preview = msgspec.json.Decoder(BulkPreview).decode
-
-
-def read_bulk(line: bytes) -> BulkLine | End:
-    return _read_end(line) if line.startswith(b'{"summary"') else _read_line(line)
+def decode_bulk_line(line: bytes) -> BulkResultInfo | BulkSummaryInfo:
+    """Decode the result for one task, or the summary that ends the response."""
+    if line.startswith(b'{"summary"'):
+        return msgspec.json.decode(line, type=BulkTrailerInfo).summary
+    return bulk_api.APPLY.decode(line)

@@ -10,8 +10,9 @@ Invariants:
 import random
 from typing import NamedTuple
 
+from quorate.api.endpoint import RetrySafety
 from quorate.client.protocol.endpoints import EndpointPool
-from quorate.client.protocol.messages import ClientRequest, ClientResponse, Effect
+from quorate.client.protocol.messages import ClientRequest, ClientResponse
 from quorate.errors import ConnectError, OutcomeUnknownError, QuorateError
 
 PEER_TIMEOUT_S = 5.0
@@ -92,7 +93,7 @@ class Failover:
         """Record that the request was sent, but the connection broke or timed out."""
         self._reached = True
         self._deadline += max(0.0, min(now - self._sent_at, self._request.wait_s))
-        if self._request.effect is not Effect.READ:
+        if self._request.retry is not RetrySafety.READ_ONLY:
             self._in_doubt = f"{endpoint}: {reason}"
         elif self._last_error is None or isinstance(self._last_error, ConnectError):  # a rejection is more informative
             self._last_error = ConnectError(f"no response from {endpoint}: {reason}")
@@ -112,7 +113,7 @@ class Failover:
         self._pool.mark_healthy(endpoint)
         if response.status < 400:
             return True
-        if response.status in {409, 412} and self._in_doubt and self._request.effect is Effect.ONCE:
+        if response.status in {409, 412} and self._in_doubt and self._request.retry is RetrySafety.NOT_IDEMPOTENT:
             raise OutcomeUnknownError(
                 f"an earlier attempt may have succeeded ({self._in_doubt}); the retry was rejected: "
                 f"{response.to_error()}"

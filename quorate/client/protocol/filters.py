@@ -6,6 +6,8 @@ from typing import Any, Literal, TypedDict
 
 from quorate.scheduling.model.task import State
 
+DEFAULT_NAMESPACE = "default"
+
 Consistency = Literal["linearizable", "stale"]
 """Read consistency. A "stale" read uses one peer's local state and works without quorum."""
 

@@ -1,35 +1,42 @@
-"""Groups as they are asked for and told.
-
-Law: as elsewhere in this package: whether a field is acceptable is for the cluster to say; what it tells is read
-tolerantly.
-"""
+"""Build group requests and interpret their outcomes."""
 
 from collections.abc import Iterable, Mapping, Sequence
-from datetime import datetime
 from typing import Any, Protocol, TypedDict, runtime_checkable
 
 import msgspec
 
+from quorate.api.groups import GroupInfo, GroupMemberInfo
 from quorate.client.protocol.tasks import build_compensation, encode_tasks
 from quorate.errors import QuorateError
 
 TaskObject = Mapping[str, Any]
-"""As `charge.request("o-1")` makes it, or as the HTTP interface takes it."""
+"""A task request, such as `charge.request("o-1")`."""
 
 
 @runtime_checkable
 class HasTemplate(Protocol):
-    """A function under `@quorate.task`, perhaps with options."""
+    """A function decorated with `@quorate.task`, or the result of its `options` method."""
 
     def template(self) -> dict[str, Any]: ...
 
 
 TaskTemplate = str | TaskObject | HasTemplate
-"""What is run for each of many items: a handler's name, a function under `@quorate.task`, or a task object."""
+"""The task to run for each item: a handler name, a task request or a decorated function."""
 
 
 class GroupOptions(TypedDict, total=False):
-    """How a group is to be run. `failure_tolerance` in percent."""
+    """Options for submitting a group.
+
+    Attributes:
+        name: Display name.
+        key: Idempotency key. Generated if omitted.
+        namespace: Namespace of the group and its tasks.
+        config: Name of a task config that supplies defaults.
+        max_parallel: Maximum number of members that run concurrently.
+        failure_tolerance: Percentage of members that may fail before the group fails.
+        open: Accept more tasks or items until the group is closed.
+        labels: Labels for filtering.
+    """
 
     name: str
     key: str
@@ -42,122 +49,69 @@ class GroupOptions(TypedDict, total=False):
 
 
 class GroupFailedError(QuorateError):
-    """The awaited group did not do what was asked: it failed, was cancelled or undone, or waits for a person."""
+    """The awaited group failed, was cancelled or compensated, or needs intervention.
 
-    def __init__(self, group: "GroupInfo") -> None:
+    Attributes:
+        group: The group's details.
+    """
+
+    def __init__(self, group: GroupInfo) -> None:
         self.group = group
         outcome = group.outcome or group.phase
-        super().__init__(f"group {group.id} is {outcome}" + (f": {group.cause}" if group.cause else ""))
+        super().__init__(f"group {group.id} did not succeed ({outcome})" + (f": {group.cause}" if group.cause else ""))
 
 
-class GroupInfo(msgspec.Struct, frozen=True):
-    """A group as a peer told it. `progress` in percent; `saga`: what is undone, and what it is parked on."""
-
-    id: str
-    mode: str
-    verdict: str
-    phase: str
-    name: str = ""
-    namespace: str = "default"
-    outcome: str | None = None
-    cause: str | None = None
-    progress: float = 0.0
-    members: int = 0
-    counts: dict[str, int] = {}
-    peers: dict[str, dict[str, int]] = {}
-    failovers: int = 0
-    mean_run_s: float | None = None
-    estimated_end_at: datetime | None = None
-    max_parallel: int | None = None
-    failure_tolerance: int = 0
-    open: bool = False
-    config: str | None = None
-    labels: dict[str, str] = {}
-    key: str | None = None
-    principal: str = ""
-    submitted_at: datetime | None = None
-    ended_at: datetime | None = None
-    saga: dict[str, Any] | None = None
-    bag: dict[str, int] | None = None
-    """Of a worker pool: items so far, and how many are done."""
-
-    @property
-    def has_ended(self) -> bool:
-        return self.phase == "ended"
-
-    def failure(self) -> GroupFailedError | None:
-        """None as long as it may still be done, and when it is."""
-        return GroupFailedError(self) if self.verdict in ("failed", "needs_intervention") else None
-
-
-class MemberInfo(msgspec.Struct, frozen=True):
-    id: str
-    number: int
-    ref: str
-    stage: str
-    handler: str
-    state: str
-    attempt: int = 0
-    peer: str | None = None
-    error: str | None = None
-    undo: str | None = None
-    undoes: str | None = None
-
-
-class Members(msgspec.Struct, frozen=True):
-    tasks: list[MemberInfo]
-    cursor: str | None = None
-
-
-class GroupPage(msgspec.Struct, frozen=True):
-    groups: list[GroupInfo]
-    cursor: str | None = None
-
-
-read_group = msgspec.json.Decoder(GroupInfo).decode
-read_members = msgspec.json.Decoder(Members).decode
-read_groups = msgspec.json.Decoder(GroupPage).decode
+def group_error(group: GroupInfo) -> GroupFailedError | None:
+    """Return the exception for an unsuccessful group, or None if it has succeeded or still can."""
+    return GroupFailedError(group) if group.health in ("failed", "needs_intervention") else None
 
 
 def step(task: TaskObject, *, compensate: TaskObject | None = None, ref: str = "") -> dict[str, Any]:
-    """A step of a saga: what it does, how that is undone, and what others call it.
+    """Build a saga step, as in `step(charge.request("o-1", 999), compensate=refund.request("o-1"))`.
 
-    `step(charge.request("o-1", 999), undo=refund.request("o-1"), ref="charge")`.
+    Args:
+        task: The task request to run.
+        compensate: The task request that undoes the step if the saga fails.
+        ref: Name by which other steps can refer to this step's result.
+
+    Returns:
+        A task request for `client.groups.saga`.
     """
-    made = dict(task)
+    request = dict(task)
     if ref:
-        made["ref"] = ref
+        request["ref"] = ref
     if compensate is not None:
-        made["compensate"] = build_compensation(compensate)
-    return made
+        request["compensate"] = build_compensation(compensate)
+    return request
 
 
-def build_template(work: TaskTemplate) -> dict[str, Any]:
-    """A task object without arguments: those come with each item."""
-    if isinstance(work, str):
-        return {"handler": work}
-    if isinstance(work, HasTemplate):
-        return work.template()
-    return dict(work)
+def build_template(task: TaskTemplate) -> dict[str, Any]:
+    """Build a task request to which the group adds each item as an argument."""
+    if isinstance(task, str):
+        return {"handler": task}
+    if isinstance(task, HasTemplate):
+        return task.template()
+    return dict(task)
 
 
-def build_group_request(mode: str, described: Mapping[str, Any], options: GroupOptions) -> dict[str, Any]:
-    return {"mode": mode, **described, **options}
+def build_group_request(mode: str, fields: Mapping[str, Any], options: GroupOptions) -> dict[str, Any]:
+    """Build the body of `POST /v1/groups` from the fields of a mode and the common options."""
+    return {"mode": mode, **fields, **options}
 
 
 def encode_members(tasks: Iterable[TaskObject]) -> list[Any]:
-    """Task objects as they are sent. Raises TypeError or ValueError naming the one that is not JSON."""
+    """Encode task requests for embedding in a group request."""
     return [msgspec.Raw(task) for task in encode_tasks(tasks)]
 
 
-def select_result_members(mode: str, members: Sequence[MemberInfo]) -> list[MemberInfo]:
-    """The members whose results are those of the group, in order."""
-    ordinary = [one for one in members if one.stage != "compensation"]
+def select_result_members(mode: str, members: Sequence[GroupMemberInfo]) -> list[GroupMemberInfo]:
+    """Return the members whose results form the result of the group, in order."""
+    regular = [member for member in members if member.stage != "compensation"]
     if mode in ("sequential", "saga"):
-        return [one for one in ordinary if one.stage == "step"][-1:]
+        return [member for member in regular if member.stage == "step"][-1:]
     if mode == "map_reduce":
-        return [one for one in ordinary if one.stage == "reduce"]
+        return [member for member in regular if member.stage == "reduce"]
     if mode == "pipelined":
-        last = max((one.ref.rpartition(".stage-")[2] for one in ordinary if one.stage == "stage"), key=int)
-        return [one for one in ordinary if one.ref.endswith(f".stage-{last}")]
-    return ordinary
+        last = max((member.ref.rpartition(".stage-")[2] for member in regular if member.stage == "stage"), key=int)
+        return [member for member in regular if member.ref.endswith(f".stage-{last}")]
+    return regular

@@ -1,34 +1,23 @@
-"""One request as a value, and what came back."""
+"""HTTP requests and responses as plain values."""
 
 import math
 from collections.abc import Mapping
-from enum import Enum
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypedDict, Unpack
 
 import msgspec
 
+from quorate.api.endpoint import JSON, Endpoint, RetrySafety
 from quorate.errors import RequestRejectedError, make_rejection_error
 
-JSON = "application/json"
-NDJSON = "application/x-ndjson"
-
-
-class Effect(Enum):
-    """What repeating a request does."""
-
-    READ = "changes nothing"
-    SAFE = "repeated, it changes nothing more"
-    ONCE = "repeated, it may be refused because the first time took effect"
+Query = Mapping[str, str | int | None]
 
 
 class ClientRequest(NamedTuple):
-    """A request. wait_s: for how long the peer may hold the answer back on purpose. patience_s: a peer that says
-    nothing for so much longer is taken for frozen, and the next one asked; 0: as usual. When all were asked in vain,
-    each is given more time."""
+    """An encoded request that can be sent to any peer. See `RequestOptions` for the fields."""
 
     method: str
     path: str
-    effect: Effect
+    retry: RetrySafety
     query: Mapping[str, str] = {}
     body: bytes = b""
     content_type: str = JSON
@@ -37,37 +26,83 @@ class ClientRequest(NamedTuple):
     peer_timeout_s: float = 0.0
 
 
+class RequestOptions(TypedDict, total=False):
+    """The parts of a request that its endpoint does not determine.
+
+    Attributes:
+        body: A value to encode as JSON, or bytes to send unchanged.
+        content_type: Media type of the body.
+        query: Query parameters. Those with the value None are omitted.
+        headers: Additional headers.
+        key: Value of the `Idempotency-Key` header.
+        retry: Overrides the endpoint's retry safety, where that depends on the body.
+        wait_s: Time for which the peer may deliberately delay its response (a long poll).
+        peer_timeout_s: Additional time after which the client tries the next peer. 0 selects the default.
+    """
+
+    body: msgspec.Struct | Mapping[str, Any] | bytes
+    content_type: str
+    query: Query
+    headers: Mapping[str, str]
+    key: str
+    retry: RetrySafety
+    wait_s: float
+    peer_timeout_s: float
+
+
+def build_request(
+    endpoint: Endpoint[Any], parameter: str | int = "", **options: Unpack[RequestOptions]
+) -> ClientRequest:
+    """Build a request for an endpoint, with `parameter` in place of the placeholder in its path."""
+    body = options.get("body", b"{}" if endpoint.requests else b"")
+    headers = options.get("headers", {})
+    return ClientRequest(
+        endpoint.method,
+        endpoint.format_path(parameter),
+        options.get("retry", endpoint.retry),
+        {name: str(value) for name, value in options.get("query", {}).items() if value is not None},
+        body if isinstance(body, bytes) else msgspec.json.encode(body),
+        options.get("content_type", JSON),
+        {**headers, "Idempotency-Key": options["key"]} if "key" in options else headers,
+        options.get("wait_s", 0.0),
+        options.get("peer_timeout_s", 0.0),
+    )
+
+
+def format_seconds(seconds: float) -> str | None:
+    """Format a duration as a query parameter that is omitted if it is zero."""
+    return f"{seconds:g}" if seconds else None
+
+
 class ClientResponse(NamedTuple):
+    """An HTTP response with an undecoded body."""
+
     status: int
     headers: Mapping[str, str]
     body: bytes
 
     @property
     def retry_after_s(self) -> float:
-        """0 if the peer names none."""
-        return parse_retry_after(self.headers.get("Retry-After", ""))
+        """The value of the `Retry-After` header, or 0 if it is missing or invalid."""
+        try:
+            value = float(self.headers.get("Retry-After", ""))
+        except ValueError:
+            return 0.0
+        return value if math.isfinite(value) and value > 0 else 0.0
 
     def problem(self) -> dict[str, Any]:
-        """The body of a refusal; something to read even if it is none of ours."""
+        """Decode an error body, or substitute one if the response came from a proxy or an unrelated server."""
         try:
-            told = msgspec.json.decode(self.body)
+            body = msgspec.json.decode(self.body)
         except (msgspec.DecodeError, UnicodeDecodeError):
-            told = None
-        if isinstance(told, dict) and ("detail" in told or "title" in told):
-            return told
+            body = None
+        if isinstance(body, dict) and ("detail" in body or "title" in body):
+            return body
         return {
             "status": self.status,
-            "detail": f"status {self.status} without an explanation; is this a Quorate peer?",
+            "detail": f"HTTP {self.status} without error details; check that the endpoint is a Quorate peer",
         }
 
     def to_error(self) -> RequestRejectedError:
+        """Convert an error response to an exception."""
         return make_rejection_error(self.status, self.problem(), self.retry_after_s)
-
-
-def parse_retry_after(text: str) -> float:
-    """Of a `Retry-After` in seconds; 0 for what is none."""
-    try:
-        value = float(text)
-    except ValueError:
-        return 0.0
-    return value if math.isfinite(value) and value > 0 else 0.0

@@ -3,9 +3,25 @@
 An event is complete only after its blank line. A partial event is discarded and received again after reconnecting.
 """
 
-from quorate.client.protocol.responses import Event, read_json
+from typing import Any
+
+import msgspec
 
 MAX_EVENT_BYTES = 16 * 1024 * 1024
+
+
+class Event(msgspec.Struct, frozen=True):
+    """An event from `client.events`.
+
+    Attributes:
+        id: Position in the log as `index.n`, which is the same on all peers. Pass it as `after` to resume.
+        kind: Event type, such as "task", "group" or "lock". A "gap" means that events were missed.
+        data: The JSON payload. `quorate.api.events` describes its fields for each type.
+    """
+
+    id: str
+    kind: str
+    data: Any
 
 
 class EventReader:
@@ -35,4 +51,4 @@ class EventReader:
                 data.append(value)
         if not data:
             return None  # a keepalive comment
-        return Event(self.last_id, kind, read_json("\n".join(data)))
+        return Event(self.last_id, kind, msgspec.json.decode("\n".join(data)))

@@ -206,3 +206,11 @@ def _resolve_result_refs(value: Any, ids: Mapping[str, str]) -> Any:
     if isinstance(value, list | tuple):
         return [_resolve_result_refs(part, ids) for part in value]
     return value
+
+
+new_key = KeyGenerator()
+
+
+def ensure_key(request: Mapping[str, Any]) -> Mapping[str, Any]:
+    """Add a generated idempotency key to a task or group request that has none."""
+    return request if request.get("key") else {**request, "key": new_key()}

@@ -1,178 +1,232 @@
-"""What operators do with a running cluster, from outside.
-
-Law: asking for what is so already is no error, so everything here may be repeated. Both clients do the same calls,
-which stand here once.
-"""
+"""Cluster status, membership, pauses, circuit breakers and maintenance operations."""
 
 import asyncio
 import time
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Sequence
 from typing import Any, Literal
-from urllib.parse import quote
 
 import msgspec
 
+from quorate.api import breakers as breakers_api
+from quorate.api import cluster as cluster_api
+from quorate.api import join_tokens as join_tokens_api
+from quorate.api import pauses as pauses_api
+from quorate.api import peer_failures as peer_failures_api
+from quorate.api.breakers import BreakerInfo, BreakerResetRequest
+from quorate.api.cluster import (
+    DRAIN_S,
+    ClusterInfo,
+    DrainInfo,
+    DrainRequest,
+    FeatureLevelInfo,
+    FeatureLevelRequest,
+    LeaderInfo,
+    LeaderTransferRequest,
+    MemberChangeInfo,
+    MemberRequest,
+)
+from quorate.api.endpoint import RetrySafety
+from quorate.api.join_tokens import JoinTokenInfo, JoinTokenRequest, NewJoinTokenInfo
+from quorate.api.pauses import PauseInfo, PauseRequest, PauseScope
+from quorate.api.peer_failures import PeerFailureInfo
+from quorate.client.core import AsyncResource
 from quorate.client.protocol.filters import Consistency
-from quorate.client.protocol.messages import ClientRequest, Effect
-from quorate.client.resources.invitations import InvitationInfo, NewInvitation, invitations, invite, revoke
-from quorate.client.resources.peer_failures import FailureInfo, failures
-from quorate.client.transport.http import HttpTransport
+from quorate.client.protocol.messages import build_request
 from quorate.errors import OutcomeUnknownError
 
-
-class LeaderInfo(msgspec.Struct, frozen=True):
-    leader: str
-    term: int
+MemberRole = Literal["voter", "nonvoter"]
+DRAIN_POLL_INTERVAL_S = 0.2
 
 
-class LevelInfo(msgspec.Struct, frozen=True):
-    level: int
+class AsyncClusterMethods(AsyncResource):
+    """The client methods for cluster status, membership, pauses and circuit breakers."""
 
+    async def cluster(self) -> ClusterInfo:
+        """Return the members, leader and Raft progress as seen by one peer. This works without quorum."""
+        return await self._transport.call(cluster_api.STATUS)
 
-class DrainInfo(msgspec.Struct, frozen=True):
-    """`duty`: `draining`, or `drained` when the peer runs nothing and does not lead."""
+    async def add_member(self, peer: str, role: MemberRole = "voter", raft: str = "") -> MemberChangeInfo:
+        """Add a peer to the cluster, or change its role or address.
 
-    id: str
-    duty: str
-    running: int = 0
+        Args:
+            peer: Peer ID.
+            role: "voter" or "nonvoter". A new voter is a learner until it has caught up.
+            raft: Address for peer traffic, as `host:port`. Defaults to the address that the cluster already knows.
 
-
-DRAIN_S = 60.0
-INVITED_S = 3_600.0
-POLL_S = 0.2
-
-_read_drain = msgspec.json.Decoder(DrainInfo).decode
-_read_level = msgspec.json.Decoder(LevelInfo).decode
-_read_leader = msgspec.json.Decoder(LeaderInfo).decode
-
-
-async def transfer_leadership(calls: HttpTransport, to: str | None) -> LeaderInfo:
-    body = msgspec.json.encode({} if to is None else {"to": to})
-    effect = Effect.ONCE if to is None else Effect.SAFE
-    return _read_leader((await calls.send(ClientRequest("POST", "/v1/cluster/leader", effect, body=body))).body)
-
-
-async def raise_level(calls: HttpTransport, to: int | None) -> LevelInfo:
-    body = msgspec.json.encode({} if to is None else {"to": to})
-    return _read_level((await calls.send(ClientRequest("POST", "/v1/cluster/level", Effect.SAFE, body=body))).body)
-
-
-async def drain(calls: HttpTransport, peer: str, within: float, why: str) -> DrainInfo:
-    """Returns when it is drained. Raises Unknown if that takes much longer than it should."""
-    body = msgspec.json.encode({"within": within, "why": why})
-    path = f"/v1/peers/{quote(peer, safe='')}/drain"
-    told = _read_drain((await calls.send(ClientRequest("POST", path, Effect.SAFE, body=body))).body)
-    late = time.monotonic() + within + calls.timeout_s
-    while told.duty != "drained":
-        if time.monotonic() > late:
-            raise OutcomeUnknownError(f"{peer} is still draining, and runs {told.running} tasks")
-        await asyncio.sleep(POLL_S)
-        member = next(member for member in (await calls.cluster())["peers"] if member["id"] == peer)
-        told = DrainInfo(peer, member["duty"], member["running"])
-    return told
-
-
-async def save(calls: HttpTransport, write: Callable[[bytes], object]) -> None:
-    async for piece in calls.download("/v1/snapshot"):
-        write(piece)
-
-
-Run = Callable[[Callable[[HttpTransport], Coroutine[Any, Any, Any]]], Any]
-
-
-class Operations:
-    """`client.operations`: who leads, and what peers take on."""
-
-    def __init__(self, run: Run) -> None:
-        self._run = run
-
-    def transfer_leadership(self, to: str | None = None) -> LeaderInfo:
-        """To that peer, or to the fittest; it leads when this returns. Raises Conflict if it cannot take over."""
-        told: LeaderInfo = self._run(lambda calls: transfer_leadership(calls, to))
-        return told
-
-    def raise_level(self, to: int | None = None) -> LevelInfo:
-        """To that feature level, or to the highest that all voters know. No peer can go back to a version without it.
-        Raises Conflict if a voter does not know it, or is away.
+        Returns:
+            The peer's ID and its current role.
         """
-        told: LevelInfo = self._run(lambda calls: raise_level(calls, to))
-        return told
+        return await self._transport.call(cluster_api.ADD_MEMBER, body=MemberRequest(peer, role, raft))
 
-    def drain(self, peer: str, wait_timeout: float = DRAIN_S, *, reason: str = "") -> DrainInfo:
-        """It claims nothing more, hands on leadership, and gives back what still runs after `within` seconds; all that
-        is so when this returns. `client.resume("peer", peer)` ends it.
+    async def remove_member(self, peer: str) -> MemberChangeInfo:
+        """Remove a peer from the cluster.
+
+        Args:
+            peer: Peer ID.
+
+        Returns:
+            The peer's ID, with the role None.
+
+        Raises:
+            NotFoundError: The peer is not a member.
         """
-        told: DrainInfo = self._run(lambda calls: drain(calls, peer, wait_timeout, reason))
-        return told
+        return await self._transport.call(cluster_api.REMOVE_MEMBER, peer)
 
-    def backup(self, write: Callable[[bytes], object]) -> None:
-        """A copy of the whole cluster, handed to `write` piece by piece: `with open("shop.saved", "wb") as file:
-        client.operations.save(file.write)`. `quorate snapshot inspect` tells whether it is whole.
+    async def pauses(self) -> list[PauseInfo]:
+        """Return the active pauses, sorted by kind and name."""
+        return (await self._transport.call(pauses_api.LIST)).pauses
+
+    async def pause(self, kind: PauseScope, name: str = "", *, reason: str = "") -> PauseInfo:
+        """Stop new attempts from starting. Running attempts continue.
+
+        Args:
+            kind: "cluster", "namespace", "queue", "handler" or "peer".
+            name: Name of the target. Use `namespace/queue` for a queue, and omit it for the cluster.
+            reason: Explanation to record for operators.
+
+        Returns:
+            The active pause.
         """
-        self._run(lambda calls: save(calls, write))
+        return await self._transport.call(pauses_api.PAUSE, body=PauseRequest(kind, name, reason))
 
-    def create_join_token(
-        self, *, uses: int = 1, ttl: float = INVITED_S, role: Literal["voter", "nonvoter"] = "nonvoter"
-    ) -> NewInvitation:
-        """A token for `quorate peer --join`, for so many new peers and so many seconds."""
-        made: NewInvitation = self._run(lambda calls: invite(calls, uses, ttl, role))
-        return made
+    async def resume(self, kind: PauseScope, name: str = "") -> None:
+        """End a pause or a drain. This succeeds even if the target is not paused.
 
-    def join_tokens(self) -> list[InvitationInfo]:
-        """And who has come with them."""
-        found: list[InvitationInfo] = self._run(invitations)
-        return found
+        Args:
+            kind: "cluster", "namespace", "queue", "handler" or "peer".
+            name: Name of the target. Use `namespace/queue` for a queue, and omit it for the cluster.
+        """
+        await self._transport.call(pauses_api.RESUME, query={"kind": kind, "name": name or None})
 
-    def revoke_join_token(self, invitation: str) -> None:
-        """Nobody joins with it any more. Raises NotFound."""
-        self._run(lambda calls: revoke(calls, invitation))
+    async def breakers(self) -> list[BreakerInfo]:
+        """Return the circuit breakers that are not closed or have recent failures."""
+        return (await self._transport.call(breakers_api.LIST)).breakers
 
-    def failures(self, consistency: Consistency = "linearizable") -> list[FailureInfo]:
-        """Of peers, newest first: how each was assessed, what was planned, and what became of it."""
-        found: list[FailureInfo] = self._run(lambda calls: failures(calls, consistency))
-        return found
+    async def reset_breaker(self, kind: Literal["handler", "peer"], name: str) -> None:
+        """Close a circuit breaker and clear its counters.
+
+        Args:
+            kind: "handler" or "peer".
+            name: Handler name or peer ID.
+
+        Raises:
+            NotFoundError: There is no such breaker.
+        """
+        await self._transport.call(breakers_api.RESET, body=BreakerResetRequest(kind, name))
+
+    async def openapi(self) -> dict[str, Any]:
+        """Return the OpenAPI document of the HTTP API."""
+        return msgspec.json.decode(await self._transport.call(cluster_api.OPENAPI), type=dict[str, Any])
 
 
-class AsyncOperations:
-    """As `Operations`; what blocks there is awaited here."""
-
-    def __init__(self, calls: HttpTransport) -> None:
-        self._calls = calls
+class AsyncOperations(AsyncResource):
+    """Cluster maintenance, available as `client.operations`."""
 
     async def transfer_leadership(self, to: str | None = None) -> LeaderInfo:
-        """To that peer, or to the fittest; it leads when this returns. Raises Conflict if it cannot take over."""
-        return await transfer_leadership(self._calls, to)
+        """Transfer the Raft leadership, and wait until the new leader has taken over.
 
-    async def raise_level(self, to: int | None = None) -> LevelInfo:
-        """To that feature level, or to the highest that all voters know. No peer can go back to a version without it.
-        Raises Conflict if a voter does not know it, or is away.
-        """
-        return await raise_level(self._calls, to)
+        Args:
+            to: ID of the new leader. Defaults to the healthiest voter.
 
-    async def drain(self, peer: str, wait_timeout: float = DRAIN_S, *, reason: str = "") -> DrainInfo:
-        """It claims nothing more, hands on leadership, and gives back what still runs after `within` seconds; all that
-        is so when this returns. `client.resume("peer", peer)` ends it.
+        Returns:
+            The new leader and its term.
+
+        Raises:
+            ConflictError: The peer cannot take over.
         """
-        return await drain(self._calls, peer, wait_timeout, reason)
+        retry = RetrySafety.NOT_IDEMPOTENT if to is None else RetrySafety.IDEMPOTENT
+        return await self._transport.call(cluster_api.TRANSFER_LEADERSHIP, body=LeaderTransferRequest(to), retry=retry)
+
+    async def raise_level(self, to: int | None = None) -> FeatureLevelInfo:
+        """Raise the feature level. Afterwards, no peer can be downgraded to a version that lacks it.
+
+        Args:
+            to: New level. Defaults to the highest level that all voters support.
+
+        Returns:
+            The cluster's feature level.
+
+        Raises:
+            ConflictError: A voter is offline or does not support the level.
+        """
+        return await self._transport.call(cluster_api.RAISE_LEVEL, body=FeatureLevelRequest(to))
+
+    async def drain(self, peer: str, grace_period: float = DRAIN_S, *, reason: str = "") -> DrainInfo:
+        """Move all tasks and the leadership off a peer, and wait until that is complete.
+
+        The peer claims no tasks until `client.resume("peer", peer)` is called.
+
+        Args:
+            peer: Peer ID.
+            grace_period: Seconds that running attempts have to finish before they are requeued. Defaults to 60.
+            reason: Explanation to record for operators.
+
+        Returns:
+            The final state of the drain.
+
+        Raises:
+            OutcomeUnknownError: The peer is still draining after the grace period and the client's timeout.
+        """
+        drain = await self._transport.call(cluster_api.DRAIN, peer, body=DrainRequest(grace_period, reason))
+        deadline = time.monotonic() + grace_period + self._transport.timeout_s
+        while drain.state != "drained":
+            if time.monotonic() > deadline:
+                raise OutcomeUnknownError(f"peer {peer} is still draining, with {drain.running} running tasks")
+            await asyncio.sleep(DRAIN_POLL_INTERVAL_S)
+            status = await self._transport.call(cluster_api.STATUS)
+            member = next(member for member in status.peers if member.id == peer)
+            drain = DrainInfo(peer, member.state, member.running)
+        return drain
 
     async def backup(self, write: Callable[[bytes], object]) -> None:
-        """A copy of the whole cluster, handed to `write` piece by piece."""
-        await save(self._calls, write)
+        """Download a backup of the cluster. Verify it with `quorate snapshot inspect`.
+
+        Args:
+            write: Function that receives each chunk, such as the `write` method of a binary file.
+
+        Raises:
+            ConnectError: The download was interrupted.
+        """
+        async for chunk in self._transport.download(build_request(cluster_api.BACKUP)):
+            write(chunk)
 
     async def create_join_token(
-        self, *, uses: int = 1, ttl: float = INVITED_S, role: Literal["voter", "nonvoter"] = "nonvoter"
-    ) -> NewInvitation:
-        """A token for `quorate peer --join`, for so many new peers and so many seconds."""
-        return await invite(self._calls, uses, ttl, role)
+        self, *, uses: int = 1, ttl: float = 3600.0, role: MemberRole = "nonvoter"
+    ) -> NewJoinTokenInfo:
+        """Create a token with which new peers can join the cluster.
 
-    async def join_tokens(self) -> list[InvitationInfo]:
-        """And who has come with them."""
-        return await invitations(self._calls)
+        Args:
+            uses: Number of peers that may join with the token.
+            ttl: Lifetime of the token, in seconds.
+            role: Role of the joining peers.
 
-    async def revoke_join_token(self, invitation: str) -> None:
-        """Nobody joins with it any more. Raises NotFound."""
-        await revoke(self._calls, invitation)
+        Returns:
+            The token, whose secret cannot be retrieved again.
+        """
+        return await self._transport.call(join_tokens_api.CREATE, body=JoinTokenRequest(uses, ttl, role))
 
-    async def failures(self, consistency: Consistency = "linearizable") -> list[FailureInfo]:
-        """Of peers, newest first: how each was assessed, what was planned, and what became of it."""
-        return await failures(self._calls, consistency)
+    async def join_tokens(self) -> Sequence[JoinTokenInfo]:
+        """Return the join tokens, without their secrets, and the peers that have used them."""
+        return (await self._transport.call(join_tokens_api.LIST)).tokens
+
+    async def revoke_join_token(self, token_id: str) -> None:
+        """Revoke a join token. Peers that have already joined remain members.
+
+        Args:
+            token_id: ID of the token.
+
+        Raises:
+            NotFoundError: The token does not exist.
+        """
+        await self._transport.call(join_tokens_api.REVOKE, token_id)
+
+    async def failures(self, consistency: Consistency = "linearizable") -> Sequence[PeerFailureInfo]:
+        """List recent peer failures.
+
+        Args:
+            consistency: "linearizable", or "stale" to read one peer's local state without quorum.
+
+        Returns:
+            The failures with their impact and recovery progress, newest first.
+        """
+        return (await self._transport.call(peer_failures_api.LIST, query={"consistency": consistency})).failures

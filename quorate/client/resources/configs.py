@@ -1,24 +1,26 @@
-"""`client.configs`: named configurations, which tasks and groups may name.
+"""Manage task configs: named sets of defaults for tasks and groups."""
 
-Law: a change holds for whatever is submitted after it. What blocks in `Configs` is awaited in `AsyncConfigs`.
-"""
+from collections.abc import Sequence
+from typing import TypedDict, Unpack
 
-from collections.abc import Callable, Coroutine, Sequence
-from datetime import datetime
-from typing import Any, Protocol, TypedDict, TypeVar, Unpack
-from urllib.parse import quote
-
-import msgspec
-
-from quorate.client.core import ClientCore
-from quorate.client.protocol.messages import ClientRequest, Effect
-from quorate.client.transport.http import HttpTransport
-
-T = TypeVar("T")
+from quorate.api import configs as configs_api
+from quorate.api.configs import ConfigInfo
+from quorate.client.core import AsyncResource
 
 
 class ConfigFields(TypedDict, total=False):
-    """What a configuration says. `timeout` and `checkpoint_interval` in seconds, `failure_tolerance` in percent."""
+    """The settings of a task config. Values in a submission take precedence.
+
+    Attributes:
+        strategy: Placement strategy.
+        mode: Required group mode.
+        max_parallel: Concurrency limit for each group, or for all standalone tasks that use the config.
+        timeout: Seconds allowed per attempt.
+        retries: Maximum number of retries.
+        failure_tolerance: Percentage of group members that may fail.
+        checkpoint_interval: Seconds between checkpoints.
+        active: If false, submissions that use the config are rejected.
+    """
 
     strategy: str
     mode: str
@@ -30,81 +32,43 @@ class ConfigFields(TypedDict, total=False):
     active: bool
 
 
-class ConfigInfo(msgspec.Struct, frozen=True):
-    """A configuration as a peer told it; None for what it says nothing about."""
-
-    name: str
-    version: int
-    strategy: str | None = None
-    mode: str | None = None
-    max_parallel: int | None = None
-    timeout: float | None = None
-    retries: int | None = None
-    failure_tolerance: int | None = None
-    checkpoint_interval: float | None = None
-    active: bool = True
-    changed_at: datetime | None = None
-    principal: str = ""
-
-
-class _Page(msgspec.Struct):
-    configs: list[ConfigInfo]
-
-
-_read = msgspec.json.Decoder(ConfigInfo).decode
-_read_page = msgspec.json.Decoder(_Page).decode
-
-
-class _Run(Protocol):
-    def __call__(self, call: Callable[[ClientCore], Coroutine[Any, Any, T]]) -> T: ...
-
-
-class AsyncConfigs:
-    """Raises Refused with the field and its range, NotFound, NoQuorum, CannotConnect, Unknown."""
-
-    def __init__(self, calls: HttpTransport) -> None:
-        self._calls = calls
+class AsyncConfigs(AsyncResource):
+    """Task configs, available as `client.configs`. Changes affect only later submissions."""
 
     async def put(self, name: str, **fields: Unpack[ConfigFields]) -> ConfigInfo:
-        """Make it, or replace all that it says."""
-        call = ClientRequest("PUT", _path(name), Effect.SAFE, body=msgspec.json.encode(fields))
-        return _read((await self._calls.send(call)).body)
+        """Create a config, or replace all of its settings.
+
+        Args:
+            name: Config name.
+            **fields: See `ConfigFields`.
+
+        Returns:
+            The config, with its new version.
+        """
+        return await self._transport.call(configs_api.PUT, name, body=fields)
 
     async def get(self, name: str) -> ConfigInfo:
-        """Raises NotFound."""
-        return _read((await self._calls.send(ClientRequest("GET", _path(name), Effect.READ))).body)
+        """Get a config.
+
+        Args:
+            name: Config name.
+
+        Returns:
+            The current version of the config.
+
+        Raises:
+            NotFoundError: The config does not exist.
+        """
+        return await self._transport.call(configs_api.GET, name)
 
     async def delete(self, name: str) -> None:
-        """What was submitted with it goes on."""
-        await self._calls.send(ClientRequest("DELETE", _path(name), Effect.ONCE))
+        """Delete a config. Tasks that were submitted with it continue.
+
+        Args:
+            name: Config name.
+        """
+        await self._transport.call(configs_api.DELETE, name)
 
     async def list(self) -> Sequence[ConfigInfo]:
-        """In the order of their names."""
-        return _read_page((await self._calls.send(ClientRequest("GET", "/v1/configs", Effect.READ))).body).configs
-
-
-class Configs:
-    """As `AsyncConfigs`, for programs without an event loop."""
-
-    def __init__(self, run: _Run) -> None:
-        self._run = run
-
-    def put(self, name: str, **fields: Unpack[ConfigFields]) -> ConfigInfo:
-        """Make it, or replace all that it says."""
-        return self._run(lambda talk: AsyncConfigs(talk.transport).put(name, **fields))
-
-    def get(self, name: str) -> ConfigInfo:
-        """Raises NotFound."""
-        return self._run(lambda talk: AsyncConfigs(talk.transport).get(name))
-
-    def delete(self, name: str) -> None:
-        """What was submitted with it goes on."""
-        return self._run(lambda talk: AsyncConfigs(talk.transport).delete(name))
-
-    def list(self) -> Sequence[ConfigInfo]:
-        """In the order of their names."""
-        return self._run(lambda talk: AsyncConfigs(talk.transport).list())
-
-
-def _path(name: str) -> str:
-    return f"/v1/configs/{quote(name, safe='')}"
+        """Return all configs, sorted by name."""
+        return (await self._transport.call(configs_api.LIST)).configs

@@ -1,395 +1,323 @@
-"""`client.groups`: tasks that belong together, submitted, awaited and steered as one.
-
-Law: whatever is submitted carries a key, so that repeating it is safe; a handle holds an id and no connection. What
-blocks in `Groups` is awaited in `AsyncGroups`.
-"""
+"""Submit, await and manage task groups."""
 
 import asyncio
+import math
 import time
-from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Iterator, Sequence
-from typing import Any, Protocol, TypeVar, Unpack
-from urllib.parse import quote
+from collections.abc import Iterable, Sequence
+from typing import Any, Unpack
 
-import msgspec
-
-from quorate.client.core import ClientCore
+from quorate.api import groups as groups_api
+from quorate.api import tasks as tasks_api
+from quorate.api.groups import AddItemsRequest, AddTasksRequest, GroupInfo, GroupMemberInfo
+from quorate.api.tasks import CancelRequest
+from quorate.api.types import MAX_PAGE_SIZE
+from quorate.client.core import AsyncResource, ClientCore
 from quorate.client.protocol.groups import (
-    GroupInfo,
     GroupOptions,
-    MemberInfo,
     TaskObject,
     TaskTemplate,
     build_group_request,
     build_template,
     encode_members,
-    read_group,
-    read_groups,
-    read_members,
+    group_error,
     select_result_members,
 )
-from quorate.client.protocol.messages import ClientRequest, Effect
-from quorate.client.protocol.tasks import KeyGenerator
-from quorate.client.transport.http import LONG_POLL_S, HttpTransport
-
-T = TypeVar("T")
-
-PAGE = 1_000
-_make_key = KeyGenerator()
+from quorate.client.protocol.messages import build_request, format_seconds
+from quorate.client.protocol.tasks import ensure_key, new_key
+from quorate.client.transport.http import LONG_POLL_S
+from quorate.client.transport.streams import AsyncStream, collect
 
 
-class _Run(Protocol):
-    def __call__(self, call: Callable[[ClientCore], Coroutine[Any, Any, T]]) -> T: ...
+class AsyncGroupHandle(AsyncResource):
+    """A reference to a task group. It holds no connection and works through any peer.
 
+    Attributes:
+        id: Group ID.
+    """
 
-class AsyncGroupHandle:
-    """A group submitted through an `AsyncClient`."""
-
-    __slots__ = ("_groups", "id")
-
-    def __init__(self, groups: "AsyncGroups", group: str) -> None:
-        self._groups = groups
+    def __init__(self, core: ClientCore, group: str) -> None:
+        super().__init__(core)
         self.id = group
-
-    async def info(self) -> GroupInfo:
-        """Everything the cluster tells of it now."""
-        return await self._groups.get(self.id)
-
-    async def progress(self) -> float:
-        """In percent."""
-        return (await self.info()).progress
-
-    async def wait(self, timeout: float | None = None) -> GroupInfo:  # noqa: ASYNC109  # as in concurrent.futures
-        """When it has ended, or needs a person. Raises TimeoutError."""
-        return await self._groups.wait(self.id, timeout)
-
-    async def result(self, timeout: float | None = None) -> Any:  # noqa: ASYNC109  # as in concurrent.futures
-        """Of the last step, or of the reduce; a list of results in the other modes, without those that failed within
-        the tolerance. Raises GroupFailed, TimeoutError.
-        """
-        return await self._groups.result(self.id, timeout)
-
-    async def members(self) -> Sequence[MemberInfo]:
-        """In the order of acceptance, compensations included."""
-        return await self._groups.members(self.id)
-
-    async def graph(self) -> str:
-        """As a Mermaid diagram."""
-        return await self._groups.graph(self.id)
-
-    async def cancel(self, reason: str = "") -> GroupInfo:
-        """What lives is cancelled; of a saga, what was done is undone."""
-        return await self._groups.cancel(self.id, reason)
-
-    async def add(self, tasks: Iterable[TaskObject]) -> GroupInfo:
-        """All or none, as long as it is open."""
-        return await self._groups.add(self.id, tasks)
-
-    async def add_items(self, items: Iterable[Any]) -> GroupInfo:
-        """Into the bag of an open worker pool. Repeated after `Unknown`, they may be there twice."""
-        return await self._groups.add_items(self.id, items)
-
-    async def close(self) -> GroupInfo:
-        """Nothing more is added: it ends with its last member."""
-        return await self._groups.close(self.id)
-
-    async def retry(self) -> GroupInfo:
-        """What failed or was cancelled, again; of a parked saga, the compensation."""
-        return await self._groups.retry(self.id)
-
-    async def resolve(self) -> GroupInfo:
-        """A person has undone the step that a saga is parked on."""
-        return await self._groups.resolve(self.id)
 
     def __repr__(self) -> str:
         return f"<handle of group {self.id}>"
 
+    async def info(self) -> GroupInfo:
+        """Return the group's current details."""
+        return await self._transport.call(groups_api.GET, self.id)
 
-class AsyncGroups:
-    """Raises Refused with the field, NotFound, Conflict, NoQuorum, CannotConnect, Unknown."""
+    async def progress(self) -> float:
+        """Return the percentage of the group's work that has finished."""
+        return (await self.info()).progress
 
-    def __init__(self, calls: HttpTransport) -> None:
-        self._calls = calls
+    async def wait(self, timeout: float | None = None) -> GroupInfo:  # noqa: ASYNC109
+        """Wait until the group ends or needs intervention.
 
-    # --- submitting ---------------------------------------------------------------------------------------------------
+        Args:
+            timeout: Seconds to wait, or None to wait indefinitely.
+
+        Returns:
+            The group's details.
+
+        Raises:
+            TimeoutError: The group is still running.
+        """
+        deadline = math.inf if timeout is None else time.monotonic() + timeout
+        while True:
+            wait_s = max(0.0, min(LONG_POLL_S, deadline - time.monotonic()))
+            info = await AsyncGroups(self._core).get(self.id, wait_s)
+            if info.has_ended or info.phase == "parked":
+                return info
+            if time.monotonic() >= deadline:
+                raise TimeoutError(f"group {self.id} did not finish within {timeout} s; it is {info.phase}")
+
+    async def result(self, timeout: float | None = None) -> Any:  # noqa: ASYNC109
+        """Wait for the group to finish and return its result.
+
+        Args:
+            timeout: Seconds to wait, or None to wait indefinitely.
+
+        Returns:
+            The result of the last step of a sequence or saga, or of the reduce task. For the other modes, a list of the
+            successful results.
+
+        Raises:
+            GroupFailedError: The group failed, was cancelled or compensated, or needs intervention.
+            TimeoutError: The group is still running.
+        """
+        info = await self.wait(timeout)
+        if error := group_error(info):
+            raise error
+        members = select_result_members(info.mode, await self.members())
+        reads = [self._transport.call(tasks_api.GET, member.id) for member in members if member.state == "succeeded"]
+        results = [task.result for task in await asyncio.gather(*reads)]
+        return results[-1] if info.mode in ("sequential", "saga", "map_reduce") and results else results
+
+    async def members(self) -> Sequence[GroupMemberInfo]:
+        """Return the group's tasks in submission order, including compensations."""
+        query = {"limit": MAX_PAGE_SIZE}
+        return await collect(self._transport.paginate(groups_api.MEMBERS, lambda page: page.tasks, query, self.id))
+
+    async def graph(self) -> str:
+        """Return the dependency graph as a Mermaid diagram."""
+        response = await self._transport.send(build_request(groups_api.GRAPH, self.id, query={"format": "mermaid"}))
+        return response.body.decode()
+
+    async def cancel(self, reason: str = "") -> GroupInfo:
+        """Cancel the unfinished members. A saga also compensates its completed steps.
+
+        Args:
+            reason: Explanation to record with the group.
+
+        Returns:
+            The updated group.
+        """
+        return await self._transport.call(groups_api.CANCEL, self.id, body=CancelRequest(reason), key=new_key())
+
+    async def add(self, tasks: Iterable[TaskObject]) -> GroupInfo:
+        """Add tasks atomically to an open group.
+
+        Args:
+            tasks: Task requests, such as `charge.request("o-1", 999)`.
+
+        Returns:
+            The updated group.
+
+        Raises:
+            ConflictError: The group is not open.
+        """
+        body = AddTasksRequest(encode_members(tasks))
+        return await self._transport.call(groups_api.ADD_TASKS, self.id, body=body, key=new_key())
+
+    async def add_items(self, items: Iterable[Any]) -> GroupInfo:
+        """Add items atomically to the work queue of an open worker pool.
+
+        Args:
+            items: JSON values for the workers.
+
+        Returns:
+            The updated group.
+
+        Raises:
+            ConflictError: The group is not open.
+            OutcomeUnknownError: The items may have been added. Calling this method again may add them twice.
+        """
+        return await self._transport.call(
+            groups_api.ADD_ITEMS, self.id, body=AddItemsRequest(list(items)), key=new_key()
+        )
+
+    async def close(self) -> GroupInfo:
+        """Stop accepting tasks and items, so that the group ends with its last member.
+
+        Returns:
+            The updated group.
+        """
+        return await self._transport.call(groups_api.CLOSE, self.id, key=new_key())
+
+    async def retry(self) -> GroupInfo:
+        """Retry the failed and cancelled members, or the failed compensation of a saga.
+
+        Returns:
+            The updated group.
+        """
+        return await self._transport.call(groups_api.RETRY, self.id, key=new_key())
+
+    async def resolve(self) -> GroupInfo:
+        """Mark the failed compensation of a saga as manually resolved, so that the saga continues.
+
+        Returns:
+            The updated group.
+        """
+        return await self._transport.call(groups_api.RESOLVE, self.id, key=new_key())
+
+
+class AsyncGroups(AsyncResource):
+    """Task groups, available as `client.groups`. Each group is submitted atomically."""
 
     async def sequential(self, steps: Iterable[TaskObject], **options: Unpack[GroupOptions]) -> AsyncGroupHandle:
-        """One after the other; `{"$result": "previous"}` in the arguments is what the step before returned."""
+        """Submit tasks that run one after another.
+
+        Args:
+            steps: Task requests. An argument of `{"$result": "previous"}` receives the previous step's result.
+            **options: See `GroupOptions`.
+
+        Returns:
+            A handle for the group.
+        """
         return await self.submit(build_group_request("sequential", {"steps": encode_members(steps)}, options))
 
     async def parallel(self, tasks: Iterable[TaskObject], **options: Unpack[GroupOptions]) -> AsyncGroupHandle:
-        """All at once, but for what they say `after`."""
+        """Submit tasks that run concurrently, subject to their `after` dependencies.
+
+        Args:
+            tasks: Task requests, such as `charge.request("o-1", 999)`.
+            **options: See `GroupOptions`.
+
+        Returns:
+            A handle for the group.
+        """
         return await self.submit(build_group_request("parallel", {"tasks": encode_members(tasks)}, options))
 
     async def saga(self, steps: Iterable[TaskObject], **options: Unpack[GroupOptions]) -> AsyncGroupHandle:
-        """Steps in turn (`quorate.step` makes one); if one fails, what was done is undone in reverse order."""
+        """Submit steps that run in order, and that are compensated in reverse order if one fails.
+
+        Args:
+            steps: Steps built with `quorate.step`.
+            **options: See `GroupOptions`.
+
+        Returns:
+            A handle for the group.
+        """
         return await self.submit(build_group_request("saga", {"steps": encode_members(steps)}, options))
 
     async def pipelined(
         self, items: Iterable[Any], stages: Sequence[TaskTemplate], *, buffer: int = 10, **options: Unpack[GroupOptions]
     ) -> AsyncGroupHandle:
-        """Items stream through stages, each handed what the stage before made of the item."""
-        described = {"items": list(items), "stages": [build_template(work) for work in stages], "buffer": buffer}
-        return await self.submit(build_group_request("pipelined", described, options))
+        """Submit a pipeline that passes each item through a series of stages.
+
+        Args:
+            items: Input values.
+            stages: Handlers. The first receives an item, and each later one receives the previous stage's result.
+            buffer: Number of items that may wait between two stages.
+            **options: See `GroupOptions`.
+
+        Returns:
+            A handle for the group.
+        """
+        fields = {"items": list(items), "stages": [build_template(stage) for stage in stages], "buffer": buffer}
+        return await self.submit(build_group_request("pipelined", fields, options))
 
     async def map_reduce(
         self,
         items: Iterable[Any],
         *,
-        map: TaskTemplate,  # noqa: A002  # as the field is called everywhere
+        map: TaskTemplate,  # noqa: A002
         reduce: TaskTemplate,
         combine: TaskTemplate | None = None,
         chunk: int = 100,
         **options: Unpack[GroupOptions],
     ) -> AsyncGroupHandle:
-        """`map` for each item, `combine` for each chunk of results if named, `reduce` for all that came of it."""
-        described: dict[str, Any] = {"items": list(items), "map": build_template(map), "reduce": build_template(reduce)}
+        """Submit a map-reduce job.
+
+        Args:
+            items: Input values.
+            map: Handler to run for each item.
+            reduce: Handler that receives the list of intermediate results and computes the final one.
+            combine: Optional handler that aggregates each chunk of map results before `reduce`.
+            chunk: Number of results per `combine` task.
+            **options: See `GroupOptions`.
+
+        Returns:
+            A handle for the group.
+        """
+        fields: dict[str, Any] = {"items": list(items), "map": build_template(map), "reduce": build_template(reduce)}
         if combine is not None:
-            described |= {"combine": build_template(combine), "chunk": chunk}
-        return await self.submit(build_group_request("map_reduce", described, options))
+            fields |= {"combine": build_template(combine), "chunk": chunk}
+        return await self.submit(build_group_request("map_reduce", fields, options))
 
     async def worker_pool(
         self, worker: TaskTemplate, items: Iterable[Any] = (), *, workers: int = 1, **options: Unpack[GroupOptions]
     ) -> AsyncGroupHandle:
-        """Workers that live as long as there may be items; the handler says `for item in quorate.current().bag():`."""
-        described: dict[str, Any] = {"worker": build_template(worker), "workers": workers}
-        if bag := list(items):
-            described["items"] = bag
-        return await self.submit(build_group_request("worker_pool", described, options))
+        """Submit long-running workers that consume a shared work queue.
+
+        Args:
+            worker: Handler that iterates over `quorate.current().work_items()`.
+            items: Initial items of the work queue.
+            workers: Number of worker tasks.
+            **options: See `GroupOptions`.
+
+        Returns:
+            A handle for the group.
+        """
+        fields: dict[str, Any] = {"worker": build_template(worker), "workers": workers}
+        if initial := list(items):
+            fields["items"] = initial
+        return await self.submit(build_group_request("worker_pool", fields, options))
 
     async def submit(self, group: TaskObject) -> AsyncGroupHandle:
-        """A group as `POST /v1/groups` takes it."""
-        keyed = group if group.get("key") else {**group, "key": _make_key()}
-        call = ClientRequest("POST", "/v1/groups", Effect.SAFE, body=msgspec.json.encode(keyed))
-        return AsyncGroupHandle(self, read_group((await self._calls.send(call)).body).id)
+        """Submit a prepared group request.
 
-    # --- looking ------------------------------------------------------------------------------------------------------
+        Args:
+            group: A request body for `POST /v1/groups`.
+
+        Returns:
+            A handle for the group.
+        """
+        return self.handle((await self._transport.call(groups_api.SUBMIT, body=ensure_key(group))).id)
 
     def handle(self, group: str) -> AsyncGroupHandle:
-        """Of a group by its id, whoever submitted it."""
-        return AsyncGroupHandle(self, group)
+        """Refer to an existing group, without contacting the cluster.
+
+        Args:
+            group: Group ID.
+
+        Returns:
+            A handle for the group.
+        """
+        return AsyncGroupHandle(self._core, group)
 
     async def get(self, group: str, wait_s: float = 0.0) -> GroupInfo:
-        """wait_s: how long to wait for its end; then the group as it is."""
-        query = {"wait": f"{wait_s:g}"} if wait_s else {}
-        call = ClientRequest("GET", _path(group), Effect.READ, query=query, wait_s=wait_s)
-        return read_group((await self._calls.send(call)).body)
+        """Get a group.
 
-    async def wait(self, group: str, timeout: float | None = None) -> GroupInfo:  # noqa: ASYNC109
-        """When it has ended, or needs a person. Raises TimeoutError."""
-        until = None if timeout is None else time.monotonic() + timeout
-        while True:
-            left_s = LONG_POLL_S if until is None else min(LONG_POLL_S, until - time.monotonic())
-            info = await self.get(group, max(0.0, left_s))
-            if info.has_ended or info.phase == "parked":
-                return info
-            if until is not None and time.monotonic() >= until:
-                raise TimeoutError(f"group {group} has not ended within {timeout} s; it is {info.phase}")
+        Args:
+            group: Group ID.
+            wait_s: Seconds to wait for the group to end before returning its current state.
 
-    async def result(self, group: str, timeout: float | None = None) -> Any:  # noqa: ASYNC109
-        info = await self.wait(group, timeout)
-        if failure := info.failure():
-            raise failure
-        asked = [
-            one.id for one in select_result_members(info.mode, await self.members(group)) if one.state == "succeeded"
-        ]
-        results = [task.result for task in await asyncio.gather(*map(self._calls.task, asked))]
-        return results[-1] if info.mode in ("sequential", "saga", "map_reduce") and results else results
+        Returns:
+            The group's details.
 
-    async def members(self, group: str) -> Sequence[MemberInfo]:
-        found: list[MemberInfo] = []
-        query = {"limit": str(PAGE)}
-        while True:
-            call = ClientRequest("GET", _path(group, "tasks"), Effect.READ, query=query)
-            page = read_members((await self._calls.send(call)).body)
-            found += page.tasks
-            if not page.cursor:
-                return found
-            query = {**query, "cursor": page.cursor}
-
-    async def graph(self, group: str) -> str:
-        call = ClientRequest("GET", _path(group, "graph"), Effect.READ, query={"format": "mermaid"})
-        return (await self._calls.send(call)).body.decode()
-
-    async def list(self, namespace: str = "") -> AsyncIterator[GroupInfo]:
-        """Newest first, fetched page by page."""
-        query = {"namespace": namespace} if namespace else {}
-        while True:
-            page = read_groups(
-                (await self._calls.send(ClientRequest("GET", "/v1/groups", Effect.READ, query=query))).body
-            )
-            for group in page.groups:
-                yield group
-            if not page.cursor:
-                return
-            query = {**query, "cursor": page.cursor}
-
-    # --- steering -----------------------------------------------------------------------------------------------------
-
-    async def cancel(self, group: str, reason: str = "") -> GroupInfo:
-        return await self._act(group, "cancel", Effect.SAFE, {"reason": reason} if reason else {})
-
-    async def close(self, group: str) -> GroupInfo:
-        return await self._act(group, "close", Effect.SAFE, {})
-
-    async def retry(self, group: str) -> GroupInfo:
-        return await self._act(group, "retry", Effect.ONCE, {})
-
-    async def resolve(self, group: str) -> GroupInfo:
-        return await self._act(group, "resolve", Effect.SAFE, {})
-
-    async def add(self, group: str, tasks: Iterable[TaskObject]) -> GroupInfo:
-        headers = {"Idempotency-Key": _make_key()}
-        body = msgspec.json.encode({"tasks": encode_members(tasks)})
-        call = ClientRequest("POST", _path(group, "tasks"), Effect.SAFE, body=body, headers=headers)
-        return read_group((await self._calls.send(call)).body)
-
-    async def add_items(self, group: str, items: Iterable[Any]) -> GroupInfo:
-        headers = {"Idempotency-Key": _make_key()}
-        body = msgspec.json.encode({"items": list(items)})
-        call = ClientRequest("POST", _path(group, "items"), Effect.SAFE, body=body, headers=headers)
-        return read_group((await self._calls.send(call)).body)
-
-    async def _act(self, group: str, verb: str, effect: Effect, body: dict[str, str]) -> GroupInfo:
-        headers = {"Idempotency-Key": _make_key()}
-        call = ClientRequest("POST", _path(group, verb), effect, body=msgspec.json.encode(body), headers=headers)
-        return read_group((await self._calls.send(call)).body)
-
-
-def _path(group: str, *more: str) -> str:
-    return "/".join(["/v1/groups", quote(group, safe=""), *more])
-
-
-class GroupHandle:
-    """A group submitted through a `Client`. Safe from any thread."""
-
-    __slots__ = ("_groups", "id")
-
-    def __init__(self, groups: "Groups", group: str) -> None:
-        self._groups = groups
-        self.id = group
-
-    def info(self) -> GroupInfo:
-        """Everything the cluster tells of it now."""
-        return self._groups.get(self.id)
-
-    def progress(self) -> float:
-        """In percent."""
-        return self.info().progress
-
-    def wait(self, timeout: float | None = None) -> GroupInfo:
-        """When it has ended, or needs a person. Raises TimeoutError."""
-        return self._groups.run(lambda groups: groups.wait(self.id, timeout))
-
-    def result(self, timeout: float | None = None) -> Any:
-        """Of the last step, or of the reduce; a list of results in the other modes, without those that failed within
-        the tolerance. Raises GroupFailed, TimeoutError.
+        Raises:
+            NotFoundError: The group does not exist.
         """
-        return self._groups.run(lambda groups: groups.result(self.id, timeout))
+        return await self._transport.call(groups_api.GET, group, query={"wait": format_seconds(wait_s)}, wait_s=wait_s)
 
-    def members(self) -> Sequence[MemberInfo]:
-        """In the order of acceptance, compensations included."""
-        return self._groups.run(lambda groups: groups.members(self.id))
+    def list(self, namespace: str = "") -> AsyncStream[GroupInfo]:
+        """List groups, fetching pages as needed.
 
-    def graph(self) -> str:
-        """As a Mermaid diagram."""
-        return self._groups.run(lambda groups: groups.graph(self.id))
+        Args:
+            namespace: Namespace to list. Defaults to all namespaces.
 
-    def cancel(self, reason: str = "") -> GroupInfo:
-        """What lives is cancelled; of a saga, what was done is undone."""
-        return self._groups.run(lambda groups: groups.cancel(self.id, reason))
-
-    def add(self, tasks: Iterable[TaskObject]) -> GroupInfo:
-        """All or none, as long as it is open."""
-        return self._groups.run(lambda groups: groups.add(self.id, tasks))
-
-    def add_items(self, items: Iterable[Any]) -> GroupInfo:
-        """Into the bag of an open worker pool. Repeated after `Unknown`, they may be there twice."""
-        return self._groups.run(lambda groups: groups.add_items(self.id, items))
-
-    def close(self) -> GroupInfo:
-        """Nothing more is added: it ends with its last member."""
-        return self._groups.run(lambda groups: groups.close(self.id))
-
-    def retry(self) -> GroupInfo:
-        """What failed or was cancelled, again; of a parked saga, the compensation."""
-        return self._groups.run(lambda groups: groups.retry(self.id))
-
-    def resolve(self) -> GroupInfo:
-        """A person has undone the step that a saga is parked on."""
-        return self._groups.run(lambda groups: groups.resolve(self.id))
-
-    def __repr__(self) -> str:
-        return f"<handle of group {self.id}>"
-
-
-class Groups:
-    """As `AsyncGroups`, for programs without an event loop."""
-
-    def __init__(self, run: _Run) -> None:
-        self._run = run
-
-    def run(self, call: Callable[[AsyncGroups], Coroutine[Any, Any, T]]) -> T:
-        return self._run(lambda talk: call(AsyncGroups(talk.transport)))
-
-    def sequential(self, steps: Iterable[TaskObject], **options: Unpack[GroupOptions]) -> GroupHandle:
-        """One after the other; `{"$result": "previous"}` in the arguments is what the step before returned."""
-        return self._submitted(lambda groups: groups.sequential(steps, **options))
-
-    def parallel(self, tasks: Iterable[TaskObject], **options: Unpack[GroupOptions]) -> GroupHandle:
-        """All at once, but for what they say `after`."""
-        return self._submitted(lambda groups: groups.parallel(tasks, **options))
-
-    def saga(self, steps: Iterable[TaskObject], **options: Unpack[GroupOptions]) -> GroupHandle:
-        """Steps in turn (`quorate.step` makes one); if one fails, what was done is undone in reverse order."""
-        return self._submitted(lambda groups: groups.saga(steps, **options))
-
-    def pipelined(
-        self, items: Iterable[Any], stages: Sequence[TaskTemplate], *, buffer: int = 10, **options: Unpack[GroupOptions]
-    ) -> GroupHandle:
-        """Items stream through stages, each handed what the stage before made of the item."""
-        return self._submitted(lambda groups: groups.pipelined(items, stages, buffer=buffer, **options))
-
-    def map_reduce(
-        self,
-        items: Iterable[Any],
-        *,
-        map: TaskTemplate,  # noqa: A002  # as the field is called everywhere
-        reduce: TaskTemplate,
-        combine: TaskTemplate | None = None,
-        chunk: int = 100,
-        **options: Unpack[GroupOptions],
-    ) -> GroupHandle:
-        """`map` for each item, `combine` for each chunk of results if named, `reduce` for all that came of it."""
-        return self._submitted(
-            lambda groups: groups.map_reduce(items, map=map, reduce=reduce, combine=combine, chunk=chunk, **options)
-        )
-
-    def worker_pool(
-        self, worker: TaskTemplate, items: Iterable[Any] = (), *, workers: int = 1, **options: Unpack[GroupOptions]
-    ) -> GroupHandle:
-        """Workers that live as long as there may be items; the handler says `for item in quorate.current().bag():`."""
-        return self._submitted(lambda groups: groups.worker_pool(worker, items, workers=workers, **options))
-
-    def submit(self, group: TaskObject) -> GroupHandle:
-        """A group as `POST /v1/groups` takes it."""
-        return self._submitted(lambda groups: groups.submit(group))
-
-    def _submitted(self, call: Callable[[AsyncGroups], Coroutine[Any, Any, AsyncGroupHandle]]) -> GroupHandle:
-        return GroupHandle(self, self.run(call).id)
-
-    def handle(self, group: str) -> GroupHandle:
-        """Of a group by its id, whoever submitted it."""
-        return GroupHandle(self, group)
-
-    def get(self, group: str) -> GroupInfo:
-        """Everything the cluster tells of it now."""
-        return self.run(lambda groups: groups.get(group))
-
-    def list(self, namespace: str = "") -> Iterator[GroupInfo]:
-        """Newest first, fetched page by page."""
-        found = self._run(lambda talk: _listed(AsyncGroups(talk.transport), namespace))
-        return iter(found)
-
-
-async def _listed(groups: AsyncGroups, namespace: str) -> list[GroupInfo]:
-    return [group async for group in groups.list(namespace)]
+        Returns:
+            An iterator over the groups, newest first.
+        """
+        return self._transport.paginate(groups_api.LIST, lambda page: page.groups, {"namespace": namespace or None})

@@ -1,144 +1,80 @@
-"""`client.outbox`: work that the peer beside you takes in while it reaches no majority, for the cluster to have later.
+"""Submit tasks through a peer that may have no quorum, and inspect its outbox."""
 
-Law: a letter says who has it: `waiting` is on the disk of one peer, `delivered` on those of a majority.
-"""
-
-import builtins
-from collections.abc import Callable, Coroutine, Mapping
-from datetime import datetime
+from collections.abc import Mapping, Sequence
+from datetime import UTC, datetime
+from http import HTTPStatus
 from typing import Any
 
-import msgspec
-
-from quorate.client.protocol.messages import ClientRequest, Effect
-from quorate.client.protocol.tasks import KeyGenerator, encode_tasks
-from quorate.client.transport.http import HttpTransport
-
-ACCEPTED_HERE = 202
-
-
-class DoneInfo(msgspec.Struct, frozen=True):
-    """What an island did for a task. One of `result` and `error`."""
-
-    task: str
-    peer: str = ""
-    attempts: int = 1
-    ended_at: datetime | None = None
-    result: Any = None
-    error: dict[str, str] | None = None
+from quorate.api import outbox as outbox_api
+from quorate.api import tasks as tasks_api
+from quorate.api.outbox import OutboxEntryInfo
+from quorate.api.types import MAX_PAGE_SIZE
+from quorate.client.core import AsyncResource
+from quorate.client.protocol.messages import build_request
+from quorate.client.protocol.tasks import encode_tasks, ensure_key
+from quorate.client.transport.streams import collect
 
 
-class LetterInfo(msgspec.Struct, frozen=True):
-    """state: `waiting` for a majority; `delivered` by the cluster; `refused` by it, and `why`; `unreadable`: its file is
-    damaged.
+class AsyncOutboxEntries(AsyncResource):
+    """A peer's outbox, available as `client.outbox`.
 
-    number: in the outbox of `peer`; 0: it never was there, because the cluster had it at once. ids: under which its
-    tasks were accepted. became: what they are in the cluster: other tasks, where their keys had been used meanwhile.
+    Each peer has its own outbox, so use a client with a single endpoint. A waiting entry is stored only on that peer's
+    disk until the cluster accepts it.
     """
 
-    state: str
-    number: int = 0
-    peer: str = ""
-    accepted_at: datetime | None = None
-    settled_at: datetime | None = None
-    ids: tuple[str, ...] = ()
-    became: tuple[str, ...] = ()
-    why: str = ""
-    done: tuple[DoneInfo, ...] = ()
-    """Of its tasks, those that an island has run, until the cluster has heard of them."""
+    async def put(self, task: Mapping[str, Any]) -> OutboxEntryInfo:
+        """Submit a task to the cluster, or store it in the outbox if the peer has no quorum.
 
+        Args:
+            task: A task request, such as `charge.request("o-1", 999)`.
 
-class _Letters(msgspec.Struct, frozen=True):
-    letters: list[LetterInfo]
-    cursor: str | None = None
+        Returns:
+            The outbox entry. Its number is 0 if the cluster accepted the task directly.
+        """
+        (body,) = encode_tasks([ensure_key(task)])
+        response = await self._transport.send(build_request(tasks_api.SUBMIT, body=body, query={"accept": "local"}))
+        if response.status == HTTPStatus.ACCEPTED:
+            return outbox_api.GET.decode(response.body)
+        info = tasks_api.SUBMIT.decode(response.body)
+        accepted_at = info.submitted_at or datetime.now(UTC)
+        return OutboxEntryInfo(
+            number=0,
+            peer="",
+            state="delivered",
+            accepted_at=accepted_at,
+            settled_at=accepted_at,
+            ids=[info.id],
+            committed_ids=[info.id],
+            reason="",
+        )
 
+    async def list(self) -> Sequence[OutboxEntryInfo]:
+        """Return all entries, oldest first."""
+        return await collect(
+            self._transport.paginate(outbox_api.LIST, lambda page: page.entries, {"limit": MAX_PAGE_SIZE})
+        )
 
-class _Task(msgspec.Struct, frozen=True):
-    id: str
+    async def get(self, number: int) -> OutboxEntryInfo:
+        """Get an entry.
 
+        Args:
+            number: Entry number.
 
-_read_letter = msgspec.json.Decoder(LetterInfo).decode
-_read_letters = msgspec.json.Decoder(_Letters).decode
-_read_task = msgspec.json.Decoder(_Task).decode
-_make_key = KeyGenerator()
+        Returns:
+            The entry and its delivery state.
 
-
-async def put(calls: HttpTransport, task: Mapping[str, Any]) -> LetterInfo:
-    keyed = task if task.get("key") else {**task, "key": _make_key()}
-    call = ClientRequest("POST", "/v1/tasks", Effect.SAFE, query={"accept": "local"}, body=encode_tasks([keyed])[0])
-    answer = await calls.send(call)
-    if answer.status == ACCEPTED_HERE:
-        return _read_letter(answer.body)
-    found = _read_task(answer.body).id
-    return LetterInfo("delivered", ids=(found,), became=(found,))
-
-
-async def letters(calls: HttpTransport) -> list[LetterInfo]:
-    found: list[LetterInfo] = []
-    query = {"limit": "1000"}
-    while True:
-        page = _read_letters((await calls.send(ClientRequest("GET", "/v1/outbox", Effect.READ, query=query))).body)
-        found += page.letters
-        if page.cursor is None:
-            return found
-        query["cursor"] = page.cursor
-
-
-async def letter(calls: HttpTransport, number: int) -> LetterInfo:
-    return _read_letter((await calls.send(ClientRequest("GET", f"/v1/outbox/{number}", Effect.READ))).body)
-
-
-async def forget(calls: HttpTransport, number: int) -> None:
-    await calls.send(ClientRequest("DELETE", f"/v1/outbox/{number}", Effect.ONCE))
-
-
-Run = Callable[[Callable[[HttpTransport], Coroutine[Any, Any, Any]]], Any]
-
-
-class OutboxEntries:
-    """Each peer has its own: use a client of that peer alone, `Client(["127.0.0.1:8440"])`."""
-
-    def __init__(self, run: Run) -> None:
-        self._run = run
-
-    def put(self, task: Mapping[str, Any]) -> LetterInfo:
-        """Submit a task object: to the cluster if it can be reached, else into the outbox."""
-        told: LetterInfo = self._run(lambda calls: put(calls, task))
-        return told
-
-    def list(self) -> builtins.list[LetterInfo]:
-        """The oldest first."""
-        told: list[LetterInfo] = self._run(letters)
-        return told
-
-    def get(self, number: int) -> LetterInfo:
-        """Raises NotFound."""
-        told: LetterInfo = self._run(lambda calls: letter(calls, number))
-        return told
-
-    def delete(self, number: int) -> None:
-        """Take back what waits, or take note of what became of it. Raises Conflict while it is on its way."""
-        self._run(lambda calls: forget(calls, number))
-
-
-class AsyncOutboxEntries:
-    """As `Outbox`; what blocks there is awaited here."""
-
-    def __init__(self, calls: HttpTransport) -> None:
-        self._calls = calls
-
-    async def put(self, task: Mapping[str, Any]) -> LetterInfo:
-        """Submit a task object: to the cluster if it can be reached, else into the outbox."""
-        return await put(self._calls, task)
-
-    async def list(self) -> builtins.list[LetterInfo]:
-        """The oldest first."""
-        return await letters(self._calls)
-
-    async def get(self, number: int) -> LetterInfo:
-        """Raises NotFound."""
-        return await letter(self._calls, number)
+        Raises:
+            NotFoundError: The entry does not exist.
+        """
+        return await self._transport.call(outbox_api.GET, number)
 
     async def delete(self, number: int) -> None:
-        """Take back what waits, or take note of what became of it. Raises Conflict while it is on its way."""
-        await forget(self._calls, number)
+        """Withdraw a waiting entry, or delete one that the cluster has accepted or rejected.
+
+        Args:
+            number: Entry number.
+
+        Raises:
+            ConflictError: The entry is being delivered.
+        """
+        await self._transport.call(outbox_api.DELETE, number)

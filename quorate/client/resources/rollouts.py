@@ -1,25 +1,21 @@
-"""`client.rollouts`: something new for a share of the tasks first.
+"""Manage canary rollouts of handler versions, strategies, policies and feature flags."""
 
-Law: raises Refused with the field and what was expected, NotFound, NoQuorum, CannotConnect, Unknown. What blocks in
-`Rollouts` is awaited in `AsyncRollouts`.
-"""
+from collections.abc import Sequence
+from typing import Literal, TypedDict, Unpack
 
-from collections.abc import Callable, Coroutine, Sequence
-from datetime import datetime
-from typing import Any, Literal, Protocol, TypedDict, TypeVar, Unpack
-from urllib.parse import quote
-
-import msgspec
-
-from quorate.client.core import ClientCore
-from quorate.client.protocol.messages import ClientRequest, Effect
-from quorate.client.transport.http import HttpTransport
-
-T = TypeVar("T")
+from quorate.api import rollouts as rollouts_api
+from quorate.api.rollouts import RolloutDecisionRequest, RolloutInfo
+from quorate.client.core import AsyncResource
 
 
-class RollBackRule(TypedDict, total=False):
-    """So many failures of the new, so many percent of its ends in `window` seconds, and more than of the old."""
+class AutoRollback(TypedDict, total=False):
+    """Rolls back when the new variant reaches both thresholds and fails more often than the old one.
+
+    Attributes:
+        percent: Minimum percentage of failed attempts. Defaults to 20.
+        failures: Minimum number of failed attempts. Defaults to 5.
+        window: Length of the sliding window, in seconds. Defaults to 600.
+    """
 
     percent: int
     failures: int
@@ -27,130 +23,93 @@ class RollBackRule(TypedDict, total=False):
 
 
 class RolloutFields(TypedDict, total=False):
-    """What may be said beside the name. Left out: 5 percent, everywhere, taken back by a person only."""
+    """The settings of a rollout.
+
+    Attributes:
+        kind: What is being rolled out. Defaults to "handler".
+        old: The variant being replaced. Defaults to the one in use.
+        percent: Percentage of tasks that get the new variant. Defaults to 5.
+        namespaces: Namespaces to include. Defaults to all.
+        peers: Peers to include. Defaults to all.
+        auto_rollback: Thresholds for automatic rollback, which is off by default.
+    """
 
     kind: Literal["handler", "strategy", "policy", "flag"]
     old: str
     percent: float
     namespaces: Sequence[str]
     peers: Sequence[str]
-    roll_back: RollBackRule
+    auto_rollback: AutoRollback
 
 
-class ArmInfo(msgspec.Struct, frozen=True):
-    """How attempts with the old, or with the new, have ended. `mean_run` in seconds."""
-
-    value: str
-    succeeded: int = 0
-    failed: int = 0
-    lost: int = 0
-    failed_percent: float | None = None
-    mean_run: float | None = None
-
-
-class RolloutStep(msgspec.Struct, frozen=True):
-    """`by`: None if its own rule did it, or nobody had logged in."""
-
-    at: datetime
-    did: str
-    by: str | None = None
-    detail: str = ""
-
-
-class RolloutInfo(msgspec.Struct, frozen=True):
-    """state: `in_progress`, `promoted` or `rolled_back`. compared: the old, then the new. lacking: versions that tasks
-    get and no peer has that is to run them; those tasks wait until one does."""
-
-    name: str
-    kind: str
-    state: str
-    old: str
-    new: str
-    percent: float
-    namespaces: tuple[str, ...] = ()
-    peers: tuple[str, ...] = ()
-    roll_back: dict[str, float] | None = None
-    compared: tuple[ArmInfo, ...] = ()
-    trail: tuple[RolloutStep, ...] = ()
-    lacking: tuple[str, ...] = ()
-
-
-class _Page(msgspec.Struct):
-    rollouts: list[RolloutInfo]
-
-
-_read = msgspec.json.Decoder(RolloutInfo).decode
-_read_page = msgspec.json.Decoder(_Page).decode
-
-
-class _Run(Protocol):
-    def __call__(self, call: Callable[[ClientCore], Coroutine[Any, Any, T]]) -> T: ...
-
-
-class AsyncRollouts:
-    def __init__(self, calls: HttpTransport) -> None:
-        self._calls = calls
+class AsyncRollouts(AsyncResource):
+    """Canary rollouts, available as `client.rollouts`."""
 
     async def start(self, name: str, new: str | None = None, **fields: Unpack[RolloutFields]) -> RolloutInfo:
-        """Give version `new` of handler `name` to some of its tasks; or, by `kind`, a strategy, a policy, a flag. Asked
-        again with the same `new` it goes on, with the percentage and all else as said now."""
-        body = msgspec.json.encode(fields if new is None else {"new": new, **fields})
-        return _read((await self._calls.send(ClientRequest("PUT", _path(name), Effect.SAFE, body=body))).body)
+        """Start a rollout, or replace its settings if `new` is unchanged.
+
+        Args:
+            name: Rollout name. For a handler rollout, this is the handler's name.
+            new: The new handler version, strategy or policy. Omit it for a flag.
+            **fields: See `RolloutFields`.
+
+        Returns:
+            The rollout.
+        """
+        return await self._transport.call(rollouts_api.PUT, name, body={"new": new, **fields})
 
     async def promote(self, name: str, reason: str = "") -> RolloutInfo:
-        """Everybody gets the new."""
-        return await self._settle(name, "promote", reason)
+        """Switch all tasks to the new variant.
+
+        Args:
+            name: Rollout name.
+            reason: Explanation to record in the rollout's history.
+
+        Returns:
+            The updated rollout.
+
+        Raises:
+            NotFoundError: The rollout does not exist.
+        """
+        return await self._transport.call(rollouts_api.PROMOTE, name, body=RolloutDecisionRequest(reason))
 
     async def roll_back(self, name: str, reason: str = "") -> RolloutInfo:
-        """Everybody gets the old, from the next attempt on."""
-        return await self._settle(name, "rollback", reason)
+        """Switch all tasks back to the old variant, starting with their next attempt.
+
+        Args:
+            name: Rollout name.
+            reason: Explanation to record in the rollout's history.
+
+        Returns:
+            The updated rollout.
+
+        Raises:
+            NotFoundError: The rollout does not exist.
+        """
+        return await self._transport.call(rollouts_api.ROLL_BACK, name, body=RolloutDecisionRequest(reason))
 
     async def get(self, name: str) -> RolloutInfo:
-        return _read((await self._calls.send(ClientRequest("GET", _path(name), Effect.READ))).body)
+        """Get a rollout.
+
+        Args:
+            name: Rollout name.
+
+        Returns:
+            The rollout, with statistics for both variants.
+
+        Raises:
+            NotFoundError: The rollout does not exist.
+        """
+        return await self._transport.call(rollouts_api.GET, name)
 
     async def delete(self, name: str) -> None:
-        """From then on each peer goes by what it has."""
-        await self._calls.send(ClientRequest("DELETE", _path(name), Effect.ONCE))
+        """Delete a rollout, so that each peer uses its local default.
+
+        Args:
+            name: Rollout name.
+        """
+        await self._transport.call(rollouts_api.DELETE, name)
 
     async def list(self) -> Sequence[RolloutInfo]:
-        """In the order of their names."""
-        return _read_page((await self._calls.send(ClientRequest("GET", "/v1/rollouts", Effect.READ))).body).rollouts
-
-    async def _settle(self, name: str, how: str, why: str) -> RolloutInfo:
-        call = ClientRequest("POST", f"{_path(name)}/{how}", Effect.SAFE, body=msgspec.json.encode({"why": why}))
-        return _read((await self._calls.send(call)).body)
-
-
-class Rollouts:
-    """As `AsyncRollouts`, for programs without an event loop."""
-
-    def __init__(self, run: _Run) -> None:
-        self._run = run
-
-    def start(self, name: str, new: str | None = None, **fields: Unpack[RolloutFields]) -> RolloutInfo:
-        """Give version `new` of handler `name` to some of its tasks; or, by `kind`, a strategy, a policy, a flag. Asked
-        again with the same `new` it goes on, with the percentage and all else as said now."""
-        return self._run(lambda talk: AsyncRollouts(talk.transport).start(name, new, **fields))
-
-    def promote(self, name: str, reason: str = "") -> RolloutInfo:
-        """Everybody gets the new."""
-        return self._run(lambda talk: AsyncRollouts(talk.transport).promote(name, reason))
-
-    def roll_back(self, name: str, reason: str = "") -> RolloutInfo:
-        """Everybody gets the old, from the next attempt on."""
-        return self._run(lambda talk: AsyncRollouts(talk.transport).roll_back(name, reason))
-
-    def get(self, name: str) -> RolloutInfo:
-        return self._run(lambda talk: AsyncRollouts(talk.transport).get(name))
-
-    def delete(self, name: str) -> None:
-        """From then on each peer goes by what it has."""
-        return self._run(lambda talk: AsyncRollouts(talk.transport).delete(name))
-
-    def list(self) -> Sequence[RolloutInfo]:
-        """In the order of their names."""
-        return self._run(lambda talk: AsyncRollouts(talk.transport).list())
-
-
-def _path(name: str) -> str:
-    return f"/v1/rollouts/{quote(name, safe='')}"
+        """Return all rollouts, sorted by name."""
+        return (await self._transport.call(rollouts_api.LIST)).rollouts

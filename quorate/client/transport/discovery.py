@@ -14,8 +14,10 @@ from collections.abc import Awaitable, Callable
 import aiohttp
 import msgspec
 
+from quorate.api import cluster as cluster_api
+from quorate.api.cluster import PeerAddressInfo, PeerListInfo
 from quorate.client.protocol.endpoints import MAX_DISCOVERED, EndpointPool
-from quorate.client.protocol.messages import ClientRequest, ClientResponse, Effect
+from quorate.client.protocol.messages import ClientRequest, ClientResponse, build_request
 from quorate.client.protocol.settings import parse_endpoint
 from quorate.errors import QuorateError
 
@@ -25,27 +27,10 @@ REFRESH_INTERVAL_S = 30.0
 """Time between refreshes when nothing triggers one."""
 PEER_TIMEOUT_S = 3.0
 
-MEMBERS = ClientRequest("GET", "/v1/cluster/peers", Effect.READ)
+MEMBERS = build_request(cluster_api.PEERS)
 
 SendToPeer = Callable[[str, ClientRequest, float], Awaitable[ClientResponse]]
 """Sends a request to one endpoint with a timeout in seconds, without failover."""
-
-
-class _Member(msgspec.Struct, frozen=True):
-    id: str
-    http: str
-    incarnation: int
-
-
-class _View(msgspec.Struct, frozen=True):
-    cluster: str
-    peer: str
-    incarnation: int
-    ready: bool
-    peers: list[_Member]
-
-
-_read = msgspec.json.Decoder(_View).decode
 
 
 class EndpointDiscovery:
@@ -100,7 +85,7 @@ class EndpointDiscovery:
                 return all(found)
         return False
 
-    async def _verify_member(self, member: _Member, source: str) -> str:
+    async def _verify_member(self, member: PeerAddressInfo, source: str) -> str:
         """Return the member's endpoint, or an empty string if it cannot be verified."""
         scheme = source.partition(":")[0]
         try:
@@ -115,9 +100,9 @@ class EndpointDiscovery:
         identity = None if view is None else (view.cluster, view.peer, view.incarnation)
         return endpoint if identity == (self._cluster, member.id, member.incarnation) else ""
 
-    async def _fetch_members(self, endpoint: str) -> _View | None:
+    async def _fetch_members(self, endpoint: str) -> PeerListInfo | None:
         try:
             response = await self._send(endpoint, MEMBERS, PEER_TIMEOUT_S)
-            return _read(response.body) if response.status == 200 else None
+            return cluster_api.PEERS.decode(response.body) if response.status == 200 else None
         except (QuorateError, aiohttp.ClientError, TimeoutError, OSError, msgspec.DecodeError, UnicodeDecodeError):
             return None

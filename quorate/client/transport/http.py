@@ -6,45 +6,30 @@ request but does not lose it.
 
 import asyncio
 import time
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
-from datetime import datetime
-from typing import Any
-from urllib.parse import quote
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from typing import Any, TypeVar, Unpack
 
 import aiohttp
-import msgspec
 from yarl import URL
 
+from quorate.api import events as events_api
+from quorate.api.endpoint import Endpoint
 from quorate.client.protocol.endpoints import EndpointPool
 from quorate.client.protocol.failover import (
-    MAX_BACKOFF_S,
     PEER_TIMEOUT_S,
-    TRANSIENT_STATUSES,
-    UNKNOWN_STATUSES,
     Failover,
     RequestAttempt,
 )
-from quorate.client.protocol.messages import NDJSON, ClientRequest, ClientResponse, Effect
-from quorate.client.protocol.responses import (
-    Event,
-    Line,
-    Page,
-    TaskInfo,
-    read_end,
-    read_json,
-    read_lines,
-    read_page,
-    read_task,
-    read_tasks,
-)
+from quorate.client.protocol.messages import ClientRequest, ClientResponse, Query, RequestOptions, build_request
 from quorate.client.protocol.settings import ConnectionSettings
-from quorate.client.protocol.sse import EventReader
-from quorate.client.protocol.tasks import KeyGenerator
+from quorate.client.protocol.sse import Event, EventReader
 from quorate.client.transport.discovery import EndpointDiscovery
-from quorate.errors import ConnectError, NotFoundError, OutcomeUnknownError, QuorateError, make_rejection_error
+from quorate.client.transport.streams import AsyncStream, PageT, Paginator
+from quorate.errors import ConnectError
 
-_make_key = KeyGenerator()
+T = TypeVar("T")
 
+CONNECTION_ERRORS = (aiohttp.ClientError, TimeoutError, OSError)
 MAX_RESPONSE_BYTES = 512 * 1024 * 1024
 """Upper bound on a response body, far above the size of 10,000 tasks with their results."""
 MAX_LINE_BYTES = 4 * 1024 * 1024
@@ -98,92 +83,20 @@ class HttpTransport:
         for session in opened.values():
             await session.close()
 
-    async def submit(self, task: bytes, wait_s: float = 0.0) -> TaskInfo:
-        """One task object. wait_s: how long to wait for its end; then the task as it is."""
-        headers = {"Prefer": f"wait={wait_s:g}"} if wait_s else {}
-        request = ClientRequest("POST", "/v1/tasks", Effect.SAFE, body=task, headers=headers, wait_s=wait_s)
-        return read_task((await self.send(request)).body)
+    async def call(self, endpoint: Endpoint[T], parameter: str | int = "", **options: Unpack[RequestOptions]) -> T:
+        """Call an endpoint with failover and return its decoded response, or raise a `QuorateError`."""
+        response = await self.send(build_request(endpoint, parameter, **options))
+        return endpoint.decode(response.body)
 
-    async def submit_all(self, tasks: Sequence[bytes]) -> list[TaskInfo]:
-        """All or none."""
-        body = b'{"tasks":[' + b",".join(tasks) + b"]}"
-        return read_tasks((await self.send(ClientRequest("POST", "/v1/tasks", Effect.SAFE, body=body))).body)
+    def paginate(
+        self, endpoint: Endpoint[PageT], items: Callable[[PageT], Sequence[T]], query: Query, parameter: str = ""
+    ) -> AsyncStream[T]:
+        """Iterate over the `items` of every page of a list endpoint."""
 
-    async def submit_lines(self, tasks: Sequence[bytes], begun: int) -> list[str]:
-        """Each on its own; the ids in order. begun: tasks submitted before, for the numbers in refusals.
+        async def fetch(cursor: str | None) -> PageT:
+            return await self.call(endpoint, parameter, query={**query, "cursor": cursor})
 
-        Raises the first refusal: the lines before it, and some after it, are accepted then.
-        """
-        request = ClientRequest("POST", "/v1/tasks", Effect.SAFE, body=b"\n".join(tasks) + b"\n", content_type=NDJSON)
-        deadline = time.monotonic() + self.timeout_s
-        pause_s = REOPEN_PAUSE_S
-        while True:
-            lines = read_lines((await self.send(request)).body)
-            refused = next((line for line in lines if not line.id), None)
-            if refused is None and len(lines) == len(tasks):
-                return [line.id for line in lines]
-            if refused is not None and refused.status not in TRANSIENT_STATUSES | UNKNOWN_STATUSES:
-                raise make_rejection_error(refused.status, refused.problem(begun + lines.index(refused)))
-            if time.monotonic() + pause_s > deadline:
-                raise _unsettled(refused, begun + lines.index(refused) if refused else begun)
-            # All of them, since a line may name an earlier one; the keys make it the same submission.
-            await asyncio.sleep(pause_s)
-            pause_s = min(2 * pause_s, MAX_BACKOFF_S)
-
-    async def task(self, task: str, wait_s: float = 0.0, query: Mapping[str, str] | None = None) -> TaskInfo:
-        """wait_s: how long to wait for its end; then the task as it is."""
-        asked = {**(query or {}), **({"wait": f"{wait_s:g}"} if wait_s else {})}
-        request = ClientRequest("GET", _path("tasks", task), Effect.READ, query=asked, wait_s=wait_s)
-        return read_task((await self.send(request)).body)
-
-    async def wait(self, tasks: Iterable[str], ended: Callable[[str, TaskInfo | NotFoundError], None]) -> None:
-        """Tells tasks as they end, or that there is no such task, for up to `WAIT_S`; returns earlier when all have
-        ended or the connection broke.
-        """
-
-        def on_lines(lines: list[bytes]) -> None:
-            for end in map(read_end, lines):
-                if isinstance(end, NotFoundError):
-                    ended(str(end.problem["task"]), end)
-                elif end.has_ended:
-                    ended(end.id, end)
-
-        body = msgspec.json.encode({"ids": list(tasks), "wait": LONG_POLL_S})
-        await self.long_poll(
-            ClientRequest("POST", "/v1/tasks/wait", Effect.READ, body=body, wait_s=LONG_POLL_S), on_lines
-        )
-
-    async def page(self, query: Mapping[str, str]) -> Page:
-        return read_page((await self.send(ClientRequest("GET", "/v1/tasks", Effect.READ, query=query))).body)
-
-    async def timeline(self, task: str) -> list[dict[str, Any]]:
-        told = await self.send(ClientRequest("GET", _path("tasks", task, "events"), Effect.READ))
-        return list(read_json(told.body)["events"])
-
-    async def why(self, task: str) -> dict[str, Any]:
-        return dict(read_json((await self.send(ClientRequest("GET", _path("tasks", task, "why"), Effect.READ))).body))
-
-    async def placement(self, task: str) -> dict[str, Any]:
-        return dict(
-            read_json((await self.send(ClientRequest("GET", _path("tasks", task, "placement"), Effect.READ))).body)
-        )
-
-    async def ready(self, task: str, not_before: datetime | str | None) -> TaskInfo:
-        moved = {} if not_before is None else {"not_before": not_before}
-        return await self._act(task, "ready", moved)
-
-    async def cancel(self, task: str, reason: str) -> TaskInfo:
-        return await self._act(task, "cancel", {"reason": reason} if reason else {})
-
-    async def retry(self, task: str) -> TaskInfo:
-        return await self._act(task, "retry", {})
-
-    async def _act(self, task: str, verb: str, body: Mapping[str, datetime | str]) -> TaskInfo:
-        headers = {"Idempotency-Key": _make_key()}
-        request = ClientRequest(
-            "POST", _path("tasks", task, verb), Effect.SAFE, body=msgspec.json.encode(body), headers=headers
-        )
-        return read_task((await self.send(request)).body)
+        return AsyncStream(Paginator(fetch, items))
 
     async def stream_lines(self, request: ClientRequest) -> AsyncIterator[list[bytes]]:
         """Yield the lines of a streaming response. Connection errors propagate to the caller."""
@@ -191,7 +104,7 @@ class HttpTransport:
         try:
             async for lines in _read_lines(response):
                 yield lines
-        except (aiohttp.ClientError, TimeoutError, OSError):
+        except CONNECTION_ERRORS:
             self._pool.mark_failed(str(response.url.origin()))
             raise
         finally:
@@ -211,16 +124,10 @@ class HttpTransport:
             async with asyncio.timeout(request.wait_s + (request.peer_timeout_s or PEER_TIMEOUT_S)):
                 async for lines in _read_lines(response):
                     on_lines(lines)
-        except (aiohttp.ClientError, TimeoutError, OSError):
+        except CONNECTION_ERRORS:
             self._pool.mark_failed(str(response.url.origin()))
         finally:
             response.close()
-
-    async def cluster(self) -> dict[str, Any]:
-        return dict(read_json((await self.send(ClientRequest("GET", "/v1/cluster", Effect.READ))).body))
-
-    async def openapi(self) -> dict[str, Any]:
-        return dict(read_json((await self.send(ClientRequest("GET", "/openapi.json", Effect.READ))).body))
 
     async def events(self, after: str, query: Mapping[str, str]) -> AsyncGenerator[list[Event], None]:
         """Yield batches of events indefinitely.
@@ -229,7 +136,7 @@ class HttpTransport:
         """
         while True:
             headers = {"Accept": "text/event-stream"} | ({"Last-Event-ID": after} if after else {})
-            request = ClientRequest("GET", "/v1/events", Effect.READ, query=query, headers=headers)
+            request = build_request(events_api.STREAM, query=query, headers=headers)
             response = await self._open(request)
             reader = EventReader()
             reader.last_id = after
@@ -237,21 +144,21 @@ class HttpTransport:
                 async for chunk in response.content.iter_any():
                     if events := reader.feed(chunk):
                         yield events
-            except (aiohttp.ClientError, TimeoutError, OSError):
+            except CONNECTION_ERRORS:
                 self._pool.mark_failed(str(response.url.origin()))
             finally:
                 response.close()
                 after = reader.last_id
             await asyncio.sleep(REOPEN_PAUSE_S)
 
-    async def download(self, path: str) -> AsyncIterator[bytes]:
+    async def download(self, request: ClientRequest) -> AsyncIterator[bytes]:
         """Yield the chunks of a large response, and raise `ConnectError` if it is interrupted."""
-        response = await self._open(ClientRequest("GET", path, Effect.READ))
+        response = await self._open(request)
         try:
             async with response:
                 async for chunk in response.content.iter_any():
                     yield chunk
-        except (aiohttp.ClientError, TimeoutError, OSError) as error:
+        except CONNECTION_ERRORS as error:
             raise ConnectError(f"the download from {response.url.origin()} was interrupted: {error}") from error
 
     async def send(self, request: ClientRequest) -> ClientResponse:
@@ -289,9 +196,9 @@ class HttpTransport:
         self, request: ClientRequest, exchange: Callable[[RequestAttempt], Awaitable[ClientResponse]]
     ) -> ClientResponse:
         now = time.monotonic()
-        attempts = Failover(request, self._pool, now + self.timeout_s, now + self._connect_s)
+        failover = Failover(request, self._pool, now + self.timeout_s, now + self._connect_s)
         while True:
-            attempt = attempts.next_attempt(time.monotonic())
+            attempt = failover.next_attempt(time.monotonic())
             if attempt.pause_s > 0:
                 await asyncio.sleep(attempt.pause_s)
             try:
@@ -299,16 +206,16 @@ class HttpTransport:
             except aiohttp.ClientConnectorError as error:
                 # Report the OS error, because aiohttp's message lists irrelevant connector settings.
                 reason = error.os_error.strerror or str(error.os_error)
-                attempts.on_unreachable(attempt.endpoint, reason, time.monotonic())
+                failover.on_unreachable(attempt.endpoint, reason, time.monotonic())
             except aiohttp.ConnectionTimeoutError:
-                attempts.on_unreachable(attempt.endpoint, f"no connection within {CONNECT_S:g} s", time.monotonic())
-            except (aiohttp.ClientError, TimeoutError, OSError) as error:
+                failover.on_unreachable(attempt.endpoint, f"no connection within {CONNECT_S:g} s", time.monotonic())
+            except CONNECTION_ERRORS as error:
                 reason = str(error) or f"timed out after {attempt.timeout_s:.1f} s"
-                attempts.on_no_response(attempt.endpoint, reason, time.monotonic())
+                failover.on_no_response(attempt.endpoint, reason, time.monotonic())
             else:
                 self._discovery.on_members_version(result.headers.get("Quorate-Members", ""))
                 self.island = tuple(filter(None, result.headers.get("Quorate-Island", "").split(",")))
-                if attempts.on_response(attempt.endpoint, result, time.monotonic()):
+                if failover.on_response(attempt.endpoint, result, time.monotonic()):
                     return result
             self._discovery.request_refresh()
 
@@ -340,18 +247,6 @@ class HttpTransport:
             session._retry_connection = False
             self._sessions[connections] = session
         return session
-
-
-def _path(*parts: str) -> str:
-    return "/v1/" + "/".join(quote(part, safe="") for part in parts)
-
-
-def _unsettled(line: Line | None, number: int) -> QuorateError:
-    if line is None or line.status in UNKNOWN_STATUSES:
-        return OutcomeUnknownError(
-            "some lines of the stream were not answered; repeating them under the same keys is safe"
-        )
-    return make_rejection_error(line.status, line.problem(number))
 
 
 async def _read_body(response: aiohttp.ClientResponse) -> bytes:

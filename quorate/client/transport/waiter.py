@@ -8,8 +8,11 @@ import asyncio
 from collections.abc import Iterable
 from typing import Protocol
 
-from quorate.client.protocol.responses import TaskInfo
-from quorate.client.transport.http import HttpTransport
+from quorate.api import tasks as tasks_api
+from quorate.api.tasks import TaskInfo, WaitRequest
+from quorate.client.protocol.messages import build_request
+from quorate.client.protocol.responses import decode_wait_line
+from quorate.client.transport.http import LONG_POLL_S, HttpTransport
 from quorate.errors import ConnectError, QuorateError
 
 MAX_STREAMS = 8
@@ -78,17 +81,22 @@ class TaskWaiter:
         stream.add_done_callback(lambda done: self._streams.pop(done, None))
 
     async def _run(self, ids: dict[str, None]) -> None:
-        def on_end(task: str, outcome: WaitOutcome) -> None:
-            ids.pop(task, None)
-            self._notify(task, outcome)
+        def on_lines(lines: list[bytes]) -> None:
+            for outcome in map(decode_wait_line, lines):
+                if isinstance(outcome, TaskInfo) and not outcome.has_ended:
+                    continue
+                task = outcome.id if isinstance(outcome, TaskInfo) else str(outcome.problem["task"])
+                ids.pop(task, None)
+                self._notify(task, outcome)
 
         while True:
             self._drop_inactive(ids)
             if not ids:
                 return
             before = len(ids)
+            request = build_request(tasks_api.WAIT, body=WaitRequest(list(ids), LONG_POLL_S), wait_s=LONG_POLL_S)
             try:
-                await self._transport.wait(ids, on_end)
+                await self._transport.long_poll(request, on_lines)
             except QuorateError as error:
                 self._fail(ids, error)
                 return

@@ -11,10 +11,10 @@ from typing import Any, NoReturn
 
 from tooz.coordination import GroupAlreadyExist, GroupNotCreated, GroupNotEmpty, MemberAlreadyExist, MemberNotJoined
 
+from quorate.api.kv import KeyValueInfo
+from quorate.api.locks import HolderInfo
 from quorate.client.coordination.grants import Leadership
-from quorate.client.coordination.holders import PartyInfo
 from quorate.client.coordination.specs import membership_spec
-from quorate.client.resources.kv import ValueInfo
 from quorate.contrib.tooz.codec import GROUP_KEY_PREFIX, group_to_key, key_to_group
 from quorate.contrib.tooz.heartbeat import HeartbeatClient
 from quorate.errors import ConflictError, LeaseLostError, NotFoundError
@@ -53,7 +53,7 @@ class ToozGroups:
                 self._client.kv.delete(group_to_key(group), expect=version, namespace=self._namespace)
                 return
 
-    def members(self, group: str) -> dict[str, PartyInfo]:
+    def members(self, group: str) -> dict[str, HolderInfo]:
         """Return the members by name, retrying if the group's entry changes during the read."""
         while True:
             entry = self._get_entry(group)
@@ -103,7 +103,7 @@ class ToozGroups:
             pass
         self._raise_not_member(group)
 
-    def _get_entry(self, group: str) -> ValueInfo:
+    def _get_entry(self, group: str) -> KeyValueInfo:
         try:
             return self._client.kv.get(group_to_key(group), namespace=self._namespace)
         except NotFoundError:
@@ -119,7 +119,7 @@ class ToozGroups:
     def _put(self, group: str, state: str, expect: int) -> int:
         return self._client.kv.put(group_to_key(group), state, expect=expect, namespace=self._namespace)
 
-    def _holders(self, group: str) -> tuple[PartyInfo, ...]:
+    def _holders(self, group: str) -> tuple[HolderInfo, ...]:
         """Return the members in the order in which they joined."""
         return self._client.membership(group, namespace=self._namespace).members()
 

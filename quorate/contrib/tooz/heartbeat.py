@@ -35,17 +35,17 @@ class HeartbeatClient(Client):
 
     def open_session(self) -> None:
         """Open the session, which also verifies that the cluster is reachable."""
-        self._session = self._run(lambda core: self._ensure_session(core, self.ttl_s * RENEW_BELOW_TTL_FRACTION))
+        self._session = self._runner.run(lambda core: self._ensure_session(core, self.ttl_s * RENEW_BELOW_TTL_FRACTION))
 
     def heartbeat(self) -> bool:
         """Renew the session. Return False if it had expired and was replaced, losing everything it held."""
-        before, self._session = self._session, self._run(lambda core: self._ensure_session(core, math.inf))
+        before, self._session = self._session, self._runner.run(lambda core: self._ensure_session(core, math.inf))
         return self._session is before
 
     def acquire(self, spec: LockSpec, owner: str, wait_s: float | None) -> Leadership:
-        """Acquire a lock, leadership or membership, or raise `ConflictError` after `wait_s` (None waits indefinitely)."""
-        acquisition = self._run(lambda core: self._acquire(core, spec, owner, wait_s))
-        return Leadership(acquisition, lambda work: self._run(lambda _: work()))
+        """Acquire `spec`, or raise `ConflictError` after `wait_s` (None waits indefinitely)."""
+        acquisition = self._runner.run(lambda core: self._acquire(core, spec, owner, wait_s))
+        return Leadership(acquisition, self._runner)
 
     async def _acquire(self, core: ClientCore, spec: LockSpec, owner: str, wait_s: float | None) -> Acquisition:
         await self._ensure_session(core, self.ttl_s * RENEW_BELOW_TTL_FRACTION)

@@ -37,7 +37,7 @@ def test_maps_are_reduced_to_one_result(client: quorate.Client) -> None:
 
 def test_saga_is_compensated_when_last_step_fails(client: quorate.Client) -> None:
     info = example.order_saga(client, "o-1")
-    assert (info.outcome, info.verdict, info.saga and info.saga["undone"]) == ("compensated", "failed", 1)
+    assert (info.outcome, info.health, info.saga and info.saga.compensated) == ("compensated", "failed", 1)
     refund = client.groups.handle(info.id).members()[-1]
     assert client.task(refund.id).result == "refunded o-1 (p-o-1-999)"
     with pytest.raises(quorate.GroupFailedError, match="step step-2 has failed: RuntimeError"):

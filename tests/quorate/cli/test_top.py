@@ -5,15 +5,17 @@ import json
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
 
+import msgspec
 import pytest
 from rich.console import Console
 
+from quorate.api.tasks import TaskInfo
 from quorate.cli import main
-from quorate.cli.cluster.top import ClusterSample, ClusterSummary, MemberSummary
+from quorate.cli.cluster.top import ClusterSample
 from quorate.cli.cluster.top_view import HEADER_LINES, render
-from quorate.client.protocol.responses import TaskInfo
 from quorate.scheduling.model.task import State
 from tests.quorate.fake_cluster import NO_QUORUM, FakeCluster, ScriptedResponse
+from tests.quorate.responses import cluster_info, member_info
 
 Run = Callable[..., tuple[int, str]]
 
@@ -53,7 +55,7 @@ def test_json_output_prints_one_line_with_rates_per_sample(top: Run) -> None:
 
 def test_terminal_view_survives_cluster_outage(top: Run, cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("FORCE_COLOR", "1")  # Makes Rich treat the pipe as a terminal.
-    responses: list[ScriptedResponse | str] = [(200, {}, {"leader": "a"}), (200, {}, {"tasks": []})]
+    responses: list[ScriptedResponse | str] = [(200, {}, msgspec.to_builtins(cluster_info())), (200, {}, {"tasks": []})]
     cluster.peers[0].script.extend([*responses, *[NO_QUORUM] * 200])
     for peer in cluster.peers[1:]:
         peer.script.extend([NO_QUORUM] * 200)
@@ -64,7 +66,7 @@ def test_terminal_view_survives_cluster_outage(top: Run, cluster: FakeCluster, m
 
 def test_view_fits_screen_and_counts_hidden_tasks() -> None:
     sample = ClusterSample(
-        ClusterSummary(leader="a", peers=[MemberSummary("a"), MemberSummary("b")]),
+        cluster_info(leader="a", peers=[member_info("a"), member_info("b")]),
         [running(number) for number in range(50)],
     )
     shown = 20 - HEADER_LINES - 2
@@ -76,7 +78,7 @@ def test_view_fits_screen_and_counts_hidden_tasks() -> None:
 
 
 def test_view_highlights_problems() -> None:
-    partitioned = ClusterSummary(peers=[MemberSummary("a"), MemberSummary("b", connected=False)], partitions=["b"])
+    partitioned = cluster_info(peers=[member_info("a"), member_info("b", connected=False)], unreachable=["b"])
     screen = render_text(ClusterSample(partitioned, [running(1, ran_s=3700, attempt=2)]))
     for expected in ("no leader", "cannot reach b", "unreachable", "1:01:40", "2 (retry)"):
         assert expected in screen

@@ -94,7 +94,7 @@ async def test_submit_fails_over_to_next_peer(cluster: FakeCluster, connected: A
     cluster.peers[0].script.append("drop-after")
     task = await connected.submit("builtin.noop")
     assert list(cluster.tasks) == [task.id]
-    assert (await connected.cluster())["leader"] == "a"
+    assert (await connected.cluster()).leader == "a"
 
 
 async def test_unreachable_cluster_raises_connect_error() -> None:

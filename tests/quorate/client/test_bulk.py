@@ -13,8 +13,8 @@ from quorate.cli.app import main
 from quorate.cli.app import quorate as command
 from quorate.cli.common.errors import ExitCode
 from quorate.client.aio import AsyncClient
+from quorate.client.blocking import Bulk
 from quorate.client.protocol.filters import build_query
-from quorate.client.resources.bulk import Bulk
 from quorate.errors import RequestRejectedError
 from quorate.node.http.tasks import bulk
 from quorate.scheduling.model.task import State
@@ -35,7 +35,7 @@ async def test_report_counts_outcomes_and_lists_rejections(site: Site, client: A
     site.peer.succeed(needed)
     free = site.peer.put(labels={"team": "red"})
     site.peer.succeed(free)
-    assert (await client.bulk.preview("forget", labels={"team": "red"})).matched == 2
+    assert (await client.bulk.preview("purge", labels={"team": "red"})).matched == 2
     report = await client.bulk.purge(labels={"team": "red"}, ended_after=datetime(2001, 1, 1, tzinfo=UTC))
     assert (report.matched, report.done, report.refused, report.unknown) == (2, 1, 1, 0)
     assert [(line.id, line.outcome) for line in report.problems] == [(needed, "refused")]
@@ -56,7 +56,7 @@ async def test_each_action_has_a_method(site: Site, client: AsyncClient) -> None
         "cancel",
         "retry",
         "priority",
-        "forget",
+        "purge",
     }
 
 

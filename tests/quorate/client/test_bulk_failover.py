@@ -40,7 +40,8 @@ def test_bulk_cancel_applies_once_per_task_despite_leader_crash(tmp_path: Path) 
         addresses = [line.split()[-1] for line in file.read_text().splitlines() if " http: " in line]
         with Client(addresses) as setup:
             setup.submit_stream({"handler": "builtin.noop", "held": True, "queue": "q"} for _ in range(TASKS))
-            leader = setup.cluster()["leader"]
+            leader = setup.cluster().leader
+        assert leader is not None
         victim = process_of(leader, peers)
         others = [address for peer, address in zip("abc", addresses, strict=True) if peer != leader]
         with Client(others, timeout=30) as client, ThreadPoolExecutor(1) as pool:
@@ -55,7 +56,7 @@ def test_bulk_cancel_applies_once_per_task_despite_leader_crash(tmp_path: Path) 
             cancelled = list(client.tasks(state=State.CANCELLED))
             assert len(cancelled) == TASKS
             for task in cancelled[:: TASKS // 50]:
-                assert [event["kind"] for event in client.timeline(task.id)] == ["submitted", "cancelled"]
+                assert [event.kind for event in client.timeline(task.id)] == ["submitted", "cancelled"]
             purged = client.bulk.purge(queue="q", state=State.CANCELLED)
             assert (purged.done, purged.refused) == (TASKS, 0)
             assert not list(client.tasks(queue="q"))

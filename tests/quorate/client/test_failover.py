@@ -16,11 +16,11 @@ from quorate import (
 from quorate.client.sync import Client
 from tests.quorate.fake_cluster import NO_QUORUM, UNKNOWN, FakeCluster, slow_down
 
-NOBODY = "127.0.0.1:9"
+UNREACHABLE = "127.0.0.1:9"
 
 
 def test_client_skips_unreachable_peer(cluster: FakeCluster) -> None:
-    with Client([NOBODY, *cluster.endpoints], timeout=5.0) as client:
+    with Client([UNREACHABLE, *cluster.endpoints], timeout=5.0) as client:
         assert client.run("builtin.echo", order="o-1") == {"order": "o-1"}
     assert len(cluster.tasks) == 1
 
@@ -124,12 +124,12 @@ def test_client_fails_over_from_frozen_peer(cluster: FakeCluster, monkeypatch: p
     monkeypatch.setattr("quorate.client.protocol.failover.PEER_TIMEOUT_S", 0.2)
     cluster.peers[0].script.append("freeze")
     with Client(cluster.endpoints, timeout=5.0) as client:
-        assert client.cluster()["leader"] == "a"
+        assert client.cluster().leader == "a"
     assert [len(peer.requests) for peer in cluster.peers] == [1, 1, 0]
 
 
 def test_unreachable_cluster_fails_after_connect_timeout(cluster: FakeCluster) -> None:
-    with Client([NOBODY], timeout=60.0, connect_timeout=0.3) as client:
+    with Client([UNREACHABLE], timeout=60.0, connect_timeout=0.3) as client:
         started = time.monotonic()
         with pytest.raises(ConnectError, match=r"127\.0\.0\.1:9"):
             client.submit("builtin.noop")

@@ -193,7 +193,7 @@ def test_client_stops_polling_for_dropped_handles(
     cluster: FakeCluster, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Each long poll lists its tasks again and omits those whose handles were garbage-collected."""
-    monkeypatch.setattr("quorate.client.transport.http.LONG_POLL_S", 0.05)
+    monkeypatch.setattr("quorate.client.transport.waiter.LONG_POLL_S", 0.05)
     retained = client.submit("builtin.sleep")
     both = [retained, client.submit("builtin.sleep")]
     quorate.client.handle.watch_all(both)

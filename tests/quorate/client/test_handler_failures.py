@@ -26,12 +26,12 @@ def run_to_end(client: quorate.Client, handler: Any, /, *args: Any, **options: A
 
 
 def timeline_kinds(client: quorate.Client, task: str) -> list[str]:
-    return [event["kind"] for event in client.timeline(task)]
+    return [event.kind for event in client.timeline(task)]
 
 
 def test_retry_policy_matches_error_class_and_base_classes(client: quorate.Client) -> None:
     derived = run_to_end(client, failing_handlers.raises, "derived")
-    assert (derived.attempt, derived.error and derived.error["type"]) == (3, "Refused")
+    assert (derived.attempt, derived.error and derived.error.type) == (3, "Refused")
     assert run_to_end(client, failing_handlers.raises, "other").attempt == 1
 
 
@@ -39,19 +39,19 @@ def test_os_error_code_is_errno_name(client: quorate.Client) -> None:
     info = run_to_end(
         client, failing_handlers.raises, "errno", retry=quorate.Retry(max=1, schedule=(0.01,), on=("OSError:ENOENT",))
     )
-    assert (info.attempt, info.error and info.error["code"]) == (2, "ENOENT")
+    assert (info.attempt, info.error and info.error.code) == (2, "ENOENT")
 
 
 @pytest.mark.parametrize("handler", [failing_handlers.in_thread, failing_handlers.in_loop, failing_handlers.in_process])
 def test_fail_snooze_and_retry_after_override_retry_policy(client: quorate.Client, handler: Any) -> None:
     failed = run_to_end(client, handler, "fail")
-    assert (failed.state, failed.attempt, failed.error and failed.error["code"]) == ("failed", 1, "42")
+    assert (failed.state, failed.attempt, failed.error and failed.error.code) == ("failed", 1, "42")
     snoozed = run_to_end(client, handler, "snooze", retry={"max": 0})
     assert (snoozed.state, snoozed.attempt, snoozed.recovery) == ("succeeded", 2, ())
     assert timeline_kinds(client, snoozed.id)[1:3] == ["running", "snoozed"]
     retried = run_to_end(client, handler, "retry")
     assert (retried.state, retried.attempt) == ("succeeded", 2)
-    assert retried.recovery[0]["delay"] == 0.01
+    assert retried.recovery[0].delay == 0.01
     without_retries = run_to_end(client, handler, "retry", retry={"max": 0})
     assert (without_retries.state, without_retries.attempt) == ("failed", 1)
 
@@ -60,21 +60,21 @@ def test_failure_handler_runs_as_extra_attempts_with_separate_result(client: quo
     info = run_to_end(
         client, failing_handlers.in_thread, "fail", on_failure={"handler": "f.cleanup", "args": {"fails": 2}}
     )
-    assert (info.state, info.phase, info.error and info.error["type"]) == ("failed", "failure", "Fail")
+    assert (info.state, info.phase, info.error and info.error.type) == ("failed", "failure", "Fail")
     assert info.failure_result == {"phase": "failure", "of": "Fail", "fence": info.fence}
     assert (info.attempt, info.failure_error) == (4, None)
     assert timeline_kinds(client, info.id)[1:4] == ["running", "failing", "running"]
-    assert [plan["action"] for plan in info.recovery] == ["failure_handler", "retry", "retry"]
-    assert info.recovery[-1]["outcome"] == "succeeded"
+    assert [plan.action for plan in info.recovery] == ["failure_handler", "retry", "retry"]
+    assert info.recovery[-1].outcome == "succeeded"
 
 
 def test_failure_handler_error_does_not_replace_task_error(client: quorate.Client) -> None:
     info = run_to_end(client, failing_handlers.in_thread, "fail", on_failure=failing_handlers.stubborn.request())
     assert (info.state, info.attempt) == ("failed", 2)
     assert info.error is not None
-    assert info.error["message"] == "no use"
+    assert info.error.message == "no use"
     assert info.failure_error is not None
-    assert info.failure_error["message"] == "cannot be handled either"
+    assert info.failure_error.message == "cannot be handled either"
 
 
 def test_submit_by_name_applies_handler_defaults_unless_overridden(
@@ -83,13 +83,13 @@ def test_submit_by_name_applies_handler_defaults_unless_overridden(
     defaulted = client.task(client.submit("f.declares", a=1).id)
     assert (defaulted.queue, defaulted.priority, defaulted.timeout) == ("own", 3, 7)
     assert defaulted.retry is not None
-    assert (defaulted.retry["max"], defaulted.retry["preset"]) == (99, "online")
+    assert (defaulted.retry.max, defaulted.retry.preset) == (99, "online")
     overridden = client.task(client.options(queue="q", priority=0, timeout=1, retry={}).submit("f.declares", a=1).id)
     assert (
         overridden.queue,
         overridden.priority,
         overridden.timeout,
-        overridden.retry and overridden.retry["max"],
+        overridden.retry and overridden.retry.max,
     ) == ("q", 0, 1, 0)
 
 
@@ -123,7 +123,7 @@ def test_open_breaker_blocks_tasks_until_reset(client: quorate.Client) -> None:
     assert 0 < breaker.half_open_in <= 60
     waiting = client.submit(failing_handlers.breaks)
     assert (waiting.info().state, waiting.info().reason) == ("ready", "circuit_open")
-    assert "failed so often" in client.why(waiting.id)["why"]
+    assert "failed so often" in client.why(waiting.id).explanation
     client.reset_breaker("handler", "f.breaks")
     waiting.exception(timeout=30)
     assert [item.state for item in client.breakers() if item.name == "f.breaks"] == ["closed"]

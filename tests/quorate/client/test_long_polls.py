@@ -6,8 +6,9 @@ from collections.abc import AsyncIterator
 
 import pytest
 
+from quorate.api.endpoint import RetrySafety
 from quorate.client.aio import AsyncClient
-from quorate.client.protocol.messages import ClientRequest, Effect
+from quorate.client.protocol.messages import ClientRequest
 from quorate.client.transport import http
 
 ANSWER = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\nContent-Type: application/json\r\n\r\n{}"
@@ -40,7 +41,7 @@ async def test_cancellation_that_coincides_with_timeout_is_not_lost(client: Asyn
     """A swallowed cancellation would make the keepalive task retry forever and block shutdown."""
     loop = asyncio.get_running_loop()
     pending = asyncio.create_task(
-        client._core.transport.send(ClientRequest("GET", "/never", Effect.READ, peer_timeout_s=PATIENCE_S))
+        client._core.transport.send(ClientRequest("GET", "/never", RetrySafety.READ_ONLY, peer_timeout_s=PATIENCE_S))
     )
     await heard.wait()
     loop.call_later(1.5 * PATIENCE_S, pending.cancel)
@@ -55,9 +56,11 @@ async def test_cancellation_that_coincides_with_timeout_is_not_lost(client: Asyn
 async def test_long_polls_do_not_starve_short_requests(client: AsyncClient, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(http, "MAX_CONNECTIONS", 2)
     send = client._core.transport.send
-    waits = [asyncio.create_task(send(ClientRequest("GET", "/never", Effect.READ, wait_s=60))) for _ in range(5)]
+    waits = [
+        asyncio.create_task(send(ClientRequest("GET", "/never", RetrySafety.READ_ONLY, wait_s=60))) for _ in range(5)
+    ]
     await asyncio.sleep(0)
-    response = await asyncio.wait_for(send(ClientRequest("GET", "/now", Effect.READ)), 5)
+    response = await asyncio.wait_for(send(ClientRequest("GET", "/now", RetrySafety.READ_ONLY)), 5)
     assert response.status == 200
     for wait in waits:
         wait.cancel()

@@ -4,7 +4,9 @@ from typing import Any
 
 import pytest
 
-from quorate.client.rolling_restart import RestartTimeouts, RollingRestartError, View, rolling_restart
+from quorate.api.cluster import ClusterInfo
+from quorate.client.rolling_restart import RestartTimeouts, RollingRestartError, rolling_restart
+from tests.quorate.responses import cluster_info, member_info
 
 SHORT = RestartTimeouts(drain_s=1.0, ready_s=0.3)
 
@@ -14,21 +16,23 @@ class FakeRestartCluster:
 
     def __init__(self, broken: str = "", deaf: str = "") -> None:
         self.members: dict[str, dict[str, Any]] = {
-            peer: {"id": peer, "http": f"http://{peer}:1", "incarnation": 1} for peer in "abc"
+            peer: {"http": f"http://{peer}:1", "incarnation": 1} for peer in "abc"
         }
         self.leader = "b"
         self.done: list[str] = []
         self._broken = broken
         self._deaf = deaf
 
-    def view(self) -> View:
-        return {"peers": [dict(member) for member in self.members.values()], "leader": self.leader}
+    def view(self) -> ClusterInfo:
+        return cluster_info(
+            peers=[member_info(peer, **fields) for peer, fields in self.members.items()], leader=self.leader
+        )
 
-    def view_of(self, http: str) -> View:
+    def view_of(self, http: str) -> ClusterInfo:
         peer = http[7]
         role = "leader" if peer == self.leader else "follower"
         ready = peer != self._broken or self.members[peer]["incarnation"] == 1
-        return {"peer": peer, "ready": ready, "role": role, "commit_index": 5_000, "applied_index": 4_990}
+        return cluster_info(peer=peer, ready=ready, role=role, commit_index=5_000, applied_index=4_990)
 
     def drain(self, peer: str, timeout_s: float) -> None:
         assert timeout_s == SHORT.drain_s

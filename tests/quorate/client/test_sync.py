@@ -19,7 +19,7 @@ def charge(order: str, cents: int = 100) -> dict[str, Any]:
 
 def test_submit_sends_handler_defaults(cluster: FakeCluster, client: Client) -> None:
     handle = client.submit(charge, "o-1", cents=999)
-    sent = cluster.tasks[handle.id]
+    sent = cluster.submitted[handle.id]
     assert sent["handler"] == "orders.charge"
     assert sent["args"] == {"order": "o-1", "cents": 999}
     assert (sent["queue"], sent["timeout"]) == ("payments", 30)
@@ -36,7 +36,7 @@ def test_options_override_handler_defaults(cluster: FakeCluster, client: Client)
         not_before=datetime(2026, 11, 20, 18, tzinfo=UTC),
         labels={"shop": "de"},
     ).submit(charge, "o-1")
-    sent = cluster.tasks[handle.id]
+    sent = cluster.submitted[handle.id]
     assert (sent["queue"], sent["priority"], sent["timeout"]) == ("urgent", 7, 30)
     assert sent["after"] == [first.id, first.id]
     assert sent["retry"] == {"max": 1}
@@ -72,7 +72,7 @@ def test_refs_resolve_across_stream_batches(cluster: FakeCluster, client: Client
     result = {"$result": "first", "path": "a"}
     tasks += [{"handler": "builtin.echo", "after": ["first"], "args": {"deep": [result], "first": "first"}}]
     handles = client.submit_stream(tasks)
-    sent = cluster.tasks[handles[-1].id]
+    sent = cluster.submitted[handles[-1].id]
     assert sent["after"] == [handles[0].id]
     assert sent["args"] == {"deep": [{"$result": handles[0].id, "path": "a"}], "first": "first"}
 
@@ -96,8 +96,8 @@ def test_ready_releases_held_task_and_retry_restarts_failed_task(client: Client)
 
 def test_timeline_and_why_describe_task(client: Client) -> None:
     handle = client.submit("builtin.sleep")
-    assert [event["kind"] for event in client.timeline(handle.id)] == ["submitted"]
-    assert client.why(handle.id)["why"] == "it is running"
+    assert [event.kind for event in client.timeline(handle.id)] == ["submitted"]
+    assert client.why(handle.id).explanation == "it is running"
 
 
 def test_event_stream_resumes_after_disconnect(cluster: FakeCluster, client: Client) -> None:

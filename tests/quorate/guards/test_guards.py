@@ -135,20 +135,20 @@ def test_pyformat_style_changes_only_placeholders() -> None:
         rowcount = 1
 
         def __init__(self) -> None:
-            self.asked: list[tuple[str, object]] = []
+            self.executed: list[tuple[str, object]] = []
 
         def cursor(self) -> "Recorder":
             return self
 
         def execute(self, statement: str, parameters: object) -> None:
-            self.asked.append((statement, parameters))
+            self.executed.append((statement, parameters))
 
         def close(self) -> None:
             """Do nothing."""
 
     recorder = Recorder()
     sql.check_fence(recorder, "ledger", 5, "pyformat")
-    ((statement, parameters),) = recorder.asked
+    ((statement, parameters),) = recorder.executed
     assert statement % {"resource": ":resource", "fence": ":fence"} == sql.UPSERT_FENCE
     assert parameters == {"resource": "ledger", "fence": 5}
 

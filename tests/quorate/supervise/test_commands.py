@@ -75,7 +75,10 @@ def test_signals_are_forwarded_to_command(candidate: Start) -> None:
 
 
 def test_background_processes_are_stopped_before_lease_release(candidate: Start, tmp_path: Path) -> None:
-    script = f'{sys.executable} -S {WRITER} {tmp_path} daemon & while [ "$(ls {tmp_path} | grep -c stamp)" != 2 ]; do :; done'
+    script = (
+        f"{sys.executable} -S {WRITER} {tmp_path} daemon & "
+        f'while [ "$(ls {tmp_path} | grep -c stamp)" != 2 ]; do :; done'
+    )
     process = candidate("sh", "-c", f"{script}; exit 3")
     assert process.exit_code() == 3
     left = [int(path.stem) for path in tmp_path.glob("*.stamp")]

@@ -3,6 +3,7 @@
 import pytest
 
 import quorate
+from quorate.api.groups import WorkQueueInfo
 from quorate.errors import NotFoundError, RequestRejectedError
 from quorate.testing import Cluster
 
@@ -50,7 +51,7 @@ def test_failed_saga_passes_step_results_to_compensations(ready: Cluster) -> Non
         [quorate.step(note.request("done"), compensate=compensation, ref="first"), refuse.request()]
     )
     assert handle.wait().outcome == "compensated"
-    assert [member.undo for member in handle.members() if member.ref == "first"] == ["compensated"]
+    assert [member.compensation_state for member in handle.members() if member.ref == "first"] == ["compensated"]
 
 
 def test_group_key_deduplicates_and_rejects_different_body(ready: Cluster) -> None:
@@ -95,7 +96,7 @@ def test_worker_pool_finishes_all_items_after_peer_crash(ready: Cluster) -> None
     ready.kill("b")
     assert handle.wait(120.0).outcome == "done"
     info = handle.info()
-    assert info.bag == {"items": 40, "done": 40}
+    assert info.work_queue == WorkQueueInfo(items=40, done=40)
 
 
 def test_items_stream_through_stages(ready: Cluster) -> None:

@@ -32,7 +32,7 @@ def test_failure_handler_is_reassigned_after_peer_crash(cluster: Cluster) -> Non
     assert first.peer != second.peer
     assert first.fence < second.fence == info.failure_result
     assert (info.state, info.attempt, second.data["failure"]) == ("failed", 3, "no use")
-    assert [plan["failure"] for plan in info.recovery] == ["handler_error", "peer_lost"]
+    assert [plan.failure for plan in info.recovery] == ["handler_error", "peer_lost"]
 
 
 def test_peer_crash_does_not_consume_a_retry(cluster: Cluster) -> None:

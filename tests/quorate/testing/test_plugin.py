@@ -196,7 +196,7 @@ def test_misspelled_effect_fails_test_and_missing_effect_warns(
         [
             "*UnknownEffectError: cluster.when('chraged', ...): the effect never occurred; did you mean 'charged'?",
             "*The effect 'refunded' passed to cluster.when never occurred.",
-            "*MissingEffectWarning: cluster.when('refunded', ...): the effect never occurred; recorded effects: 'charged'",
+            "*MissingEffectWarning: cluster.when('refunded', ...): *never occurred; recorded effects: 'charged'",
         ]
     )
 

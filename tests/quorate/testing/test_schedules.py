@@ -14,7 +14,7 @@ def test_attempt_after_peer_crash_sees_same_scheduled_time(cluster: Cluster) -> 
     @quorate.task("t.report")
     def report() -> None:
         context = quorate.current()
-        cluster.effect("begun", schedule=context.schedule, occasion=context.occurrence)
+        cluster.effect("begun", schedule=context.schedule, occurrence=context.occurrence)
         context.sleep(3)
 
     cluster.register(report)
@@ -34,5 +34,5 @@ def test_attempt_after_peer_crash_sees_same_scheduled_time(cluster: Cluster) -> 
     assert outcomes
     first, second = cluster.effects("begun")[:2]
     assert first.peer != second.peer
-    expected = {"schedule": "default/beat", "occasion": datetime.fromtimestamp(first_ms / 1000, UTC)}
+    expected = {"schedule": "default/beat", "occurrence": datetime.fromtimestamp(first_ms / 1000, UTC)}
     assert first.data == second.data == expected

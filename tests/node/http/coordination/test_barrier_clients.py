@@ -7,7 +7,7 @@ import pytest
 
 from quorate.cli import main
 from quorate.client.aio import AsyncClient
-from quorate.client.coordination import arrivals
+from quorate.client.coordination import aio_barriers
 from quorate.client.sync import Client
 from quorate.errors import ConflictError, NotFoundError
 from tests.node.http.conftest import Site
@@ -27,7 +27,7 @@ async def test_barrier_releases_threads_and_tasks_in_every_generation(site: Site
         sync_primitive = blocking.barrier("gate", 3)
         for _ in range(3):
             results = await asyncio.gather(asyncio.to_thread(sync_primitive.wait), barrier.wait(), barrier.wait())
-            assert len({result.round for result in results}) == 1
+            assert len({result.generation for result in results}) == 1
             assert (results[0].state, results[0].present) == ("passed", 3)
         assert (await asyncio.to_thread(sync_primitive.info)).state == "idle"
 
@@ -35,11 +35,11 @@ async def test_barrier_releases_threads_and_tasks_in_every_generation(site: Site
 async def test_wait_across_several_long_polls_counts_as_one_arrival(
     site: Site, client: AsyncClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(arrivals, "LONG_POLL_S", 0.01)
+    monkeypatch.setattr(aio_barriers, "LONG_POLL_S", 0.01)
     waiter = asyncio.create_task(client.barrier("gate", 2).wait())
     await wait_until(lambda: len(site.peer.called) > 4)
     assert (await client.barrier("gate", 2).info()).present == 1
-    assert (await client.barrier("gate", 2).wait()).round == (await waiter).round
+    assert (await client.barrier("gate", 2).wait()).generation == (await waiter).generation
 
 
 async def test_cancelled_wait_breaks_barrier(site: Site, client: AsyncClient) -> None:

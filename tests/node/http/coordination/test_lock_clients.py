@@ -2,14 +2,15 @@
 
 import asyncio
 from collections.abc import AsyncIterator
+from datetime import UTC, datetime
 
 import pytest
 
+from quorate.api.locks import HolderInfo
 from quorate.cli import main
 from quorate.client.aio import AsyncClient
 from quorate.client.coordination import session
-from quorate.client.coordination.holders import PartyInfo
-from quorate.client.coordination.membership import owner_of
+from quorate.client.coordination.holders import owner_of
 from quorate.client.sync import Client
 from quorate.errors import ConflictError, LeaseLostError, RequestRejectedError
 from tests.node.http.conftest import OpenSite, Site
@@ -223,7 +224,7 @@ async def test_semaphore_limit_applies_across_clients(client: AsyncClient, other
 
 
 async def test_observe_reports_each_leader_change(client: AsyncClient, other: AsyncClient) -> None:
-    seen: asyncio.Queue[PartyInfo | None] = asyncio.Queue(maxsize=10)
+    seen: asyncio.Queue[HolderInfo | None] = asyncio.Queue(maxsize=10)
 
     async def watch() -> None:
         async for leader in other.election("head").observe():
@@ -294,7 +295,7 @@ async def test_observe_reports_each_membership_change_once(client: AsyncClient, 
 
 
 def test_owner_of_reassigns_only_keys_of_removed_member() -> None:
-    members = [PartyInfo("s", name) for name in ("a", "b", "c")]
+    members = [HolderInfo("s", name, 1, None, 0, datetime.now(UTC), "") for name in ("a", "b", "c")]
     before = {key: owner_of(key, members) for key in map(str, range(300))}
     after = {key: owner_of(key, members[:2]) for key in before}
     assert all(after[key] == before[key] for key in before if before[key] != members[2])

@@ -6,8 +6,8 @@ from collections.abc import AsyncIterator, Callable, Iterator
 import pytest
 
 import quorate
+from quorate.api.locks import PrimitiveInfo
 from quorate.client.aio import AsyncClient
-from quorate.client.coordination.holders import PrimitiveInfo
 from quorate.client.protocol.messages import ClientRequest, ClientResponse
 from quorate.client.standby import Standby
 from quorate.client.sync import Client

@@ -7,7 +7,8 @@ from typing import Any
 import msgspec
 import pytest
 
-from quorate.client.coordination.batcher import AcquireBatcher, AcquireResult
+from quorate.api.sessions import BatchItemInfo, BatchItemRequest
+from quorate.client.coordination.batcher import AcquireBatcher
 from quorate.client.protocol.messages import ClientRequest
 from quorate.errors import ConnectError
 
@@ -56,10 +57,10 @@ class FakeWaiter:
         self.has_ended = False
         self.results: list[int | str] = []
 
-    def build_request(self) -> dict[str, Any]:
-        return {"key": self.key}
+    def build_request(self) -> BatchItemRequest:
+        return BatchItemRequest("lock", "door", self.key, msgspec.Raw(b"{}"))
 
-    def on_result(self, result: AcquireResult) -> None:
+    def on_result(self, result: BatchItemInfo) -> None:
         self.results.append(result.status)
 
     def fail(self, error: Exception) -> None:
@@ -121,10 +122,10 @@ async def test_request_error_reaches_its_waiters(session: FakeSession) -> None:
     batcher, first, second = AcquireBatcher(session), FakeWaiter("a"), FakeWaiter("b")
     batcher.add(first)
     await run_pending_callbacks()
-    await session.end(0, ConnectError("nobody is there"))
+    await session.end(0, ConnectError("no peer is reachable"))
     batcher.add(second)
     await run_pending_callbacks()
     await batcher.close()
-    assert first.results == ["nobody is there"]
+    assert first.results == ["no peer is reachable"]
     assert second.results == ["the client was closed while waiting for a lock"]
     assert not session.open

@@ -6,18 +6,24 @@ from collections.abc import Callable
 import msgspec
 import pytest
 
+from quorate.api.sessions import BatchItemInfo, SessionDetailInfo
 from quorate.client.coordination import session
 from quorate.client.coordination.acquisition import Acquisition
-from quorate.client.coordination.batcher import STATUS_HELD, AcquireResult
+from quorate.client.coordination.batcher import STATUS_HELD
 from quorate.client.coordination.session import KeepaliveSession, SessionPool
 from quorate.client.coordination.specs import lock_spec
 from quorate.client.protocol.messages import ClientRequest, ClientResponse
+from quorate.client.transport.http import HttpTransport
 from quorate.errors import ConnectError, NotFoundError
 
 TTL_S = 10.0
 
 
-class SlowPeer:
+def session_response(acquisition_count: int) -> ClientResponse:
+    return ClientResponse(200, {}, msgspec.json.encode(SessionDetailInfo("s", TTL_S, "", TTL_S, acquisition_count, [])))
+
+
+class SlowPeer(HttpTransport):
     """A fake transport that applies each request immediately but delays its response."""
 
     def __init__(self) -> None:
@@ -28,20 +34,20 @@ class SlowPeer:
         self.has_session = True
         self.first_has_ended = False
 
-    async def send(self, call: ClientRequest) -> ClientResponse:
-        self.requests.append(call)
+    async def send(self, request: ClientRequest) -> ClientResponse:
+        self.requests.append(request)
         self.now += self.latencies_s.pop(0) if len(self.latencies_s) > 1 else self.latencies_s[0]
-        is_over = self.first_has_ended and call.headers == self.requests[0].headers
-        if is_over or (call.path.endswith("/renew") and not self.has_session):
+        is_over = self.first_has_ended and request.headers == self.requests[0].headers
+        if is_over or (request.path.endswith("/renew") and not self.has_session):
             raise NotFoundError(404, {"type": "urn:quorate:problem:no_session"})
-        return ClientResponse(200, {}, msgspec.json.encode({"id": "s", "places": 0}))
+        return session_response(0)
 
-    async def long_poll(self, call: ClientRequest, on_lines: Callable[[list[bytes]], None]) -> None:
+    async def long_poll(self, request: ClientRequest, on_lines: Callable[[list[bytes]], None]) -> None:
         """Grant the request, but respond only after the lease has expired."""
-        self.requests.append(call)
+        self.requests.append(request)
         self.now += TTL_S
-        (request,) = msgspec.json.decode(call.body)["requests"]
-        on_lines([msgspec.json.encode({"key": request["key"], "status": 200, "fences": {"door": 7}})])
+        (item,) = msgspec.json.decode(request.body)["requests"]
+        on_lines([msgspec.json.encode({"key": item["key"], "status": 200, "fences": {"door": 7}})])
 
 
 @pytest.fixture
@@ -52,70 +58,70 @@ def peer(monkeypatch: pytest.MonkeyPatch) -> SlowPeer:
 
 
 @pytest.fixture
-def sign(peer: SlowPeer) -> KeepaliveSession:
-    return KeepaliveSession(peer, TTL_S, 2.0)  # type: ignore[arg-type]  # a partial fake of the transport
+def keepalive(peer: SlowPeer) -> KeepaliveSession:
+    return KeepaliveSession(peer, TTL_S, 2.0)
 
 
-async def test_lease_is_counted_from_send_time(peer: SlowPeer, sign: KeepaliveSession) -> None:
+async def test_lease_is_counted_from_send_time(peer: SlowPeer, keepalive: KeepaliveSession) -> None:
     """Counting from the response would make the lease outlast the cluster's by 3 s."""
     peer.latencies_s = [3.0]
-    await sign.ensure_trusted()
-    assert sign.trusted_until == pytest.approx(1_000 + TTL_S * 0.95)
-    await sign.close()
+    await keepalive.ensure_trusted()
+    assert keepalive.trusted_until == pytest.approx(1_000 + TTL_S * 0.95)
+    await keepalive.close()
 
 
-async def test_response_after_lease_deadline_triggers_renewal(peer: SlowPeer, sign: KeepaliveSession) -> None:
+async def test_response_after_lease_deadline_triggers_renewal(peer: SlowPeer, keepalive: KeepaliveSession) -> None:
     peer.latencies_s = [9.6, 0.1]
-    await sign.ensure_trusted()
-    assert sign.is_trusted
-    assert [call.path for call in peer.requests] == ["/v1/sessions", "/v1/sessions/s/renew"]
-    await sign.close()
+    await keepalive.ensure_trusted()
+    assert keepalive.is_trusted
+    assert [request.path for request in peer.requests] == ["/v1/sessions", "/v1/sessions/s/renew"]
+    await keepalive.close()
 
 
 async def test_grant_is_withdrawn_if_session_cannot_be_confirmed(
-    peer: SlowPeer, sign: KeepaliveSession, monkeypatch: pytest.MonkeyPatch
+    peer: SlowPeer, keepalive: KeepaliveSession, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Otherwise the session would hold the lock for as long as the process lives."""
-    await sign.ensure_trusted()
-    request = Acquisition(sign, lock_spec(["door"], "default", TTL_S, False, 0, 0), "me")
+    await keepalive.ensure_trusted()
+    acquisition = Acquisition(keepalive, lock_spec(["door"], "default", TTL_S, False, 0, 0), "me")
 
-    async def unreachable(call: ClientRequest) -> ClientResponse:
-        peer.requests.append(call)
-        raise ConnectError("nobody answers")
+    async def unreachable(request: ClientRequest) -> ClientResponse:
+        peer.requests.append(request)
+        raise ConnectError("no peer is reachable")
 
     monkeypatch.setattr(peer, "send", unreachable)
     with pytest.raises(ConnectError):
-        await request.acquire(peer.now + 60)
-    assert request.has_ended
+        await acquisition.acquire(peer.now + 60)
+    assert acquisition.has_ended
     await asyncio.sleep(0)
     assert peer.requests[-1].path == "/v1/locks/door/release"
-    await sign.close()
+    await keepalive.close()
 
 
 async def test_grant_during_reconciliation_is_not_marked_lost(
-    peer: SlowPeer, sign: KeepaliveSession, monkeypatch: pytest.MonkeyPatch
+    peer: SlowPeer, keepalive: KeepaliveSession, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The session listing predates the grant, so the grant's absence from it proves nothing."""
-    await sign.ensure_trusted()
-    request = Acquisition(sign, lock_spec(["door"], "default", TTL_S, False, 0, 0), "me")
-    sign.attach(request)
+    await keepalive.ensure_trusted()
+    acquisition = Acquisition(keepalive, lock_spec(["door"], "default", TTL_S, False, 0, 0), "me")
+    keepalive.attach(acquisition)
 
-    async def grants_meanwhile(call: ClientRequest) -> ClientResponse:
-        if call.method == "GET":
-            request.on_result(AcquireResult(request.key, STATUS_HELD, {"door": 7}))
-            request.fences = {"door": 7}
-            sign.mark_held(request)
-            return ClientResponse(200, {}, msgspec.json.encode({"id": "s", "places": 0}))
-        return ClientResponse(200, {}, msgspec.json.encode({"id": "s", "places": 5}))  # forces reconciliation
+    async def grants_meanwhile(request: ClientRequest) -> ClientResponse:
+        if request.method == "GET":
+            acquisition.on_result(BatchItemInfo(acquisition.key, STATUS_HELD, {"door": 7}))
+            acquisition.fences = {"door": 7}
+            keepalive.mark_held(acquisition)
+            return session_response(0)
+        return session_response(5)  # forces reconciliation
 
     monkeypatch.setattr(peer, "send", grants_meanwhile)
-    await sign.renew()
-    assert request.is_trusted
-    await sign.close()
+    await keepalive.renew()
+    assert acquisition.is_trusted
+    await keepalive.close()
 
 
 async def test_ended_session_is_replaced(peer: SlowPeer) -> None:
-    sessions = SessionPool(peer)  # type: ignore[arg-type]
+    sessions = SessionPool(peer)
     first = await sessions.get(TTL_S)
     assert await sessions.get(TTL_S) is first
     peer.now += TTL_S
@@ -123,14 +129,14 @@ async def test_ended_session_is_replaced(peer: SlowPeer) -> None:
     second = await sessions.get(TTL_S)
     assert second is not first
     assert (first.has_ended, first.is_trusted, second.is_trusted) == (True, False, True)
-    keys = {call.headers["Idempotency-Key"] for call in peer.requests if call.path == "/v1/sessions"}
+    keys = {request.headers["Idempotency-Key"] for request in peer.requests if request.path == "/v1/sessions"}
     assert len(keys) == 2
     await sessions.close()
 
 
 async def test_session_that_ends_while_opening_is_replaced(peer: SlowPeer) -> None:
     peer.first_has_ended = True
-    sessions = SessionPool(peer)  # type: ignore[arg-type]
+    sessions = SessionPool(peer)
     assert (await sessions.get(TTL_S)).is_trusted
-    assert len({call.headers["Idempotency-Key"] for call in peer.requests}) == 2
+    assert len({request.headers["Idempotency-Key"] for request in peer.requests}) == 2
     await sessions.close()

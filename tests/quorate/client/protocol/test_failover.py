@@ -2,15 +2,16 @@
 
 import pytest
 
+from quorate.api.endpoint import RetrySafety
 from quorate.client.protocol.endpoints import EndpointPool
 from quorate.client.protocol.failover import PEER_TIMEOUT_S, Failover
-from quorate.client.protocol.messages import ClientRequest, ClientResponse, Effect
+from quorate.client.protocol.messages import ClientRequest, ClientResponse
 from quorate.errors import ConnectError, NoQuorumError, OutcomeUnknownError
 
 
 def test_peer_timeout_doubles_after_each_failure() -> None:
     """Otherwise a short per-peer timeout could never succeed against a uniformly slow cluster."""
-    request = ClientRequest("POST", "/v1/sessions/s/renew", Effect.SAFE, peer_timeout_s=0.3)
+    request = ClientRequest("POST", "/v1/sessions/s/renew", RetrySafety.IDEMPOTENT, peer_timeout_s=0.3)
     now = 100.0
     failover = Failover(request, EndpointPool(("a", "b")), deadline=now + 60, connect_by=now + 60)
     timeouts: dict[str, list[float]] = {"a": [], "b": []}
@@ -22,21 +23,21 @@ def test_peer_timeout_doubles_after_each_failure() -> None:
     assert timeouts["a"] == timeouts["b"] == [0.3, 0.6, 1.2, 2.4, 4.8, PEER_TIMEOUT_S]
 
 
-def start_failover(effect: Effect) -> Failover:
+def start_failover(effect: RetrySafety) -> Failover:
     failover = Failover(ClientRequest("POST", "/", effect), EndpointPool(("a", "b")), deadline=20.0, connect_by=20.0)
     failover.next_attempt(0.0)
     return failover
 
 
 def test_conflict_after_lost_response_is_unknown_outcome() -> None:
-    failover = start_failover(Effect.ONCE)
+    failover = start_failover(RetrySafety.NOT_IDEMPOTENT)
     failover.on_no_response("a", "broken", 1.0)
     with pytest.raises(OutcomeUnknownError):
         failover.on_response("b", ClientResponse(409, {}, b""), 2.0)
 
 
 def test_no_quorum_error_takes_precedence_over_timeout() -> None:
-    failover = start_failover(Effect.READ)
+    failover = start_failover(RetrySafety.READ_ONLY)
     assert not failover.on_response("a", ClientResponse(503, {}, b""), 1.0)
     failover.on_no_response("b", "silent", 2.0)
     with pytest.raises(NoQuorumError):
@@ -47,7 +48,10 @@ def test_every_peer_is_tried_before_connect_error() -> None:
     """Each powered-off host consumes a full connection timeout."""
     now = 100.0
     failover = Failover(
-        ClientRequest("GET", "/v1/cluster", Effect.READ), EndpointPool(("a", "b", "c")), now + 60, connect_by=now + 2
+        ClientRequest("GET", "/v1/cluster", RetrySafety.READ_ONLY),
+        EndpointPool(("a", "b", "c")),
+        now + 60,
+        connect_by=now + 2,
     )
     for expected in "abc":
         assert failover.next_attempt(now).endpoint == expected

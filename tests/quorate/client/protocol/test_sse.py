@@ -5,8 +5,7 @@ from itertools import pairwise
 from hypothesis import given
 from hypothesis import strategies as st
 
-from quorate.client.protocol.responses import Event
-from quorate.client.protocol.sse import EventReader
+from quorate.client.protocol.sse import Event, EventReader
 
 STREAM = (
     b'retry: 1000\n\n: still here\n\nevent: gap\ndata: {"after":"1.0"}\n\n'

@@ -1,0 +1,62 @@
+"""List the coordination primitives that are in use."""
+
+from quorate.api import barriers as barriers_api
+from quorate.api import locks as locks_api
+from quorate.api import votes as votes_api
+from quorate.api.barriers import BarrierInfo
+from quorate.api.locks import PrimitiveInfo
+from quorate.api.votes import VoteInfo
+from quorate.client.core import AsyncResource
+from quorate.client.protocol.filters import DEFAULT_NAMESPACE
+from quorate.client.transport.streams import AsyncStream
+from quorate.scheduling.model.barrier import BarrierKind
+from quorate.scheduling.model.limits import PrimitiveKind
+
+
+class AsyncCoordinationLists(AsyncResource):
+    """The client methods that list locks, barriers and votes."""
+
+    def locks(
+        self, prefix: str = "", *, kind: PrimitiveKind = "lock", namespace: str = DEFAULT_NAMESPACE
+    ) -> AsyncStream[PrimitiveInfo]:
+        """List the locks, or other lock-like primitives, that are in use.
+
+        Args:
+            prefix: Include only names that start with this prefix.
+            kind: "lock", "semaphore", "election", "membership" or "ring".
+            namespace: Namespace to list.
+
+        Returns:
+            An iterator over the primitives, sorted by name.
+        """
+        query = {"namespace": namespace, "prefix": prefix}
+        return self._transport.paginate(locks_api.LIST[kind], lambda page: page.items, query)
+
+    def barriers(
+        self, prefix: str = "", *, kind: BarrierKind = "barrier", namespace: str = DEFAULT_NAMESPACE
+    ) -> AsyncStream[BarrierInfo]:
+        """List the barriers or latches that are in use.
+
+        Args:
+            prefix: Include only names that start with this prefix.
+            kind: "barrier" or "latch".
+            namespace: Namespace to list.
+
+        Returns:
+            An iterator over the barriers or latches, sorted by name.
+        """
+        query = {"namespace": namespace, "prefix": prefix}
+        return self._transport.paginate(barriers_api.LIST[kind], lambda page: page.items, query)
+
+    def votes(self, prefix: str = "", *, namespace: str = DEFAULT_NAMESPACE) -> AsyncStream[VoteInfo]:
+        """List the open and recently decided votes.
+
+        Args:
+            prefix: Include only names that start with this prefix.
+            namespace: Namespace to list.
+
+        Returns:
+            An iterator over the votes, sorted by name.
+        """
+        query = {"namespace": namespace, "prefix": prefix}
+        return self._transport.paginate(votes_api.LIST, lambda page: page.items, query)

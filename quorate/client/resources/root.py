@@ -1,0 +1,68 @@
+"""The resource methods and accessors that are available directly on a client."""
+
+from quorate.client.resources.bulk import AsyncBulk
+from quorate.client.resources.cluster import AsyncClusterMethods, AsyncOperations
+from quorate.client.resources.configs import AsyncConfigs
+from quorate.client.resources.coordination import AsyncCoordinationLists
+from quorate.client.resources.groups import AsyncGroups
+from quorate.client.resources.kv import AsyncKeyValues
+from quorate.client.resources.namespaces import AsyncNamespaces
+from quorate.client.resources.outbox import AsyncOutboxEntries
+from quorate.client.resources.reconciliation import AsyncReconciliations
+from quorate.client.resources.rollouts import AsyncRollouts
+from quorate.client.resources.schedules import AsyncSchedules
+from quorate.client.resources.tasks import AsyncTaskMethods
+
+
+class AsyncResources(AsyncTaskMethods, AsyncClusterMethods, AsyncCoordinationLists):
+    """The client methods for inspecting and managing tasks, the cluster and its resources."""
+
+    @property
+    def bulk(self) -> AsyncBulk:
+        """Actions on all tasks that match a filter."""
+        return AsyncBulk(self._core)
+
+    @property
+    def configs(self) -> AsyncConfigs:
+        """Task configs, which are named sets of default options."""
+        return AsyncConfigs(self._core)
+
+    @property
+    def groups(self) -> AsyncGroups:
+        """Task groups: sequences, parallel sets, pipelines, map-reduce, worker pools and sagas."""
+        return AsyncGroups(self._core)
+
+    @property
+    def kv(self) -> AsyncKeyValues:
+        """The key-value store."""
+        return AsyncKeyValues(self._core)
+
+    @property
+    def namespaces(self) -> AsyncNamespaces:
+        """The weights and quotas of namespaces."""
+        return AsyncNamespaces(self._core)
+
+    @property
+    def operations(self) -> AsyncOperations:
+        """Cluster maintenance: leadership transfer, draining, backups and join tokens."""
+        return AsyncOperations(self._core)
+
+    @property
+    def outbox(self) -> AsyncOutboxEntries:
+        """A peer's outbox, which stores submissions while the peer has no quorum."""
+        return AsyncOutboxEntries(self._core)
+
+    @property
+    def reconciliations(self) -> AsyncReconciliations:
+        """The results and conflicts of work that was done in a minority partition."""
+        return AsyncReconciliations(self._core)
+
+    @property
+    def rollouts(self) -> AsyncRollouts:
+        """Canary rollouts."""
+        return AsyncRollouts(self._core)
+
+    @property
+    def schedules(self) -> AsyncSchedules:
+        """Cron and interval schedules."""
+        return AsyncSchedules(self._core)

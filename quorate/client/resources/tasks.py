@@ -1,0 +1,175 @@
+"""Read, explain, cancel and retry tasks."""
+
+from datetime import datetime
+from typing import Unpack
+
+from quorate.api import explain as explain_api
+from quorate.api import tasks as tasks_api
+from quorate.api.explain import ExplanationInfo, PlacementInfo
+from quorate.api.tasks import CancelRequest, CheckpointInfo, CheckpointRestoreRequest, TaskInfo, TimelineEventInfo
+from quorate.client.core import AsyncResource
+from quorate.client.protocol.filters import Consistency, StreamFilters, TaskFilters, build_query
+from quorate.client.protocol.sse import Event
+from quorate.client.protocol.tasks import new_key
+from quorate.client.transport.streams import AsyncStream
+
+
+class AsyncTaskMethods(AsyncResource):
+    """The client methods that operate on existing tasks."""
+
+    async def task(self, task: str, consistency: Consistency = "linearizable") -> TaskInfo:
+        """Get a task.
+
+        Args:
+            task: Task ID.
+            consistency: "linearizable", or "stale" to read one peer's local state without quorum.
+
+        Returns:
+            The task's current details.
+
+        Raises:
+            NotFoundError: The task does not exist or has expired from history.
+        """
+        return await self._transport.call(tasks_api.GET, task, query={"consistency": consistency})
+
+    def tasks(self, **filters: Unpack[TaskFilters]) -> AsyncStream[TaskInfo]:
+        """List unfinished and finished tasks, fetching pages as needed.
+
+        Args:
+            **filters: See `TaskFilters`.
+
+        Returns:
+            An iterator over the matching tasks, newest first.
+        """
+        return self._transport.paginate(tasks_api.LIST, lambda page: page.tasks, build_query(filters))
+
+    async def timeline(self, task: str) -> list[TimelineEventInfo]:
+        """Get the state changes and custom events of a task.
+
+        Args:
+            task: Task ID.
+
+        Returns:
+            The events, oldest first.
+
+        Raises:
+            NotFoundError: The task does not exist or has expired from history.
+        """
+        return (await self._transport.call(tasks_api.TIMELINE, task)).events
+
+    async def why(self, task: str) -> ExplanationInfo:
+        """Explain why a task is in its current state, for example why it has not started.
+
+        Args:
+            task: Task ID.
+
+        Returns:
+            The explanation, as text and as structured fields.
+
+        Raises:
+            NotFoundError: The task does not exist or has expired from history.
+        """
+        return await self._transport.call(explain_api.WHY, task)
+
+    async def placement(self, task: str) -> PlacementInfo:
+        """Rank the peers for a task.
+
+        Args:
+            task: Task ID.
+
+        Returns:
+            The suitable peers with their scores, and the requirements that the other peers do not meet.
+
+        Raises:
+            NotFoundError: The task does not exist or has expired from history.
+        """
+        return await self._transport.call(explain_api.PLACEMENT, task)
+
+    async def ready(self, task: str, not_before: datetime | str | None = None) -> TaskInfo:
+        """Release a held task so that it can run.
+
+        Args:
+            task: Task ID.
+            not_before: New earliest start time, with a time zone.
+
+        Returns:
+            The updated task.
+
+        Raises:
+            NotFoundError: The task does not exist or has expired from history.
+            ConflictError: The task is not held.
+        """
+        return await self._transport.call(tasks_api.READY, task, body={"not_before": not_before}, key=new_key())
+
+    async def cancel(self, task: str, reason: str = "") -> TaskInfo:
+        """Cancel a task. Cancelling it again has no effect.
+
+        Args:
+            task: Task ID.
+            reason: Explanation to record with the task.
+
+        Returns:
+            The updated task.
+
+        Raises:
+            NotFoundError: The task does not exist or has expired from history.
+            ConflictError: The task has already succeeded or failed.
+        """
+        return await self._transport.call(tasks_api.CANCEL, task, body=CancelRequest(reason), key=new_key())
+
+    async def retry(self, task: str) -> TaskInfo:
+        """Run a failed task again, with a fresh retry budget.
+
+        Args:
+            task: Task ID.
+
+        Returns:
+            The updated task.
+
+        Raises:
+            NotFoundError: The task does not exist or has expired from history.
+            ConflictError: The task has not failed.
+        """
+        return await self._transport.call(tasks_api.RETRY, task, key=new_key())
+
+    async def checkpoints(self, task: str) -> list[CheckpointInfo]:
+        """List the checkpoints that a task has saved.
+
+        Args:
+            task: Task ID.
+
+        Returns:
+            The retained checkpoints, newest first.
+
+        Raises:
+            NotFoundError: The task does not exist or has expired from history.
+        """
+        return (await self._transport.call(tasks_api.CHECKPOINTS, task)).checkpoints
+
+    async def restore(self, task: str, checkpoint: int) -> list[CheckpointInfo]:
+        """Select the checkpoint from which the task's next attempt resumes.
+
+        Args:
+            task: Task ID.
+            checkpoint: Checkpoint number.
+
+        Returns:
+            The retained checkpoints, newest first.
+
+        Raises:
+            NotFoundError: The task or the checkpoint does not exist.
+        """
+        body = CheckpointRestoreRequest(checkpoint)
+        return (await self._transport.call(tasks_api.RESTORE, task, body=body)).checkpoints
+
+    def events(self, after: str = "", **filters: Unpack[StreamFilters]) -> AsyncStream[Event]:
+        """Stream cluster events. If a peer fails, the stream resumes on another without repeating events.
+
+        Args:
+            after: ID of the last event already seen. If empty, the stream starts with the next event.
+            **filters: See `StreamFilters`.
+
+        Returns:
+            An endless iterator over the events.
+        """
+        return AsyncStream(self._transport.events(after, build_query(filters)))
