@@ -23,12 +23,12 @@ def resolve(store: Store, command: ResolveConflict) -> Applied:
     if conflict.phase == "settled":
         if conflict.outcome == OUTCOMES[command.resolution]:
             return _result_of(conflict)
-        return reject("already_settled", field="verdict", conflict=conflict.number, outcome=conflict.outcome)
+        return reject("already_settled", field="keep", conflict=conflict.number, outcome=conflict.outcome)
     if conflict.phase in ("merging", "compensating"):
         return reject("in_progress", task=conflict.awaits)
     rejection = _check_resolution(store, conflict, command)
     if rejection is not None:
-        return replace(rejection, field="verdict")
+        return replace(rejection, field="keep")
     store.conflicts.touch(conflict.number)
     conflict.by = command.principal
     match command.resolution:

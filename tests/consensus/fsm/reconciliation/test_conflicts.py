@@ -193,17 +193,17 @@ def test_operator_can_retry_failed_compensation() -> None:
 
 
 @pytest.mark.parametrize("state", ["succeeded", "failed", "cancelled", "running"])
-@pytest.mark.parametrize("verdict", ["cluster", "island"])
-def test_manual_resolution_is_idempotent(state: str, verdict: str) -> None:
+@pytest.mark.parametrize("resolution", ["cluster", "island"])
+def test_manual_resolution_is_idempotent(state: str, resolution: str) -> None:
     options = with_rule("ask")
     log = with_task(options, state)
     number = heal(log, options).number
     log.wait(60_000)
-    assert log.done(ResolveConflict(number, verdict)) == ["settled", verdict]  # type: ignore[arg-type]
-    assert log.done(ResolveConflict(number, verdict)) == ["settled", verdict]  # type: ignore[arg-type]
-    other = "island" if verdict == "cluster" else "cluster"
-    log.rejected(ResolveConflict(number, other), "already_settled", "verdict")  # type: ignore[arg-type]
-    if verdict == "island":
+    assert log.done(ResolveConflict(number, resolution)) == ["settled", resolution]  # type: ignore[arg-type]
+    assert log.done(ResolveConflict(number, resolution)) == ["settled", resolution]  # type: ignore[arg-type]
+    other = "island" if resolution == "cluster" else "cluster"
+    log.rejected(ResolveConflict(number, other), "already_settled", "keep")  # type: ignore[arg-type]
+    if resolution == "island":
         assert result(log) == ISLAND
     check_invariants(log.machine)
 
@@ -213,12 +213,12 @@ def test_impossible_resolution_is_rejected() -> None:
     log = with_task(options, "succeeded")
     number = heal(log, options).number
     log.rejected(ResolveConflict(number + 9, "cluster"), "not_found")
-    log.rejected(ResolveConflict(number, "compensate"), "impossible", "verdict")
-    log.rejected(ResolveConflict(number, "merge"), "impossible", "verdict")
+    log.rejected(ResolveConflict(number, "compensate"), "impossible", "keep")
+    log.rejected(ResolveConflict(number, "merge"), "impossible", "keep")
     end_seq = log.machine.tombstones[id_of(1)].end_seq
     log.wait(60_000)
     log.done(PurgeTasks(((id_of(1), end_seq),), log.machine.index))
-    log.rejected(ResolveConflict(number, "island"), "impossible", "verdict")
+    log.rejected(ResolveConflict(number, "island"), "impossible", "keep")
 
 
 def test_failed_offline_attempt_loses_conflict() -> None:
