@@ -25,7 +25,7 @@ def cluster(tmp_path: Path) -> Iterator[LiveCluster]:
 
 
 @pytest.fixture(scope="module")
-def lasting_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LiveCluster]:
+def module_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LiveCluster]:
     cluster = LiveCluster(tmp_path_factory.mktemp("shared"))
     cluster.start()
     try:
@@ -36,8 +36,8 @@ def lasting_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LiveCl
 
 
 @pytest.fixture
-def shared(lasting_cluster: LiveCluster) -> Iterator[LiveCluster]:
-    processes = dict(lasting_cluster.processes)
-    yield lasting_cluster
-    lasting_cluster.wait_until_ready()
-    assert lasting_cluster.processes == processes
+def shared(module_cluster: LiveCluster) -> Iterator[LiveCluster]:
+    processes = dict(module_cluster.processes)
+    yield module_cluster
+    module_cluster.wait_until_ready()
+    assert module_cluster.processes == processes

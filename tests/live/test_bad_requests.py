@@ -42,16 +42,16 @@ INVALID_REQUESTS = [
     InvalidRequest("too deep", b'{"handler": "builtin.echo", "args": ' + b"[" * 5_000 + b"]" * 5_000 + b"}", 400, ""),
     InvalidRequest("a wrong type", task_body(priority="high"), 400, "priority"),
     InvalidRequest(
-        "a wrong type within many", b'{"tasks": [{"handler": "builtin.noop"}, {"handler": 7}]}', 400, "tasks[1].handler"
+        "a wrong type in a batch", b'{"tasks": [{"handler": "builtin.noop"}, {"handler": 7}]}', 400, "tasks[1].handler"
     ),
     InvalidRequest("out of range", task_body(priority=101), 400, "priority"),
     InvalidRequest("an unknown field", task_body(colour="red"), 400, "colour"),
     InvalidRequest("no handler", b"{}", 400, "handler"),
-    InvalidRequest("a name no peer ever registered", task_body(handler="no.such"), 400, "handler"),
+    InvalidRequest("an unknown handler", task_body(handler="no.such"), 400, "handler"),
     InvalidRequest("a cycle", cyclic_batch(), 400, "after"),
-    InvalidRequest("after a task that never was", task_body(after=[UNKNOWN_ID]), 400, "after"),
+    InvalidRequest("an unknown dependency", task_body(after=[UNKNOWN_ID]), 400, "after"),
     InvalidRequest("a deadline without zone", task_body(deadline="2030-01-01T00:00:00"), 400, "deadline"),
-    InvalidRequest("a number no float holds", b'{"handler": "builtin.noop", "timeout": 1e999}', 400, "timeout"),
+    InvalidRequest("a float overflow", b'{"handler": "builtin.noop", "timeout": 1e999}', 400, "timeout"),
     InvalidRequest("too large arguments", task_body(args={"x": "y" * 300_000}), 413, "args"),
     InvalidRequest(
         "10,001 tasks", json.dumps({"tasks": [{"handler": "builtin.noop"}] * 10_001}).encode(), 413, "tasks"
@@ -60,8 +60,8 @@ INVALID_REQUESTS = [
     InvalidRequest(
         "a wrong content type", b"handler=builtin.noop", 415, "Content-Type", "application/x-www-form-urlencoded"
     ),
-    InvalidRequest("what is not built yet", task_body(compensate={"handler": "builtin.noop"}), 400, "compensate"),
-    InvalidRequest("an unknown query member", task_body(), 400, "colour", path=f"{TASKS}?colour=red"),
+    InvalidRequest("compensation outside a saga", task_body(compensate={"handler": "builtin.noop"}), 400, "compensate"),
+    InvalidRequest("an unknown query parameter", task_body(), 400, "colour", path=f"{TASKS}?colour=red"),
     InvalidRequest("a wait without number", task_body(), 400, "Prefer", headers=b"Prefer: wait=soon\r\n"),
     InvalidRequest("a timeout below zero", task_body(), 400, "Quorate-Timeout", headers=b"Quorate-Timeout: -1\r\n"),
     InvalidRequest("a megabyte header", task_body(), 431, "", headers=b"X-Long: " + b"x" * 1024 * 1024 + b"\r\n"),
@@ -73,11 +73,11 @@ CONNECTION_RESET = (431, {"outcome": "refused", "status": 431})
 
 
 @pytest.fixture(scope="module", autouse=True)
-def log_unmoved(lasting_cluster: LiveCluster) -> Iterator[None]:
+def log_unmoved(module_cluster: LiveCluster) -> Iterator[None]:
     """Check after the module's tests that no request created a task."""
     yield
-    for peer in lasting_cluster.ids:
-        status, response = lasting_cluster.request(peer, "GET", f"{TASKS}?limit=100")
+    for peer in module_cluster.ids:
+        status, response = module_cluster.request(peer, "GET", f"{TASKS}?limit=100")
         assert (status, response["tasks"]) == (200, [])
 
 

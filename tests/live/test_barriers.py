@@ -22,7 +22,7 @@ def test_barrier_waiter_survives_kill_of_its_peer(cluster: LiveCluster) -> None:
         eventually(lambda: barrier.info().present == 1, TIMEOUT_S, "the first party")
         cluster.kill("b")
         assert barrier.wait(TIMEOUT_S).generation == future.result(TIMEOUT_S).generation
-        assert barrier.info().state == "idle", "nobody counts for a second round"
+        assert barrier.info().state == "idle", "a retried arrival must not start a new generation"
 
 
 def test_barrier_breaks_when_waiting_process_is_killed(shared: LiveCluster) -> None:

@@ -33,7 +33,7 @@ class Sites:
 
     def wait_for_progress(self, peer: str) -> None:
         before = self.evaluation_count(peer)
-        eventually(lambda: self.evaluation_count(peer) >= before + 2, 60.0, f"{peer} goes on; its log: {peer}.log")
+        eventually(lambda: self.evaluation_count(peer) >= before + 2, 60.0, f"{peer} makes progress; see {peer}.log")
 
 
 @pytest.fixture
@@ -57,7 +57,9 @@ def test_embedded_cluster_survives_kill_restart_and_graceful_stop(sites: Sites) 
     assert "c: stopped" in sites.cluster.log("c")
     sites.wait_for_progress("a")
     sites.cluster.kill("b")
-    eventually(lambda: "not evaluated" in sites.cluster.log("a"), 60.0, "a alone says that nothing is accepted")
+    eventually(
+        lambda: "not evaluated" in sites.cluster.log("a"), 60.0, "a reports rejected submissions without a quorum"
+    )
     assert sites.cluster.processes["a"].poll() is None
     assert "Traceback" not in "".join(map(sites.cluster.log, "abc"))
 
@@ -72,22 +74,22 @@ def test_threaded_example_runs_to_completion(sites: Sites) -> None:
 
 
 @pytest.fixture
-def alone(tmp_path: Path) -> LiveCluster:
+def single_peer(tmp_path: Path) -> LiveCluster:
     return LiveCluster(tmp_path, "a")
 
 
-def test_threaded_peer_releases_resources_and_keeps_signal_handlers(alone: LiveCluster) -> None:
+def test_threaded_peer_releases_resources_and_keeps_signal_handlers(single_peer: LiveCluster) -> None:
     handlers = [signal.getsignal(number) for number in (signal.SIGINT, signal.SIGTERM)]
     for _ in range(2):
-        with quorate.Peer(alone.file, "a") as peer, quorate.Client([peer.url]) as client:
+        with quorate.Peer(single_peer.file, "a") as peer, quorate.Client([peer.url]) as client:
             assert client.submit("builtin.echo", x=1).result(timeout=30) == {"x": 1}
     assert [signal.getsignal(number) for number in (signal.SIGINT, signal.SIGTERM)] == handlers
-    eventually(lambda: not quorate_threads(), 10.0, f"no thread of ours: {quorate_threads()}")
-    with socket.create_server(("127.0.0.1", alone.http_port["a"])):
+    eventually(lambda: not quorate_threads(), 10.0, f"all Quorate threads have exited: {quorate_threads()}")
+    with socket.create_server(("127.0.0.1", single_peer.http_port["a"])):
         assert True, "the port is free"
 
 
-def test_embedded_peer_does_not_change_garbage_collection(alone: LiveCluster) -> None:
+def test_embedded_peer_does_not_change_garbage_collection(single_peer: LiveCluster) -> None:
 
     class Cycle:
         def __init__(self) -> None:
@@ -95,7 +97,7 @@ def test_embedded_peer_does_not_change_garbage_collection(alone: LiveCluster) ->
 
     cycle, thresholds = Cycle(), gc.get_threshold()
     reference = weakref.ref(cycle)
-    with quorate.Peer(alone.file, "a"):
+    with quorate.Peer(single_peer.file, "a"):
         del cycle
         gc.collect()
         assert reference() is None
@@ -106,12 +108,12 @@ def quorate_threads() -> list[str]:
     return [thread.name for thread in threading.enumerate() if thread.name.startswith("quorate-")]
 
 
-def test_startup_error_is_raised_in_calling_thread(alone: LiveCluster) -> None:
-    with socket.create_server(("127.0.0.1", alone.http_port["a"])), pytest.raises(OSError, match="in use"):
-        quorate.Peer(alone.file, "a").__enter__()
-    eventually(lambda: not quorate_threads(), 10.0, "no thread of ours")
+def test_startup_error_is_raised_in_calling_thread(single_peer: LiveCluster) -> None:
+    with socket.create_server(("127.0.0.1", single_peer.http_port["a"])), pytest.raises(OSError, match="in use"):
+        quorate.Peer(single_peer.file, "a").__enter__()
+    eventually(lambda: not quorate_threads(), 10.0, "all Quorate threads have exited")
     with pytest.raises(ConfigError, match="not in the list"):
-        quorate.Peer(alone.file, "z")
+        quorate.Peer(single_peer.file, "z")
 
 
 async def test_two_clusters_on_one_event_loop_are_independent(tmp_path: Path) -> None:

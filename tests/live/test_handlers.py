@@ -15,8 +15,8 @@ HANDLERS = """
 import os, subprocess, time
 import quorate
 
-@quorate.task("mine.deaf")
-def deaf(): time.sleep(20)
+@quorate.task("mine.stuck")
+def stuck(): time.sleep(20)
 
 @quorate.task("mine.hog", isolation="process")
 def hog(pidfile):
@@ -53,7 +53,7 @@ def peers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LiveCluster]:
 
 def test_attempt_times_out_even_if_handler_keeps_running(peers: LiveCluster) -> None:
     started = time.monotonic()
-    info = peers.wait_for_task("a", peers.submit("a", "mine.deaf", timeout=1))
+    info = peers.wait_for_task("a", peers.submit("a", "mine.stuck", timeout=1))
     assert time.monotonic() - started < 15.0
     assert (info["state"], info["error"]["type"]) == ("failed", "TimeoutError")
     assert peers.wait_for_task("a", peers.submit("a", "builtin.noop"))["state"] == "succeeded"
@@ -94,7 +94,7 @@ def test_task_waits_for_the_only_peer_with_its_handler(peers: LiveCluster) -> No
     assert (info["peer"], info["result"]) == ("b", "b")
     peers.signal("b", signal.SIGTERM)
     assert peers.wait_for_exit("b") == 0
-    eventually(lambda: not member(peers, "b")["session"], 20.0, "b has taken leave")
+    eventually(lambda: not member(peers, "b")["session"], 20.0, "b has closed its session")
     task = peers.submit("a", "mine.special")
     info = peers.task("c", task)
     assert (info["state"], info["reason"]) == ("ready", "no_suitable_peer")
@@ -114,7 +114,7 @@ def member(cluster: LiveCluster, peer: str) -> dict[str, object]:
 
 def test_graceful_shutdown_requeues_unfinished_tasks(peers: LiveCluster) -> None:
     tasks = [peers.submit("a", "builtin.sleep", args={"seconds": 6}) for _ in range(6)]
-    eventually(lambda: any(peers.task("b", task)["peer"] == "a" for task in tasks), 20.0, "a runs one of them")
+    eventually(lambda: any(peers.task("b", task)["peer"] == "a" for task in tasks), 20.0, "peer a runs a task")
     peers.signal("a", signal.SIGTERM)
     started = time.monotonic()
     assert peers.wait_for_exit("a") == 0, peers.log("a")

@@ -17,7 +17,7 @@ EXIT_FATAL = 70
 MIB = 1024 * 1024
 
 BREAKABLE_DISK = '''
-"""A disk that fails when told to: every flush then reports EIO, as a dying device does."""
+"""Make every flush fail with EIO once the `disk.fail` task has run."""
 import errno, os, time
 import quorate
 from quorate.node.disk.directory import AioFsync
@@ -37,18 +37,18 @@ if "BREAKABLE" in os.environ:
 '''
 
 DIVERGENT_STATE = '''
-"""States are compared often, and that of one peer seems to be another."""
+"""Compare state hashes frequently, and report a wrong hash if DIVERGE is set."""
 import os
 import quorate
-from quorate.consensus import divergence
-from quorate.consensus.fsm import Machine
+from quorate.consensus.replica import divergence
+from quorate.consensus.fsm import StateMachine
 
 @quorate.task("state.here")
 def here(): return True
 
-divergence.EVERY = 20
-if "ODD" in os.environ:
-    Machine.state_hash = property(lambda _: bytes(16))
+divergence.COMPARE_INTERVAL = 20
+if "DIVERGE" in os.environ:
+    StateMachine.state_hash = property(lambda _: bytes(16))
 '''
 
 
@@ -79,7 +79,9 @@ def test_fsync_error_stops_only_the_affected_peer(tmp_path: Path) -> None:
         assert "Input/output error" in log
         assert "Traceback" not in log
         assert_other_peers_serve(cluster, without="b")
-        eventually(lambda: cluster.task("c", task)["reason"] == "no_suitable_peer", 30.0, "it waits and says why")
+        eventually(
+            lambda: cluster.task("c", task)["reason"] == "no_suitable_peer", 30.0, "the task waits for a suitable peer"
+        )
         assert "disk.fail" in str(cluster.request("c", "GET", f"/v1/tasks/{task}/why"))
         cluster.start("b", env={"BREAKABLE": "1"})
         assert cluster.wait_for_exit("b", within_s=60.0) == EXIT_FATAL  # The task ran again.
@@ -104,7 +106,7 @@ def test_full_disk_stops_peer_without_losing_acknowledged_tasks(
             tasks.append(response["id"])
         return process.poll() is not None
 
-    eventually(ended, 60.0, "b ends")
+    eventually(ended, 60.0, "peer b exits")
     assert process.returncode == EXIT_FATAL
     assert_other_peers_serve(cluster, without="b")
     cluster.start("b")
@@ -173,10 +175,12 @@ def test_diverged_peer_is_quarantined_and_recovers_after_wipe(tmp_path: Path) ->
     (tmp_path / "odd.py").write_text(DIVERGENT_STATE)
     try:
         cluster.start("a", "b")
-        cluster.start("c", env={"ODD": "1"})
+        cluster.start("c", env={"DIVERGE": "1"})
         cluster.wait_until_ready("a", "b")
         eventually(
-            lambda: try_submit(cluster, "a") and "state_diverged" in cluster.log("c"), 60.0, "c says so in its log"
+            lambda: try_submit(cluster, "a") and "state_diverged" in cluster.log("c"),
+            60.0,
+            "peer c logs the divergence",
         )
         assert not cluster.is_ready("c")
         assert_other_peers_serve(cluster, without="c")

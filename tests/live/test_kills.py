@@ -42,7 +42,7 @@ class Load:
 
     def wait_for_progress(self, by: int, within_s: float = 60.0) -> None:
         before = len(self.acknowledged)
-        eventually(lambda: len(self.acknowledged) >= before + by, within_s, "the load gets on")
+        eventually(lambda: len(self.acknowledged) >= before + by, within_s, "more submissions are acknowledged")
 
     def stop(self) -> None:
         self._stop.set()
@@ -57,7 +57,7 @@ def assert_no_task_lost(cluster: LiveCluster, load: Load) -> None:
         response = cluster.wait_for_tasks(peer, load.acknowledged.values())
         for key, task in load.acknowledged.items():
             line = response[task]
-            assert line.get("state") == "succeeded", f"{key} was acknowledged; {peer} tells {line}"
+            assert line.get("state") == "succeeded", f"{key} was acknowledged; {peer} returned {line}"
             assert line["result"] == {"key": key}
 
 

@@ -57,7 +57,7 @@ def test_lock_command_returns_child_exit_code(holders: Holders) -> None:
 @pytest.mark.parametrize("verb", ["lock", "coord election run"])
 def test_next_holder_starts_only_after_killed_holder_stops_working(holders: Holders, tmp_path: Path, verb: str) -> None:
     first = holders.start(verb, sys.executable, "-S", WORKER_SCRIPT, str(tmp_path), "deaf", "stray")
-    eventually(lambda: len([*tmp_path.glob("*.deed")]) == 2, TIMEOUT_S, "the first holder's deeds")
+    eventually(lambda: len([*tmp_path.glob("*.deed")]) == 2, TIMEOUT_S, "the first holder is working")
     second = holders.start(verb, sys.executable, "-c", PRINT_FENCE_AND_TIME)
     first.kill()
     killed_at = time.clock_gettime(time.CLOCK_BOOTTIME)

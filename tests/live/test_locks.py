@@ -49,7 +49,7 @@ def test_waiter_keeps_queue_position_when_its_peer_is_killed(cluster: LiveCluste
                 order.append(name)
 
         def waiting(count: int) -> None:
-            eventually(lambda: holder.lock("door").info().waiting == count, TIMEOUT_S, f"{count} in line")
+            eventually(lambda: holder.lock("door").info().waiting == count, TIMEOUT_S, f"{count} waiters")
 
         with holder.lock("door", ttl=30):
             waits = [pool.submit(acquire_and_release, first, "first")]
@@ -100,7 +100,7 @@ async def test_holders_and_wait_queue_survive_killing_all_peers(cluster: LiveClu
     await grant.release()
     await asyncio.wait_for(asyncio.gather(*waits), TIMEOUT_S + waiters / MIN_GRANTS_PER_S)
     assert len(served) == len({*served}) == waiters
-    assert served[: len(before)] == before, "of a long line the first hundred are told"
+    assert served[: len(before)] == before, "the listed waiters (at most 100) must be served in order"
     await asyncio.gather(*[lease.release() for lease in held])  # Raises LeaseLostError if a lease expired.
     for client in clients:
         await client.close()
@@ -121,7 +121,7 @@ def test_holder_frozen_beyond_ttl_detects_loss_and_is_fenced(shared: LiveCluster
             writer.send_signal(signal.SIGSTOP)
             frozen_at = time.monotonic()
             with client.lock("ledger", ttl=30) as grant:
-                assert time.monotonic() - frozen_at > TTL_S / 2, "it was not taken from who was renewed just before"
+                assert time.monotonic() - frozen_at > TTL_S / 2, "the lease expired too early"
                 assert grant.fence > first["fence"]
                 assert add(ledger, 10, grant.fence)
                 assert writer.stdin is not None

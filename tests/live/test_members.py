@@ -47,13 +47,15 @@ def test_cluster_survives_peer_replacement_and_address_change(cluster: LiveClust
     first = cluster.submit("a", "builtin.echo", args={"n": 1})
     join(cluster, "d")
     eventually(
-        lambda: b"members add d" in (cluster.request("d", "GET", "/readyz")[1] or b""), START_TIMEOUT_S, "it waits"
+        lambda: b"members add d" in (cluster.request("d", "GET", "/readyz")[1] or b""),
+        START_TIMEOUT_S,
+        "d waits to be added",
     )
-    assert re.search("'d' is not a member of this cluster", cluster.log("d")), "it was told why"
+    assert re.search("'d' is not a member of this cluster", cluster.log("d")), "the rejection reason must be logged"
 
     follower = next(peer for peer in "abc" if peer != cluster.leader())
     assert "learner" in run_cli(cluster, follower, "member", "add", "d")
-    eventually(lambda: roles(cluster, "a").get("d") == "voter", START_TIMEOUT_S, "it has learned and votes")
+    eventually(lambda: roles(cluster, "a").get("d") == "voter", START_TIMEOUT_S, "d is a voter")
     cluster.wait_until_ready("d")
     assert cluster.wait_for_task("d", first)["result"] == {"n": 1}
 
@@ -62,9 +64,11 @@ def test_cluster_survives_peer_replacement_and_address_change(cluster: LiveClust
     remaining = [peer for peer in cluster.ids if peer != old]
     run_cli(cluster, remaining[0], "member", "remove", old)
     eventually(
-        lambda: b"removed from this cluster" in (cluster.request(old, "GET", "/readyz")[1] or b""), 30.0, "it knows"
+        lambda: b"removed from this cluster" in (cluster.request(old, "GET", "/readyz")[1] or b""),
+        30.0,
+        "the removed peer is not ready",
     )
-    eventually(lambda: f"{old!r} was removed from this cluster" in cluster.log(old), 30.0, "its log says so too")
+    eventually(lambda: f"{old!r} was removed from this cluster" in cluster.log(old), 30.0, "the removal is logged")
     cluster.kill(old)
     cluster.wait_until_ready(*remaining)
     assert set(roles(cluster, remaining[0])) == set(remaining)

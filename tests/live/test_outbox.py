@@ -56,19 +56,19 @@ def is_delivered(site: quorate.Client, number: int) -> bool:
 def test_outbox_and_offline_results_survive_kill_and_reach_cluster(linked: ProxiedCluster) -> None:
     partition = linked.loop.run(linked.links.add_rule(both_directions("c", "ab"), HoldTraffic()))
     with quorate.Client([f"127.0.0.1:{linked.http_port['c']}"], timeout=60) as site:
-        eventually(lambda: site.outbox.list() == [] and site.island == ("c",), 30, "it says that it is cut off")
+        eventually(lambda: site.outbox.list() == [] and site.island == ("c",), 30, "c reports the partition")
         queued = site.outbox.put({"handler": "builtin.echo", "args": {"order": 1}})
         offline = site.outbox.put({"handler": "builtin.echo", "args": {"order": 2}, "island": "run"})
         assert (queued.state, queued.peer, queued.committed_ids) == ("waiting", "c", [])
-        eventually(lambda: bool(site.outbox.get(offline.number).offline_results), 30, "it has run there")
+        eventually(lambda: bool(site.outbox.get(offline.number).offline_results), 30, "the task ran on c")
         linked.kill("c")
         linked.start("c")
-        eventually(lambda: linked.request("c", "GET", "/livez")[0] == 200, 60, "it is back")
+        eventually(lambda: linked.request("c", "GET", "/livez")[0] == 200, 60, "c has restarted")
         (done,) = site.outbox.get(offline.number).offline_results
         assert (done.peer, done.result) == ("c", {"order": 2})
         linked.loop.run(linked.links.remove_rules(partition))
         for entry, order in ((queued, 1), (offline, 2)):
-            eventually(partial(is_delivered, site, entry.number), 60, "the cluster has it")
+            eventually(partial(is_delivered, site, entry.number), 60, "the entry is delivered")
             (task,) = site.outbox.get(entry.number).committed_ids
             ended = linked.wait_for_task("c", task)
             assert (ended["result"], ended["attempt"]) == ({"order": order}, 1)

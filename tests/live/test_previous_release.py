@@ -39,7 +39,7 @@ def release(tmp_path: Path) -> Path:
     """Extract the source tree of the previous release."""
     commit = previous_revision()
     if not commit:
-        pytest.skip("the version before is in the history of a clone, and this is none")
+        pytest.skip("requires the full git history")
     tree = tmp_path / "release"
     dist_info = tree / f"quorate-{VERSION}.dist-info"
     dist_info.mkdir(parents=True)

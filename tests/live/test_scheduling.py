@@ -41,8 +41,8 @@ def refuse():
 def tick():
     note("tick")
 
-@quorate.task("mine.alone")
-def alone():
+@quorate.task("mine.throttled")
+def throttled():
     note("begun")
     time.sleep(0.3)
     note("over")
@@ -136,7 +136,7 @@ def test_scheduling_guarantees_hold_when_peers_are_killed(peers: LiveCluster) ->
     assert peers.request("a", "PUT", "/v1/schedules/ticking", rule)[0] == 201
     long = peers.submit("b", "mine.long", args={"steps": LONG_STEPS})
     throttle = {"key": "k", "running": MAX_CONCURRENT}
-    throttled = [peers.submit("c", "mine.alone", throttle=throttle, key=f"alone-{n}") for n in range(THROTTLED)]
+    throttled = [peers.submit("c", "mine.throttled", throttle=throttle, key=f"throttled-{n}") for n in range(THROTTLED)]
     succeeding, failing = submit_saga(peers, "good"), submit_saga(peers, "bad", {"handler": "mine.refuse"})
     eventually(lambda: effects(peers, "booked") and effects(peers, "tick"), 15.0, "everything is under way")
 
@@ -155,7 +155,7 @@ def test_scheduling_guarantees_hold_when_peers_are_killed(peers: LiveCluster) ->
     assert {response["state"] for response in ends.values()} == {"succeeded"}, ends
     assert (wait_for_outcome(peers, succeeding), wait_for_outcome(peers, failing)) == ("done", "compensated")
     assert ends[long]["attempt"] > 1
-    assert ends[long]["result"] > 0, "it began again from nothing"
+    assert ends[long]["result"] > 0, "the task did not resume from a checkpoint"
     assert_sagas_balanced(peers)
     assert_one_task_per_occurrence(peers, survivor)
     assert_throttle_respected(peers, killer)
@@ -172,7 +172,7 @@ def assert_one_task_per_occurrence(cluster: LiveCluster, peer: str) -> None:
     ticks = cluster.wait_for_tasks(peer, sorted({effect["task"] for effect in effects(cluster, "tick")}))
     occurrences = Counter(response["occurrence"] for response in ticks.values())
     assert len(occurrences) >= 5
-    assert set(occurrences.values()) == {1}, "an occasion has two tasks"
+    assert set(occurrences.values()) == {1}, "an occurrence has two tasks"
 
 
 def assert_throttle_respected(cluster: LiveCluster, killer: PeerKiller) -> None:

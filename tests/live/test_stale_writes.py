@@ -107,7 +107,7 @@ class StandbyGroup:
     def assert_stale_write_rejected(self) -> None:
         with self.freeze_active() as stale_pid:
             before = self._ledger.rejected.count(stale_pid)
-        eventually(lambda: self._ledger.rejected.count(stale_pid) > before, TIMEOUT_S, "the write of who was thawed")
+        eventually(lambda: self._ledger.rejected.count(stale_pid) > before, TIMEOUT_S, "the stale write is rejected")
 
     def kill_active(self) -> None:
         active, fence = self.active_process(), self._ledger.last[0]

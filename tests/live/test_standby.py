@@ -65,7 +65,7 @@ def test_standby_takes_over_when_active_instance_is_killed(candidates: Candidate
     eventually(
         lambda: candidates.election_state[0] and candidates.election_state[1] == 2,
         TIMEOUT_S,
-        "one that runs, two that wait",
+        "one active instance and two standbys",
     )
     active, *waiting = candidates.status()
     assert [active["state"], *(candidate["state"] for candidate in waiting)] == ["active", "waiting", "waiting"]
@@ -74,12 +74,12 @@ def test_standby_takes_over_when_active_instance_is_killed(candidates: Candidate
     # On a busy host, this process may already have been active more than once.
     assert str(active["fence"]) in (line.strip() for line in active_process.stdout)
     active_process.kill()
-    eventually(lambda: candidates.election_state[0] > int(str(active["fence"])), TIMEOUT_S, "another that runs")
+    eventually(lambda: candidates.election_state[0] > int(str(active["fence"])), TIMEOUT_S, "a standby takes over")
     assert candidates.status()[0]["candidate"] in {candidate["candidate"] for candidate in waiting}
 
 
 @pytest.mark.parametrize(
-    ("arguments", "code", "said"),
+    ("arguments", "code", "message"),
     [
         (["billing", "invoices", "--", "sh", "-c", "exit 9"], 9, ""),
         (["billing", "invoices"], 1, "Say it behind `--`"),
@@ -90,9 +90,9 @@ def test_standby_takes_over_when_active_instance_is_killed(candidates: Candidate
     ],
 )
 def test_standby_exit_codes_and_usage_errors(
-    candidates: Candidates, arguments: list[str], code: int, said: str
+    candidates: Candidates, arguments: list[str], code: int, message: str
 ) -> None:
     candidate = candidates.start(*arguments)
     _, errors = candidate.communicate(timeout=TIMEOUT_S)
-    assert said in errors
+    assert message in errors
     assert candidate.returncode == code, errors

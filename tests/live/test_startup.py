@@ -18,7 +18,7 @@ TIMEOUT_S = 30.0
 
 
 @pytest.fixture
-def alone(tmp_path: Path) -> Iterator[LiveCluster]:
+def single_peer(tmp_path: Path) -> Iterator[LiveCluster]:
     """Provide a single-peer cluster that has not been started."""
     cluster = LiveCluster(tmp_path, "a")
     yield cluster
@@ -26,9 +26,9 @@ def alone(tmp_path: Path) -> Iterator[LiveCluster]:
 
 
 @pytest.fixture(scope="module")
-def used_folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
+def populated_directory(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Provide the data directory of a killed peer that has entries in its log."""
-    cluster = LiveCluster(tmp_path_factory.mktemp("used"), "a")
+    cluster = LiveCluster(tmp_path_factory.mktemp("stopped_peer"), "a")
     cluster.start()
     try:
         cluster.wait_until_ready()
@@ -40,8 +40,8 @@ def used_folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @pytest.fixture
-def used(alone: LiveCluster, used_folder: Path) -> LiveCluster:
-    shutil.copytree(used_folder, alone.directory / "data" / "a")
+def stopped_peer(single_peer: LiveCluster, populated_directory: Path) -> LiveCluster:
+    shutil.copytree(populated_directory, single_peer.directory / "data" / "a")
     return alone
 
 
@@ -64,22 +64,22 @@ def contents(cluster: LiveCluster) -> dict[str, bytes]:
     return {path.name: path.read_bytes() for path in files if not path.name.startswith(("lock", "history"))}
 
 
-def test_second_process_cannot_use_locked_data_directory(alone: LiveCluster) -> None:
-    alone.start()
-    alone.wait_until_ready()
-    result = alone.run("a")
+def test_second_process_cannot_use_locked_data_directory(single_peer: LiveCluster) -> None:
+    single_peer.start()
+    single_peer.wait_until_ready()
+    result = single_peer.run("a")
     assert result.returncode == 1
     assert "data/a is in use by process" in result.stderr
     assert "Traceback" not in result.stderr
-    assert alone.is_ready("a")
-    assert alone.wait_for_task("a", alone.submit("a", "builtin.noop"))["state"] == "succeeded"
+    assert single_peer.is_ready("a")
+    assert single_peer.wait_for_task("a", single_peer.submit("a", "builtin.noop"))["state"] == "succeeded"
 
 
 @pytest.mark.parametrize("port", ["raft", "http"])
-def test_port_in_use_is_reported(alone: LiveCluster, port: str) -> None:
-    number = (alone.raft_port if port == "raft" else alone.http_port)["a"]
+def test_port_in_use_is_reported(single_peer: LiveCluster, port: str) -> None:
+    number = (single_peer.raft_port if port == "raft" else single_peer.http_port)["a"]
     with socket.create_server(("127.0.0.1", number)):
-        result = alone.run("a")
+        result = single_peer.run("a")
     assert result.returncode == 1
     assert f"127.0.0.1:{number}" in result.stderr
     assert "Address already in use" in result.stderr
@@ -116,14 +116,16 @@ def delete_wal(directory: Path) -> str:
 
 
 @pytest.mark.parametrize("damage", [corrupt_wal, corrupt_history, corrupt_identity, delete_wal])
-def test_corrupt_data_prevents_startup_and_names_the_file(used: LiveCluster, damage: Callable[[Path], str]) -> None:
-    file_name = damage(used.directory / "data" / "a")
-    assert file_name in startup_error(used)
+def test_corrupt_data_prevents_startup_and_names_the_file(
+    stopped_peer: LiveCluster, damage: Callable[[Path], str]
+) -> None:
+    file_name = damage(stopped_peer.directory / "data" / "a")
+    assert file_name in startup_error(stopped_peer)
 
 
-def test_data_directory_of_another_cluster_is_rejected(used: LiveCluster) -> None:
-    used.write_file("", name="another")
-    assert "data/a" in startup_error(used)
+def test_data_directory_of_another_cluster_is_rejected(stopped_peer: LiveCluster) -> None:
+    stopped_peer.write_file("", name="another")
+    assert "data/a" in startup_error(stopped_peer)
 
 
 MODULES = {
@@ -137,94 +139,94 @@ MODULES = {
 
 
 @pytest.mark.parametrize("kind", MODULES)
-def test_handler_module_error_reports_file_and_line(alone: LiveCluster, kind: str) -> None:
+def test_handler_module_error_reports_file_and_line(single_peer: LiveCluster, kind: str) -> None:
     text, expected, location = MODULES[kind]
-    (alone.directory / "my_handlers.py").write_text(text)
-    alone.write_file("modules: [my_handlers]\n")
-    output = startup_error(alone)
+    (single_peer.directory / "my_handlers.py").write_text(text)
+    single_peer.write_file("modules: [my_handlers]\n")
+    output = startup_error(single_peer)
     assert "my_handlers" in output
     assert expected in output
     assert location in output
 
 
-def test_duplicate_handler_names_prevent_startup(alone: LiveCluster) -> None:
+def test_duplicate_handler_names_prevent_startup(single_peer: LiveCluster) -> None:
     text = "import quorate\n@quorate.task('mine')\ndef first(): ...\n@quorate.task('mine')\ndef second(): ...\n"
-    (alone.directory / "my_handlers.py").write_text(text)
-    alone.write_file("modules: [my_handlers]\n")
-    output = startup_error(alone)
+    (single_peer.directory / "my_handlers.py").write_text(text)
+    single_peer.write_file("modules: [my_handlers]\n")
+    output = startup_error(single_peer)
     assert "two handlers are named 'mine'" in output
     assert "my_handlers.py:2" in output
     assert "my_handlers.py:4" in output
 
 
-def test_config_error_reports_line_and_suggestion(alone: LiveCluster) -> None:
-    alone.write_file("limits:\n  args_byte: 4096\n")
-    assert re.search(r"cluster\.yaml:\d+: limits\.args_byte: .*did you mean `args_bytes`", startup_error(alone))
+def test_config_error_reports_line_and_suggestion(single_peer: LiveCluster) -> None:
+    single_peer.write_file("limits:\n  args_byte: 4096\n")
+    assert re.search(r"cluster\.yaml:\d+: limits\.args_byte: .*did you mean `args_bytes`", startup_error(single_peer))
 
 
-def test_uncreatable_data_directory_is_reported(alone: LiveCluster) -> None:
-    (alone.directory / "data").write_text("a file stands in the way")
-    assert "data/a" in startup_error(alone)
+def test_uncreatable_data_directory_is_reported(single_peer: LiveCluster) -> None:
+    (single_peer.directory / "data").write_text("a file stands in the way")
+    assert "data/a" in startup_error(single_peer)
 
 
-def test_modules_next_to_cluster_file_are_importable(alone: LiveCluster) -> None:
+def test_modules_next_to_cluster_file_are_importable(single_peer: LiveCluster) -> None:
     text = (
         "import os, quorate\n"
         "@quorate.task('mine.here')\ndef here(): return os.getpid()\n"
         "@quorate.task('mine.there', isolation='process')\ndef there(): return os.getpid()\n"
     )
-    (alone.directory / "my_handlers.py").write_text(text)
-    alone.write_file("modules: [my_handlers]\n")
-    alone.start()
-    alone.wait_until_ready()
-    threaded = alone.wait_for_task("a", alone.submit("a", "mine.here"))
-    isolated = alone.wait_for_task("a", alone.submit("a", "mine.there"))
-    assert threaded["result"] == alone.processes["a"].pid
+    (single_peer.directory / "my_handlers.py").write_text(text)
+    single_peer.write_file("modules: [my_handlers]\n")
+    single_peer.start()
+    single_peer.wait_until_ready()
+    threaded = single_peer.wait_for_task("a", single_peer.submit("a", "mine.here"))
+    isolated = single_peer.wait_for_task("a", single_peer.submit("a", "mine.there"))
+    assert threaded["result"] == single_peer.processes["a"].pid
     assert isinstance(isolated["result"], int)
     assert isolated["result"] != threaded["result"]
 
 
-def test_sigterm_during_startup_exits_cleanly(alone: LiveCluster) -> None:
-    flag = alone.directory / "importing"
+def test_sigterm_during_startup_exits_cleanly(single_peer: LiveCluster) -> None:
+    flag = single_peer.directory / "importing"
     text = f"import pathlib, time, quorate\npathlib.Path({str(flag)!r}).touch()\ntime.sleep(1)\n"
-    (alone.directory / "my_handlers.py").write_text(text + "@quorate.task('mine.a')\ndef a(): ...\n")
-    alone.write_file("modules: [my_handlers]\n")
-    alone.start()
+    (single_peer.directory / "my_handlers.py").write_text(text + "@quorate.task('mine.a')\ndef a(): ...\n")
+    single_peer.write_file("modules: [my_handlers]\n")
+    single_peer.start()
     eventually(flag.exists, TIMEOUT_S, "the peer starts")
-    alone.signal("a", signal.SIGTERM)
-    assert alone.wait_for_exit("a") == 0, alone.log("a")
-    assert "Traceback" not in alone.log("a")
-    assert "started" not in alone.log("a")
+    single_peer.signal("a", signal.SIGTERM)
+    assert single_peer.wait_for_exit("a") == 0, single_peer.log("a")
+    assert "Traceback" not in single_peer.log("a")
+    assert "started" not in single_peer.log("a")
 
 
-def test_second_sigterm_terminates_immediately(alone: LiveCluster) -> None:
-    alone.start()
-    alone.wait_until_ready()
-    task = alone.submit("a", "builtin.sleep", args={"seconds": 60})
-    eventually(lambda: alone.task("a", task)["state"] == "running", TIMEOUT_S, "it runs")
-    alone.signal("a", signal.SIGTERM)
-    eventually(lambda: "stopping" in alone.log("a"), TIMEOUT_S, "it is stopping")
+def test_second_sigterm_terminates_immediately(single_peer: LiveCluster) -> None:
+    single_peer.start()
+    single_peer.wait_until_ready()
+    task = single_peer.submit("a", "builtin.sleep", args={"seconds": 60})
+    eventually(lambda: single_peer.task("a", task)["state"] == "running", TIMEOUT_S, "the handler is running")
+    single_peer.signal("a", signal.SIGTERM)
+    eventually(lambda: "stopping" in single_peer.log("a"), TIMEOUT_S, "the peer is stopping")
     with pytest.raises(subprocess.TimeoutExpired):
-        alone.wait_for_exit("a", within_s=0.5)
-    alone.signal("a", signal.SIGTERM)
-    assert alone.wait_for_exit("a", within_s=3.0) == -signal.SIGTERM
+        single_peer.wait_for_exit("a", within_s=0.5)
+    single_peer.signal("a", signal.SIGTERM)
+    assert single_peer.wait_for_exit("a", within_s=3.0) == -signal.SIGTERM
 
 
-def test_json_log_warns_about_insecure_at_every_start(alone: LiveCluster) -> None:
-    alone.write_file("insecure: true\n")
+def test_json_log_warns_about_insecure_at_every_start(single_peer: LiveCluster) -> None:
+    single_peer.write_file("insecure: true\n")
     for start in (1, 2):
-        alone.start(env={"QUORATE_PEER_LOG_FORMAT": "json"})
-        alone.wait_until_ready()
-        alone.signal("a", signal.SIGTERM)
-        assert alone.wait_for_exit("a") == 0
-        lines = [json.loads(line) for line in alone.log("a").splitlines()]
+        single_peer.start(env={"QUORATE_PEER_LOG_FORMAT": "json"})
+        single_peer.wait_until_ready()
+        single_peer.signal("a", signal.SIGTERM)
+        assert single_peer.wait_for_exit("a") == 0
+        lines = [json.loads(line) for line in single_peer.log("a").splitlines()]
         warnings = [line for line in lines if line["level"] == "warning" and "insecure" in line.get("problem", "")]
         assert len(warnings) == start
 
 
-def test_open_file_limit_is_raised_at_startup(alone: LiveCluster) -> None:
-    alone.start()
-    alone.wait_until_ready()
-    limits = Path(f"/proc/{alone.processes['a'].pid}/limits").read_text()
+def test_open_file_limit_is_raised_at_startup(single_peer: LiveCluster) -> None:
+    single_peer.start()
+    single_peer.wait_until_ready()
+    limits = Path(f"/proc/{single_peer.processes['a'].pid}/limits").read_text()
     soft, hard = re.findall(r"Max open files\s+(\d+)\s+(\d+)", limits)[0]
     assert int(soft) >= min(4_000, int(hard))

@@ -149,7 +149,7 @@ def test_raft_port_requires_matching_peer_certificate(secured: TlsCluster) -> No
     assert not completes_handshake(secured, secured.context("admin"))
     assert not completes_handshake(secured, secured.context("c"), peer="b")
     assert not completes_handshake(secured, context(secured.directory, None, ca))
-    eventually(lambda: "wrong_certificate" in secured.log("a"), 5.0, "it is told in the log")
+    eventually(lambda: "wrong_certificate" in secured.log("a"), 5.0, "the rejection is logged")
     assert secured.view("a")["unreachable"] == []
 
 
@@ -188,7 +188,9 @@ def test_invalid_certificate_prevents_startup_but_not_running_peer(secured: TlsC
         assert result.returncode == 1
         assert "tls" in result.stderr
         assert "Traceback" not in result.stderr
-        eventually(lambda: secured.is_ready("c") and "reload_failed" in secured.log("c"), 20.0, "it is told")
+        eventually(
+            lambda: secured.is_ready("c") and "reload_failed" in secured.log("c"), 20.0, "the reload error is logged"
+        )
     finally:
         pem.write_bytes(good)
 
@@ -214,7 +216,7 @@ def test_joining_peer_receives_certificate_valid_until_removal(secured: TlsClust
     with (join_directory / "log").open("wb") as log:
         process = subprocess.Popen(command, stdout=log, stderr=log, cwd="/", env=secured.environment({}))
     try:
-        eventually(lambda: member(secured, peer).get("session"), START_TIMEOUT_S, "it runs tasks")
+        eventually(lambda: member(secured, peer).get("session"), START_TIMEOUT_S, "the new peer has a session")
         assert member(secured, peer)["role"] == "nonvoter"
     finally:
         process.kill()
@@ -225,7 +227,9 @@ def test_joining_peer_receives_certificate_valid_until_removal(secured: TlsClust
     assert secured.request_as(peer, "b", "GET", "/v1/tasks")[0] == 200
     assert quorate(secured, "--cluster", str(secured.file), "member", "remove", peer).returncode == 0
     eventually(
-        lambda: secured.request_as(peer, "b", "GET", "/v1/tasks")[0] == 401, 10.0, "its certificate opens nothing"
+        lambda: secured.request_as(peer, "b", "GET", "/v1/tasks")[0] == 401,
+        10.0,
+        "the removed peer's certificate is rejected",
     )
 
 

@@ -20,8 +20,7 @@ from tests.live.processes import LiveCluster
 from tests.polling import eventually
 
 SKIPPED = {
-    "test_watch_join_group_disappear": "only for three other drivers, which it knows by name: it removes a group under "
-    "its members, and here a group with members cannot be removed",
+    "test_watch_join_group_disappear": "deletes a non-empty group, which only three other drivers allow",
 }
 QUICK = {
     "test_delete_group_non_empty",
@@ -43,8 +42,8 @@ pytestmark = pytest.mark.filterwarnings("default")
 
 
 @pytest.fixture
-def url(lasting_cluster: LiveCluster) -> str:
-    return "quorate://" + ",".join(f"127.0.0.1:{port}" for port in lasting_cluster.http_port.values())
+def url(module_cluster: LiveCluster) -> str:
+    return "quorate://" + ",".join(f"127.0.0.1:{port}" for port in module_cluster.http_port.values())
 
 
 @pytest.mark.parametrize(
@@ -138,7 +137,7 @@ def test_missed_heartbeats_release_locks_and_memberships(
     silent.join_group(group).get()
     assert lock.acquire()
     first = lock.fence
-    assert same.acquire(timeout=30), "nobody beats for the other"
+    assert same.acquire(timeout=30), "the lock must expire without heartbeats"
     assert same.fence > first
     assert not lock.is_still_owner()
     assert not lock.release()

@@ -25,7 +25,7 @@ GARBAGE = {
     "a pickle": b"\x80\x04\x95" + bytes(64),
     "noise": b"\xff" * 4096,
     "a hello of 64 KiB": b"QUORATE\x01\xff\xff" + bytes(100),
-    "a hello that is none": b"QUORATE\x01\x00\x04\xc1\xc1\xc1\xc1",
+    "a malformed hello": b"QUORATE\x01\x00\x04\xc1\xc1\xc1\xc1",
 }
 
 
@@ -35,7 +35,7 @@ def hello(cluster: str = "live", peer: str = "b", version: int = 1) -> bytes:
 
 INVALID_HELLOS = {
     "a peer of another cluster": hello(cluster="other"),
-    "somebody who calls himself as I do": hello(peer="a"),
+    "the receiver's own ID": hello(peer="a"),
     "another version": hello(version=99),
 }
 

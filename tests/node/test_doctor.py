@@ -41,7 +41,7 @@ def plaintext_config(directory: Path) -> ClusterConfig:
 def found(findings: list[Diagnostic], subject: str) -> Diagnostic:
     (finding,) = [item for item in findings if item.subject.startswith(subject)]
     assert finding.detail
-    assert bool(finding.fix) == (finding.level != "ok"), "what is wrong has a fix, what is right needs none"
+    assert bool(finding.fix) == (finding.level != "ok"), "exactly the failed checks must suggest a fix"
     return finding
 
 

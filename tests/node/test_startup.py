@@ -36,7 +36,7 @@ async def test_startup_phases_are_logged_until_ready() -> None:
     assert peer.logs_after(0.0) == ["waiting restarted"]
     peer.quorum_seen_at = float("-inf")
     assert peer.logs_after(1.0) == ["catching_up restarted"]
-    assert peer.logs_after(LOG_INTERVAL_S - 0.1) == ["island island"], "it reached nobody since its start"
+    assert peer.logs_after(LOG_INTERVAL_S - 0.1) == ["island island"], "no quorum since startup"
     assert peer.logs_after(ISLAND_AFTER_S / 2) == []
     peer.quorum_seen_at = peer.now
     assert peer.logs_after(0.1) == ["catching_up restarted"]

@@ -9,11 +9,11 @@ from tests.operations.supervised_cluster import SupervisedCluster
 
 
 @pytest.fixture
-def machines(tmp_path: Path) -> Iterator[SupervisedCluster]:
+def cluster(tmp_path: Path) -> Iterator[SupervisedCluster]:
     """Start three supervised peers and wait until they are ready."""
-    machines = SupervisedCluster(tmp_path)
+    cluster = SupervisedCluster(tmp_path)
     try:
-        machines.boot()
-        yield machines
+        cluster.boot()
+        yield cluster
     finally:
-        machines.shut_down()
+        cluster.shut_down()

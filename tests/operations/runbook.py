@@ -35,7 +35,7 @@ def parse_steps(page: Path) -> list[Step]:
     return steps
 
 
-def run_runbook(name: str, machines: SupervisedCluster) -> None:
+def run_runbook(name: str, cluster: SupervisedCluster) -> None:
     """Run a page's commands in the cluster's directory. Raises AssertionError at the first mismatch."""
     steps = parse_steps(ROOT / "docs" / "operations" / f"{name}.md")
     script = [f"echo '@@'; {{ {step.command}\n}} || {{ echo '@@'; exit 1; }}" for step in steps]
@@ -44,8 +44,8 @@ def run_runbook(name: str, machines: SupervisedCluster) -> None:
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
         text=True,
-        cwd=machines.directory,
-        env=machines.environment({}),
+        cwd=cluster.directory,
+        env=cluster.environment({}),
         timeout=TIMEOUT_S,
         check=False,
     )

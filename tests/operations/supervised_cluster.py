@@ -13,9 +13,9 @@ from tests.live.processes import ROOT, LiveCluster
 from tests.polling import eventually
 
 _SUPERVISE = """#!/bin/sh
-# One peer, started again whenever it ends, until there is a file that says it is stopped.
+# Restart a peer whenever it exits, until its .stopped file exists.
 file=cluster.yaml
-[ ! -e "$1/cluster.yaml" ] || file="$1/cluster.yaml"  # one that has joined has its own
+[ ! -e "$1/cluster.yaml" ] || file="$1/cluster.yaml"  # A peer that joined has its own file.
 while [ ! -e "$1.stopped" ]; do
     quorate peer "$file" "$1" >>"$1.log" 2>&1 &
     echo $! >"$1.pid"
@@ -24,7 +24,7 @@ while [ ! -e "$1.stopped" ]; do
 done
 """
 _SYSTEMCTL = """#!/bin/sh
-for unit; do :; done  # the last word
+for unit; do :; done  # The unit is the last argument.
 peer="${unit#quorate@}"
 cd "$QUORATE_MACHINES" || exit 1
 stop() { pid=$(cat "$peer.pid" 2>/dev/null) && kill "$pid" && while kill -0 "$pid" 2>/dev/null; do sleep 0.1; done; }
@@ -68,7 +68,7 @@ class SupervisedCluster(LiveCluster):
         """Start all peers and wait until they are ready."""
         self.systemctl("start", *self.ids)
         for peer in self.ids:
-            eventually(lambda peer=peer: self.is_ready(peer), 90.0, f"peer {peer} is ready")  # type: ignore[misc]  # mypy: default of a lambda
+            eventually(lambda peer=peer: self.is_ready(peer), 90.0, f"peer {peer} is ready")  # type: ignore[misc]  # mypy cannot infer a lambda with a default.
 
     def shut_down(self) -> None:
         """Kill all peers, including those that joined later, and wait for their supervisors to exit."""

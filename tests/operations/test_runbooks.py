@@ -25,21 +25,21 @@ PAUSE_S = 0.05
 @pytest.mark.slow  # Starts and stops real processes.
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("page", PAGES)
-def test_runbook_commands_produce_documented_output(page: str, machines: SupervisedCluster) -> None:
-    machines.systemctl("stop", *STOPPED_PEERS.get(page, ()))
-    with assert_no_downtime(machines) if page in ZERO_DOWNTIME_PAGES else nullcontext():
-        run_runbook(page, machines)
+def test_runbook_commands_produce_documented_output(page: str, cluster: SupervisedCluster) -> None:
+    cluster.systemctl("stop", *STOPPED_PEERS.get(page, ()))
+    with assert_no_downtime(cluster) if page in ZERO_DOWNTIME_PAGES else nullcontext():
+        run_runbook(page, cluster)
 
 
 @contextmanager
-def assert_no_downtime(machines: SupervisedCluster) -> Iterator[None]:
+def assert_no_downtime(cluster: SupervisedCluster) -> Iterator[None]:
     """Assert that a client configured with the initial peers gets every result during and after the block."""
     stopped = threading.Event()
     results: list[object] = []
     failures: list[Exception] = []
 
     def work() -> None:
-        with Client([machines.url(peer) for peer in machines.ids], timeout=60) as client:
+        with Client([cluster.url(peer) for peer in cluster.ids], timeout=60) as client:
             last = False
             while not last:
                 last = stopped.wait(PAUSE_S)

@@ -36,7 +36,7 @@ def problems_of(directory: Path, text: str | bytes, peer_id: str | None = None) 
     before = sorted(directory.rglob("*"))
     with pytest.raises(ConfigError) as raised:
         load(path, peer_id)
-    assert sorted(directory.rglob("*")) == before, "a refused file leaves nothing behind"
+    assert sorted(directory.rglob("*")) == before, "validation must not create files"
     for problem in raised.value.problems:
         assert problem.file == str(path)
         assert problem.message

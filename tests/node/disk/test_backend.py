@@ -17,7 +17,7 @@ def elsewhere(folder, loop, on_flushed, on_failed):
 
 
 @pytest.fixture
-def alone(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> LiveCluster:
+def single_peer(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> LiveCluster:
     """Provide a single-peer cluster with a storage plugin installed."""
     packages = tmp_path / "packages"
     info = packages / "shop_storage-1.0.dist-info"
@@ -29,17 +29,17 @@ def alone(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> LiveCluster:
     return LiveCluster(tmp_path, "a")
 
 
-def test_storage_plugin_persists_wal_across_restart(alone: LiveCluster) -> None:
-    alone.file.write_text(alone.file.read_text() + "\nstorage: elsewhere\n")
-    with quorate.Peer(alone.file, "a") as peer, quorate.Client([peer.url]) as client:
+def test_storage_plugin_persists_wal_across_restart(single_peer: LiveCluster) -> None:
+    single_peer.file.write_text(single_peer.file.read_text() + "\nstorage: elsewhere\n")
+    with quorate.Peer(single_peer.file, "a") as peer, quorate.Client([peer.url]) as client:
         held = client.options(held=True).submit("builtin.noop").id
-    wal_directories = [path.parent.name for path in alone.file.parent.rglob("wal-*")]
+    wal_directories = [path.parent.name for path in single_peer.file.parent.rglob("wal-*")]
     assert set(wal_directories) == {"own"}
-    with quorate.Peer(alone.file, "a") as peer, quorate.Client([peer.url]) as client:
+    with quorate.Peer(single_peer.file, "a") as peer, quorate.Client([peer.url]) as client:
         assert client.task(held).state is quorate.State.HELD
 
 
-def test_unknown_storage_plugin_is_rejected(alone: LiveCluster) -> None:
-    alone.file.write_text(alone.file.read_text() + "\nstorage: nowhere\n")
-    with pytest.raises(ConfigError, match="installed: elsewhere"), quorate.Peer(alone.file, "a"):
+def test_unknown_storage_plugin_is_rejected(single_peer: LiveCluster) -> None:
+    single_peer.file.write_text(single_peer.file.read_text() + "\nstorage: nowhere\n")
+    with pytest.raises(ConfigError, match="installed: elsewhere"), quorate.Peer(single_peer.file, "a"):
         pass

@@ -125,7 +125,7 @@ async def wait_until(predicate: Callable[[], object]) -> None:
 
 
 @pytest.fixture(params=["thread", "kernel"])
-async def shell(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[DiskHarness]:
+async def harness(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[DiskHarness]:
     """Run the test with both flush implementations."""
     kernel = AioFsync.open() if request.param == "kernel" else None
     if request.param == "kernel" and kernel is None:
@@ -145,30 +145,30 @@ async def threaded(tmp_path: Path) -> AsyncIterator[DiskHarness]:
 
 
 @pytest.fixture
-def by_hand() -> ManualFlush:
+def manual_flush() -> ManualFlush:
     return ManualFlush()
 
 
 @pytest.fixture
-async def handed(tmp_path: Path, by_hand: ManualFlush) -> AsyncIterator[DiskHarness]:
+async def manual(tmp_path: Path, manual_flush: ManualFlush) -> AsyncIterator[DiskHarness]:
     """Provide a disk with an open file named `journal` and manually completed flushes."""
-    instance = DiskHarness(tmp_path, RecordingFileSystem(), by_hand)
+    instance = DiskHarness(tmp_path, RecordingFileSystem(), manual_flush)
     await instance.run(Create("journal", 1000))
     instance.files.calls.clear()
     yield instance
     instance.disk.close()
 
 
-async def test_flushed_operations_are_visible_to_reads(shell: DiskHarness) -> None:
-    await shell.run(Create("a", 10), Write("a", 2, b"xyz"))
-    assert shell.disk.read("a") == b"\0\0xyz\0\0\0\0\0"
-    assert shell.disk.read_at("a", 3, 2) == b"yz"
-    await shell.run(Write("b.new", 0, b"1"), Sync("b.new"), Rename("b.new", "b"))
-    assert shell.disk.names() == ["a", "b"]
-    await shell.run(Remove("a"), Remove("never-there"))
-    assert shell.disk.names() == ["b"]
-    await shell.run(Create("b", 3))
-    assert shell.disk.read("b") == b"\0\0\0"
+async def test_flushed_operations_are_visible_to_reads(harness: DiskHarness) -> None:
+    await harness.run(Create("a", 10), Write("a", 2, b"xyz"))
+    assert harness.disk.read("a") == b"\0\0xyz\0\0\0\0\0"
+    assert harness.disk.read_at("a", 3, 2) == b"yz"
+    await harness.run(Write("b.new", 0, b"1"), Sync("b.new"), Rename("b.new", "b"))
+    assert harness.disk.names() == ["a", "b"]
+    await harness.run(Remove("a"), Remove("never-there"))
+    assert harness.disk.names() == ["b"]
+    await harness.run(Create("b", 3))
+    assert harness.disk.read("b") == b"\0\0\0"
 
 
 @requires_rwf_dsync
@@ -187,9 +187,9 @@ async def test_scattered_writes_share_one_flush(threaded: DiskHarness) -> None:
     assert threaded.files.calls == ["pwrite", "pwrite", "fdatasync"]
 
 
-async def test_rename_syncs_data_before_and_directory_after(shell: DiskHarness) -> None:
-    await shell.run(Write("meta.new", 0, b"1"), Rename("meta.new", "meta"))
-    assert shell.files.calls[-4:] == ["pwrite", "fdatasync", "rename", "fsync"]
+async def test_rename_syncs_data_before_and_directory_after(harness: DiskHarness) -> None:
+    await harness.run(Write("meta.new", 0, b"1"), Rename("meta.new", "meta"))
+    assert harness.files.calls[-4:] == ["pwrite", "fdatasync", "rename", "fsync"]
 
 
 async def test_pending_appends_are_merged_and_reported_in_order(threaded: DiskHarness) -> None:
@@ -217,11 +217,11 @@ async def test_batches_for_different_files_are_not_merged(threaded: DiskHarness)
     assert threaded.files.calls == FLUSHED_APPEND * 6
 
 
-async def test_short_writes_are_continued(shell: DiskHarness) -> None:
-    shell.files.max_write_bytes = 7
-    await shell.run(Write("a", 0, b"0123456789" * 5), Sync("a"))
-    assert shell.disk.read("a") == b"0123456789" * 5
-    assert "fdatasync" in shell.files.calls
+async def test_short_writes_are_continued(harness: DiskHarness) -> None:
+    harness.files.max_write_bytes = 7
+    await harness.run(Write("a", 0, b"0123456789" * 5), Sync("a"))
+    assert harness.disk.read("a") == b"0123456789" * 5
+    assert "fdatasync" in harness.files.calls
 
 
 @pytest.mark.parametrize(
@@ -233,21 +233,21 @@ async def test_short_writes_are_continued(shell: DiskHarness) -> None:
     ],
 )
 async def test_first_error_is_reported_once_and_stops_all_writes(
-    shell: DiskHarness, call: str, code: int, word: str
+    harness: DiskHarness, call: str, code: int, word: str
 ) -> None:
-    shell.files.faults[call] = code
-    await shell.run(Write("meta.new", 5, b"1"), Write("meta.new", 0, b"1"), Rename("meta.new", "meta"))
-    assert shell.tickets == []
-    assert [failure.errno for failure in shell.failures] == [code]
-    assert word in str(shell.failures[0])
-    assert "meta" in str(shell.failures[0])
-    del shell.files.faults[call]
-    done = list(shell.files.calls)
-    shell.disk.submit(9, [Write("later", 0, b"1")])
-    shell.disk.close()
-    assert shell.files.calls == done
-    assert shell.tickets == []
-    assert len(shell.failures) == 1
+    harness.files.faults[call] = code
+    await harness.run(Write("meta.new", 5, b"1"), Write("meta.new", 0, b"1"), Rename("meta.new", "meta"))
+    assert harness.tickets == []
+    assert [failure.errno for failure in harness.failures] == [code]
+    assert word in str(harness.failures[0])
+    assert "meta" in str(harness.failures[0])
+    del harness.files.faults[call]
+    done = list(harness.files.calls)
+    harness.disk.submit(9, [Write("later", 0, b"1")])
+    harness.disk.close()
+    assert harness.files.calls == done
+    assert harness.tickets == []
+    assert len(harness.failures) == 1
 
 
 async def test_failed_flush_is_not_retried(threaded: DiskHarness) -> None:
@@ -283,34 +283,34 @@ async def test_pending_bytes_limit_fails_the_disk(threaded: DiskHarness, monkeyp
 
 
 @pytest.mark.parametrize("name", ["", "../x", "a/b", "lock", "history.sqlite-wal", "."])
-async def test_invalid_file_names_are_rejected(shell: DiskHarness, name: str) -> None:
+async def test_invalid_file_names_are_rejected(harness: DiskHarness, name: str) -> None:
     with pytest.raises(ValueError, match="plain file name"):
-        shell.disk.submit(1, [Write(name, 0, b"1")])
-    assert shell.files.calls == ["open"]  # Only the directory was opened.
+        harness.disk.submit(1, [Write(name, 0, b"1")])
+    assert harness.files.calls == ["open"]  # Only the directory was opened.
 
 
 async def test_close_executes_pending_batches(tmp_path: Path) -> None:
-    shell = DiskHarness(tmp_path, RecordingFileSystem(), AioFsync.open())
-    await shell.run(Create("journal", 100))
+    harness = DiskHarness(tmp_path, RecordingFileSystem(), AioFsync.open())
+    await harness.run(Create("journal", 100))
     for n in range(20):
-        shell.disk.submit(2 + 2 * n, [Write("journal", n, b"x")])
-        shell.disk.submit(3 + 2 * n, [Write(f"f{n}", 0, b"x")])
-    shell.disk.close()
-    shell.disk.close()
+        harness.disk.submit(2 + 2 * n, [Write("journal", n, b"x")])
+        harness.disk.submit(3 + 2 * n, [Write(f"f{n}", 0, b"x")])
+    harness.disk.close()
+    harness.disk.close()
     assert sum(name.startswith("f") for name in os.listdir(tmp_path)) == 20
-    assert shell.disk.read_at("journal", 0, 21) == b"x" * 20 + b"\0"
+    assert harness.disk.read_at("journal", 0, 21) == b"x" * 20 + b"\0"
 
 
-async def test_free_bytes_matches_file_system(shell: DiskHarness, tmp_path: Path) -> None:
+async def test_free_bytes_matches_file_system(harness: DiskHarness, tmp_path: Path) -> None:
     state = os.statvfs(tmp_path)
-    assert abs(shell.disk.free_bytes() - state.f_bavail * state.f_frsize) < 1 << 30
+    assert abs(harness.disk.free_bytes() - state.f_bavail * state.f_frsize) < 1 << 30
 
 
-async def test_directory_lock_is_exclusive(shell: DiskHarness, tmp_path: Path) -> None:
+async def test_directory_lock_is_exclusive(harness: DiskHarness, tmp_path: Path) -> None:
     with pytest.raises(DirectoryInUseError, match=f"process {os.getpid()}.*different directory"):
         DiskHarness(tmp_path, RecordingFileSystem(), None)
-    await shell.run(Write("a", 0, b"still works"))
-    assert shell.disk.read("a") == b"still works"
+    await harness.run(Write("a", 0, b"still works"))
+    assert harness.disk.read("a") == b"still works"
 
 
 FORKS_AND_DIES = """
@@ -334,46 +334,46 @@ def test_forked_child_does_not_retain_directory_lock(tmp_path: Path) -> None:
         DirectoryLock(tmp_path).release()
 
 
-async def test_small_append_is_reported_after_async_flush(handed: DiskHarness, by_hand: ManualFlush) -> None:
-    handed.disk.submit(2, [Write("journal", 0, b"abc"), Sync("journal")])
-    assert handed.files.calls == ["pwrite"]
-    assert len(by_hand.started) == 1
-    handed.disk.submit(3, [Write("journal", 3, b"d")])
-    handed.disk.submit(4, [Write("journal", 4, b"e")])
-    assert handed.files.calls == ["pwrite"]
-    assert handed.tickets == [1]
-    by_hand.complete(0)
-    await wait_until(lambda: len(by_hand.started) == 2)
-    assert handed.tickets == [1, 2]
-    by_hand.complete(0)
-    await wait_until(lambda: handed.tickets == [1, 2, 3, 4])
-    assert handed.files.calls == ["pwrite"] * 3
+async def test_small_append_is_reported_after_async_flush(manual: DiskHarness, manual_flush: ManualFlush) -> None:
+    manual.disk.submit(2, [Write("journal", 0, b"abc"), Sync("journal")])
+    assert manual.files.calls == ["pwrite"]
+    assert len(manual_flush.started) == 1
+    manual.disk.submit(3, [Write("journal", 3, b"d")])
+    manual.disk.submit(4, [Write("journal", 4, b"e")])
+    assert manual.files.calls == ["pwrite"]
+    assert manual.tickets == [1]
+    manual_flush.complete(0)
+    await wait_until(lambda: len(manual_flush.started) == 2)
+    assert manual.tickets == [1, 2]
+    manual_flush.complete(0)
+    await wait_until(lambda: manual.tickets == [1, 2, 3, 4])
+    assert manual.files.calls == ["pwrite"] * 3
 
 
-async def test_async_flush_error_fails_the_disk(handed: DiskHarness, by_hand: ManualFlush) -> None:
-    handed.disk.submit(2, [Write("journal", 0, b"abc")])
-    handed.disk.submit(3, [Write("journal", 3, b"def")])
-    by_hand.complete(errno.EIO)
-    await wait_until(lambda: handed.failures)
-    handed.disk.submit(4, [Write("journal", 6, b"ghi")])
-    assert (handed.tickets, len(handed.failures), handed.files.calls) == ([1], 1, ["pwrite"])
-    assert "flushing failed" in str(handed.failures[0])
-    assert "journal" in str(handed.failures[0])
+async def test_async_flush_error_fails_the_disk(manual: DiskHarness, manual_flush: ManualFlush) -> None:
+    manual.disk.submit(2, [Write("journal", 0, b"abc")])
+    manual.disk.submit(3, [Write("journal", 3, b"def")])
+    manual_flush.complete(errno.EIO)
+    await wait_until(lambda: manual.failures)
+    manual.disk.submit(4, [Write("journal", 6, b"ghi")])
+    assert (manual.tickets, len(manual.failures), manual.files.calls) == ([1], 1, ["pwrite"])
+    assert "flushing failed" in str(manual.failures[0])
+    assert "journal" in str(manual.failures[0])
 
 
-async def test_thread_flushes_when_async_submit_fails(handed: DiskHarness, by_hand: ManualFlush) -> None:
-    by_hand.refuses = True
-    await handed.run(Write("journal", 0, b"abc"))
-    assert handed.files.calls == ["pwrite", *FLUSHED_APPEND]
-    assert handed.disk.read_at("journal", 0, 3) == b"abc"
+async def test_thread_flushes_when_async_submit_fails(manual: DiskHarness, manual_flush: ManualFlush) -> None:
+    manual_flush.refuses = True
+    await manual.run(Write("journal", 0, b"abc"))
+    assert manual.files.calls == ["pwrite", *FLUSHED_APPEND]
+    assert manual.disk.read_at("journal", 0, 3) == b"abc"
 
 
-async def test_large_writes_and_new_files_use_flusher_thread(handed: DiskHarness, by_hand: ManualFlush) -> None:
-    await handed.run(Write("journal", 0, bytes(directory.MAX_LOOP_WRITE_BYTES + 1)))
-    await handed.run(Write("new", 0, b"1"))
-    assert by_hand.started == []
-    handed.disk.submit(4, [Write("new", 1, b"2")])
-    assert len(by_hand.started) == 1
+async def test_large_writes_and_new_files_use_flusher_thread(manual: DiskHarness, manual_flush: ManualFlush) -> None:
+    await manual.run(Write("journal", 0, bytes(directory.MAX_LOOP_WRITE_BYTES + 1)))
+    await manual.run(Write("new", 0, b"1"))
+    assert manual_flush.started == []
+    manual.disk.submit(4, [Write("new", 1, b"2")])
+    assert len(manual_flush.started) == 1
 
 
 async def test_busy_event_loop_does_not_delay_flushes(tmp_path: Path) -> None:

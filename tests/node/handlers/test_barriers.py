@@ -21,7 +21,7 @@ def test_arrival_is_staged_without_blocking() -> None:
 
 
 @pytest.mark.parametrize(
-    ("said", "field"),
+    ("arguments", "field"),
     [
         ({"name": "", "parties": 2}, "name"),
         ({"name": "step", "parties": 0}, "parties"),
@@ -31,9 +31,9 @@ def test_arrival_is_staged_without_blocking() -> None:
         ({"name": "step", "parties": 2, "namespace": "a b"}, "namespace"),
     ],
 )
-def test_invalid_arrival_is_rejected(said: dict[str, Any], field: str) -> None:
+def test_invalid_arrival_is_rejected(arguments: dict[str, Any], field: str) -> None:
     context, _ = context_with()
     with pytest.raises(InvalidEffectError) as raised:
-        context.arrive(**said)
+        context.arrive(**arguments)
     assert raised.value.field == field
     assert context.effects == ()

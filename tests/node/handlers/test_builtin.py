@@ -81,7 +81,7 @@ def test_invalid_argument_is_named_in_error(name: str, args: dict[str, Any], fie
 async def test_sleep_wakes_on_cancellation() -> None:
     async with pool_harness(registry=builtin_registry()) as harness:
         attempt = harness.start("builtin.sleep", {"seconds": 3600})
-        await harness.wait_until(lambda: harness.pool.queued == 0, "it sleeps")
+        await harness.wait_until(lambda: harness.pool.queued == 0, "the handler is running")
         harness.pool.cancel(attempt.task, attempt.fence)
         assert await harness.outcome(attempt) == Returned("cancelled")
 
@@ -108,7 +108,7 @@ def test_shell_keeps_tail_of_long_output() -> None:
 async def test_shell_command_is_killed_on_cancellation() -> None:
     async with pool_harness(registry=builtin_registry(with_shell=True)) as harness:
         attempt = harness.start("builtin.shell", {"command": "sleep 3600 & sleep 3600"})
-        await harness.wait_until(lambda: harness.pool.queued == 0, "it runs")
+        await harness.wait_until(lambda: harness.pool.queued == 0, "the handler is running")
         harness.pool.cancel(attempt.task, attempt.fence)
         assert await harness.outcome(attempt) == Returned("cancelled")
 

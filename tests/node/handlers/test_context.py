@@ -67,10 +67,10 @@ def test_signal_keeps_first_reason(context: Context) -> None:
     assert not context.lost
 
 
-@pytest.mark.parametrize("notice", ["cancelled", "lost"])
-def test_sleep_wakes_on_either_signal(context: Context, notice: str) -> None:
+@pytest.mark.parametrize("signal", ["cancelled", "lost"])
+def test_sleep_wakes_on_either_signal(context: Context, signal: str) -> None:
     assert context.sleep(0.001)
-    timer = threading.Timer(0.05, getattr(context, notice).set, ["because"])
+    timer = threading.Timer(0.05, getattr(context, signal).set, ["because"])
     timer.start()
     assert not context.sleep(3600)
     timer.join()

@@ -61,7 +61,7 @@ def test_effects_keep_order_and_default_to_task_namespace(context: Context) -> N
 
 
 @pytest.mark.parametrize(
-    ("ask", "field"),
+    ("operation", "field"),
     [
         (lambda c: c.put("no/slash", 1), "key"),
         (lambda c: c.put("", 1), "key"),
@@ -82,10 +82,10 @@ def test_effects_keep_order_and_default_to_task_namespace(context: Context) -> N
     ],
 )
 def test_invalid_effect_is_rejected_and_not_staged(
-    context: Context, ask: Callable[[Context], object], field: str
+    context: Context, operation: Callable[[Context], object], field: str
 ) -> None:
     with pytest.raises(InvalidEffectError) as raised:
-        ask(context)
+        operation(context)
     assert raised.value.field == field
     assert (context.effects, context.staged) == ((), ())
 

@@ -27,7 +27,7 @@ def test_acquire_polls_until_granted() -> None:
     context, channel = context_with(Unknown(), Done(["3"]), Done(), Done(["8", "9"]), Done(), Done())
     with context.lock("b", "a") as held:
         assert held.fences == {"a": 8, "b": 9}
-    assert channel.requests[0] == channel.requests[1], "an unanswered request is repeated as it was"
+    assert channel.requests[0] == channel.requests[1], "the retry must be identical"
     assert channel.requests[2:4] == [AwaitGrant(3), AwaitGrant(3)]
 
 
@@ -40,9 +40,9 @@ def test_cancelled_attempt_withdraws_lock_request() -> None:
     assert [type(request) for request in channel.requests] == [Withdraw]
 
 
-@pytest.mark.parametrize(("answer", "reason"), [("abandoned", "held"), ("deadlock", "deadlock"), ("held", "held")])
-def test_failed_acquire_reports_reason(answer: str, reason: str) -> None:
-    context, _ = context_with(Done(["3"]), Refused(answer, "why"))
+@pytest.mark.parametrize(("response", "reason"), [("abandoned", "held"), ("deadlock", "deadlock"), ("held", "held")])
+def test_failed_acquire_reports_reason(response: str, reason: str) -> None:
+    context, _ = context_with(Done(["3"]), Refused(response, "why"))
     with pytest.raises(OperationFailedError) as raised:
         context.lock("door", wait=5).acquire()
     assert raised.value.reason == reason
@@ -77,7 +77,7 @@ def test_release_continues_after_one_lock_was_revoked() -> None:
 
 
 @pytest.mark.parametrize(
-    ("ask", "field"),
+    ("operation", "field"),
     [
         (lambda c: c.lock(), "name"),
         (lambda c: c.lock("x" * 257), "name"),
@@ -89,9 +89,9 @@ def test_release_continues_after_one_lock_was_revoked() -> None:
         (lambda c: c.semaphore("a", limit=2, permits=3), "permits"),
     ],
 )
-def test_invalid_lock_options_are_rejected_locally(ask: Callable[[Context], object], field: str) -> None:
+def test_invalid_lock_options_are_rejected_locally(operation: Callable[[Context], object], field: str) -> None:
     context, channel = context_with()
     with pytest.raises(InvalidEffectError) as raised:
-        ask(context)
+        operation(context)
     assert raised.value.field == field
     assert channel.requests == []

@@ -34,17 +34,17 @@ def sleeps() -> bool:
 
 @pytest.mark.parametrize("function", [awaits, sleeps])
 @pytest.mark.parametrize(
-    ("mode", "ending"),
+    ("mode", "expected"),
     [("stop", Returned("lost")), ("finish", b"true"), ("continue", b"true")],
     ids=lambda v: str(v)[:8],
 )
 def test_lost_lease_stops_handler_only_in_stop_mode(
-    function: object, mode: OnPartition, ending: AttemptOutcome | bytes
+    function: object, mode: OnPartition, expected: AttemptOutcome | bytes
 ) -> None:
     context = Context(attempt(mode), DEFAULT_STAGING)
     context.lost.set("lost")
     actual = invoke_handler(Handler("h", function), context._attempt, context, 1_000)  # type: ignore[arg-type]
-    assert (actual.result if isinstance(actual, Succeeded) else actual) == ending
+    assert (actual.result if isinstance(actual, Succeeded) else actual) == expected
 
 
 def test_attempt_in_minority_partition_has_no_fencing_token() -> None:

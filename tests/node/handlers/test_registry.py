@@ -64,7 +64,7 @@ def test_duplicate_handler_error_shows_both_locations(write: Write) -> None:
 
 
 @pytest.mark.parametrize(
-    ("code", "words", "line"),
+    ("code", "message", "line"),
     [
         ("import quorate\nx = (\n", "SyntaxError", 2),
         ("\n\n1 / 0\n", "ZeroDivisionError: division by zero", 3),
@@ -72,12 +72,12 @@ def test_duplicate_handler_error_shows_both_locations(write: Write) -> None:
         ("import sys\nsys.exit(1)\n", "SystemExit", 2),
     ],
 )
-def test_import_error_reports_file_and_line(write: Write, code: str, words: str, line: int) -> None:
+def test_import_error_reports_file_and_line(write: Write, code: str, message: str, line: int) -> None:
     name = write("brokenx", code)
     registry = HandlerRegistry()
     with pytest.raises(HandlerModuleError) as caught:
         registry.load(name)
-    assert words in str(caught.value)
+    assert message in str(caught.value)
     assert "'brokenx'" in str(caught.value)
     assert caught.value.file.endswith("brokenx.py")
     assert caught.value.line == line

@@ -9,7 +9,7 @@ from tests.node.history.harness import HistoryHarness
 
 
 @pytest.fixture
-async def shelf(tmp_path: Path) -> AsyncIterator[HistoryHarness]:
+async def harness(tmp_path: Path) -> AsyncIterator[HistoryHarness]:
     instance = HistoryHarness(tmp_path)
     yield instance
     for history in instance.opened:

@@ -15,7 +15,7 @@ from tests.node.history.rows import row
 
 writing = HistoryWriter(open_for_writing(Path(sys.argv[1])))
 for first in range(1, 8001, 1000):
-    # Ids in no order: each batch touches pages all over the index.
+    # Random IDs make each batch touch pages throughout the index.
     ids = {end: sha256(str(end).encode()).hexdigest()[:26] for end in range(first, first + 1000)}
     rows = [row(end, id=id, key=id, result=bytes(400)) for end, id in ids.items()]
     writing.execute(HistoryBatch(rows, [(first, first + 999)], 0))

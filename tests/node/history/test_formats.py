@@ -24,9 +24,9 @@ def format_of(path: Path) -> int:
 
 
 @pytest.mark.parametrize("golden", FILES, ids=lambda path: str(path.parent.name))
-async def test_stored_history_fixture_is_readable(golden: Path, shelf: HistoryHarness) -> None:
-    shutil.copy(golden, shelf.file)
-    history, rows = shelf.open(), ended()
+async def test_stored_history_fixture_is_readable(golden: Path, harness: HistoryHarness) -> None:
+    shutil.copy(golden, harness.file)
+    history, rows = harness.open(), ended()
     assert [history.find(row.id) for row in rows] == rows
     assert history.find_key("default", "k7") == rows[6]
     assert (history.last_end(), history.readable_index()) == (len(rows), 77)
@@ -34,9 +34,9 @@ async def test_stored_history_fixture_is_readable(golden: Path, shelf: HistoryHa
     assert history.list_ended(TaskFilter(state=State.FAILED), SeqRange(), 100, NO_FLOOR) == failed
     long_ago = TaskFilter(submitted_before_ms=1)
     assert history.list_ended(long_ago, SeqRange(), 100, NO_FLOOR) == rows[::-1]
-    await shelf.reopen()
-    assert format_of(shelf.file) == FORMAT
-    assert not shelf.failures
+    await harness.reopen()
+    assert format_of(harness.file) == FORMAT
+    assert not harness.failures
 
 
 @pytest.mark.parametrize("version", [FORMAT - 1, FORMAT + 1])

@@ -21,9 +21,9 @@ def listed_end_seqs(history: SqliteHistory) -> list[int]:
     return sorted(end_seqs(history.list_ended(TaskFilter(), SeqRange(), 100_000, NO_FLOOR)))
 
 
-@pytest.mark.parametrize("waited", [False, True], ids=["on its way to the disk", "on the disk"])
-async def test_purged_rows_are_hidden_immediately_and_deleted_later(shelf: HistoryHarness, waited: bool) -> None:
-    history = shelf.open()
+@pytest.mark.parametrize("waited", [False, True], ids=["buffered", "durable"])
+async def test_purged_rows_are_hidden_immediately_and_deleted_later(harness: HistoryHarness, waited: bool) -> None:
+    history = harness.open()
     history.append(1, [row(end, key=f"k{end}") for end in range(1, 10)])
     if waited:
         await wait_until_durable(history)
@@ -33,18 +33,18 @@ async def test_purged_rows_are_hidden_immediately_and_deleted_later(shelf: Histo
     assert listed_end_seqs(history) == end_seqs(history.rows_between(0, 99, 1 << 20)) == [1, 4, 5, 6, 7, 8]
     assert history.last_end() == 9
     await wait_until_durable(history)
-    await wait_until(lambda: stored_end_seqs(shelf) == [1, 4, 5, 6, 7, 8])
-    history = await shelf.reopen()
+    await wait_until(lambda: stored_end_seqs(harness) == [1, 4, 5, 6, 7, 8])
+    history = await harness.reopen()
     assert listed_end_seqs(history) == [1, 4, 5, 6, 7, 8]
     assert history.last_end() == 9
 
 
 @pytest.mark.parametrize("moment", ["before", "after"])
 async def test_listing_is_consistent_during_concurrent_write(
-    shelf: HistoryHarness, monkeypatch: pytest.MonkeyPatch, moment: str
+    harness: HistoryHarness, monkeypatch: pytest.MonkeyPatch, moment: str
 ) -> None:
     """Pending inserts and purges commit just before or just after the listing reads the database."""
-    history = shelf.open()
+    history = harness.open()
     history.append(1, [row(end) for end in range(1, 10)])
     await wait_until_durable(history)
     reader_paused, resume = Event(), Event()
@@ -68,8 +68,8 @@ async def test_listing_is_consistent_during_concurrent_write(
     assert await listing == [1, 9, 10, 11]
 
 
-async def test_purging_missing_rows_closes_backfill_gap(shelf: HistoryHarness) -> None:
-    history = shelf.open()
+async def test_purging_missing_rows_closes_backfill_gap(harness: HistoryHarness) -> None:
+    history = harness.open()
     history.append(1, [row(1)])
     history.purge([(2, 4)])
     assert history.last_end() == 4
@@ -77,8 +77,8 @@ async def test_purging_missing_rows_closes_backfill_gap(shelf: HistoryHarness) -
     assert (history.last_end(), listed_end_seqs(history)) == (5, [1, 5])
 
 
-async def test_listing_fills_page_despite_pending_purges(shelf: HistoryHarness) -> None:
-    history = shelf.open()
+async def test_listing_fills_page_despite_pending_purges(harness: HistoryHarness) -> None:
+    history = harness.open()
     history.append(1, [row(end) for end in range(1, 2001)])
     await wait_until_durable(history)
     history.purge([(1001, 1990)])
@@ -90,18 +90,18 @@ async def test_listing_fills_page_despite_pending_purges(shelf: HistoryHarness) 
     assert [row.seq for row in oldest] == [996, 997, 998, 999, 1000, 1991, 1992]
 
 
-def stored_end_seqs(shelf: HistoryHarness) -> list[int]:
-    with closing(sqlite3.connect(shelf.file)) as connection:
+def stored_end_seqs(harness: HistoryHarness) -> list[int]:
+    with closing(sqlite3.connect(harness.file)) as connection:
         return [end for (end,) in connection.execute("SELECT end_seq FROM ended ORDER BY end_seq")]
 
 
-async def test_purge_and_prune_delete_labels(shelf: HistoryHarness) -> None:
-    history = shelf.open()
+async def test_purge_and_prune_delete_labels(harness: HistoryHarness) -> None:
+    history = harness.open()
     history.append(1, [msgspec.structs.replace(row(end), labels={"team": "red"}) for end in range(1, 10)])
     await wait_until_durable(history)
     assert end_seqs(history.list_ended(TaskFilter(labels=(("team", "red"),)), SeqRange(), 2, NO_FLOOR)) == [9, 8]
     history.purge([(8, 9)])
     history.prune((3, 0))
-    await wait_until(lambda: stored_end_seqs(shelf) == [4, 5, 6, 7])
-    with closing(sqlite3.connect(shelf.file)) as connection:
+    await wait_until(lambda: stored_end_seqs(harness) == [4, 5, 6, 7])
+    with closing(sqlite3.connect(harness.file)) as connection:
         assert sorted(seq for (seq,) in connection.execute("SELECT seq FROM label")) == [4, 5, 6, 7]

@@ -17,8 +17,8 @@ from tests.node.history.harness import NO_FLOOR, HistoryHarness, end_seqs, wait_
 from tests.node.history.rows import row
 
 
-async def test_appended_row_is_readable_immediately_and_after_restart(shelf: HistoryHarness) -> None:
-    history = shelf.open()
+async def test_appended_row_is_readable_immediately_and_after_restart(harness: HistoryHarness) -> None:
+    history = harness.open()
     ended = row(1, key="k", result=b'{"a": 1}')
     history.append(10, [ended])
     history.advance(10)
@@ -28,16 +28,16 @@ async def test_appended_row_is_readable_immediately_and_after_restart(shelf: His
     assert (history.readable_index(), history.last_end(), history.backlog()) == (0, 1, 1)
     await wait_until_durable(history)
     assert history.readable_index() == 10
-    history = await shelf.reopen()
+    history = await harness.reopen()
     assert history.find(ended.id) == history.find_key("default", "k") == ended
     assert history.list_ended(TaskFilter(), SeqRange(below=99), 10, NO_FLOOR) == [ended]
     assert (history.readable_index(), history.last_end()) == (10, 1)
-    assert history.find(TaskId("nobody")) is None
+    assert history.find(TaskId("unknown")) is None
     assert history.find_key("default", "") is None
 
 
-async def test_readable_index_waits_for_pending_rows(shelf: HistoryHarness) -> None:
-    history = shelf.open()
+async def test_readable_index_waits_for_pending_rows(harness: HistoryHarness) -> None:
+    history = harness.open()
     history.advance(5)
     assert history.readable_index() == 5
     history.append(6, [row(1)])
@@ -48,21 +48,21 @@ async def test_readable_index_waits_for_pending_rows(shelf: HistoryHarness) -> N
     assert history.readable_index() == 7
 
 
-async def test_close_flushes_pending_rows(shelf: HistoryHarness) -> None:
-    history = shelf.open()
+async def test_close_flushes_pending_rows(harness: HistoryHarness) -> None:
+    history = harness.open()
     for end in range(1, 5001):
         history.append(end, [row(end)])
         history.advance(end)
-    history = await shelf.reopen()
+    history = await harness.reopen()
     assert (history.last_end(), history.readable_index()) == (5000, 5000)
     assert history.find(row(4999).id) == row(4999)
 
 
-async def test_log_replay_is_idempotent(shelf: HistoryHarness) -> None:
-    history = shelf.open()
+async def test_log_replay_is_idempotent(harness: HistoryHarness) -> None:
+    history = harness.open()
     history.append(1, [row(1), row(2)])
     await wait_until_durable(history)
-    history = await shelf.reopen()
+    history = await harness.reopen()
     history.append(1, [row(1), row(2)])
     assert history.backlog() == 0
     history.append(2, [row(2), row(3)])
@@ -71,18 +71,18 @@ async def test_log_replay_is_idempotent(shelf: HistoryHarness) -> None:
     assert end_seqs(history.rows_between(0, 10, 10_000)) == [1, 2, 3]
 
 
-async def test_replay_detects_database_from_another_cluster(shelf: HistoryHarness) -> None:
-    history = shelf.open()
+async def test_replay_detects_database_from_another_cluster(harness: HistoryHarness) -> None:
+    history = harness.open()
     history.append(1, [row(1)])
-    history = await shelf.reopen()
+    history = await harness.reopen()
     with pytest.raises(HistoryError, match="another log"):
-        history.append(1, [row(1, id="somebody-else")])
+        history.append(1, [row(1, id="another-task")])
 
 
 async def test_latest_row_of_retried_task_wins(
-    shelf: HistoryHarness,
+    harness: HistoryHarness,
 ) -> None:
-    history = shelf.open()
+    history = harness.open()
     failed, done = row(1, id="t", seq=1, state=State.FAILED), row(3, id="t", seq=1)
     history.append(1, [failed])
     await wait_until_durable(history)
@@ -96,8 +96,8 @@ async def test_latest_row_of_retried_task_wins(
     assert end_seqs(history.list_ended(TaskFilter(), SeqRange(below=99), 10, NO_FLOOR)) == [2, 3]
 
 
-async def test_find_key_returns_newest_task(shelf: HistoryHarness) -> None:
-    history = shelf.open()
+async def test_find_key_returns_newest_task(harness: HistoryHarness) -> None:
+    history = harness.open()
     history.append(1, [row(1, seq=8, key="k"), row(2, seq=5, key="k")])
     assert history.find_key("default", "k") == row(1, seq=8, key="k")
     await wait_until_durable(history)
@@ -107,8 +107,8 @@ async def test_find_key_returns_newest_task(shelf: HistoryHarness) -> None:
     assert history.find_key("other", "k") is None
 
 
-async def test_listing_paginates_across_database_and_buffer(shelf: HistoryHarness) -> None:
-    history = shelf.open()
+async def test_listing_paginates_across_database_and_buffer(harness: HistoryHarness) -> None:
+    history = harness.open()
     history.append(1, [row(end, seq=100 - end) for end in range(1, 31)])
     await wait_until_durable(history)
     history.append(2, [row(end, seq=100 - end, queue="slow", state=State.FAILED) for end in range(31, 61)])
@@ -125,8 +125,8 @@ async def test_listing_paginates_across_database_and_buffer(shelf: HistoryHarnes
     assert history.list_ended(TaskFilter(namespace="other"), SeqRange(below=1000), 9, NO_FLOOR) == []
 
 
-async def test_listing_hides_rows_below_retention_floor(shelf: HistoryHarness) -> None:
-    history = shelf.open()
+async def test_listing_hides_rows_below_retention_floor(harness: HistoryHarness) -> None:
+    history = harness.open()
     history.append(1, [row(end) for end in range(1, 6)])
     for floor, expected in (((2, 0), [5, 4, 3]), ((0, 4000), [5])):
         assert end_seqs(history.list_ended(TaskFilter(), SeqRange(below=99), 9, floor)) == expected
@@ -135,8 +135,8 @@ async def test_listing_hides_rows_below_retention_floor(shelf: HistoryHarness) -
         assert end_seqs(history.list_ended(TaskFilter(), SeqRange(below=99), 9, floor)) == expected
 
 
-async def test_prune_deletes_only_rows_below_retention_floor(shelf: HistoryHarness) -> None:
-    history = shelf.open()
+async def test_prune_deletes_only_rows_below_retention_floor(harness: HistoryHarness) -> None:
+    history = harness.open()
     history.append(1, [row(end) for end in range(1, 2001)])
     await wait_until_durable(history)
     history.prune((1200, 0))
@@ -144,18 +144,18 @@ async def test_prune_deletes_only_rows_below_retention_floor(shelf: HistoryHarne
     history.prune((0, 1_999_000))
     await wait_until(lambda: end_seqs(history.rows_between(0, 3000, 10_000)) == [2000])
     assert history.last_end() == 2000
-    history = await shelf.reopen()
+    history = await harness.reopen()
     assert history.last_end() == 2000
     history.append(1, [row(1)])
     assert history.find(row(1).id) is None
 
 
-async def test_gap_after_snapshot_persists_until_backfilled(shelf: HistoryHarness) -> None:
-    history = shelf.open()
+async def test_gap_after_snapshot_persists_until_backfilled(harness: HistoryHarness) -> None:
+    history = harness.open()
     history.append(1, [row(1), row(2)])
     history.append(9, [row(10), row(11)])
     assert history.last_end() == 2
-    history = await shelf.reopen()
+    history = await harness.reopen()
     assert history.last_end() == 2
     history.fill([row(3), row(5)])
     assert history.last_end() == 5
@@ -164,12 +164,12 @@ async def test_gap_after_snapshot_persists_until_backfilled(shelf: HistoryHarnes
     assert history.last_end() == 11
     await wait_until_durable(history)
     assert end_seqs(history.rows_between(2, 10, 10_000)) == [3, 5, 9, 10]
-    history = await shelf.reopen()
+    history = await harness.reopen()
     assert history.last_end() == 11
 
 
-async def test_rows_between_pages_in_order_without_gaps(shelf: HistoryHarness) -> None:
-    history = shelf.open()
+async def test_rows_between_pages_in_order_without_gaps(harness: HistoryHarness) -> None:
+    history = harness.open()
     history.append(1, [row(end, result=bytes(900)) for end in range(1, 1001)])
     await wait_until_durable(history)
     history.append(2, [row(end) for end in range(1001, 1101)])
@@ -181,64 +181,64 @@ async def test_rows_between_pages_in_order_without_gaps(shelf: HistoryHarness) -
     assert end_seqs(history.rows_between(0, 1100, 1)) == [1]
 
 
-async def test_corrupt_database_is_kept_and_missing_one_is_recreated(shelf: HistoryHarness) -> None:
-    shelf.open().close()
-    shelf.file.write_bytes(b"this is no database" * 1000)
-    before = shelf.file.read_bytes()
+async def test_corrupt_database_is_kept_and_missing_one_is_recreated(harness: HistoryHarness) -> None:
+    harness.open().close()
+    harness.file.write_bytes(b"this is no database" * 1000)
+    before = harness.file.read_bytes()
     with pytest.raises(HistoryError, match=rf"{FILE_NAME} is corrupt.*delete.*fetches the history from another peer"):
-        shelf.open()
-    assert shelf.file.read_bytes() == before
-    for name in os.listdir(shelf.directory):
-        (shelf.directory / name).unlink()
-    assert shelf.open().last_end() == 0
+        harness.open()
+    assert harness.file.read_bytes() == before
+    for name in os.listdir(harness.directory):
+        (harness.directory / name).unlink()
+    assert harness.open().last_end() == 0
 
 
-async def test_background_check_detects_corruption(shelf: HistoryHarness) -> None:
-    history = shelf.open()
+async def test_background_check_detects_corruption(harness: HistoryHarness) -> None:
+    history = harness.open()
     history.append(1, [row(end) for end in range(1, 5001)])
     history.close()
-    with shelf.file.open("r+b") as file:
-        file.seek(shelf.file.stat().st_size // 2)
+    with harness.file.open("r+b") as file:
+        file.seek(harness.file.stat().st_size // 2)
         file.write(b"\xff" * 20_000)
-    shelf.open()
-    await wait_until(lambda: shelf.failures)
-    assert FILE_NAME in str(shelf.failures[0])
+    harness.open()
+    await wait_until(lambda: harness.failures)
+    assert FILE_NAME in str(harness.failures[0])
 
 
-async def test_record_with_bad_checksum_is_rejected(shelf: HistoryHarness) -> None:
-    history = shelf.open()
+async def test_record_with_bad_checksum_is_rejected(harness: HistoryHarness) -> None:
+    history = harness.open()
     history.append(1, [row(1)])
     history.close()
-    with sqlite3.connect(shelf.file) as connection:
+    with sqlite3.connect(harness.file) as connection:
         connection.execute("UPDATE ended SET record = CAST(replace(record, 'pay', 'pax') AS BLOB)")
     connection.close()
-    history = shelf.open()
+    history = harness.open()
     with pytest.raises(HistoryError, match="checksum"):
         history.find(row(1).id)
-    await wait_until(lambda: shelf.failures)
+    await wait_until(lambda: harness.failures)
 
 
-async def test_database_of_another_application_is_rejected(shelf: HistoryHarness) -> None:
-    with sqlite3.connect(shelf.file) as connection:
+async def test_database_of_another_application_is_rejected(harness: HistoryHarness) -> None:
+    with sqlite3.connect(harness.file) as connection:
         connection.execute("CREATE TABLE theirs (x)")
     connection.close()
     with pytest.raises(HistoryError, match="another program"):
-        shelf.open()
+        harness.open()
 
 
-async def test_write_failure_is_reported_once_and_stops_progress(shelf: HistoryHarness) -> None:
-    history = shelf.open()
-    with sqlite3.connect(shelf.file) as connection:
+async def test_write_failure_is_reported_once_and_stops_progress(harness: HistoryHarness) -> None:
+    history = harness.open()
+    with sqlite3.connect(harness.file) as connection:
         connection.execute("DROP TABLE ended")
     connection.close()
     for end in (1, 2, 3):
         history.append(end, [row(end)])
         history.advance(end)
-    await wait_until(lambda: shelf.failures)
+    await wait_until(lambda: harness.failures)
     history.append(4, [row(4)])
     history.advance(4)
     assert history.readable_index() == 0
-    assert len(shelf.failures) == 1
+    assert len(harness.failures) == 1
 
 
 WRITER_PROGRAM = """
@@ -276,9 +276,9 @@ def kill_writer(directory: Path) -> int:
         return max([reported_index, *(int(line) for line in process.stdout.read().splitlines()[:-1])])
 
 
-async def test_readable_index_survives_kill_9(shelf: HistoryHarness) -> None:
-    reported_index = await asyncio.to_thread(kill_writer, shelf.directory)
-    history = shelf.open()
+async def test_readable_index_survives_kill_9(harness: HistoryHarness) -> None:
+    reported_index = await asyncio.to_thread(kill_writer, harness.directory)
+    history = harness.open()
     assert history.last_end() >= history.readable_index() >= reported_index
     assert end_seqs(history.rows_between(0, history.last_end(), 1 << 30)) == list(range(1, history.last_end() + 1))
-    assert not shelf.failures
+    assert not harness.failures

@@ -83,20 +83,20 @@ def test_rotate_rejects_ca_of_another_cluster(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("name", "content", "told"),
+    ("name", "content", "message"),
     [
         ("ca.key", None, r"ca\.key cannot be read: No such file"),
         ("ca.key", b"nonsense", "corrupt"),
         ("ca.pem", b"nonsense", "corrupt"),
     ],
 )
-def test_rotate_rejects_missing_or_corrupt_ca(tmp_path: Path, name: str, content: bytes | None, told: str) -> None:
+def test_rotate_rejects_missing_or_corrupt_ca(tmp_path: Path, name: str, content: bytes | None, message: str) -> None:
     config = with_certificates(tmp_path)
     (tmp_path / name).unlink()
     if content is not None:
         (tmp_path / name).write_bytes(content)
     before = contents(tmp_path)
-    with pytest.raises(certs.CertsError, match=told):
+    with pytest.raises(certs.CertsError, match=message):
         certs.rotate(config, tmp_path)
     assert contents(tmp_path) == before
 

@@ -263,7 +263,7 @@ def test_rotation_affects_only_new_connections(tmp_path: Path) -> None:
         certs.rotate(config, tmp_path)
         with connect(server_a.port, client_tls.raft_client()) as too_soon:
             assert echoed(too_soon)
-            assert serial(too_soon) == serial(old), "files are looked at once a second at most"
+            assert serial(too_soon) == serial(old), "files are reloaded at most once per second"
         clock.now += 1
         with connect(server_a.port, client_tls.raft_client()) as new:
             assert echoed(new)
@@ -377,4 +377,4 @@ def test_invalid_new_files_keep_previous_certificate_in_use(tmp_path: Path, dama
     certs.rotate(config, tmp_path)
     clock.now += 1
     with echo_server(config, tls) as server_a:
-        assert not is_rejected(server_a.port, client.raft_client()), "whole again, they are taken"
+        assert not is_rejected(server_a.port, client.raft_client()), "valid files must be loaded again"

@@ -29,7 +29,7 @@ def test_invalid_token_is_rejected(tmp_path: Path, offered: str) -> None:
     tokens = ReloadableTokens(file)
     assert tokens.name_of(offered) is None
     assert tokens.name_of(token[:-1]) is None
-    assert tokens.name_of(hash_token(token)) is None, "who reads the file cannot log in with it"
+    assert tokens.name_of(hash_token(token)) is None, "the hash must not work as a token"
 
 
 def test_duplicate_token_name_is_rejected(tmp_path: Path) -> None:
@@ -90,7 +90,7 @@ def test_revoked_token_is_rejected_within_a_second(tmp_path: Path) -> None:
     clock = ManualClock()
     tokens = ReloadableTokens(file, clock)
     file.write_text(f"other: {'a' * 64}\n")
-    assert tokens.name_of(token) == "ci", "looked at once a second at most"
+    assert tokens.name_of(token) == "ci", "reloaded at most once per second"
     clock.now += 1
     assert tokens.name_of(token) is None
     assert list(tokens.values()) == ["other"]

@@ -64,7 +64,7 @@ def test_memory_usage_prefers_cgroup_values(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("of", "threads"),
+    ("host", "threads"),
     [
         (HostResources(2, 8 * GIB), 16),
         (HostResources(16, 64 * GIB), 128),
@@ -73,5 +73,5 @@ def test_memory_usage_prefers_cgroup_values(tmp_path: Path) -> None:
         (HostResources(1_000, 1_000 * GIB), 1_024),
     ],
 )
-def test_default_max_threads_scales_with_cpu_and_memory(of: HostResources, threads: int) -> None:
-    assert default_max_threads(of) == threads
+def test_default_max_threads_scales_with_cpu_and_memory(host: HostResources, threads: int) -> None:
+    assert default_max_threads(host) == threads

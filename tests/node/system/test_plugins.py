@@ -54,7 +54,7 @@ def test_plugin_kind_can_require_a_method() -> None:
 
 
 @pytest.mark.parametrize(
-    ("points", "words"),
+    ("points", "message"),
     [
         ([point("Mine", "good")], "use 1 to 63 lowercase"),
         ([point("spread", "good")], "which is built in"),
@@ -66,8 +66,8 @@ def test_plugin_kind_can_require_a_method() -> None:
         ([point(f"n{n}", "good") for n in range(101)], "expected at most 100"),
     ],
 )
-def test_invalid_plugin_is_rejected(points: list[EntryPoint], words: str) -> None:
-    with pytest.raises(PluginError, match=words) as raised:
+def test_invalid_plugin_is_rejected(points: list[EntryPoint], message: str) -> None:
+    with pytest.raises(PluginError, match=message) as raised:
         load_entry_points(STRATEGIES, points)
     assert STRATEGIES.group in str(raised.value)
 

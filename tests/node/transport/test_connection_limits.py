@@ -21,8 +21,8 @@ def test_unknown_addresses_cannot_evict_peers() -> None:
     for _ in range(MAX_PER_PEER_ADDRESS):
         limiter.acquire("peer", lambda: evicted.append("peer"))
     for n in range(MAX_UNKNOWN + 500):
-        limiter.acquire(f"stranger-{n}", lambda: evicted.append("stranger"))
-    assert evicted == ["stranger"] * 500
+        limiter.acquire(f"unknown-{n}", lambda: evicted.append("unknown"))
+    assert evicted == ["unknown"] * 500
     assert len(limiter) == MAX_UNKNOWN + MAX_PER_PEER_ADDRESS
 
 

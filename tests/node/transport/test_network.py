@@ -43,7 +43,7 @@ async def test_frames_arrive_in_order_in_both_directions(ports: dict[str, int]) 
         await wait_until(lambda: len(b.frames) == len(sent) and a.frames)
         assert b.frames == [("a", frame) for frame in sent]
         assert a.frames == [("b", b"answer")]
-        assert not a.transport.send("nobody", b"x")
+        assert not a.transport.send("unknown", b"x")
         assert a.transport.links()[0].sent_frames == len(sent)
         assert b.transport.links()[0].received_frames == len(sent)
 
@@ -136,7 +136,7 @@ async def test_new_connection_replaces_previous_one(ports: dict[str, int]) -> No
 
 
 @pytest.mark.parametrize(
-    ("words", "code"),
+    ("payload", "code"),
     [
         (b"GET /v1/tasks HTTP/1.1\r\nHost: x\r\n\r\n", "http"),
         (bytes(range(256)) * 4096, "garbage"),
@@ -146,11 +146,11 @@ async def test_new_connection_replaces_previous_one(ports: dict[str, int]) -> No
         (b"", "handshake_timeout"),
     ],
 )
-async def test_invalid_connections_are_closed_and_counted(ports: dict[str, int], words: bytes, code: str) -> None:
+async def test_invalid_connections_are_closed_and_counted(ports: dict[str, int], payload: bytes, code: str) -> None:
     b = TransportHarness("b", ports)
     async with running(b):
         reader, writer = await connect(ports["b"])
-        writer.write(words)
+        writer.write(payload)
         await read_until_closed(reader)
         await wait_until(lambda: b.transport.rejections[code] == 1)
         assert b.frames == []
@@ -163,7 +163,7 @@ async def test_invalid_connections_are_closed_and_counted(ports: dict[str, int],
 
 async def test_on_hello_callback_can_reject_peer(ports: dict[str, int]) -> None:
     a, b = TransportHarness("a", ports), TransportHarness("b", ports)
-    b.reject_with = "another founding"
+    b.reject_with = "another cluster ID"
     async with running(a, b):
         await wait_until(lambda: b.transport.rejections["rejected"] >= 2)
         assert a.events == b.events == []

@@ -125,8 +125,8 @@ def keep_isolated() -> list[Any]:
     return []
 
 
-@task("t.bag_isolated", isolation="process")
-def bag_isolated() -> list[Any]:
+@task("t.work_queue_isolated", isolation="process")
+def work_queue_isolated() -> list[Any]:
     """Return all items of the work queue."""
     return list(current().work_items())
 

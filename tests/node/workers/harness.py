@@ -119,7 +119,7 @@ async def pool_harness(
         for gate in handlers.GATES.values():
             gate.set()
         await harness.pool.stop(5.0)
-        await harness.wait_until(lambda: harness.pool.threads == 0, "every thread has left")
+        await harness.wait_until(lambda: harness.pool.threads == 0, "all threads have exited")
         handlers.GATES.clear()
 
 

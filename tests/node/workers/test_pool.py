@@ -29,7 +29,7 @@ async def test_outcome_is_reported_once_and_asynchronously() -> None:
 
 async def test_unknown_handler_fails_asynchronously() -> None:
     async with pool_harness() as harness:
-        attempt = harness.start("nobody.knows")
+        attempt = harness.start("t.unknown")
         assert not harness.outcomes
         assert error_type(await harness.outcome(attempt)) == "UnknownHandler"
 
@@ -89,9 +89,9 @@ async def test_idle_threads_are_stopped(monkeypatch: pytest.MonkeyPatch) -> None
 
 async def test_timeout_is_reported_immediately_and_late_result_is_discarded() -> None:
     async with pool_harness(threads=(1, 1)) as harness:
-        gate = close_gate("deaf")
+        gate = close_gate("stuck")
         started = time.monotonic()
-        attempt = harness.start("t.gate", {"name": "deaf"}, timeout_s=0.1)
+        attempt = harness.start("t.gate", {"name": "stuck"}, timeout_s=0.1)
         outcome = await harness.outcome(attempt)
         assert error_type(outcome) == "TimeoutError"
         assert time.monotonic() - started < 5
@@ -99,7 +99,7 @@ async def test_timeout_is_reported_immediately_and_late_result_is_discarded() ->
         # The abandoned thread is replaced even though the maximum is one thread.
         assert value_of(await harness.run("t.add", {"a": 1})) == 2
         gate.set()
-        await harness.wait_until(lambda: harness.pool.abandoned_threads == 0, "the deaf handler ended")
+        await harness.wait_until(lambda: harness.pool.abandoned_threads == 0, "the stuck handler ended")
         assert harness.outcomes[attempt.task, attempt.fence] == [outcome]
 
 
@@ -120,7 +120,8 @@ async def test_queue_time_does_not_count_toward_timeout() -> None:
         overdue = harness.start("t.wait", timeout_s=0.05)
         expired_at = time.monotonic() + 0.2
         await harness.wait_until(
-            lambda: time.monotonic() > expired_at and harness.pool.queued == 2, "their time would be over"
+            lambda: time.monotonic() > expired_at and harness.pool.queued == 2,
+            "they have queued longer than their timeout",
         )
         assert not harness.outcomes
         gate.set()
@@ -132,14 +133,14 @@ async def test_queue_time_does_not_count_toward_timeout() -> None:
 async def test_too_many_abandoned_threads_saturate_pool(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("quorate.node.workers.pool.MAX_ABANDONED_THREADS", 2)
     async with pool_harness(threads=(2, 2)) as harness:
-        gate = close_gate("deaf")
+        gate = close_gate("stuck")
         for _ in range(3):
-            assert error_type(await harness.run("t.gate", {"name": "deaf"}, timeout_s=0.05)) == "TimeoutError"
+            assert error_type(await harness.run("t.gate", {"name": "stuck"}, timeout_s=0.05)) == "TimeoutError"
         assert harness.pool.saturated
         assert (harness.pool.capacity, harness.pool.prefetch, harness.pool.slots) == (0, 0, 0)
         assert await harness.run("t.add", {"a": 1}) == Returned("saturated")
         gate.set()
-        await harness.wait_until(lambda: not harness.pool.saturated, "the deaf handlers ended")
+        await harness.wait_until(lambda: not harness.pool.saturated, "the stuck handlers ended")
         assert harness.pool.capacity > 0
         assert value_of(await harness.run("t.add", {"a": 1})) == 2
 
@@ -147,7 +148,7 @@ async def test_too_many_abandoned_threads_saturate_pool(monkeypatch: pytest.Monk
 async def test_cancellation_is_not_a_failure() -> None:
     async with pool_harness() as harness:
         attempt = harness.start("t.wait")
-        await harness.wait_until(lambda: harness.pool.busy == 1 and harness.pool.queued == 0, "it runs")
+        await harness.wait_until(lambda: harness.pool.busy == 1 and harness.pool.queued == 0, "the handler is running")
         harness.pool.cancel(attempt.task, attempt.fence)
         assert await harness.outcome(attempt) == Returned("cancelled")
 
@@ -180,7 +181,7 @@ async def test_sleeping_handler_wakes_on_cancellation() -> None:
 async def test_async_handler_receives_asyncio_cancellation() -> None:
     async with pool_harness() as harness:
         attempt = harness.start("t.async_wait")
-        await harness.wait_until(lambda: harness.pool.queued == 0, "it runs")
+        await harness.wait_until(lambda: harness.pool.queued == 0, "the handler is running")
         harness.pool.cancel(attempt.task, attempt.fence)
         assert await harness.outcome(attempt) == Returned("cancelled")
 
@@ -255,8 +256,8 @@ async def test_stop_finishes_running_attempts_and_requeues_the_rest() -> None:
 
 async def test_stop_respects_grace_period_with_stuck_handler() -> None:
     async with pool_harness(threads=(2, 2)) as harness:
-        close_gate("deaf")
-        stuck = harness.start("t.gate", {"name": "deaf"})
+        close_gate("stuck")
+        stuck = harness.start("t.gate", {"name": "stuck"})
         cooperative = harness.start("t.wait")
         await harness.wait_until(lambda: harness.pool.queued == 0, "both run")
         started = time.monotonic()
@@ -274,7 +275,7 @@ async def test_pool_prefetches_only_short_tasks() -> None:
         assert harness.pool.prefetch > 10
         assert harness.pool.mean_run_ms("t.add") is not None
         assert harness.pool.slots_for("t.add") > 10
-        assert harness.pool.slots_for("t.gate") == 1, "it may be long: others might have a thread for it"
+        assert harness.pool.slots_for("t.gate") == 1, "no prefetch for a handler of unknown duration"
         gate = close_gate("long")
         harness.start("t.gate", {"name": "long"})
         harness.start("t.add", {"a": 1})

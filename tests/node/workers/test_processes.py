@@ -88,7 +88,7 @@ async def test_isolated_handler_consumes_work_queue() -> None:
 
     async with pool_harness() as harness:
         harness.pool.channel.listener = listen
-        attempt = harness.start("t.bag_isolated")
+        attempt = harness.start("t.work_queue_isolated")
         assert value_of(await harness.outcome(attempt)) == ["x", [7]]
     assert requests == [(attempt.task, attempt.fence, done) for done in (0, 1, 1, 2, 0)]
 
@@ -107,20 +107,22 @@ async def test_handler_output_does_not_corrupt_pipe() -> None:
         assert value_of(await harness.run("t.print_isolated")) == "printed"
 
 
-@pytest.mark.parametrize(("handler", "args", "words"), [("t.die", {"code": 3}, "3"), ("t.segfault", {}, "SIGSEGV")])
-async def test_child_crash_fails_attempt_and_child_is_replaced(handler: str, args: dict[str, int], words: str) -> None:
+@pytest.mark.parametrize(("handler", "args", "message"), [("t.die", {"code": 3}, "3"), ("t.segfault", {}, "SIGSEGV")])
+async def test_child_crash_fails_attempt_and_child_is_replaced(
+    handler: str, args: dict[str, int], message: str
+) -> None:
     async with pool_harness(processes=1) as harness:
         outcome = await harness.run(handler, args)
         assert error_type(outcome) == "ProcessDied"
         assert isinstance(outcome, Failed)
-        assert words in outcome.error.message
+        assert message in outcome.error.message
         assert value_of(await harness.run("t.print_isolated")) == "printed"
 
 
 async def test_isolated_handler_receives_cancellation() -> None:
     async with pool_harness() as harness:
         attempt = harness.start("t.wait_isolated")
-        await harness.wait_until(lambda: harness.pool._processes.queued == 0, "it is taken")
+        await harness.wait_until(lambda: harness.pool._processes.queued == 0, "the job is dequeued")
         harness.pool.cancel(attempt.task, attempt.fence)
         outcome = await harness.outcome(attempt)
         assert outcome == Returned("cancelled") or value_of(outcome) == "cancelled"
@@ -131,7 +133,7 @@ async def test_isolated_handler_receives_lost_signal() -> None:
         # Start the child first so that the second attempt begins promptly.
         await harness.run("t.print_isolated")
         attempt = harness.start("t.lost_isolated")
-        await harness.wait_until(lambda: harness.pool._processes.queued == 0, "it is taken")
+        await harness.wait_until(lambda: harness.pool._processes.queued == 0, "the job is dequeued")
         harness.pool.notify_lease_lost()
         outcome = await harness.outcome(attempt)
         assert outcome == Returned("lost") or value_of(outcome) == "lost"
@@ -140,7 +142,7 @@ async def test_isolated_handler_receives_lost_signal() -> None:
 async def test_child_that_ignores_cancellation_is_killed() -> None:
     async with pool_harness(processes=1) as harness:
         attempt = harness.start("t.hog_isolated")
-        await harness.wait_until(lambda: harness.pool._processes.queued == 0, "it is taken")
+        await harness.wait_until(lambda: harness.pool._processes.queued == 0, "the job is dequeued")
         harness.pool.cancel(attempt.task, attempt.fence)
         assert await harness.outcome(attempt) == Returned("cancelled")
         assert value_of(await harness.run("t.print_isolated")) == "printed"
@@ -158,7 +160,7 @@ async def test_stop_kills_running_children() -> None:
     async with pool_harness(processes=1) as harness:
         pid = value_of(await harness.run("t.facts_isolated"))["pid"]
         hog = harness.start("t.hog_isolated")
-        await harness.wait_until(lambda: harness.pool._processes.queued == 0, "it is taken")
+        await harness.wait_until(lambda: harness.pool._processes.queued == 0, "the job is dequeued")
         await harness.pool.stop(0.2)
         assert await harness.outcome(hog) == Returned("draining")
         await harness.wait_until(lambda: not is_alive(pid), "the child is gone")
