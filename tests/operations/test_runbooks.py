@@ -11,7 +11,9 @@ from tests.live.processes import ROOT
 from tests.operations.runbook import run_runbook
 from tests.operations.supervised_cluster import SupervisedCluster
 
-PAGES = sorted(page.stem for page in (ROOT / "docs" / "operations").glob("*.md") if page.stem != "README")
+PAGES = sorted(
+    page.stem for page in (ROOT / "docs" / "operations").glob("*.md") if page.stem not in ("index", "deployment")
+)
 
 
 STOPPED_PEERS = {"recovery": ("b", "c")}

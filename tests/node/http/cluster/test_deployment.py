@@ -13,7 +13,7 @@ from quorate.node.config import load
 from tests.node.http.conftest import Site
 
 DOCS = Path(__file__).resolve().parents[4] / "docs"
-PAGE = (DOCS / "deployment.md").read_text("utf-8")
+PAGE = (DOCS / "operations" / "deployment.md").read_text("utf-8")
 RULES = DOCS / "operations" / "alerts.rules.yaml"
 METRIC = re.compile(r"\bquorate_\w+")
 
