@@ -82,7 +82,7 @@ def stub_http_server(
     """Serve HTTP. `body` and `date` are evaluated per request so that their timestamps are current."""
     get_body = body if callable(body) else lambda: body
     attributes = {"body": staticmethod(get_body), "date": staticmethod(date)}
-    server = ThreadingHTTPServer(("127.0.0.1", 0), type("ToldNow", (StubPeerHandler,), attributes))
+    server = ThreadingHTTPServer(("127.0.0.1", 0), type("ConfiguredHandler", (StubPeerHandler,), attributes))
     if context is not None:
         server.socket = context.wrap_socket(server.socket, server_side=True)
     thread = threading.Thread(target=server.serve_forever, kwargs={"poll_interval": 0.01})

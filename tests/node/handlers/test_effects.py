@@ -41,9 +41,11 @@ class ScriptedChannel:
         return self.responses.pop(0)
 
 
-def context_with(*responses: RpcResponse, saved: tuple[SavedCheckpoint, ...] = ()) -> tuple[Context, ScriptedChannel]:
+def context_with(
+    *responses: RpcResponse, checkpoints: tuple[SavedCheckpoint, ...] = ()
+) -> tuple[Context, ScriptedChannel]:
     channel = ScriptedChannel(*responses)
-    context = Context(msgspec.structs.replace(make_attempt("t.add"), checkpoints=saved), SETTINGS)
+    context = Context(msgspec.structs.replace(make_attempt("t.add"), checkpoints=checkpoints), SETTINGS)
     context.channel = channel
     return context, channel
 

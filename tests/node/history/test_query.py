@@ -37,7 +37,7 @@ def rows(draw: st.DrawFn) -> list[Task]:
             "handler": draw(WORDS),
             "reason": draw(st.sampled_from(["", "a"])),
             "labels": draw(MAYBE_LABELS),
-            "terms": draw(MAYBE_OPTIONS),
+            "options": draw(MAYBE_OPTIONS),
             "error": draw(MAYBE_ERROR),
             "submitted_stamp": draw(TIMES) << 16,
             "ended_stamp": draw(TIMES) << 16,

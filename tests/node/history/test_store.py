@@ -243,7 +243,6 @@ async def test_write_failure_is_reported_once_and_stops_progress(harness: Histor
 
 WRITER_PROGRAM = """
 import asyncio, pathlib, sys
-from quorate.consensus.fsm import Filter, Window
 from quorate.node.history import SqliteHistory
 from tests.node.history.rows import row
 

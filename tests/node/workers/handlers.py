@@ -75,7 +75,7 @@ def facts() -> dict[str, Any]:
         "remaining": context.deadline.remaining_s,
         "pid": os.getpid(),
         "schedule": context.schedule,
-        "occasion": context.occurrence.isoformat() if context.occurrence is not None else None,
+        "occurrence": context.occurrence.isoformat() if context.occurrence is not None else None,
     }
 
 

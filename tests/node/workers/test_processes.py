@@ -40,7 +40,7 @@ async def test_isolated_handler_has_context_and_reuses_child() -> None:
 async def test_isolated_handler_sees_schedule_occurrence() -> None:
     async with pool_harness() as harness:
         facts = value_of(await harness.run("t.facts_isolated", schedule="shop/report", occurrence_ms=1_767_225_600_500))
-        assert (facts["schedule"], facts["occasion"]) == ("shop/report", "2026-01-01T00:00:00.500000+00:00")
+        assert (facts["schedule"], facts["occurrence"]) == ("shop/report", "2026-01-01T00:00:00.500000+00:00")
 
 
 async def test_isolated_handler_can_stage_tasks() -> None:
