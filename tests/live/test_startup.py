@@ -42,7 +42,7 @@ def populated_directory(tmp_path_factory: pytest.TempPathFactory) -> Path:
 @pytest.fixture
 def stopped_peer(single_peer: LiveCluster, populated_directory: Path) -> LiveCluster:
     shutil.copytree(populated_directory, single_peer.directory / "data" / "a")
-    return alone
+    return single_peer
 
 
 def startup_error(cluster: LiveCluster) -> str:
@@ -53,7 +53,7 @@ def startup_error(cluster: LiveCluster) -> str:
     assert result.returncode == 1, output
     assert result.stderr.startswith("Error: "), output
     assert "Traceback" not in output
-    assert "nobody foresaw" not in output
+    assert "Error: unexpected" not in output
     assert contents(cluster) == before
     return output
 
