@@ -75,7 +75,7 @@ class Island:
         return results.keys() | jobs.keys() if results or jobs else NO_TASKS
 
     def holds_back(self, tasks: Iterable[TaskId]) -> bool:
-        """Return whether the outbox must delay these tasks, because one is running offline or has a result to upload."""
+        """Return whether the outbox must delay these tasks, because one is running offline or has a pending result."""
         now, results = self._replica.now(), self.offline_log.results
         return any(task in results or self.exchange.assignments.holds_back(task, now) for task in tasks)
 

@@ -241,7 +241,7 @@ class Outbox:
         return self._pause_until if self._waiting and not self._sending else float("inf")
 
     def mark_reconciled(self, tasks: Collection[TaskId]) -> None:
-        """Record that these tasks reached the cluster as offline results, and mark fully covered entries as delivered."""
+        """Record that these tasks reached the cluster as offline results, and mark complete entries as delivered."""
         self._reconciled.update([task for task in tasks if task in self._tasks])
         if not self._reconciled:
             return

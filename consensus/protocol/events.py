@@ -31,7 +31,7 @@ class TaskEvent(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class SessionEvent(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A peer's session was `opened`, `renewed` with a new descriptor, `closed`, `expired`, or `replaced` by a restart."""
+    """A peer's session was `opened`, `renewed` with a new descriptor, `closed`, `expired`, or `replaced`."""
 
     kind: str
     peer: str

@@ -289,10 +289,31 @@ class IslandResultAck(msgspec.Struct, frozen=True, array_like=True, tag="ith"):
 IslandMessage = IslandHeartbeat | AssignmentRequest | AssignmentReply | AssignTask | IslandResult | IslandResultAck
 
 RaftMessage = (
-    PreVote | PreVoteReply | RequestVote | RequestVoteReply | AppendEntries | AppendEntriesReply | SnapshotChunk | SnapshotReply | TimeoutNow
-    | ReadIndexRequest | ReadIndexReply | BootstrapStatus
-)  # fmt: skip
+    PreVote
+    | PreVoteReply
+    | RequestVote
+    | RequestVoteReply
+    | AppendEntries
+    | AppendEntriesReply
+    | SnapshotChunk
+    | SnapshotReply
+    | TimeoutNow
+    | ReadIndexRequest
+    | ReadIndexReply
+    | BootstrapStatus
+)
 Message = (
-    RaftMessage | Forward | ForwardRejected | HistoryRequest | HistoryReply | StatusReport | StatusReportReply | HashVerdict
-    | TransferLeader | TransferLeaderReply | ConfChangeRequest | ConfChangeReply | IslandMessage
-)  # fmt: skip
+    RaftMessage
+    | Forward
+    | ForwardRejected
+    | HistoryRequest
+    | HistoryReply
+    | StatusReport
+    | StatusReportReply
+    | HashVerdict
+    | TransferLeader
+    | TransferLeaderReply
+    | ConfChangeRequest
+    | ConfChangeReply
+    | IslandMessage
+)

@@ -102,21 +102,21 @@ class RaftComponents(msgspec.Struct, frozen=True):
             self.hashes.record(sender, message.hash_index, message.state_hash)
 
 
-def message_handlers(parts: RaftComponents) -> MessageHandlers:
+def message_handlers(components: RaftComponents) -> MessageHandlers:
     """Return the handler for each Raft message type."""
     handlers: dict[type, Callable[..., object]] = {
-        PreVote: parts.elections.on_pre_vote,
-        PreVoteReply: parts.elections.on_pre_vote_reply,
-        RequestVote: parts.elections.on_request_vote,
-        RequestVoteReply: parts.elections.on_vote,
-        TimeoutNow: parts.elections.on_timeout_now,
-        AppendEntries: parts.follower.on_append,
-        AppendEntriesReply: parts.on_append_reply,
-        SnapshotChunk: parts.snapshot_receiver.on_chunk,
-        SnapshotReply: parts.replication.on_snapshot_reply,
-        ReadIndexRequest: parts.read_index.on_request,
-        ReadIndexReply: parts.read_index.on_reply,
-        BootstrapStatus: parts.bootstrap.on_status,
+        PreVote: components.elections.on_pre_vote,
+        PreVoteReply: components.elections.on_pre_vote_reply,
+        RequestVote: components.elections.on_request_vote,
+        RequestVoteReply: components.elections.on_vote,
+        TimeoutNow: components.elections.on_timeout_now,
+        AppendEntries: components.follower.on_append,
+        AppendEntriesReply: components.on_append_reply,
+        SnapshotChunk: components.snapshot_receiver.on_chunk,
+        SnapshotReply: components.replication.on_snapshot_reply,
+        ReadIndexRequest: components.read_index.on_request,
+        ReadIndexReply: components.read_index.on_reply,
+        BootstrapStatus: components.bootstrap.on_status,
     }
     return handlers
 
@@ -135,13 +135,13 @@ def assemble(arguments: RaftArguments, host: EngineHost, state: RaftState) -> tu
     log = RaftLog(wal, state, (contents.log.base_index, contents.log.base_term), contents.log.entries, contents.config)
     covered = contents.snapshot.index if contents.snapshot else log.base_index
     log.covered_to(covered)
-    parts = _connect(arguments, host, state, log, wal, identity)
-    parts.core.gate.write(contents.cleanup)
-    parts.core.engine.jump_to(covered)
-    parts.core.contacts.begin(bootstrapped=bool(identity.bootstrap_id))
+    components = _connect(arguments, host, state, log, wal, identity)
+    components.core.gate.write(contents.cleanup)
+    components.core.engine.jump_to(covered)
+    components.core.contacts.begin(bootstrapped=bool(identity.bootstrap_id))
     backlog = sum(len(command) for command, index, _ in contents.log.entries if index > covered)
-    parts.compaction.on_open(contents.snapshot, contents.snapshot_bytes, backlog)
-    return parts, _recovery(arguments, contents, identity, state.last_index)
+    components.compaction.on_open(contents.snapshot, contents.snapshot_bytes, backlog)
+    return components, _recovery(arguments, contents, identity, state.last_index)
 
 
 def _next_identity(stored: DiskIdentity | None, arguments: RaftArguments) -> DiskIdentity:

@@ -100,15 +100,15 @@ class Raft(RaftView):
             MissingSnapshotError: No valid snapshot covers the start of the log.
             UnauditedEngineError: The wrong version of PySyncObj is installed.
         """
-        parts, recovery = assemble(arguments=self, host=self, state=self)
-        self._p, self._core = parts, parts.core
+        components, recovery = assemble(arguments=self, host=self, state=self)
+        self._components, self._core = components, components.core
         self._core.voters.addresses[self.me] = self.address
-        self._handlers = message_handlers(parts)
-        roster = parts.core.roster
+        self._handlers = message_handlers(components)
+        roster = components.core.roster
         if not roster.others and (roster.is_voter or self.listed == (self.me,)):
-            parts.core.engine.call_election()
-        parts.core.gate.when_durable(self._on_identity_durable)
-        parts.core.gate.flush()
+            components.core.engine.call_election()
+        components.core.gate.when_durable(self._on_identity_durable)
+        components.core.gate.flush()
         return recovery
 
     def _on_identity_durable(self) -> None:
@@ -127,7 +127,7 @@ class Raft(RaftView):
     # --- handshakes and connections
 
     def hello(self) -> Hello:
-        identity = self._p.core.voters.identity
+        identity = self._components.core.voters.identity
         return Hello(
             version=PROTOCOL,
             cluster=self.cluster,
@@ -135,7 +135,7 @@ class Raft(RaftView):
             peer=self.me,
             disk=identity.disk,
             incarnation=self._core.voters.startup_incarnation,
-            disks=self._p.bootstrap.disks(),
+            disks=self._components.bootstrap.disks(),
             wall_ms=self.clock.wall_ms(),
             config=self.config.index,
             member=self.me in self.config.members,
@@ -152,7 +152,7 @@ class Raft(RaftView):
         rejection = (
             core.contacts.check_hello(hello, self.commit_index)
             or core.voters.on_hello(hello)
-            or self._p.bootstrap.on_hello(hello)
+            or self._components.bootstrap.on_hello(hello)
         )
         if rejection is None and core.voters.update_address(hello):
             core.contacts.version += 1
@@ -160,15 +160,15 @@ class Raft(RaftView):
 
     def connected(self, peer: PeerId) -> None:
         """Record that the connection to `peer` is established and its handshake was accepted."""
-        self._p.core.wire.connected.add(peer)
-        self._p.replication.connected(peer)
-        self._p.bootstrap.connected(peer)
+        self._components.core.wire.connected.add(peer)
+        self._components.replication.connected(peer)
+        self._components.bootstrap.connected(peer)
 
     def disconnected(self, peer: PeerId) -> None:
-        self._p.core.wire.connected.discard(peer)
-        self._p.replication.disconnected(peer)
-        self._p.read_index.disconnected(peer)
-        self._p.bootstrap.disconnected(peer)
+        self._components.core.wire.connected.discard(peer)
+        self._components.replication.disconnected(peer)
+        self._components.read_index.disconnected(peer)
+        self._components.bootstrap.disconnected(peer)
 
     def when_members_change(self, listener: Callable[[], object]) -> None:
         """Register a callback for changes to the membership or to the set of peers to connect to."""
@@ -180,7 +180,7 @@ class Raft(RaftView):
         return peer == self.me or peer in self._core.wire.connected
 
     def connected_peers(self) -> list[PeerId]:
-        return sorted(self._p.core.wire.connected)
+        return sorted(self._components.core.wire.connected)
 
     # --- inputs
 
@@ -189,16 +189,16 @@ class Raft(RaftView):
         if sender not in self._core.contacts.peers:
             self._core.counters.unknown_senders += 1
         elif self._bootstrapped or (
-            self._identity_durable and (self._p.bootstrap.done or type(message) is BootstrapStatus)
+            self._identity_durable and (self._components.bootstrap.done or type(message) is BootstrapStatus)
         ):
             self._handlers[type(message)](sender, message)
 
     def flushed(self, ticket: int) -> None:
         """Record that a disk batch is durable."""
-        if self._p.core.gate.flushed(ticket):
-            self._p.core.counters.flushes += 1
-            if self._p.follower.ack_pending:
-                self._p.follower.send_ack(self.clock.monotonic())
+        if self._components.core.gate.flushed(ticket):
+            self._components.core.counters.flushes += 1
+            if self._components.follower.ack_pending:
+                self._components.follower.send_ack(self.clock.monotonic())
 
     def propose(self, entry: bytes) -> bool:
         """Append an entry at `last_index`.
@@ -210,109 +210,109 @@ class Raft(RaftView):
         """
         if len(entry) > MAX_ENTRY_BYTES:
             raise ValueError(f"the entry has {len(entry)} bytes, but at most {MAX_ENTRY_BYTES} are allowed")
-        parts = self._p
+        components = self._components
         if not self.accepting:
             return False
-        parts.core.engine.propose(entry)
-        parts.core.counters.proposed += 1
+        components.core.engine.propose(entry)
+        components.core.counters.proposed += 1
         return True
 
     @property
     def accepting(self) -> bool:
         """Whether this peer is the leader and accepts proposals."""
-        return self.leading and not self._p.transfer.in_progress and not self._p.elections.withdrawn
+        return self.leading and not self._components.transfer.in_progress and not self._components.elections.withdrawn
 
     def read_index(self, reply: IndexReply) -> None:
         """Request the index that must be applied before a linearizable read. `reply` receives None on failure."""
-        self._p.read_index.read_index(reply)
+        self._components.read_index.read_index(reply)
 
     def write_durably(self, ops: Sequence[DiskOp], done: Callable[[], None]) -> None:
         """Add non-Raft writes to the next flush, and call `done` once they are durable."""
-        self._p.core.gate.write(ops)
-        self._p.core.gate.when_durable(done)
+        self._components.core.gate.write(ops)
+        self._components.core.gate.when_durable(done)
 
     def change(self, change: ConfChange) -> int | ConfChangeRejection | None:
         """Propose a membership change. Return its log index, a rejection, or None if the caller must retry later."""
         if not self.accepting:
             return None
-        return self._p.confchange.request(change, self.commit_index, self.clock.monotonic())
+        return self._components.confchange.request(change, self.commit_index, self.clock.monotonic())
 
     def transfer(self, to: PeerId | None) -> bool:
         """Start a leadership transfer to `to`, or to the most up-to-date voter if it is None.
 
         Return whether it started.
         """
-        return self._p.transfer.begin(to, self.clock.monotonic())
+        return self._components.transfer.begin(to, self.clock.monotonic())
 
     def stand_down(self) -> None:
         """Give up leadership and stop campaigning until the next restart."""
-        self._p.elections.withdrawn = True
+        self._components.elections.withdrawn = True
         if self.leading:
-            self._p.core.engine.step_down()
+            self._components.core.engine.step_down()
 
     def snapshot_now(self) -> None:
-        self._p.compaction.request_snapshot()
+        self._components.compaction.request_snapshot()
 
     def hold_snapshot(self, index: int) -> Callable[[], None]:
         """Protect a snapshot file from deletion until the returned function is called."""
-        return self._p.compaction.hold(index)
+        return self._components.compaction.hold(index)
 
     # --- the step
 
     def step(self) -> None:
         """Process the inputs received since the last step and any expired timers."""
-        parts = self._p
-        if parts.applier.running is not None:
-            raise RuntimeError(f"entry {parts.applier.running} could not be applied; this peer has stopped")
+        components = self._components
+        if components.applier.running is not None:
+            raise RuntimeError(f"entry {components.applier.running} could not be applied; this peer has stopped")
         if self._bootstrapped:
-            self._step_member(parts, self.clock.monotonic())
+            self._step_member(components, self.clock.monotonic())
         elif self._identity_durable:
-            self._step_bootstrap(parts, self.clock.monotonic())
+            self._step_bootstrap(components, self.clock.monotonic())
         self._core.gate.flush()
 
-    def _step_bootstrap(self, parts: RaftComponents, now: float) -> None:
-        if parts.bootstrap.done:
+    def _step_bootstrap(self, components: RaftComponents, now: float) -> None:
+        if components.bootstrap.done:
             self._bootstrapped = True
-            self._step_member(parts, now)
+            self._step_member(components, now)
         else:
-            parts.bootstrap.step(now)
+            components.bootstrap.step(now)
 
-    def _step_member(self, parts: RaftComponents, now: float) -> None:
+    def _step_member(self, components: RaftComponents, now: float) -> None:
         """Step the components that have work. The idle checks are inline because this is the hot path."""
         if self.leading:
-            needs_tick = self._leader_needs_tick(parts, now)
+            needs_tick = self._leader_needs_tick(components, now)
         else:
-            needs_tick = now > self.election_at and parts.elections.run_pre_vote(now)
+            needs_tick = now > self.election_at and components.elections.run_pre_vote(now)
         if needs_tick:
             self._core.engine.tick()  # The tick also applies and replicates entries.
         else:
             if self.applied_index < self.commit_index:
-                parts.applier.apply_committed()
+                components.applier.apply_committed()
             if self.leading:
-                parts.replication.send(now, self.commit_index)
+                components.replication.send(now, self.commit_index)
         if self.commit_index != self._commit_seen:
             self._on_commit(self._core, now)
         if self.busy:
             self._core.contacts.step(now)
-            parts.transfer.step(now)
+            components.transfer.step(now)
         if self.leading:
-            self._step_leader(parts, now)
-        elif parts.read_index.busy:
-            parts.read_index.step(now)
+            self._step_leader(components, now)
+        elif components.read_index.busy:
+            components.read_index.step(now)
         if self.busy:
-            parts.snapshot_receiver.step()
-            self.busy = parts.busy
-        parts.compaction.step()
-        if parts.follower.ack_pending:
-            parts.follower.send_ack(now)
+            components.snapshot_receiver.step()
+            self.busy = components.busy
+        components.compaction.step()
+        if components.follower.ack_pending:
+            components.follower.send_ack(now)
 
-    def _leader_needs_tick(self, parts: RaftComponents, now: float) -> bool:
+    def _leader_needs_tick(self, components: RaftComponents, now: float) -> bool:
         """Return whether check-quorum has failed or the commit index can advance."""
         engine = self._core.engine
         deposed = now >= engine.quorum_valid_until and engine.check_quorum_failed(now)
-        if not deposed and not (self.committed < self.flushed_index and parts.replication.has_more_to_commit()):
+        if not deposed and not (self.committed < self.flushed_index and components.replication.has_more_to_commit()):
             return False
-        parts.replication.publish_match_indexes()
+        components.replication.publish_match_indexes()
         return True
 
     def _on_commit(self, core: RaftContext, now: float) -> None:
@@ -321,12 +321,12 @@ class Raft(RaftView):
         core.voters.on_commit(self.commit_index)
         core.contacts.on_commit(self.commit_index, now)
 
-    def _step_leader(self, parts: RaftComponents, now: float) -> None:
-        replication, commit_index = parts.replication, self.commit_index
+    def _step_leader(self, components: RaftComponents, now: float) -> None:
+        replication, commit_index = components.replication, self.commit_index
         last_index, probe = self.last_index, replication.probe
-        parts.confchange.step(now, commit_index)
-        if parts.read_index.busy:
-            parts.read_index.step(now)
+        components.confchange.step(now, commit_index)
+        if components.read_index.busy:
+            components.read_index.step(now)
         if self.last_index != last_index or replication.probe != probe:
             replication.send(now, commit_index)  # Send the entries and probes added above.
 
@@ -334,25 +334,25 @@ class Raft(RaftView):
         """Return the time at which `step()` must run if no input arrives."""
         if not self._identity_durable:
             return NEVER
-        parts = self._p
+        components = self._components
         if self._core.gate.ready_to_flush or (self.applied_index < self.commit_index and self.can_apply()):
             return self.clock.monotonic()
-        wake = parts.replication.heartbeat_at if self.leading else parts.elections.wake_at()
-        if parts.read_index.busy:
-            wake = min(wake, parts.read_index.wake_at())
-        return min(wake, parts.wake_at()) if self.busy else wake
+        wake = components.replication.heartbeat_at if self.leading else components.elections.wake_at()
+        if components.read_index.busy:
+            wake = min(wake, components.read_index.wake_at())
+        return min(wake, components.wake_at()) if self.busy else wake
 
     # --- EngineHost callbacks
 
     def replicate(self) -> None:
-        self._p.replication.send(self.clock.monotonic(), self.commit_index)
+        self._components.replication.send(self.clock.monotonic(), self.commit_index)
 
     def apply_committed(self) -> None:
         if self.applied_index < self.commit_index:
-            self._p.applier.apply_committed()
+            self._components.applier.apply_committed()
 
     def may_campaign(self) -> bool:
-        return self._p.elections.may_campaign()
+        return self._components.elections.may_campaign()
 
     def request_vote(self, to: PeerId, message: RequestVote) -> None:
         self.failpoints.hit("vote.request")
@@ -360,16 +360,16 @@ class Raft(RaftView):
         self._core.gate.send(to, RequestVote(message.term, message.last_index, message.last_term, disk))
 
     def role_changed(self, role: str) -> None:
-        self._p.transfer.cancel()
+        self._components.transfer.cancel()
         if self._leads:
             self.failpoints.hit("lead.end")
-            self._led_until = self._p.replication.majority_heard_at(self.clock.monotonic())
+            self._led_until = self._components.replication.majority_heard_at(self.clock.monotonic())
         self._leads = role == "leader"
         if role == "candidate":
             self._campaigned_at = self.clock.monotonic()
         if self._leads:
             self.failpoints.hit("lead.begin")
-            self._p.core.counters.elections += 1
-            self._p.replication.begin_term()
-            self._p.confchange.begin_term(self.clock.monotonic())
-            self._p.hashes.clear()
+            self._components.core.counters.elections += 1
+            self._components.replication.begin_term()
+            self._components.confchange.begin_term(self.clock.monotonic())
+            self._components.hashes.clear()

@@ -14,7 +14,7 @@ class RaftView(RaftState):
 
     def __init__(self) -> None:
         super().__init__()
-        self._p: RaftComponents
+        self._components: RaftComponents
         self._core: RaftContext
         """Set by `open()`."""
         self._led_until = float("-inf")
@@ -24,7 +24,7 @@ class RaftView(RaftState):
 
     def __getattr__(self, name: str) -> NoReturn:
         """Raise a clear error if the node is used before `open()`."""
-        if name in ("_p", "_core"):
+        if name in ("_components", "_core"):
             raise RuntimeError("call Raft.open() first")
         raise AttributeError(name)
 
@@ -45,19 +45,19 @@ class RaftView(RaftState):
     @property
     def log_bytes(self) -> int:
         """The number of WAL bytes written since the last snapshot."""
-        return self._p.compaction.log_bytes
+        return self._components.compaction.log_bytes
 
     @property
     def leader_contact(self) -> float:
         """The monotonic time of the last contact with the leader or, on the leader, with a quorum."""
-        parts = self._p
+        components = self._components
         if self.leading:
-            return max(parts.replication.majority_heard_at(self.clock.monotonic()), self._campaigned_at)
-        return max(parts.elections.heard_leader_at, self._led_until)
+            return max(components.replication.majority_heard_at(self.clock.monotonic()), self._campaigned_at)
+        return max(components.elections.heard_leader_at, self._led_until)
 
     def replication_lag(self) -> dict[PeerId, int]:
         """Return the number of entries by which each member trails this leader. Empty on other peers."""
-        last, progress = self.last_index, self._p.replication.progress
+        last, progress = self.last_index, self._components.replication.progress
         return {
             peer: last - progress[peer].match if peer in progress else 0 for peer in self.config.members if self.leading
         }
@@ -65,7 +65,7 @@ class RaftView(RaftState):
     @property
     def snapshot_download(self) -> tuple[int, int] | None:
         """The (received, total) bytes of an incoming snapshot, or None."""
-        incoming = self._p.snapshot_receiver.incoming
+        incoming = self._components.snapshot_receiver.incoming
         return None if incoming is None else (incoming.received, incoming.key[2])
 
     @property
@@ -105,11 +105,11 @@ class RaftView(RaftState):
     @property
     def abandoned_by(self) -> PeerId:
         """The peer that is known to have left this cluster with `quorate recover`, or ""."""
-        return self._p.bootstrap.abandoned_by
+        return self._components.bootstrap.abandoned_by
 
     @property
     def bootstrapped(self) -> bool:
-        return self._p.bootstrap.done
+        return self._components.bootstrap.done
 
     def is_voter(self, peer: PeerId) -> bool:
         """Return whether a peer is a voter with the disk that it last reported."""
@@ -117,16 +117,16 @@ class RaftView(RaftState):
 
     def match_index(self, peer: PeerId) -> int:
         """On the leader, return the last index that a follower is known to have flushed."""
-        return self._p.replication.progress[peer].match
+        return self._components.replication.progress[peer].match
 
     @property
     def newest_snapshot(self) -> tuple[int, int, int]:
         """The index, term and size in bytes of the newest snapshot on disk."""
-        return self._p.compaction.newest
+        return self._components.compaction.newest
 
     @property
     def taking_snapshot(self) -> bool:
-        return self._p.compaction.in_progress is not None
+        return self._components.compaction.in_progress is not None
 
     @property
     def counters(self) -> dict[str, int]:

@@ -38,7 +38,7 @@ class DivergenceDetector:
         self._schema = schema_hash()
 
     def on_applied(self, before: int, index: int, machine: StateMachine) -> None:
-        """Record the state hash if a comparison point lies between the previously applied index `before` and `index`."""
+        """Record the state hash if a comparison point lies between the previous index `before` and `index`."""
         mark = index - index % COMPARE_INTERVAL
         if before < mark:
             self.latest = (mark, self._schema + machine.state_hash)

@@ -67,9 +67,7 @@ class PeerSettings(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def island_after_s(self) -> float:
-        """The time without a quorum before island mode starts: half the session TTL, but at least two election
-        timeouts.
-        """
+        """The time without a quorum before island mode: half the session TTL, but at least two election timeouts."""
         return max(self.session_ttl_s / 2, 2 * self.election_max_s)
 
     pending_ops: int = 6_000

@@ -86,7 +86,8 @@ Command = (
     | SubmitGroup | CancelGroup | CloseGroup | RetryGroup | ResumeSaga
     | ResetBreaker
     | SetNamespace | Pause | Resume | SetPriority
-    | OpenClientSession | RenewClientSessions | CloseClientSession | Acquire | Release | Withdraw | Proclaim | ForceRelease
+    | OpenClientSession | RenewClientSessions | CloseClientSession
+    | Acquire | Release | Withdraw | Proclaim | ForceRelease
     | IdempotentCommand | ReservePermits
     | Arrive | Depart | CreateLatch | ResolveBarrier | OpenVote | CastVote | CloseVote
     | CreateJoinToken | RevokeJoinToken | Join

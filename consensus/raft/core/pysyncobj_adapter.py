@@ -50,7 +50,7 @@ def audited_code() -> CodeType:
     digest = hashlib.sha256(source).hexdigest()
     if digest != AUDITED_SHA256:
         raise UnauditedEngineError(
-            f"{found.origin} has SHA-256 {digest}, expected {AUDITED_SHA256} (pysyncobj 0.3.17); reinstall pysyncobj==0.3.17"
+            f"{found.origin} has SHA-256 {digest}, expected {AUDITED_SHA256}; reinstall pysyncobj==0.3.17"
         )
     return compile(source, found.origin, "exec")
 

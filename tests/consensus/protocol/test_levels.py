@@ -86,3 +86,9 @@ def test_wrapped_command_is_encoded_at_same_level() -> None:
     inner = Cancel(TaskId("0" * 26), "enough")
     once = msgspec.msgpack.decode(encode(IdempotentCommand("k", encode(inner, NEWEST)), 1), type=IdempotentCommand)
     assert msgspec.msgpack.decode(once.command, type=Command) == inner
+
+
+def test_fields_listed_in_feature_levels_exist() -> None:
+    for level in LEVELS.values():
+        for struct, names in (*level.fields.items(), *level.hints.items()):
+            assert set(names) <= set(struct.__struct_fields__), struct.__name__

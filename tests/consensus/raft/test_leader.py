@@ -246,7 +246,7 @@ def test_read_index_requires_probe_sent_after_read_began() -> None:
 
 
 def _epoch(solo: SoloRaft) -> int:
-    return solo.raft._p.replication.progress["b"].epoch
+    return solo.raft._components.replication.progress["b"].epoch
 
 
 def test_read_index_waits_for_commit_in_current_term() -> None:

@@ -105,7 +105,7 @@ def reapply_entry_after_error(patch: Patcher) -> None:
     step = Raft.step
 
     def ignore_error(self: Raft) -> None:
-        self._p.applier.running = None
+        self._components.applier.running = None
         step(self)
 
     patch.setattr(Applier, "_run", run)

@@ -68,7 +68,7 @@ def swap_two_voters_in_one_change(patch: Patcher) -> None:
         raft = self._replica.raft
         for peer in self._live_members("nonvoter"):
             disk = raft._core.voters.disk_of(peer) or ""
-            raft._p.confchange._propose(
+            raft._components.confchange._propose(
                 {**raft.config.members, gone: RaftMember("", "nonvoter"), peer: RaftMember(disk, "voter")}
             )
             return

@@ -167,7 +167,7 @@ def snapshot_of_matching_log_prefix() -> None:
 
 
 def _term_of(cluster: ScenarioCluster, peer_id: PeerId, index: int) -> int:
-    return cluster.peer(peer_id).raft._p.core.log.term_at(index)
+    return cluster.peer(peer_id).raft._components.core.log.term_at(index)
 
 
 def append_reply_from_earlier_term() -> None:
