@@ -66,8 +66,8 @@ def ignore_logged_config_on_startup(patch: Patcher) -> None:
     """Ignore the configuration entries in the log at startup (S7)."""
     original_init = RaftLog.__init__
 
-    def mutated(self: RaftLog, journal: Any, state: Any, base: Any, entries: Any, config: Any) -> None:
-        original_init(self, journal, state, base, entries, config)
+    def mutated(self: RaftLog, wal: Any, state: Any, base: Any, entries: Any, config: Any) -> None:
+        original_init(self, wal, state, base, entries, config)
         self._configs = [config]
 
     patch.setattr(RaftLog, "__init__", mutated)

@@ -61,7 +61,7 @@ def _install(cluster: ScenarioCluster, peer: PeerId, newest_level: int) -> None:
 
 
 def _submit_after_cancelled(cluster: ScenarioCluster, peer: PeerId, dependency: TaskId) -> None:
-    """Submit a task that depends on a cancelled task. Feature levels record this failure differently."""
+    """Submit a task that depends on a cancelled task. All versions must record its failure identically."""
     require(
         _call(cluster, peer, Cancel(dependency, "enough")).done,
         FEATURE_LEVEL_CHECK,

@@ -128,8 +128,8 @@ def acknowledge_before_the_flush(patch: pytest.MonkeyPatch) -> None:
         submit = self._disk.submit
 
         def reordered(ticket: int, ops: list[DiskOp]) -> None:
-            journal = [op for op in ops if isinstance(op, (Write, Sync)) and segment_number(op.name) is not None]
-            submit(ticket, [op for op in ops if op not in journal] + [op for op in journal if isinstance(op, Write)])
+            wal_ops = [op for op in ops if isinstance(op, (Write, Sync)) and segment_number(op.name) is not None]
+            submit(ticket, [op for op in ops if op not in wal_ops] + [op for op in wal_ops if isinstance(op, Write)])
 
         self._disk = _DiskWrapper(self._disk, reordered)  # type: ignore[assignment]
         try:

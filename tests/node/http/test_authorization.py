@@ -10,7 +10,7 @@ from quorate.node.http import HttpSettings
 from quorate.node.security.authorization import UNRESTRICTED, Permissions, permissions_for
 from tests.node.http.conftest import OpenSite, Site
 
-NAMES = ("ann", "shop", "reader", "stranger")
+NAMES = ("ann", "shop", "reader", "unlisted")
 PRINCIPALS = {
     "shop": Permissions(frozenset(["shop"])),
     "reader": Permissions(None, frozenset(["read"])),
@@ -41,7 +41,7 @@ TASK = {"handler": "shop.charge"}
 
 async def test_unlisted_principal_has_all_permissions(site: Site) -> None:
     assert (await request_as(site, "ann", "POST", "/v1/tasks", TASK))[0] == 201
-    assert (await request_as(site, "stranger", "GET", "/v1/tasks"))[0] == 200
+    assert (await request_as(site, "unlisted", "GET", "/v1/tasks"))[0] == 200
     assert permissions_for({}, "ann") is UNRESTRICTED
     assert not permissions_for({"*": Permissions(None, frozenset())}, "ann").granted
 

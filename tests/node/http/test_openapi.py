@@ -97,13 +97,13 @@ async def test_every_operation_returns_documented_status_and_content_type(site: 
         async with site.http.request(method, url, json=body) as response:
             allowed = set(operation["responses"]) - {"default"}
             if operation["operationId"] in ("retry", "group_resolve"):
-                assert response.status == 409, "it has not failed, and nothing waits for a person"
+                assert response.status == 409, "there is no failure to retry or resolve"
             elif operation["operationId"].endswith(("_break", "_proclaim")):
                 assert response.status == 409, "it was released just before"
             elif operation["operationId"] in NOTHING_THERE:
-                assert response.status == 404, "nothing is there"
+                assert response.status == 404, "the resource does not exist"
             elif operation["operationId"] == "resume":
-                assert response.status == 400, "it does not say what"
+                assert response.status == 400, "the request names no pause"
             else:
                 assert str(response.status) in allowed, (method, path, response.status)
             content = operation["responses"].get(str(response.status), {}).get("content", {})

@@ -96,7 +96,7 @@ async def test_half_open_connection_flood_does_not_block_other_clients(site: Sit
     assert site.server._limiter.pending <= HttpLimits().pending_per_address
     for _ in range(20):
         response = await _raw(site, b"GET /livez HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")
-        assert _status(response) == 200, "a newcomer of the same address is served too"
+        assert _status(response) == 200, "a new client at the same address is served"
     for writer in attackers:
         writer.close()
 

@@ -58,7 +58,7 @@ async def test_joining_peer_receives_id_role_and_config_files(site: Site, tmp_pa
     (directory / "cluster.yaml").write_text(data["bundle"]["file"])
     config = load(directory / "cluster.yaml")
     assert config.peer("d").raft == at(7109)
-    assert config.peer("a").http == at(1), "where it says it is now"
+    assert config.peer("a").http == at(1), "the file uses the currently advertised address"
     assert (config.peer("a").region, config.peer("a").bind) == ("eu-west", "")
     assert config.tls == certs.default_paths(directory / "certs")
     assert "robot" in data["bundle"]["tokens"].values()

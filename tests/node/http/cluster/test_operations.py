@@ -30,7 +30,7 @@ async def test_feature_level_rises_only_to_level_all_voters_support(site: Site) 
     assert (status, data["field"], data["type"]) == (409, "to", "urn:quorate:problem:voter_too_old")
     assert not site.peer.called
     assert await site.post("/v1/cluster/level", {}) == (200, {"level": 2})
-    assert await site.post("/v1/cluster/level", {"to": 1}) == (200, {"level": 2}), "it never falls"
+    assert await site.post("/v1/cluster/level", {"to": 1}) == (200, {"level": 2}), "the level never decreases"
     assert (await site.get("/v1/cluster"))[1]["level"] == 2
     status, data = await site.post("/v1/cluster/level", {"to": 0})
     assert (status, data["field"]) == (400, "to")
@@ -64,7 +64,7 @@ async def test_backup_contains_tasks_and_history_and_detects_corruption(site: Si
     async with site.http.get("/v1/snapshot") as response:
         assert response.status == 200
         backup = await response.read()
-    assert site.peer.reads == 1, "all that was acknowledged is in it"
+    assert site.peer.reads == 1, "a backup starts with a linearizable read"
     assert [item.closed for item in site.peer.backups.backups] == [True]
     contents = verify_backup(io.BytesIO(backup))
     assert list(contents.machine.tasks) == [live]

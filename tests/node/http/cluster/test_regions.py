@@ -16,7 +16,7 @@ def test_region_lag_is_lag_of_slowest_peer() -> None:
     members = [member("a", "eu", behind=0), member("b", "us", behind=7), member("c", "us", connected=False, behind=90)]
     assert summarize_regions(members) == [RegionInfo("eu", 1, 1, 0), RegionInfo("us", 2, 1, 90)]
     data = check_regions(members)
-    assert data.ok, "it is no fault of this peer"
+    assert data.ok, "another peer's lag does not affect readiness"
     assert data.detail == "eu 1 of 1 connected, 0 entries behind; us 1 of 2 connected, 90 entries behind"
 
 

@@ -56,7 +56,7 @@ async def test_sequential_group_passes_result_to_next_step(site: Site) -> None:
 
 async def test_estimated_end_uses_mean_run_time_and_parallelism(site: Site) -> None:
     data = await submit_group(site, {"mode": "parallel", "tasks": [STEP] * 6})
-    assert data["estimated_end_at"] is None, "nobody has run yet"
+    assert data["estimated_end_at"] is None, "no member has run yet"
     first, second, third, *_ = [member["id"] for member in await members(site, data["id"])]
     fence = site.peer.start(first)
     site.peer.advance_time(2)
@@ -183,7 +183,7 @@ async def test_saga_with_failed_compensation_waits_for_intervention(site: Site) 
     assert args == b'{"refund":{"or":null,"$result":"%s","path":"id"}}' % charge["id"].encode()
     site.peer.fail(compensation["id"])
     status, data = await site.post(f"{path}/resolve", {}, Idempotency_Key="ship is undone")
-    assert (status, data["phase"]) == (200, "parked"), "that is not said of the charge"
+    assert (status, data["phase"]) == (200, "parked"), "a replayed request must not resolve the next step"
     await site.post(f"{path}/retry", {})
     site.peer.succeed((await members(site, data["id"]))[-1]["id"])
     status, data = await site.get(path)

@@ -25,7 +25,7 @@ async def test_accept_local_returns_202_without_quorum(site: Site, partition_det
     assert (data["state"], data["peer"], len(data["ids"]), data["committed_ids"]) == ("waiting", "a", 2, [])
     assert (await site.get("/v1/outbox/1"))[1] == data
     async with site.http.post("/v1/tasks", json=TASK, headers=headers) as response:
-        assert response.status == 503, "nobody gets it who has not asked for it"
+        assert response.status == 503, "the outbox requires accept=local"
 
 
 async def test_partitioned_peer_reports_offline_results_and_island_header(

@@ -22,7 +22,7 @@ async def test_old_version_defaults_to_currently_active_version(site: Site) -> N
     assert await old_and_new({"new": "2", "percent": 50}) == ("1", "2")
     assert await old_and_new({"new": "3"}) == ("1", "3"), "2 was never promoted"
     assert (await site.post("/v1/rollouts/shop.ship/promote", {}))[0] == 200
-    assert await old_and_new({"new": "3", "percent": 20}) == ("1", "3"), "the same one goes on"
+    assert await old_and_new({"new": "3", "percent": 20}) == ("1", "3"), "the same rollout continues"
     assert (await site.post("/v1/rollouts/shop.ship/promote", {}))[0] == 200
     assert await old_and_new({"new": "4"}) == ("3", "4")
     assert (await site.post("/v1/rollouts/shop.ship/rollback", {}))[0] == 200
@@ -52,7 +52,7 @@ async def test_rollout_reports_versions_that_no_peer_has(site: Site) -> None:
     assert await missing_versions("shop.charge", new="1", old="0") == ["0"]
     assert await missing_versions("shop.charge", new="1", old="0", percent=100) == []
     assert await missing_versions("shop.charge", new="1", old="0", peers=["b"]) == ["0", "1"]
-    assert await missing_versions("shop.chrage", new="2") == ["1", "2"], "a slip in the name"
+    assert await missing_versions("shop.chrage", new="2") == ["1", "2"], "misspelled handler name"
     assert await missing_versions("new-tax", kind="flag") == []
 
 

@@ -94,7 +94,7 @@ async def test_bulk_stops_at_limit_and_resumes_from_cursor(site: Site) -> None:
     assert ([line["id"] for line in lines], summary["stopped"]) == ([tasks[4], tasks[3]], "limit")
     later = site.peer.put()
     lines, summary = await post_bulk(site, action="cancel", all=True, cursor=lines[0]["cursor"], limit=2)
-    assert [line["id"] for line in lines] == [tasks[2], tasks[1]], "a line's own cursor goes on behind it"
+    assert [line["id"] for line in lines] == [tasks[2], tasks[1]], "a line's cursor resumes after that line"
     lines, summary = await post_bulk(site, action="cancel", all=True, cursor=summary["cursor"])
     assert ([line["id"] for line in lines], summary["cursor"]) == ([tasks[0]], None)
     assert states(site, [later]) == ["ready"]

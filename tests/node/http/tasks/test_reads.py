@@ -219,7 +219,7 @@ async def test_ready_cancel_and_retry_check_task_state(site: Site) -> None:
     assert (status, data["state"]) == (200, "cancelled")
     assert site.peer.called[-1] == Cancel(task, "changed my mind")
     async with site.http.post(f"/v1/tasks/{task}/cancel") as response:
-        assert response.status == 200, "cancelled again is still cancelled"
+        assert response.status == 200, "cancel is idempotent"
     async with site.http.post(f"/v1/tasks/{task}/retry") as response:
         assert response.status == 409
     failed = site.peer.put()

@@ -155,7 +155,7 @@ async def test_wait_streams_each_task_as_it_finishes(site: Site) -> None:
         line = json.loads(await asyncio.wait_for(response.content.readline(), 0.4))
         assert (line["id"], line["state"]) == (first, "failed")
         line = json.loads(await response.content.readline())
-        assert (line["id"], line["state"]) == (third, "ready"), "when the wait is over: as it is"
+        assert (line["id"], line["state"]) == (third, "ready"), "a timeout returns the current state"
         assert await response.content.readline() == b""
     assert not site.peer.reactor.waiting
 

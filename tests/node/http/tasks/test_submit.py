@@ -95,7 +95,7 @@ async def test_partition_options_default_from_handler_and_queue(
     _, data = await site.post("/v1/tasks", {"handler": "mine.add", "queue": "edge"})
     assert (data["on_partition"], data["island"], data["on_conflict"]) == ("finish", "run", "keep_majority")
     _, data = await site.post("/v1/tasks", {"handler": "shop.ship", "queue": "edge"})
-    assert (data["on_partition"], data["island"]) == ("continue", "wait"), "nobody said that it may run twice"
+    assert (data["on_partition"], data["island"]) == ("continue", "wait"), "the handler is not idempotent"
     assert (await site.post("/v1/tasks", {"handler": "mine.add"}))[1]["on_conflict"] == "ask"
 
 
@@ -201,7 +201,7 @@ async def test_unknown_handler_is_rejected_unless_allowed(site: Site) -> None:
     status, data = await site.post("/v1/tasks", {"tasks": [{"handler": "shop.ship"}, {"handler": "shop.shpi"}]})
     assert (status, data["field"]) == (400, "tasks[1].handler")
     assert not site.peer.submitted
-    assert site.peer.reads == 1, "a replica that is behind must not refuse"
+    assert site.peer.reads == 1, "the replica catches up before rejecting"
     status, data = await site.post("/v1/tasks", {"handler": "shop.shpi", "allow_unknown_handler": True})
     assert (status, data["state"], data["reason"]) == (201, "ready", "no_suitable_peer")
 
