@@ -1,6 +1,6 @@
 """Entry point of `make formats`, which writes the golden files for the current version.
 
-Before a release, pass a development version instead: `python -m tests.formats 0.1.0.dev3`.
+Before a release, pass a development version instead: `python -m tests.formats 0.1.0.devN`.
 """
 
 import sys

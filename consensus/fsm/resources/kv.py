@@ -120,7 +120,7 @@ def _new_record(store: Store, changes: KvChanges, old: KvRecord | None, change: 
 
 
 def _put(store: Store, change: PutValue) -> KvRecord | Refused:
-    limit = store.bounds.value_bytes
+    limit = store.bounds.kv_value_bytes
     if len(change.value) > limit:
         return reject(
             "value_too_large",
@@ -181,10 +181,10 @@ def _check_limits(store: Store, changes: KvChanges) -> Refused | None:
         more_bytes += (0 if new is None else new.size) - (0 if old is None else old.size)
         more_keys[key[0]] = more_keys.get(key[0], 0) + (new is not None) - (old is not None)
     for namespace, more in sorted(more_keys.items()):
-        if more > 0 and store.value_index.keys_in(namespace) + more > bounds.value_keys:
-            return reject("too_many_values", field="key", namespace=namespace, limit=bounds.value_keys)
-    if more_bytes > 0 and store.value_index.size + more_bytes > bounds.values_bytes:
-        return reject("too_many_bytes.kv", field="value", size=more_bytes, limit=bounds.values_bytes)
+        if more > 0 and store.value_index.keys_in(namespace) + more > bounds.kv_keys:
+            return reject("too_many_values", field="key", namespace=namespace, limit=bounds.kv_keys)
+    if more_bytes > 0 and store.value_index.size + more_bytes > bounds.kv_total_bytes:
+        return reject("too_many_bytes.kv", field="value", size=more_bytes, limit=bounds.kv_total_bytes)
     return None
 
 

@@ -47,9 +47,9 @@ def validate(store: Store, checkpoint: Checkpoint) -> Refused | None:
         return reject("checkpoint_too_large", field="state", size=size, limit=bounds.checkpoint_bytes)
     if checksum_of(checkpoint.state) != checkpoint.checksum:
         return reject("checksum", field="state")
-    missing = store.checkpoint_index.size + size - bounds.checkpoints_bytes
+    missing = store.checkpoint_index.size + size - bounds.checkpoint_total_bytes
     if missing > 0 and missing > store.checkpoint_index.evictable_bytes(EVICTED_MAX):
-        return reject("too_many_bytes.checkpoints", field="state", size=size, limit=bounds.checkpoints_bytes)
+        return reject("too_many_bytes.checkpoints", field="state", size=size, limit=bounds.checkpoint_total_bytes)
     return None
 
 
@@ -70,7 +70,7 @@ def append(store: Store, task: Task, checkpoint: Checkpoint) -> int:
     record.saved.append(
         SavedCheckpoint(record.last, task.attempt, task.fence, store.now.stamp, checkpoint.state, checkpoint.checksum)
     )
-    surplus = len(record.saved) - max(1, store.bounds.checkpoints_kept)
+    surplus = len(record.saved) - max(1, store.bounds.checkpoints_per_task)
     if surplus > 0:
         evicted = [saved for saved in record.saved[:-1] if saved.number != record.chosen][:surplus]
         record.saved = [saved for saved in record.saved if saved not in evicted]
@@ -86,7 +86,7 @@ def append_final(store: Store, task: Task, checkpoint: Checkpoint) -> None:
 def _evict(store: Store, size: int) -> None:
     index = store.checkpoint_index
     for _ in range(EVICTED_MAX):
-        if index.size + size <= store.bounds.checkpoints_bytes or not index.ended:
+        if index.size + size <= store.bounds.checkpoint_total_bytes or not index.ended:
             return
         drop(store, store.checkpoints.records[index.ended[0][1]])
 

@@ -27,16 +27,16 @@ class Limits(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields
     history_ms: Limit = 7 * 24 * 3600 * 1000
     attempt_grace_ms: Limit = 5_000
     """How long after its timeout an attempt is revoked if its peer has not ended it."""
-    value_bytes: Limit = 256 * 1024
+    kv_value_bytes: Limit = 256 * 1024
     """The maximum size of one value in the key-value store."""
-    value_keys: Limit = 100_000
+    kv_keys: Limit = 100_000
     """The maximum number of keys per namespace."""
-    values_bytes: Limit = 256 << 20
+    kv_total_bytes: Limit = 256 << 20
     """The total size of all keys and values."""
     checkpoint_bytes: Limit = 256 * 1024
-    checkpoints_kept: Annotated[int, msgspec.Meta(ge=1, le=100)] = 3
+    checkpoints_per_task: Annotated[int, msgspec.Meta(ge=1, le=100)] = 3
     """The number of checkpoints retained per task."""
-    checkpoints_bytes: Limit = 256 << 20
+    checkpoint_total_bytes: Limit = 256 << 20
     """The total size of all checkpoints."""
     handler_breaker: BreakerRule | None = None
     """The breaker rule for handlers that declare none. None disables their breakers."""

@@ -82,7 +82,7 @@ async def put_value(service: HttpService, request: HttpRequest) -> web.StreamRes
     namespace, key, expect = _parse_namespace(request), _parse_key(request), expected_version(request)
     ttl_ms = round(parse_seconds(query.get("ttl", "0"), "ttl", 0, MAX_TTL_S) * 1_000)
     keep_versions = _parse_integer(query.get("keep_versions", "0"), "keep_versions", PREVIOUS_VERSIONS_MAX)
-    value = _normalize_value(await request.json_body(), service.peer.machine.limits.value_bytes)
+    value = _normalize_value(await request.json_body(), service.peer.machine.limits.kv_value_bytes)
     session = await resolve_session(service, request, query["session"]) if "session" in query else ""
     change = PutValue(namespace, key, value, expect, ttl_ms, session, keep_versions)
     version = int((await _propose_change(service, request, change))[0])

@@ -36,4 +36,4 @@ def test_schema_hash_is_stable() -> None:
 
     If anything else changed the hash, peers of the same release would silently stop comparing their states.
     """
-    assert schema_hash().hex() == "aea4cbcd"
+    assert schema_hash().hex() == "492ba0f2"

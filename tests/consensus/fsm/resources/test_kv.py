@@ -19,7 +19,7 @@ from quorate.consensus.protocol.commands import (
 from quorate.scheduling.model.effects import COUNTER_MAX, DeleteValue, IncrementValue, PutValue
 from tests.consensus.fsm.harness import LogHarness, check_invariants, content, copy_of, id_of, new
 
-LIMITS = Limits(value_bytes=8, value_keys=3, values_bytes=40)
+LIMITS = Limits(kv_value_bytes=8, kv_keys=3, kv_total_bytes=40)
 
 Change = PutValue | DeleteValue
 
@@ -41,7 +41,7 @@ class Model:
             if isinstance(item, DeleteValue):
                 self.values.pop(key, None)
                 continue
-            if len(item.value) > LIMITS.value_bytes:
+            if len(item.value) > LIMITS.kv_value_bytes:
                 break
             self.version += 1
             self.values[key] = item.value, self.version
@@ -55,9 +55,9 @@ class Model:
         """Check the limits, which apply only to growth."""
         for namespace in {namespace for namespace, _ in self.values}:
             count, old = (len([1 for name, _ in these if name == namespace]) for these in (self.values, before))
-            if count > max(LIMITS.value_keys, old):
+            if count > max(LIMITS.kv_keys, old):
                 return False
-        return self._size(self.values) <= max(LIMITS.values_bytes, self._size(before))
+        return self._size(self.values) <= max(LIMITS.kv_total_bytes, self._size(before))
 
     @staticmethod
     def _size(values: dict[tuple[str, str], tuple[bytes, int]]) -> int:
@@ -138,7 +138,7 @@ def test_delete_and_shrink_are_allowed_over_limit() -> None:
     log = LogHarness()
     for key in "abc":
         log.done(ChangeValue(PutValue("default", key, b'"12345"')))
-    log.done(SetLimits(Limits(value_keys=1, values_bytes=10)))
+    log.done(SetLimits(Limits(kv_keys=1, kv_total_bytes=10)))
     log.rejected(ChangeValue(PutValue("default", "d", b"1")), "too_many_values", "key")
     log.done(ChangeValue(PutValue("default", "a", b"1")))
     log.done(ChangeValue(DeleteValue("default", "b")))

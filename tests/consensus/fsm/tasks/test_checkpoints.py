@@ -167,7 +167,7 @@ def test_success_and_cancellation_delete_interim_checkpoints(how: str) -> None:
 
 def test_checkpoints_of_oldest_ended_task_are_evicted_first() -> None:
     log = LogHarness()
-    log.done(SetLimits(Limits(checkpoints_bytes=30)))
+    log.done(SetLimits(Limits(checkpoint_total_bytes=30)))
     log.open()
     log.submit(*[new(n) for n in (1, 2, 3)])
     for n in (1, 2):

@@ -59,7 +59,7 @@ WORDS = {"version_mismatch": "value", "checksum": "checkpoint", "cycle": "submis
 def started() -> LogHarness:
     """Return a harness with task 1 running, some key-value entries and low limits."""
     log = LogHarness()
-    log.done(SetLimits(Limits(value_bytes=200, value_keys=5, checkpoint_bytes=200, live_tasks=50)))
+    log.done(SetLimits(Limits(kv_value_bytes=200, kv_keys=5, checkpoint_bytes=200, live_tasks=50)))
     log.open()
     log.done(ChangeValue(PutValue("default", "there", b"0")))
     log.done(Arrive("barrier", "default", "taken", "q", "k", "", 2, 9_000))

@@ -73,7 +73,7 @@ async def test_both_clients_propose_cast_and_read_result(site: Site) -> None:
     async with AsyncClient(f"127.0.0.1:{site.port}", timeout=5) as client:
         vote = client.vote("plan")
         await vote.propose({"go": True}, {"a": 3, "b": 1}, rule="weighted")
-        with pytest.raises(ConflictError, match="another vote"):
+        with pytest.raises(ConflictError, match="different vote"):
             await vote.propose(2, ["a"])
         with pytest.raises(TimeoutError, match="0 of 2"):
             await vote.result(0)
