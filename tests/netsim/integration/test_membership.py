@@ -62,7 +62,7 @@ def test_peer_reports_status_before_cluster_forms() -> None:
     world.run(1.0)
     status = running(world, "a").status()
     assert (status.ready, status.voters) == (False, ())
-    assert status.checks["quorum"].detail == "leader unknown, never heard"
+    assert status.checks["quorum"].detail == "leader unknown, no contact yet"
 
 
 def test_removed_peer_rejects_requests_and_its_tasks_still_finish() -> None:

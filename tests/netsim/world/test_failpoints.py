@@ -38,7 +38,7 @@ def test_armed_failpoint_kills_once() -> None:
     points = SimFailpoints(_World(), host)
     host.armed = "wal.rotate"
     points.hit("wal.append")
-    with pytest.raises(Killed, match=r"b was killed at journal\.rotate"):
+    with pytest.raises(Killed, match=r"b was killed at wal\.rotate"):
         points.hit("wal.rotate")
     points.hit("wal.rotate")
     assert host.armed is None
