@@ -49,10 +49,10 @@ def decode(body: bytes, request_type: type[T]) -> T:
         raise ProblemError(400, "bad_request", _describe_malformed(body, str(error))) from None
     except UnicodeDecodeError as error:
         raise ProblemError(
-            400, "bad_request", f"a text in the body is not UTF-8 ({error.reason}); send JSON in UTF-8"
+            400, "bad_request", f"the body is not UTF-8 ({error.reason}); send JSON encoded as UTF-8"
         ) from None
     except RecursionError:
-        raise invalid_field("args", f"nested too deep; expected at most {MAX_DEPTH} levels") from None
+        raise invalid_field("args", f"the value is nested too deeply; expected at most {MAX_DEPTH} levels") from None
     return request
 
 
@@ -92,7 +92,7 @@ def check_depth(value: object, levels: int, field: str) -> None:
             continue
         inner: Iterable[object] = part.values() if isinstance(part, dict) else part
         if depth > levels:
-            raise invalid_field(field, f"nested too deep; expected at most {levels} levels")
+            raise invalid_field(field, f"the value is nested too deeply; expected at most {levels} levels")
         stack.extend((item, depth + 1) for item in inner if isinstance(item, dict | list))
 
 
@@ -100,7 +100,7 @@ def _describe_malformed(body: bytes, error: str) -> str:
     if not body.strip():
         return "the body is empty; expected a JSON object"
     if error == "Input data was truncated":
-        return "the body is not JSON: it ends too early"
+        return "the body is not JSON: unexpected end of input"
     return f"the body is not JSON: {error.removeprefix('JSON is malformed: ')}"
 
 
@@ -117,11 +117,11 @@ def _validation_problem(message: str, request_type: type[msgspec.Struct]) -> Pro
     if unknown:
         name = unknown["name"][:100]
         field = _join_path(path, name)
-        return invalid_field(field, f"there is no field `{name}` here; see /openapi.json for those there are")
+        return invalid_field(field, f"unknown field `{name}`; see /openapi.json for the supported fields")
     missing = _MISSING_FIELD.match(detail)
     if missing:
         field = _join_path(path, missing["name"])
-        return invalid_field(field, f"the field `{field}` is missing; it is required")
+        return invalid_field(field, f"the required field `{field}` is missing")
     inside_args = re.search(r"(^|\.)args[.\[]", path)
     field = re.sub(r"\[[^\]]*\]$", "", path)
     hint = (
@@ -132,7 +132,7 @@ def _validation_problem(message: str, request_type: type[msgspec.Struct]) -> Pro
     ):
         detail = f"invalid{detail[len('invalid') :]}, expected one of {', '.join(choices)}"
     if "matching regex" in detail and hint:
-        detail = f"got a text that is not allowed here; expected {hint}"
+        detail = f"invalid string; expected {hint}"
     elif hint:
         detail = f"{detail[0].lower()}{detail[1:]} ({hint})"
     return invalid_field(path, detail)

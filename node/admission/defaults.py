@@ -27,9 +27,11 @@ def require_config(name: str, configs: Mapping[str, TaskConfigRecord], field: st
     """Return the named task config. Raise `ProblemError` if it is missing or inactive."""
     record = configs.get(name)
     if record is None:
-        raise invalid_field(field, f"there is no configuration {name!r}; GET /v1/configs lists those there are")
+        raise invalid_field(
+            field, f"task config {name!r} does not exist; list the available configs with GET /v1/configs"
+        )
     if not record.config.active:
-        raise invalid_field(field, f"configuration {name!r} is not active")
+        raise invalid_field(field, f"task config {name!r} is not active; activate it or use another one")
     return record
 
 

@@ -51,13 +51,13 @@ class ProblemError(Exception):
 
 TITLES: Final = {
     "bad_request": "The request is malformed",
-    "bad_field": "A field is not acceptable",
-    "too_large": "Too large",
-    "too_many": "Too many",
+    "bad_field": "Invalid field",
+    "too_large": "Request too large",
+    "too_many": "Too many requests",
     "not_found": "Not found",
     "unknown": "The outcome is unknown",
     "no_quorum": "No quorum",
-    "internal": "A fault of ours",
+    "internal": "Internal server error",
 }
 
 
@@ -70,14 +70,12 @@ def too_large(field: str, detail: str) -> ProblemError:
 
 
 def no_such_task(task: str) -> ProblemError:
-    detail = f"no task {task[:64]!r}: it never existed, or history no longer keeps it; look at the id"
+    detail = f"task {task[:64]!r} not found; the ID is wrong or the task has been removed from history"
     return ProblemError(404, "not_found", detail, field="id")
 
 
 def no_quorum() -> ProblemError:
-    detail = (
-        "this peer reached no majority of the cluster within the deadline; ask again, or read with ?consistency=stale"
-    )
+    detail = "no quorum before the timeout; retry the request, or read with ?consistency=stale"
     return ProblemError(503, "no_quorum", detail, retry_after_s=1)
 
 
@@ -149,9 +147,9 @@ _DEFAULT_REJECTION: Final = (409, 0)
 
 def problem_from_outcome(outcome: Refused | Unknown) -> ProblemError:
     if isinstance(outcome, Unknown):
-        detail = outcome.detail or "no answer from the cluster within the deadline"
+        detail = outcome.detail or "the cluster did not respond before the timeout"
         return ProblemError(
-            504, "unknown", f"{detail}; asking again with the same Idempotency-Key is safe", retry_after_s=1
+            504, "unknown", f"{detail}; it is safe to retry with the same Idempotency-Key", retry_after_s=1
         )
     status, retry_after_s = _REJECTIONS.get(outcome.reason, _DEFAULT_REJECTION)
     detail = outcome.detail or outcome.reason.replace("_", " ")
@@ -160,8 +158,8 @@ def problem_from_outcome(outcome: Refused | Unknown) -> ProblemError:
 
 def unknown_handler_message(handler: str) -> str:
     if handler == "builtin.shell":
-        return f"{handler!r} is off in this cluster; `builtin_shell: true` in the cluster file turns it on"
+        return f"handler {handler!r} is disabled; set `builtin_shell: true` in the cluster file to enable it"
     return (
-        f"no peer has ever registered the handler {handler!r}; name one that is in a module of the cluster file, "
-        "or send `allow_unknown_handler: true` and the task waits for it"
+        f"no peer has ever registered the handler {handler!r}; add its module to the cluster file, or set "
+        "`allow_unknown_handler: true` to let the task wait for it"
     )

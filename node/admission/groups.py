@@ -39,7 +39,8 @@ def apply_group_config(request: GroupRequest, record: TaskConfigRecord) -> Group
     config = record.config
     if config.mode is not None and config.mode != request.mode:
         raise invalid_field(
-            "config", f"configuration {record.name!r} is for groups of mode {config.mode}, this is {request.mode}"
+            "config",
+            (f"task config {record.name!r} requires group mode {config.mode}, but this group has mode {request.mode}"),
         )
     changes: dict[str, object] = {}
     if request.max_parallel is None and config.max_parallel:
@@ -71,8 +72,10 @@ def plan_group(request: GroupRequest) -> GroupLayout:
     _check_fields(request)
     layout = _plan_mode(request)
     if len(layout.planned) > modes.MEMBERS_PER_REQUEST_MAX:
-        detail = f"it would have {len(layout.planned):,} tasks, expected at most {modes.MEMBERS_PER_REQUEST_MAX:,}"
-        raise too_large("items", f"{detail}; send fewer items, or several groups")
+        detail = (
+            f"the group would have {len(layout.planned):,} tasks, expected at most {modes.MEMBERS_PER_REQUEST_MAX:,}"
+        )
+        raise too_large("items", f"{detail}; send fewer items or split them into several groups")
     for path, template in layout.templates:
         _check_template(request, path, template)
     return layout
@@ -113,33 +116,37 @@ def _check_fields(request: GroupRequest) -> None:
     mode = request.mode
     for field in REQUIRED_FIELDS[mode]:
         if getattr(request, field) is None:
-            raise invalid_field(field, f"a group of mode {mode} needs `{field}`")
+            raise invalid_field(field, f"a group of mode {mode} requires `{field}`")
     possible = OPTIONAL_FIELDS[mode] | set(REQUIRED_FIELDS[mode])
     for field, default in _DEFAULTS.items():
         if field not in possible and field != "labels" and getattr(request, field) != default:
             allowed = ", ".join(sorted(possible - COMMON_FIELDS))
-            raise invalid_field(field, f"a group of mode {mode} has no `{field}`; it is described by {allowed}")
+            raise invalid_field(field, f"a group of mode {mode} does not support `{field}`; its fields are {allowed}")
 
 
 def _check_template(request: GroupRequest, path: str, template: TaskRequest) -> None:
     if template.key is not None:
-        raise invalid_field(f"{path}.key", "the key is that of the whole group; leave it out here")
+        raise invalid_field(f"{path}.key", "a group member cannot have its own key; set `key` on the group")
     if template.config is not None:
-        raise invalid_field(f"{path}.config", "the configuration is that of the whole group; leave it out here")
+        raise invalid_field(
+            f"{path}.config", "a group member cannot have its own task config; set `config` on the group"
+        )
     if template.namespace not in ("default", request.namespace):
-        raise invalid_field(f"{path}.namespace", "the namespace is that of the whole group; leave it out here")
+        raise invalid_field(
+            f"{path}.namespace", "a group member cannot have its own namespace; set `namespace` on the group"
+        )
     if template.throttle is not None and request.max_parallel:
         raise invalid_field(
-            f"{path}.throttle", "a group with `max_parallel` limits its members itself; leave one of the two out"
+            f"{path}.throttle", "`throttle` cannot be combined with the group's `max_parallel`; remove one of them"
         )
     if template.compensate is not None and request.mode != "saga":
-        raise invalid_field(f"{path}.compensate", "only steps of a saga are undone; the mode is not `saga`")
+        raise invalid_field(f"{path}.compensate", "a group member can have `compensate` only if the mode is `saga`")
     if template.on_conflict == "compensate":
         raise invalid_field(
-            f"{path}.on_conflict", "got `compensate`, but a member of a group is undone with its group only"
+            f"{path}.on_conflict", "`on_conflict: compensate` is not supported for group members; choose another policy"
         )
     if template.ref is not None and request.mode not in ("sequential", "saga", "parallel"):
-        raise invalid_field(f"{path}.ref", f"a group of mode {request.mode} names its tasks itself; leave it out")
+        raise invalid_field(f"{path}.ref", f"a group of mode {request.mode} generates its own refs; remove `ref`")
 
 
 async def expand_tasks(request: GroupRequest, layout: GroupLayout) -> list[TaskRequest]:
@@ -266,7 +273,9 @@ def build_child_task(
 ) -> NewTask:
     """Build a task that a group member submits. It joins the group, and in a saga it may have a compensation."""
     if request.compensate is not None and mode != "saga":
-        raise invalid_field("compensate", f"only members of a saga are undone; the mode of this group is {mode!r}")
+        raise invalid_field(
+            "compensate", f"only members of a saga can have `compensate`, but this group has mode {mode!r}"
+        )
     task = admit_task(msgspec.structs.replace(request, compensate=None), "", context, {}, new_id)
     compensation = build_compensation(request, task.id, context, {"self": task.id})
     options = msgspec.structs.replace(
@@ -283,7 +292,7 @@ def _assign_refs(layout: GroupLayout) -> list[str]:
         path, template = layout.templates[planned.handler_index]
         ref = template.ref or planned.ref
         if ref in seen:
-            raise invalid_field(f"{path}.ref", f"the ref {ref!r} is used twice in this group; give every task its own")
+            raise invalid_field(f"{path}.ref", f"the ref {ref!r} is used twice in this group; refs must be unique")
         seen[ref] = path
         refs.append(ref)
     return refs
@@ -346,4 +355,4 @@ def _check_cycle(dependencies: Mapping[str | None, Iterable[str | None]]) -> Non
     cycle = find_cycle(dependencies)
     if cycle:
         names = " -> ".join(map(str, (*cycle, cycle[0])))
-        raise ProblemError(400, "cycle", f"these tasks wait for each other: {names}", field="tasks")
+        raise ProblemError(400, "cycle", f"the dependencies form a cycle: {names}", field="tasks")

@@ -35,7 +35,7 @@ def _lock_options(body: LockRequest) -> AcquireOptions:
 
 def _semaphore_options(body: SemaphoreRequest) -> AcquireOptions:
     if body.permits > body.limit:
-        raise invalid_field("permits", f"got {body.permits}, expected at most the limit, {body.limit}")
+        raise invalid_field("permits", f"got {body.permits} permits, but the semaphore's limit is {body.limit}")
     return AcquireOptions(body.permits, body.limit)
 
 
@@ -70,7 +70,7 @@ def encode_value(value: msgspec.Raw | msgspec.UnsetType) -> bytes:
     try:
         check_depth(msgspec.json.decode(encoded), MAX_DEPTH, "value")
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
-        raise invalid_field("value", f"it could not be read back: {error}") from None
+        raise invalid_field("value", f"the value is not valid JSON: {error}") from None
     return encoded
 
 

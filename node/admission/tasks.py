@@ -74,9 +74,9 @@ def _add_throttle(request: TaskRequest, _region: str, fields: OptionFields) -> N
     if throttle is None:
         return
     if throttle.running is None and throttle.starts is None:
-        raise invalid_field("throttle", "it limits nothing; give `running`, or `starts` and `per`")
+        raise invalid_field("throttle", "the throttle has no limit; set `running`, or `starts` and `per`")
     if (throttle.starts is None) != (throttle.per is None):
-        raise invalid_field("throttle.per", "`starts` and `per` belong together: so many starts in so many seconds")
+        raise invalid_field("throttle.per", "`starts` and `per` must be set together")
     per_ms = round((throttle.per or 0) * 1000)
     fields["throttle"] = Throttle(throttle.key, throttle.running or 0, throttle.starts or 0, per_ms)
 
@@ -85,7 +85,7 @@ def _add_time_limits(request: TaskRequest, _region: str, fields: OptionFields) -
     if request.at_deadline != "nothing":
         if request.deadline is None:
             raise invalid_field(
-                "at_deadline", f"got {request.at_deadline!r} without a deadline; say `deadline` as well"
+                "at_deadline", f"the action {request.at_deadline!r} requires a deadline; set `deadline`"
             )
         fields["at_deadline"] = request.at_deadline
     if request.total_timeout:
@@ -135,11 +135,11 @@ def admit_task(
     """Validate and build a single task. `refs` holds the IDs of earlier tasks in the same stream."""
     if header_key and request.key and request.key != header_key:
         detail = (
-            f"got {request.key!r} here and {header_key!r} in the header Idempotency-Key; send one, or the same in both"
+            f"the key {request.key!r} differs from the Idempotency-Key header {header_key!r}; send only one of them"
         )
         raise invalid_field("key", detail)
     if request.ref is not None and request.ref in request.after:
-        raise ProblemError(400, "cycle", f"the task waits for itself: {request.ref} -> {request.ref}", field="after")
+        raise ProblemError(400, "cycle", f"the task depends on itself: {request.ref} -> {request.ref}", field="after")
     return build_task(request, new_id(), header_key or request.key or "", context, refs)
 
 
@@ -158,7 +158,10 @@ async def admit_batch(
         if header_key:
             derived = f"{header_key}/{n + 1}"
             if key not in ("", derived):
-                detail = f"got {key!r}, but the header Idempotency-Key makes it {derived!r}; send one of them"
+                detail = (
+                    f"the key {key!r} differs from {derived!r}, which is derived from the Idempotency-Key "
+                    "header; send only one of them"
+                )
                 raise invalid_field(f"tasks[{n}].key", detail)
             key = derived
         try:
@@ -176,7 +179,7 @@ def _index_refs(tasks: Sequence[TaskRequest], ids: Sequence[TaskId]) -> dict[str
             continue
         if request.ref in refs:
             raise invalid_field(
-                f"tasks[{n}].ref", f"the ref {request.ref!r} is used twice in this request; give every task its own"
+                f"tasks[{n}].ref", f"the ref {request.ref!r} is used twice in this request; refs must be unique"
             )
         refs[request.ref] = ids[n]
     return refs
@@ -190,7 +193,7 @@ def _check_unique_keys(tasks: Sequence[NewTask]) -> None:
         first = seen.setdefault((task.namespace, task.key), task)
         if first is not task:
             raise invalid_field(
-                f"tasks[{n}].key", f"the key {task.key!r} is used twice in this request; give every task its own"
+                f"tasks[{n}].key", f"the key {task.key!r} is used twice in this request; keys must be unique"
             )
 
 
@@ -207,7 +210,7 @@ def _check_cycles(tasks: Sequence[TaskRequest]) -> None:
     cycle = find_cycle(waits_for)
     if cycle:
         names = " -> ".join(str(tasks[n].ref) for n in (*cycle, cycle[0]))
-        raise ProblemError(400, "cycle", f"these tasks wait for each other: {names}", field=f"tasks[{cycle[0]}].after")
+        raise ProblemError(400, "cycle", f"the dependencies form a cycle: {names}", field=f"tasks[{cycle[0]}].after")
 
 
 def build_task(
@@ -274,8 +277,8 @@ def _build_island_options(
         raise invalid_field(error.field, str(error)) from None
     if compensation is not None and (island is None or not (island.run or island.on_conflict == "compensate")):
         detail = (
-            "nothing would ever undo it: that is done to a step of a saga (POST /v1/groups), or where `island` is `run`"
-            " or `on_conflict` is `compensate`"
+            "the compensation would never run; `compensate` requires a saga (POST /v1/groups), `island: "
+            "run` or `on_conflict: compensate`"
         )
         raise invalid_field("compensate", detail)
     return island
@@ -319,11 +322,11 @@ def _resolve_dependencies(names: Sequence[str], refs: Mapping[str, TaskId]) -> t
         if task is None:
             if not is_task_id(name):
                 raise invalid_field(
-                    f"after[{n}]", f"got {name!r}, which is neither a ref of this request nor the id of a task"
+                    f"after[{n}]", f"the dependency {name!r} is neither a ref in this request nor a task ID"
                 )
             task = TaskId(name)
         if task in after:
-            raise invalid_field(f"after[{n}]", f"{name!r} stands here twice; name every task once")
+            raise invalid_field(f"after[{n}]", f"the dependency {name!r} is listed twice; remove the duplicate")
         after[task] = None
     return tuple(after)
 
@@ -372,7 +375,10 @@ def _encode_args(args: Any, field: str, after: frozenset[str], refs: Mapping[str
     if len(encoded) > limit_bytes:
         raise too_large(
             field,
-            f"got {len(encoded):,} bytes, expected at most {limit_bytes:,}; pass a reference to where the data is",
+            (
+                f"got {len(encoded):,} bytes, expected at most {limit_bytes:,}; store the data elsewhere and "
+                "pass a reference"
+            ),
         )
     if encoded.count(b"[") + encoded.count(b"{") > MAX_DEPTH:  # The bracket count is an upper bound on the depth.
         check_depth(args, MAX_DEPTH, field)
@@ -381,7 +387,7 @@ def _encode_args(args: Any, field: str, after: frozenset[str], refs: Mapping[str
     resolved = _encode(_resolve_result_refs(args, field, after, refs))
     if len(resolved) > limit_bytes:
         raise too_large(
-            field, f"got {len(resolved):,} bytes with ids in place of refs, expected at most {limit_bytes:,}"
+            field, (f"got {len(resolved):,} bytes after replacing refs with task IDs, expected at most {limit_bytes:,}")
         )
     return resolved
 
@@ -396,20 +402,20 @@ def _resolve_result_refs(value: Any, field: str, after: frozenset[str], refs: Ma
         return {name: _resolve_result_refs(item, f"{field}.{name}", after, refs) for name, item in value.items()}
     name = value[RESULT]
     if not isinstance(name, str):
-        raise invalid_field(f"{field}.{RESULT}", "expected the ref or id of a task, as a text")
+        raise invalid_field(f"{field}.{RESULT}", "expected a string containing a ref or a task ID")
     if name not in after:
         raise invalid_field(
             f"{field}.{RESULT}",
-            f"{name!r} does not stand in `after`; name it there, so that its result is there when the attempt starts",
+            f"the result of {name!r} is used, but that task is not a dependency; add it to `after`",
         )
     path = value.get("path", "")
     if not isinstance(path, str) or len(path) > MAX_PATH or ("path" in value and not all(path.split("."))):
-        raise invalid_field(
-            f"{field}.path", f"expected names joined by points, e.g. a.b, at most {MAX_PATH} characters"
-        )
+        raise invalid_field(f"{field}.path", f"expected a dotted path such as a.b, of at most {MAX_PATH} characters")
     extra = value.keys() - {RESULT, "path", "or"}
     if extra:
-        raise invalid_field(f"{field}.{min(extra)}", f"an object with {RESULT} may only have `path` and `or` beside it")
+        raise invalid_field(
+            f"{field}.{min(extra)}", f"a {RESULT} reference supports only the additional fields `path` and `or`"
+        )
     return {**value, RESULT: refs.get(name, name)}
 
 

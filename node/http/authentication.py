@@ -39,14 +39,14 @@ class Authenticator:
             raise ProblemError(
                 403,
                 "cross_origin",
-                "pages of other sites may not ask here; use a program, or a page of this peer",
+                ("cross-origin browser requests are not allowed; use an API client or a page served by this peer"),
                 field="Origin",
             )
         if headers.get("Sec-Fetch-Site", "none") not in ("none", "same-origin"):
             raise ProblemError(
                 403,
                 "cross_origin",
-                "pages of other sites may not ask here; use a program, or a page of this peer",
+                ("cross-origin browser requests are not allowed; use an API client or a page served by this peer"),
                 field="Sec-Fetch-Site",
             )
 
@@ -56,13 +56,11 @@ class Authenticator:
             raise ProblemError(
                 400,
                 "bad_request",
-                f"got {host[:100]!r} as host, expected a name or address with or without port",
+                (f"invalid Host header {host[:100]!r}; expected a host name or IP address with an optional port"),
                 field="Host",
             )
         if not (_is_address(name) or name == "localhost" or name in self._settings.host_names):
-            detail = (
-                f"{name[:100]!r} is no name of this cluster; use an address, or a name that stands in the cluster file"
-            )
+            detail = f"unknown host name {name[:100]!r}; use an IP address or a name from the cluster file"
             raise ProblemError(421, "wrong_host", detail, field="Host")
         if len(self._verified_hosts) < _MAX_CACHED_HOSTS:
             self._verified_hosts.add(host)
@@ -81,11 +79,11 @@ class Authenticator:
                 return principal
             if self._settings.requires_auth:
                 raise _unauthenticated(
-                    "this certificate is of a role or cluster that may not ask here, or of a removed peer"
+                    "the client certificate belongs to another cluster, a removed peer or a role without API access"
                 )
         if self._settings.requires_auth:
             raise _unauthenticated(
-                "who are you? come with a client certificate of this cluster, or `Authorization: Bearer <token>`"
+                "authentication required; use a client certificate of this cluster or `Authorization: Bearer <token>`"
             )
         return ANONYMOUS
 
@@ -95,7 +93,7 @@ class Authenticator:
         digest = hashlib.sha256(token.strip().encode("utf-8", "surrogateescape")).hexdigest()
         name = self._settings.tokens.get(digest) if scheme.lower() == "bearer" else None
         if name is None:
-            raise _unauthenticated("this is no token of this cluster; expected `Authorization: Bearer <token>`")
+            raise _unauthenticated("invalid token; send a token of this cluster as `Authorization: Bearer <token>`")
         return name
 
 

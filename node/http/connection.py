@@ -119,7 +119,7 @@ class HttpConnection(web.RequestHandler):
             problem = _head_too_large(self._limits)
         else:
             first_line = (message or "not HTTP").strip().partition("\n")[0].rstrip(":")
-            problem = ProblemError(status, "bad_request", f"this is not a well-formed HTTP request: {first_line}")
+            problem = ProblemError(status, "bad_request", f"malformed HTTP request: {first_line}")
         response = self._responses.problem(problem)
         response.force_close()
         return response
@@ -158,5 +158,8 @@ class HttpConnection(web.RequestHandler):
 
 
 def _head_too_large(limits: HttpLimits) -> ProblemError:
-    detail = f"the head is too large: at most {limits.header_line_bytes:,} bytes a line, {limits.header_bytes:,} in all"
+    detail = (
+        f"the request headers are too large; the limits are {limits.header_line_bytes:,} bytes per line and "
+        f"{limits.header_bytes:,} bytes in total"
+    )
     return ProblemError(431, "too_large", detail)

@@ -155,12 +155,12 @@ def address_group(address: str) -> str:
 TOO_MANY_PENDING: Final = ProblemError(
     429,
     "too_many",
-    "too many connections of this address have not made a request; the oldest give way to new ones",
+    "too many connections from this address have not sent a request; the oldest one was closed",
     retry_after_s=1,
 )
 TOO_MANY_CONNECTIONS: Final = ProblemError(
-    503, "too_many", "every place for connections is taken; ask another peer, or again shortly", retry_after_s=1
+    503, "too_many", "this peer has reached its connection limit; retry shortly or use another peer", retry_after_s=1
 )
 REQUEST_TIMEOUT: Final = ProblemError(
-    408, "request_timeout", "the request did not arrive completely in time; send it in one go"
+    408, "request_timeout", "timed out waiting for the complete request; send it without pauses"
 )

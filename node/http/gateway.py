@@ -209,7 +209,7 @@ class PeerGateway:
             timer.cancel()
 
 
-_TIMED_OUT: Final[tuple[Outcome, int]] = (Unknown("this peer did not get to it within the deadline"), 0)
+_TIMED_OUT: Final[tuple[Outcome, int]] = (Unknown("this peer did not process the request before the timeout"), 0)
 
 
 def _resolve(future: asyncio.Future[T], value: T) -> None:
@@ -255,7 +255,7 @@ class WaiterPool:
     def reserve(self, count: int) -> Iterator[None]:
         """Reserve capacity for `count` waiters, or raise `ProblemError` (429) if the limit would be exceeded."""
         if self.waiting + count > self._limit:
-            detail = f"{self.waiting:,} things of {self._limit:,} are awaited here already; ask another peer"
+            detail = f"too many waiters on this peer ({self.waiting:,} now, limit {self._limit:,}); use another peer"
             raise ProblemError(429, "too_many", detail, retry_after_s=1)
         self.waiting += count
         try:
@@ -326,7 +326,7 @@ class GroupWaiters:
         if record is None or record.phase in _WAKE_PHASES or wait_s <= 0:
             return
         if self._count >= MAX_GROUP_WAITERS:
-            detail = f"{self._count:,} requests await groups here already; ask another peer"
+            detail = f"this peer has reached its limit of {self._count:,} requests waiting for groups; use another peer"
             raise ProblemError(429, "too_many", detail, retry_after_s=1)
         if not self._subscribed:
             self._peer.subscribe(None, self._on_events)

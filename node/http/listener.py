@@ -54,7 +54,9 @@ class HttpListener:
                 self._sockets.append(listening)
                 self._loop.add_reader(listening, self._accept, listening)
         if not self._sockets:
-            raise OSError(errno.EADDRNOTAVAIL, f"cannot listen at {host}:{port}: this machine has no such address")
+            raise OSError(
+                errno.EADDRNOTAVAIL, f"cannot listen at {host}:{port}: the address does not belong to this host"
+            )
         return int(self._sockets[0].getsockname()[1])
 
     def close(self) -> None:
@@ -76,7 +78,7 @@ class HttpListener:
             except OSError as failure:
                 if failure.errno not in RESOURCE_ERRNOS:
                     raise
-                log.warning("http.no_room_for_connections", why=failure.strerror, pause_s=PAUSE_S)
+                log.warning("http.accept_paused", reason=failure.strerror, pause_s=PAUSE_S)
                 self._pause(listening)
                 return
             self._admit(connected, str(address[0]))

@@ -11,7 +11,7 @@ def parse_limit(text: str | None) -> int:
     if text is None:
         return DEFAULT_PAGE_SIZE
     if not (text.isascii() and text.isdigit() and len(text) <= 6 and 1 <= int(text) <= MAX_PAGE_SIZE):
-        raise invalid_field("limit", f"got {text[:20]!r}, expected a whole number from 1 to {MAX_PAGE_SIZE}")
+        raise invalid_field("limit", f"got {text[:20]!r}, expected an integer from 1 to {MAX_PAGE_SIZE}")
     return int(text)
 
 
@@ -28,6 +28,6 @@ def decode_name_cursor(cursor: str | None) -> str:
         name = ""
     if not 0 < len(name) <= MAX_NAME_LENGTH or encode_name_cursor(name) != cursor:
         raise invalid_field(
-            "cursor", "this is no cursor of such a list; send back what the last page gave, or leave it out"
+            "cursor", "invalid cursor; use the cursor from the previous page, or omit it for the first page"
         )
     return name

@@ -92,7 +92,10 @@ class HttpRequest:
             return
         if namespace is None:
             allowed = ", ".join(sorted(self.permissions.namespaces or ())) or "none"
-            detail = f"principal {self.principal!r} must name the namespace; it may {self.permission} in {allowed}"
+            detail = (
+                f"principal {self.principal!r} must specify a namespace; it has the {self.permission} "
+                f"permission in: {allowed}"
+            )
             raise ProblemError(403, "forbidden", detail, field=field)
         denial = self.permissions.denial_reason(self.principal, self.permission, namespace)
         if denial:
@@ -110,17 +113,17 @@ class HttpRequest:
             raise ProblemError(
                 400,
                 "bad_request",
-                f"the query string is not readable; expected at most {MAX_QUERY_FIELDS} pairs in UTF-8",
+                f"invalid query string; expected at most {MAX_QUERY_FIELDS} UTF-8 parameters",
             ) from None
         found: dict[str, str] = {}
         for name, value in pairs:
             if name not in allowed:
                 raise invalid_field(
                     name[:100],
-                    f"there is no query parameter {name[:100]!r} here; expected {', '.join(allowed) or 'none'}",
+                    (f"unknown query parameter {name[:100]!r}; supported parameters: {', '.join(allowed) or 'none'}"),
                 )
             if name in found:
-                raise invalid_field(name, "this query parameter stands twice; send it once")
+                raise invalid_field(name, "duplicate query parameter; send it only once")
             found[name] = value
         return found
 
@@ -179,7 +182,10 @@ class HttpRequest:
         encoding = headers.get("Content-Encoding", "identity")
         if encoding.lower() != "identity":
             raise ProblemError(
-                415, "content_type", f"got {encoding[:40]!r}; send the body as it is", field="Content-Encoding"
+                415,
+                "content_type",
+                f"unsupported content encoding {encoding[:40]!r}; send the body uncompressed",
+                field="Content-Encoding",
             )
         return kind.strip().lower()
 
@@ -265,7 +271,7 @@ class HttpRequest:
             raise _body_timeout(self._limits.body_stall_s) from None
         except web.RequestPayloadError:
             raise ProblemError(
-                400, "bad_request", "the framing of the body is broken (chunk or Content-Length)"
+                400, "bad_request", "the request body has invalid chunked encoding or a wrong Content-Length"
             ) from None
 
 
@@ -285,7 +291,9 @@ def _body_too_large(limit: int) -> ProblemError:
 
 
 def _body_timeout(limit_s: float) -> ProblemError:
-    return ProblemError(408, "request_timeout", f"the body did not come within {limit_s:g} s; send it in one go")
+    return ProblemError(
+        408, "request_timeout", f"timed out after {limit_s:g} s waiting for the request body; send it without pauses"
+    )
 
 
 def _percent_decode(raw_path_param: str) -> str:

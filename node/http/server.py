@@ -164,7 +164,7 @@ class HttpServer:
             raise ProblemError(
                 404,
                 "not_found",
-                f"there is nothing at {path[:200]!r}; see /openapi.json for what there is",
+                f"unknown path {path[:200]!r}; see /openapi.json for the available endpoints",
                 field="path",
             )
         return (*found, query)
@@ -174,7 +174,10 @@ class HttpServer:
         if route is None:
             allowed = ", ".join(sorted(routes))
             raise ProblemError(
-                405, "method_not_allowed", f"got {method[:20]}, expected {allowed}", headers={"Allow": allowed}
+                405,
+                "method_not_allowed",
+                f"method {method[:20]} is not allowed; use {allowed}",
+                headers={"Allow": allowed},
             )
         return route
 
@@ -189,7 +192,10 @@ class HttpServer:
         caller = self._authorize(route.endpoint, principal)
         if self._in_flight >= self._settings.limits.requests:
             raise ProblemError(
-                429, "too_many", "this peer works on as many requests as it may; ask again shortly", retry_after_s=1
+                429,
+                "too_many",
+                "this peer has reached its limit of concurrent requests; retry shortly",
+                retry_after_s=1,
             )
         if principal != ANONYMOUS or not raw.can_read_body:
             connection.mark_established()
@@ -215,7 +221,10 @@ class HttpServer:
         permissions = permissions_for(principals, principal)
         denial = permissions.denial_reason(principal, endpoint.permission)
         if not denial and permissions.is_namespace_scoped and not endpoint.namespaced:
-            denial = f"principal {principal!r} is bounded to namespaces, and this call reaches beyond them"
+            denial = (
+                f"permission denied: principal {principal!r} is restricted to specific namespaces, but this "
+                "operation is cluster-wide"
+            )
         if denial:
             audit.record(endpoint, principal, "", 403)
             raise ProblemError(403, "forbidden", denial, field="principal")
@@ -223,5 +232,5 @@ class HttpServer:
 
 
 INTERNAL_ERROR: Final = ProblemError(
-    500, "internal", "a fault of ours, and it is in the log of this peer; whether anything was done is unknown"
+    500, "internal", "internal error; the request may or may not have been applied; see this peer's log"
 )

@@ -22,13 +22,16 @@ BACKUP_TIMEOUT_S = 300.0
 @route(api.BACKUP)
 async def get_snapshot(service: HttpService, request: HttpRequest) -> web.StreamResponse:
     if not service.peer.status().history_complete:
-        detail = "this peer is still fetching history from another one; ask another, or later"
+        detail = "this peer is still backfilling its history; retry later or use another peer"
         raise ProblemError(503, "history_incomplete", detail, retry_after_s=5)
     await service.gateway.read_index(request.timeout_s())
     backup = await service.gateway.open_backup(BACKUP_TIMEOUT_S)
     if backup is None:
         raise ProblemError(
-            503, "overloaded", "too many copies are being read here, or none was ready", retry_after_s=10
+            503,
+            "overloaded",
+            "cannot create a backup: too many are in progress, or the snapshot timed out; retry later",
+            retry_after_s=10,
         )
     try:
         return await _send(service, request, backup)

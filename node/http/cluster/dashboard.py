@@ -45,7 +45,7 @@ async def get_ui(service: HttpService, _request: HttpRequest) -> web.StreamRespo
 
 def render_page(status: PeerStatus, machine: MachineView) -> str:
     running = machine.select_newest(TaskFilter(state=State.RUNNING), LAST_SEQ, MAX_LISTED_TASKS).tasks
-    title = escape(f"{status.cluster} as {status.peer} sees it")
+    title = escape(f"Cluster {status.cluster} (peer {status.peer})")
     return "\n".join(
         (
             f'<!doctype html><html lang="en"><meta charset="utf-8"><meta http-equiv="refresh" content="{REFRESH_S}">',
@@ -53,14 +53,14 @@ def render_page(status: PeerStatus, machine: MachineView) -> str:
             _render_summary(status, machine),
             "<h2>Peers</h2>",
             _render_table(
-                ("peer", "duty", "region", "role", "behind", "running", "version"),
+                ("peer", "state", "region", "role", "lag", "running", "version"),
                 [_peer_row(member, status) for member in status.members],
             ),
-            "<h2>Live tasks</h2>",
+            "<h2>Unfinished tasks</h2>",
             _render_table(("queue", *_LIVE_STATES), _queue_rows(machine)),
-            f"<h2>In flight, the newest {MAX_LISTED_TASKS}</h2>",
+            f"<h2>Running tasks (latest {MAX_LISTED_TASKS})</h2>",
             _render_table(
-                ("task", "handler", "namespace", "peer", "attempt", "for"),
+                ("task", "handler", "namespace", "peer", "attempt", "elapsed"),
                 [_task_row(task, machine) for task in running],
             ),
             "</html>\n",
@@ -73,8 +73,8 @@ _LIVE_STATES: Final = (State.READY, State.RUNNING, State.SCHEDULED, State.BLOCKE
 
 def _render_summary(status: PeerStatus, machine: MachineView) -> str:
     unreachable = [member.id for member in status.members if not member.connected]
-    leader = escape(status.leader) if status.leader else _highlight("nobody")
-    connectivity = _highlight(f"cannot reach {', '.join(unreachable)}") if unreachable else "reaches all peers"
+    leader = escape(status.leader) if status.leader else _highlight("none")
+    connectivity = _highlight(f"cannot reach {', '.join(unreachable)}") if unreachable else "all peers reachable"
     failed = [f"{name}: {check.detail}" for name, check in status.checks.items() if not check.ok]
     parts = [
         f"Leader: <b>{leader}</b>, term {status.term}",
@@ -86,10 +86,10 @@ def _render_summary(status: PeerStatus, machine: MachineView) -> str:
 
 
 def _peer_row(member: MemberStatus, status: PeerStatus) -> Sequence[str]:
-    state = "leads" if member.id == status.leader else member.state
+    state = "leader" if member.id == status.leader else member.state
     return (
         escape(member.id),
-        escape(state) if member.connected else _highlight("not reached"),
+        escape(state) if member.connected else _highlight("unreachable"),
         escape(member.region),
         escape(member.role),
         "" if member.replication_lag is None else str(member.replication_lag),
@@ -105,7 +105,7 @@ def _queue_rows(machine: MachineView) -> Iterable[Sequence[str]]:
 
 def _task_row(task: Task, machine: MachineView) -> Sequence[str]:
     ran_s = max(0, wall_ms_of(machine.stamp) - wall_ms_of(task.started_stamp)) / 1000
-    attempt = f"{task.attempt} (again)" if task.attempt > 1 else str(task.attempt)
+    attempt = f"{task.attempt} (retry)" if task.attempt > 1 else str(task.attempt)
     return task.id, escape(task.current_handler), escape(task.namespace), escape(task.peer), attempt, f"{ran_s:.1f} s"
 
 

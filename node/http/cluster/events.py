@@ -50,7 +50,7 @@ def _ndjson_frame(event_id: bytes, name: bytes, data: bytes) -> bytes:
     return b'{"id":"%b","event":"%b",%b\n' % (event_id, name, data[1:])
 
 
-SSE_FORMAT: Final = StreamFormat("text/event-stream", b"retry: %d\n\n" % RECONNECT_MS, b": still here\n\n", _sse_frame)
+SSE_FORMAT: Final = StreamFormat("text/event-stream", b"retry: %d\n\n" % RECONNECT_MS, b": keepalive\n\n", _sse_frame)
 NDJSON_FORMAT: Final = StreamFormat(NDJSON, b"", b"\n", _ndjson_frame)
 
 
@@ -83,13 +83,18 @@ async def get_events(service: HttpService, request: HttpRequest) -> web.StreamRe
     limit = service.settings.limits.event_streams
     if service.event_streams >= limit:
         raise ProblemError(
-            429, "too_many", f"{limit} event streams are open at this peer already; ask another", retry_after_s=5
+            429,
+            "too_many",
+            f"this peer has reached its limit of {limit} event streams; use another peer",
+            retry_after_s=5,
         )
     service.event_streams += 1
     try:
         stream = _EventStream(service, request, task_filter, target)
         if after is not None and await _is_beyond_log(service, request, after):
-            return await stream.run(None, stream.encode_gap(after, "the cluster was restored from before this event"))
+            return await stream.run(
+                None, stream.encode_gap(after, "the cluster was restored from a backup that predates this event")
+            )
         return await stream.run(after)
     finally:
         service.event_streams -= 1
@@ -112,10 +117,10 @@ def _parse_target(query: Mapping[str, str]) -> WatchTarget | None:
     if kind is None and name is None:
         return None
     if kind is None:
-        raise invalid_field("primitive", "the name of what? send `primitive` too, e.g. primitive=lock")
+        raise invalid_field("primitive", "`name` requires `primitive`, for example primitive=lock")
     others = sorted(query.keys() - {"primitive", "name", "namespace", "after"})
     if others:
-        raise invalid_field(others[0], "this is asked of tasks; leave it out, or `primitive`")
+        raise invalid_field(others[0], "task filters cannot be combined with `primitive`; remove one of them")
     return WatchTarget(kind, name)
 
 
@@ -124,7 +129,7 @@ def _parse_event_id(text: str | None, field: str) -> tuple[int, int] | None:
         return None
     found = _EVENT_ID.fullmatch(text)
     if found is None:
-        raise invalid_field(field, f"got {text[:40]!r}, expected the id of an event, e.g. 1042.3")
+        raise invalid_field(field, f"got {text[:40]!r}, expected an event ID such as 1042.3")
     return int(found[1]), int(found[2])
 
 
@@ -158,7 +163,9 @@ class _EventStream:
             await self._response.prepare(self._request.raw)
             preamble = self._format.preamble + first
             if subscription.gap and after is not None:
-                preamble += self.encode_gap(after, "events after this one are no longer kept here; some are missing")
+                preamble += self.encode_gap(
+                    after, "some events after this ID are missing because this peer no longer retains them"
+                )
             await self._response.write(preamble)
             with self._service.shutdown.subscribe(self._wakeup.set):
                 while not self._service.shutdown.is_set:
@@ -191,7 +198,11 @@ class _EventStream:
     def _on_events(self, events: Sequence[IndexedEvent]) -> None:
         """Buffer events without blocking the peer's step. They are encoded now because their records are mutable."""
         if not events:
-            self._add(self.encode_gap(self._last_id, "a snapshot stood for events after this one; some are missing"))
+            self._add(
+                self.encode_gap(
+                    self._last_id, "some events after this ID are missing because this peer caught up from a snapshot"
+                )
+            )
         for index, n, event in events:
             if self._unfiltered or self._matches(event):
                 self._add(self._format.frame(b"%d.%d" % (index, n), *encode_event(event)))

@@ -39,16 +39,16 @@ def check_regions(members: Iterable[MemberStatus]) -> ReadinessCheck:
     """Report the lag of each region. This check always passes, because remote lag does not make this peer unready."""
     summaries = [
         f"{region.region} {region.connected} of {region.peers} connected, "
-        + ("lag not known" if region.lag is None else f"{region.lag} entries behind")
+        + ("lag unknown" if region.lag is None else f"{region.lag} entries behind")
         for region in summarize_regions(members)
     ]
-    return ReadinessCheck(True, "; ".join(summaries) or "none named in the cluster file")
+    return ReadinessCheck(True, "; ".join(summaries) or "no regions configured")
 
 
 @route(api.LIVEZ)
 async def get_livez(service: HttpService, request: HttpRequest) -> web.StreamResponse:
     """Report liveness. Any response shows that the event loop is running."""
-    return _health_response(service, {"loop": ReadinessCheck(True, "turning")}, request.query)
+    return _health_response(service, {"loop": ReadinessCheck(True, "running")}, request.query)
 
 
 @route(api.READYZ)

@@ -40,7 +40,10 @@ TOKEN: Final = re.compile(r"quorate_join_([a-z0-9]{6,31})\.([A-Za-z0-9_-]{43})(?
 ID_ALPHABET: Final = "abcdefghjkmnpqrstuvwxyz23456789"
 """Omits characters that are easily confused."""
 INVALID_JOIN_TOKEN: Final = ProblemError(
-    403, "unknown_join_token", "no such invitation; ask for another: quorate members invite", field="token"
+    403,
+    "unknown_join_token",
+    "invalid join token; create a new one with `quorate member join-token create`",
+    field="token",
 )
 
 
@@ -86,7 +89,10 @@ async def revoke_join_token(service: HttpService, request: HttpRequest) -> web.S
         await service.gateway.read_index(request.timeout_s())
     if request.path_param not in service.peer.machine.join_tokens:
         raise ProblemError(
-            404, "unknown_join_token", f"no invitation {request.path_param[:40]!r}; look at the list", field="id"
+            404,
+            "unknown_join_token",
+            f"join token {request.path_param[:40]!r} not found; see `quorate member join-token list`",
+            field="id",
         )
     index = await service.gateway.propose(RevokeJoinToken(request.path_param), request.timeout_s())
     return service.responses.build(b"", "text/plain", status=204, index=index)
@@ -96,7 +102,9 @@ async def revoke_join_token(service: HttpService, request: HttpRequest) -> web.S
 async def get_authorities(service: HttpService, _request: HttpRequest) -> web.StreamResponse:
     found = _require_issuer(service).ca_certificates()
     if not found:
-        raise ProblemError(404, "not_found", "this cluster has no TLS, and so no certificate authority", field="path")
+        raise ProblemError(
+            404, "not_found", "this cluster does not use TLS, so it has no certificate authority", field="path"
+        )
     return service.responses.build(found, "application/x-pem-file")
 
 
@@ -113,7 +121,7 @@ async def join(service: HttpService, request: HttpRequest) -> web.StreamResponse
     joined = service.peer.machine.join_tokens[name].joined
     if requested_id in members and joined.get(requested_id) != peer_hash:
         raise ProblemError(
-            409, "peer_exists", f"another peer is called {requested_id!r}; choose another id", field="id"
+            409, "peer_exists", f"the peer ID {requested_id!r} is already in use; choose another ID", field="id"
         )
     try:  # Validate the request before changing anything.
         issuer.issue(requested_id, body.raft, body.http, body.csr, members.values())
@@ -136,7 +144,9 @@ def _require_issuer(service: HttpService) -> JoinBundleIssuer:
     issuer = service.settings.join_issuer
     if issuer is None:
         raise ProblemError(
-            409, "join_disabled", "this peer was started without a cluster file, and lets nobody in; ask another"
+            409,
+            "join_disabled",
+            ("this peer cannot admit new members because it was started without a cluster file; use another peer"),
         )
     return issuer
 

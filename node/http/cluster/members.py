@@ -38,7 +38,7 @@ async def add_member(service: HttpService, request: HttpRequest) -> web.StreamRe
 @route(api.REMOVE_MEMBER)
 async def remove_member(service: HttpService, request: HttpRequest) -> web.StreamResponse:
     if not re.match(PEER_ID_PATTERN, request.path_param):
-        raise ProblemError(404, "not_found", f"no peer is called {request.path_param[:40]!r}", field="id")
+        raise ProblemError(404, "not_found", f"peer {request.path_param[:40]!r} not found", field="id")
     await service.gateway.read_index(request.timeout_s())  # The peer may have just joined through another member.
     tokens = service.peer.machine.join_tokens.values()
     for name in [

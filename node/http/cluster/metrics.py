@@ -59,12 +59,14 @@ class PeerCollector(Collector):
         return []
 
     def _http(self) -> Iterator[Metric]:
-        requests = CounterMetricFamily("quorate_http_requests", "Answered requests", labels=["operation", "status"])
+        requests = CounterMetricFamily(
+            "quorate_http_requests", "Completed HTTP requests", labels=["operation", "status"]
+        )
         for (operation, status), count in self._requests.by_status.items():
             requests.add_metric([operation, str(status)], count)
         yield requests
         durations = HistogramMetricFamily(
-            "quorate_http_request_seconds", "Time from head to answer, waits included", labels=["operation"]
+            "quorate_http_request_seconds", "HTTP request duration, including long polls", labels=["operation"]
         )
         for operation, counts in self._requests.by_duration.items():
             buckets, total = [], 0
@@ -74,76 +76,84 @@ class PeerCollector(Collector):
             durations.add_metric([operation], buckets, self._requests.seconds[operation])
         yield durations
         limiter = self._limiter
-        yield GaugeMetricFamily("quorate_http_connections", "Open connections", value=len(limiter))
+        yield GaugeMetricFamily("quorate_http_connections", "Open HTTP connections", value=len(limiter))
         yield GaugeMetricFamily(
             "quorate_http_pending_connections", "Open connections without a complete request", value=limiter.pending
         )
         yield CounterMetricFamily(
-            "quorate_http_evicted_connections", "Connections that gave way to newer ones", value=limiter.evicted
+            "quorate_http_evicted_connections",
+            "Pending or idle connections closed to admit new ones",
+            value=limiter.evicted,
         )
         yield CounterMetricFamily(
-            "quorate_http_rejected_connections", "Connections for which there was no place", value=limiter.rejected
+            "quorate_http_rejected_connections", "Connections rejected at the connection limit", value=limiter.rejected
         )
         yield CounterMetricFamily(
-            "quorate_http_timed_out_connections", "Connections that missed their deadline", value=limiter.timed_out
+            "quorate_http_timed_out_connections",
+            "Connections closed because a request did not arrive in time",
+            value=limiter.timed_out,
         )
         yield GaugeMetricFamily(
-            "quorate_http_waiting", "Ends of tasks awaited by requests", value=self._service.waiters.waiting
+            "quorate_http_waiting",
+            "Tasks and acquisitions that HTTP requests are waiting for",
+            value=self._service.waiters.waiting,
         )
         yield GaugeMetricFamily("quorate_http_event_streams", "Open event streams", value=self._service.event_streams)
 
     def _cluster(self) -> Iterator[Metric]:
         status = self._peer.status()
         info = GaugeMetricFamily(
-            "quorate_peer_info", "1; labels say which peer this is", labels=["cluster", "peer", "role"]
+            "quorate_peer_info", "Identity of this peer in the labels; always 1", labels=["cluster", "peer", "role"]
         )
         info.add_metric([status.cluster, status.peer, status.role], 1)
         yield info
         yield GaugeMetricFamily(
-            "quorate_is_leader", "Whether this peer leads", value=float(status.leader == status.peer)
+            "quorate_is_leader", "Whether this peer is the leader", value=float(status.leader == status.peer)
         )
         yield GaugeMetricFamily(
             "quorate_has_leader", "Whether this peer knows a leader", value=float(status.leader is not None)
         )
-        yield GaugeMetricFamily("quorate_raft_term", "Current term", value=status.term)
+        yield GaugeMetricFamily("quorate_raft_term", "Current Raft term", value=status.term)
         yield GaugeMetricFamily(
             "quorate_raft_commit_index", "Log index known to be committed", value=status.commit_index
         )
-        yield GaugeMetricFamily("quorate_raft_applied_index", "Log index applied here", value=status.applied_index)
         yield GaugeMetricFamily(
-            "quorate_stale_seconds", "Age of what this peer knows for current", value=status.stale_s
+            "quorate_raft_applied_index", "Last log index applied by this peer", value=status.applied_index
+        )
+        yield GaugeMetricFamily(
+            "quorate_stale_seconds", "Time since this peer last knew that its state was current", value=status.stale_s
         )
         island = self._peer.islands.island
         yield GaugeMetricFamily(
-            "quorate_island_peers", "Peers cut off together, this one included; 0 with a majority", len(island.members)
+            "quorate_island_peers",
+            "Peers in this peer's minority partition, including itself; 0 with quorum",
+            len(island.members),
         )
         yield GaugeMetricFamily(
             "quorate_island_pending_uploads",
-            "What islands did and the cluster has not heard",
+            "Results produced without quorum that are not uploaded yet",
             value=island.offline_log.pending_upload,
         )
         yield GaugeMetricFamily(
             "quorate_conflicts_open",
-            "Tasks with which an island and the cluster both dealt, and which are not settled",
+            "Unresolved conflicts between a minority partition and the cluster",
             value=self._peer.machine.reconciliation.open_count,
         )
         yield GaugeMetricFamily(
             "quorate_outbox_waiting",
-            "Requests kept here until a majority has them",
+            "Submissions in this peer's outbox that await delivery",
             value=self._peer.islands.outbox.waiting,
         )
         yield GaugeMetricFamily(
             "quorate_clock_skew_seconds", "Wall clock minus the voters' median", value=status.skew_ms / 1000
         )
-        yield GaugeMetricFamily(
-            "quorate_feature_level", "What the log may say: the feature level of the cluster", value=status.level
-        )
+        yield GaugeMetricFamily("quorate_feature_level", "Feature level of the cluster", value=status.level)
         yield GaugeMetricFamily(
             "quorate_feature_level_next",
-            "The highest that all voters know; 0 while one is away",
+            "Highest feature level that all voters support; 0 while a voter is disconnected",
             value=status.next_level,
         )
-        yield GaugeMetricFamily("quorate_tasks_live", "Tasks that have not ended", value=status.live_tasks)
+        yield GaugeMetricFamily("quorate_tasks_live", "Unfinished tasks", value=status.live_tasks)
         yield GaugeMetricFamily(
             "quorate_quarantined",
             "Whether this peer's state differs from the majority's",
@@ -155,15 +165,15 @@ class PeerCollector(Collector):
         yield checks
         yield self._breakers()
         yield from self._coordination()
-        running = GaugeMetricFamily("quorate_attempts_running", "Attempts held by each live peer", labels=["peer"])
-        slots = GaugeMetricFamily("quorate_attempt_slots", "Attempts each live peer may hold", labels=["peer"])
+        running = GaugeMetricFamily("quorate_attempts_running", "Running attempts on each live peer", labels=["peer"])
+        slots = GaugeMetricFamily("quorate_attempt_slots", "Worker slots of each live peer", labels=["peer"])
         for peer, session in self._peer.machine.sessions.items():
             running.add_metric([peer], session.running)
             slots.add_metric([peer], session.slots)
         yield running
         yield slots
         yield from self._placement()
-        tasks = GaugeMetricFamily("quorate_tasks", "Live tasks by queue and state", labels=["queue", "state"])
+        tasks = GaugeMetricFamily("quorate_tasks", "Unfinished tasks by queue and state", labels=["queue", "state"])
         for queue, states in self._peer.machine.counts().items():
             for state, count in states.items():
                 tasks.add_metric([queue, state], count)
@@ -172,8 +182,12 @@ class PeerCollector(Collector):
     def _coordination(self) -> Iterator[Metric]:
         coordination = self._peer.machine.coordination
         sessions = len(coordination.sessions)
-        yield GaugeMetricFamily("quorate_client_sessions", "Life signs of outside clients", value=sessions)
-        tickets = GaugeMetricFamily("quorate_lock_tickets", "At locks, semaphores, elections", labels=["kind", "state"])
+        yield GaugeMetricFamily("quorate_client_sessions", "Open client sessions", value=sessions)
+        tickets = GaugeMetricFamily(
+            "quorate_lock_tickets",
+            "Holders and waiters of locks, semaphores, elections, memberships and rings",
+            labels=["kind", "state"],
+        )
         for (kind, is_held), count in sorted(coordination.ticket_counts.items()):
             tickets.add_metric([kind, "held" if is_held else "waiting"], count)
         yield tickets
@@ -191,20 +205,28 @@ class PeerCollector(Collector):
     def _placement(self) -> Iterator[Metric]:
         machine = self._peer.machine
         waiting = GaugeMetricFamily(
-            "quorate_waiting_tasks", "Ready tasks by what keeps them from every peer", labels=["reason"]
+            "quorate_waiting_tasks", "Ready tasks that no peer can run, by reason", labels=["reason"]
         )
         counts = {"no_suitable_peer": 0, "no_free_peer": 0} | dict(machine.count_by_blocking_reason())
         for reason in sorted(counts.keys() - {""}):
             waiting.add_metric([reason], counts[reason])
         yield waiting
-        capacity = GaugeMetricFamily("quorate_resource", "What each live peer has", labels=["peer", "resource"])
-        held = GaugeMetricFamily(
-            "quorate_resource_held", "Of it, what running attempts hold", labels=["peer", "resource"]
+        capacity = GaugeMetricFamily(
+            "quorate_resource", "Resource capacity of each live peer", labels=["peer", "resource"]
         )
-        busy = GaugeMetricFamily("quorate_peer_cpu", "Share of its processors in use", labels=["peer"])
-        rate = GaugeMetricFamily("quorate_peer_attempts_per_minute", "Attempts ended there", labels=["peer"])
-        failed = GaugeMetricFamily("quorate_peer_failed_ratio", "Of these, with a handler's error", labels=["peer"])
-        mean = GaugeMetricFamily("quorate_peer_mean_run_seconds", "How long they ran", labels=["peer"])
+        held = GaugeMetricFamily(
+            "quorate_resource_held", "Resources reserved by running attempts on each peer", labels=["peer", "resource"]
+        )
+        busy = GaugeMetricFamily("quorate_peer_cpu", "CPU utilization of each peer, from 0 to 1", labels=["peer"])
+        rate = GaugeMetricFamily(
+            "quorate_peer_attempts_per_minute", "Attempts finished per minute on each peer", labels=["peer"]
+        )
+        failed = GaugeMetricFamily(
+            "quorate_peer_failed_ratio", "Fraction of recent attempts that failed with a handler error", labels=["peer"]
+        )
+        mean = GaugeMetricFamily(
+            "quorate_peer_mean_run_seconds", "Mean run time of recent attempts on each peer", labels=["peer"]
+        )
         for peer, session in machine.sessions.items():
             load, holds = session.load, machine.held_by(peer)
             for name, amount in session.info.resources.items():

@@ -53,5 +53,7 @@ async def drain_peer(service: HttpService, request: HttpRequest) -> web.StreamRe
 def _require_member(service: HttpService, name: str, field: str) -> str:
     members = sorted(member.id for member in service.peer.status().members)
     if name not in members:
-        raise ProblemError(404, "not_found", f"no peer {name[:64]!r}; there are {', '.join(members)}", field=field)
+        raise ProblemError(
+            404, "not_found", f"peer {name[:64]!r} not found; the members are {', '.join(members)}", field=field
+        )
     return name

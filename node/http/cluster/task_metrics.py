@@ -36,7 +36,9 @@ class OccurrenceMetrics(Collector):
 
     def collect(self) -> Iterator[Metric]:
         family = CounterMetricFamily(
-            "quorate_schedule_occurrences", "Occasions of recurring tasks, the same on every peer", labels=["outcome"]
+            "quorate_schedule_occurrences",
+            "Schedule occurrences by outcome; every peer counts all of them",
+            labels=["outcome"],
         )
         for outcome, count in self._counts.items():
             family.add_metric([outcome], count)
@@ -136,19 +138,21 @@ class TaskMetrics(Collector):
 
     def collect(self) -> Iterator[Metric]:
         for name, description, histograms in (
-            ("quorate_task_wait_seconds", "From ready to running, of attempts of this peer", self._wait_times),
-            ("quorate_task_run_seconds", "From running to their end, of attempts of this peer", self._run_times),
+            ("quorate_task_wait_seconds", "Time from ready to running for attempts on this peer", self._wait_times),
+            ("quorate_task_run_seconds", "Run time of attempts on this peer", self._run_times),
         ):
             family = HistogramMetricFamily(name, description, labels=_LABELS)
             for series, histogram in histograms.items():
                 family.add_metric(series, histogram.buckets(), histogram.seconds)
             yield family
-        failures = CounterMetricFamily("quorate_task_failures", "Failed attempts of this peer", labels=["type"])
+        failures = CounterMetricFamily(
+            "quorate_task_failures", "Failed attempts on this peer, by error type", labels=["type"]
+        )
         for kind, count in self._failures.items():
             failures.add_metric([kind], count)
         yield failures
         retries = CounterMetricFamily(
-            "quorate_task_retries", "Failed attempts of this peer that another one follows", labels=_LABELS
+            "quorate_task_retries", "Failed attempts on this peer that will be retried", labels=_LABELS
         )
         for series, count in self._retries.items():
             retries.add_metric(series, count)

@@ -58,7 +58,9 @@ async def _propose_acquire(
     timeout_s = request.timeout_s()
     if not owner.has_implicit_session:
         if body.ttl is not None:
-            raise invalid_field("ttl", "the session has one already; send `session`, or `owner` and `ttl`")
+            raise invalid_field(
+                "ttl", "`ttl` cannot be combined with `session`; send either `session`, or `owner` and `ttl`"
+            )
         if service.peer.machine.coordination.waiting_request(command):
             # A repeated request needs no log entry. The read confirms that this peer still has quorum.
             await service.gateway.read_index(timeout_s)
@@ -66,7 +68,7 @@ async def _propose_acquire(
                 return Done([str(request_id)])
         return await service.gateway.try_propose(command, timeout_s)
     if body.ttl is None:
-        raise invalid_field("ttl", "for how many seconds does an owner without a session live, if he does not renew?")
+        raise invalid_field("ttl", "`ttl` (in seconds) is required when no `session` is given")
     begin = OpenClientSession(owner.session, round(body.ttl * 1000), owner.name, request.principal)
     opened, outcome = await asyncio.gather(
         service.gateway.try_propose(begin, timeout_s), service.gateway.try_propose(command, timeout_s)
@@ -173,11 +175,11 @@ class _PendingAcquisition:
 
 
 _FAILURES: Final = {
-    "abandoned": ("held", "it was not free before the wait was over"),
-    "overdue": ("overdue", "it was held for as long as it may be"),
-    "deadlock": ("deadlock", "waiting would never end"),
-    "broken": ("broken", "somebody took it away"),
-    "released": ("withdrawn", "the request was taken back"),
+    "abandoned": ("held", "still held by another owner when the wait timed out"),
+    "overdue": ("overdue", "the maximum hold time has expired"),
+    "deadlock": ("deadlock", "waiting would cause a deadlock"),
+    "broken": ("broken", "force-released by an operator"),
+    "released": ("withdrawn", "the request was withdrawn"),
 }
 """Problem type and message for each way in which an acquisition can fail."""
 _FAILURES_WITH_DETAIL: Final = frozenset({"deadlock", "broken"})

@@ -208,7 +208,7 @@ def _respond(
 ) -> web.Response:
     """Respond with the generation's status. Raise `ProblemError` (409) if it broke or timed out."""
     if generation.state not in ("passed", "open"):
-        raise ProblemError(409, generation.state, f"none passed {name!r}: {generation.detail}")
+        raise ProblemError(409, generation.state, f"barrier or latch {name!r} failed: {generation.detail}")
     record = service.peer.machine.coordination.generation(generation.number)
     present, parties = (parties, parties) if record is None else (record.present, record.parties)
     info = GenerationInfo(name, generation.number, generation.state, present, parties, generation.detail)

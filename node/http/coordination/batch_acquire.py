@@ -48,7 +48,7 @@ class _BatchItem(NamedTuple):
 async def acquire_many(service: HttpService, request: HttpRequest) -> web.StreamResponse:
     body = decode(await request.json_body(), BatchAcquireRequest)
     if len({item.key for item in body.requests}) < len(body.requests):
-        raise invalid_field("requests", "a key stands here twice; give every request one of its own")
+        raise invalid_field("requests", "the batch contains a duplicate key; give each request a unique key")
     session = await resolve_session(service, request, request.path_param)
     batch = _BatchAcquisition(service, request, session)
     with service.waiters.reserve(len(body.requests)):
@@ -96,7 +96,9 @@ class _BatchAcquisition:
             self._request.authorize(entry.namespace)
             body, options = parse_acquire(entry.kind, bytes(entry.body))
             if body.session is not None or body.ttl is not None:
-                raise invalid_field("session", "it stands in the path, and has its ttl; leave both out")
+                raise invalid_field(
+                    "session", "a batch uses the session in its path; remove `session` and `ttl` from the request"
+                )
         except ProblemError as problem:
             self._reject(entry.key, problem)
             return None

@@ -48,7 +48,7 @@ async def renew(kind: PrimitiveKind, service: HttpService, request: HttpRequest)
     if not held:
         fence_text = "" if body.fence is None else f" with fence {body.fence}"
         raise ProblemError(
-            409, "not_held", f"{kind} {address[2]!r} is not held by you{fence_text} (any more)", field="fence"
+            409, "not_held", f"{kind} {address[2]!r} is not held by this owner{fence_text}", field="fence"
         )
     ticket = held[0]
     expires_in_s = expires_in(service, session, held)
@@ -67,7 +67,9 @@ async def release(kind: PrimitiveKind, service: HttpService, request: HttpReques
         names = (name, *body.also)
         command = Withdraw(kind, namespace, names, owner.session, owner.name, body.key or "")
     elif body.also:
-        raise invalid_field("also", "locks taken together are released one by one, each under its fence")
+        raise invalid_field(
+            "also", "`also` cannot be combined with `fence`; release each lock separately with its own fencing token"
+        )
     else:
         command = Release(kind, namespace, name, owner.session, owner.name, body.fence, body.key or "")
     return await _propose_release(service, request, owner, command)
@@ -80,7 +82,7 @@ async def _propose_release(
     if not isinstance(outcome, Done):
         raise problem_from_outcome(outcome)
     if isinstance(command, Withdraw) and not command.key and not outcome.value:
-        detail = f"{command.kind} {command.names[0]!r} is neither held nor waited for by you"
+        detail = f"this owner neither holds nor waits for {command.kind} {command.names[0]!r}"
         raise ProblemError(409, "not_held", detail, field="owner")
     index = service.peer.machine.index
     if owner.has_implicit_session and not service.peer.machine.coordination.ticket_count_of(owner.session):

@@ -29,7 +29,10 @@ async def acquire_permits(service: HttpService, request: HttpRequest) -> web.Str
     command = ReservePermits(namespace, name, body.count, body.rate, round(body.per * 1_000), burst, wait_ms)
     outcome = await service.gateway.try_propose(make_idempotent(request, command), request.timeout_s())
     if isinstance(outcome, Refused) and outcome.reason == "rate_limited":
-        detail = f"{name!r} would let it through in {int(outcome.arguments['wait_ms']) / 1_000:g} s; wait for it, or come back then"
+        detail = (
+            f"rate limiter {name!r} has no permits available for {int(outcome.arguments['wait_ms']) / 1000:g} "
+            "s; increase `wait` or retry later"
+        )
         raise ProblemError(409, "rate_limited", detail, field="wait")
     if not isinstance(outcome, Done):
         raise problem_from_outcome(outcome)

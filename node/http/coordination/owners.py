@@ -40,7 +40,7 @@ def parse_namespace(request: HttpRequest) -> str:
     try:
         msgspec.convert(namespace, Identifier)
     except msgspec.ValidationError:
-        raise invalid_field("namespace", f"got {namespace[:100]!r}, which cannot be the name of a namespace") from None
+        raise invalid_field("namespace", f"{namespace[:100]!r} is not a valid namespace name") from None
     request.authorize(namespace)
     return namespace
 
@@ -54,7 +54,7 @@ def parse_name(request: HttpRequest) -> str:
             "name", f"got {request.raw_path_param[:100]!r}, expected a name in UTF-8, percent-encoded"
         ) from None
     except msgspec.ValidationError:
-        detail = "expected 1 to 256 characters of any alphabet, no control characters"
+        detail = "expected 1 to 256 characters, no control characters"
         raise invalid_field("name", f"got {request.raw_path_param[:100]!r}, {detail}") from None
 
 
@@ -63,7 +63,7 @@ async def resolve_owner(service: HttpService, request: HttpRequest, body: OwnerR
         await authorize_session(service, request, body.session)
         return ResolvedOwner(body.session, body.owner or "", False)
     if body.owner is None:
-        raise invalid_field("owner", "who asks? send `session`, or `owner` with a name of your own")
+        raise invalid_field("owner", "the request has no owner; set `session` or `owner`")
     return ResolvedOwner(implicit_session_id(request.principal, body.owner), body.owner, True)
 
 
@@ -72,7 +72,7 @@ async def resolve_session(service: HttpService, request: HttpRequest, text: str)
     try:
         session = msgspec.convert(text, SessionId)
     except msgspec.ValidationError:
-        detail = f"got {text[:100]!r}, expected the id that POST /v1/sessions answered with"
+        detail = f"got {text[:100]!r}, expected a session ID returned by POST /v1/sessions"
         raise invalid_field("session", detail) from None
     await authorize_session(service, request, session)
     return session
@@ -85,7 +85,7 @@ async def authorize_session(service: HttpService, request: HttpRequest, session:
         await service.gateway.read_index(request.timeout_s())
     record = sessions.get(session)
     if record is not None and record.principal != request.principal:
-        detail = f"principal {request.principal!r} did not open this session; use one of your own"
+        detail = f"permission denied: principal {request.principal!r} did not open this session"
         raise ProblemError(403, "forbidden", detail, field="session")
 
 

@@ -108,5 +108,5 @@ def expires_in(service: HttpService, session: ClientSession, held: Sequence[Lock
 
 
 def no_session(session: str) -> ProblemError:
-    detail = f"there is no session {session} (any more): whatever it held is free"
+    detail = f"session {session} does not exist or has ended; anything that it held has been released"
     return ProblemError(404, "no_session", detail, field="session")

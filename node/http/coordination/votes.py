@@ -35,7 +35,7 @@ async def propose(service: HttpService, request: HttpRequest) -> web.StreamRespo
         raise invalid_field("veto", f"{unknown_voters[0]!r} is not among the voters")
     total = sum(body.voters.values()) if body.rule == "weighted" else len(body.voters)
     if (body.quorum or 0) > total:
-        raise invalid_field("quorum", f"got {body.quorum}, but all voters together have {total}")
+        raise invalid_field("quorum", f"the quorum {body.quorum} exceeds the total of all voters, which is {total}")
     voters = tuple([Voter(voter, weight, voter in body.veto) for voter, weight in sorted(body.voters.items())])
     value, timeout_ms, retention_ms = encode_value(body.value), round(body.timeout * 1000), round(body.retention * 1000)
     command = OpenVote(
@@ -102,7 +102,9 @@ async def list_votes(service: HttpService, request: HttpRequest) -> web.StreamRe
 
 def _render_vote(service: HttpService, vote: VoteRecord | None) -> VoteInfo:
     if vote is None:
-        raise ProblemError(404, "not_found", "there is no such vote (any more)", field="name")
+        raise ProblemError(
+            404, "not_found", "vote not found; the name is wrong or its retention has ended", field="name"
+        )
     return VoteInfo(
         vote.namespace,
         vote.name,

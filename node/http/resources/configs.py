@@ -97,7 +97,7 @@ def _respond(service: HttpService, record: TaskConfigRecord, index: int, headers
 def _find(service: HttpService, request: HttpRequest) -> TaskConfigRecord:
     found = service.peer.machine.configs.get(request.path_param)
     if found is None:
-        raise ProblemError(404, "not_found", f"there is no configuration {request.path_param!r}", field="name")
+        raise ProblemError(404, "not_found", f"task config {request.path_param!r} not found", field="name")
     return found
 
 
@@ -105,9 +105,7 @@ def _check_name(request: HttpRequest) -> None:
     try:
         msgspec.convert(request.path_param, Identifier)
     except msgspec.ValidationError:
-        raise invalid_field(
-            "name", f"got {request.path_param[:100]!r}, which cannot be the name of a configuration"
-        ) from None
+        raise invalid_field("name", f"{request.path_param[:100]!r} is not a valid task config name") from None
 
 
 def build_config(body: ConfigRequest) -> TaskConfig:

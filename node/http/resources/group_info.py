@@ -159,7 +159,7 @@ def render_mermaid(graph: GraphInfo) -> str:
         before = node_ids.get(edge.before)
         if before is None:
             continue  # The dependency is outside the group.
-        arrow = "-->" if edge.kind == "after" else "-. undone by .->"
+        arrow = "-->" if edge.kind == "after" else "-. compensated by .->"
         lines.append(f"    {before} {arrow} {node_ids[edge.after]}")
     if graph.omitted:
         lines.append(f'    more["{graph.omitted} more"]')

@@ -49,7 +49,8 @@ async def post_group(service: HttpService, request: HttpRequest) -> web.StreamRe
     body = decode(await request.json_body(), GroupRequest)
     if header_key and body.key and body.key != header_key:
         raise invalid_field(
-            "key", f"got {body.key!r} here and {header_key!r} in the header Idempotency-Key; send one of them"
+            "key",
+            (f"the key {body.key!r} differs from the Idempotency-Key header {header_key!r}; send only one of them"),
         )
     request.authorize(body.namespace)
     key = groups.build_key(body, header_key or body.key or "")
@@ -84,13 +85,16 @@ async def add_tasks(service: HttpService, request: HttpRequest) -> web.StreamRes
     body = decode(await request.json_body(), AddTasksRequest)
     for n, task in enumerate(body.tasks):
         if task.key is not None:
-            raise invalid_field(f"tasks[{n}].key", "tasks of a group have no keys; send the header Idempotency-Key")
+            raise invalid_field(
+                f"tasks[{n}].key", "a group member cannot have its own key; use the Idempotency-Key header"
+            )
     index = await service.gateway.read_index(timeout_s)
     group = _find(service, request)
     for n, task in enumerate(body.tasks):
         if task.throttle is not None and group.max_parallel:
             raise invalid_field(
-                f"tasks[{n}].throttle", "the group has `max_parallel`, which limits its members; leave it out"
+                f"tasks[{n}].throttle",
+                "`throttle` cannot be combined with the group's `max_parallel`; remove one of them",
             )
     record = find_active_config(group.config, service.peer.machine.configs)
     config = None if record is None else record.name
@@ -272,7 +276,7 @@ def _check_id(request: HttpRequest) -> None:
 
 
 def _no_such_group(group: str) -> ProblemError:
-    detail = f"no group {group[:64]!r}: it never existed, or ended so long ago that it is forgotten; look at the id"
+    detail = f"group {group[:64]!r} not found; the ID is wrong or the group has been purged"
     return ProblemError(404, "not_found", detail, field="id")
 
 
@@ -280,7 +284,7 @@ def _check_namespace(namespace: str) -> None:
     try:
         msgspec.convert(namespace, Identifier)
     except msgspec.ValidationError:
-        raise invalid_field("namespace", f"got {namespace[:100]!r}, which cannot be the name of a namespace") from None
+        raise invalid_field("namespace", f"{namespace[:100]!r} is not a valid namespace name") from None
 
 
 def _parse_cursor(text: str | None, default: int) -> int:
@@ -288,6 +292,6 @@ def _parse_cursor(text: str | None, default: int) -> int:
         return default
     if not (text.isascii() and text.isdigit() and len(text) <= 15):
         raise invalid_field(
-            "cursor", "this is no cursor of this list; send back what the last page gave, or leave it out"
+            "cursor", "invalid cursor; use the cursor from the previous page, or omit it for the first page"
         )
     return int(text)

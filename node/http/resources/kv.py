@@ -50,7 +50,7 @@ async def get_value(service: HttpService, request: HttpRequest) -> web.StreamRes
     index, headers = await prepare_read(service, request, query.get("consistency"))
     found = service.peer.machine.kv.value(namespace, key)
     if found is None:
-        raise ProblemError(404, "not_found", f"nothing is kept under {key!r} in namespace {namespace!r}", field="key")
+        raise ProblemError(404, "not_found", f"key {key!r} not found in namespace {namespace!r}", field="key")
     headers["ETag"] = f'"{found.version}"'
     info = _render_entry(found)
     if with_previous:
@@ -67,7 +67,7 @@ async def list_values(service: HttpService, request: HttpRequest) -> web.StreamR
     query = request.query
     namespace, prefix = _parse_namespace(request), query.get("prefix", "")
     if not _PREFIX.fullmatch(prefix):
-        raise invalid_field("prefix", f"got {prefix[:100]!r}, with which no key can begin; a key is {KEY_DESCRIPTION}")
+        raise invalid_field("prefix", f"invalid prefix {prefix[:100]!r}; a key consists of {KEY_DESCRIPTION}")
     limit, after = parse_limit(query.get("limit")), _decode_cursor(query.get("cursor"))
     index, headers = await prepare_read(service, request, query.get("consistency"))
     found = service.peer.machine.kv.values(namespace, prefix, after, limit + 1)
@@ -124,7 +124,7 @@ async def _propose_change(
 
 def _parse_integer(text: str, field: str, maximum: int) -> int:
     if not (text.isascii() and text.isdigit() and len(text) <= len(str(maximum)) and int(text) <= maximum):
-        raise invalid_field(field, f"got {text[:20]!r}, expected a whole number from 0 to {maximum}")
+        raise invalid_field(field, f"got {text[:20]!r}, expected an integer from 0 to {maximum}")
     return int(text)
 
 
@@ -133,7 +133,7 @@ def _parse_namespace(request: HttpRequest) -> str:
     try:
         msgspec.convert(namespace, Identifier)
     except msgspec.ValidationError:
-        raise invalid_field("namespace", f"got {namespace[:100]!r}, which cannot be the name of a namespace") from None
+        raise invalid_field("namespace", f"{namespace[:100]!r} is not a valid namespace name") from None
     request.authorize(namespace)
     return namespace
 
@@ -150,13 +150,13 @@ def expected_version(request: HttpRequest) -> int | None:
     match, none_match = headers.get("If-Match"), headers.get("If-None-Match")
     if none_match is not None:
         if none_match.strip() != "*" or match is not None:
-            raise invalid_field("If-None-Match", "expected `*` (only if it is not there), and no If-Match beside it")
+            raise invalid_field("If-None-Match", "If-None-Match supports only `*` and cannot be combined with If-Match")
         return 0
     if match is None:
         return None
     tag = _ETAG.fullmatch(match.strip())
     if tag is None:
-        raise invalid_field("If-Match", f'got {match[:40]!r}, expected one version as its entity tag, e.g. "7"')
+        raise invalid_field("If-Match", f'got {match[:40]!r}, expected a single version as an ETag, such as "7"')
     return int(tag[1])
 
 
@@ -168,7 +168,9 @@ def _normalize_value(body: bytes, limit: int) -> bytes:
     check_depth(value, MAX_DEPTH, "value")
     encoded = encode(value)
     if len(encoded) > limit:
-        detail = f"got {len(encoded):,} bytes, expected at most {limit:,}; keep a reference to where the data is"
+        detail = (
+            f"got {len(encoded):,} bytes, expected at most {limit:,}; store the data elsewhere and pass a reference"
+        )
         raise too_large("value", detail)
     return encoded
 
@@ -210,6 +212,6 @@ def _decode_cursor(cursor: str | None) -> str:
         key = ""
     if not KEY_PATTERN.fullmatch(key) or _encode_cursor(key) != cursor:
         raise invalid_field(
-            "cursor", "this is no cursor of a list of values; send back what the last page gave, or leave it out"
+            "cursor", "invalid cursor; use the cursor from the previous page, or omit it for the first page"
         )
     return key

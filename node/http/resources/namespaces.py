@@ -51,7 +51,7 @@ async def put_namespace(service: HttpService, request: HttpRequest) -> web.Strea
     name = _parse_name(request)
     body = decode(await request.json_body(), NamespaceRequest)
     if body.burst is not None and body.rate is None:
-        raise invalid_field("burst", f"got {body.burst} without `rate`; expected both, or neither")
+        raise invalid_field("burst", f"got burst {body.burst} without a rate; set `rate` or remove `burst`")
     retry = build_retry(body.retry)
     command = SetNamespace(
         name,
@@ -79,9 +79,7 @@ def _parse_name(request: HttpRequest) -> str:
     try:
         name: str = msgspec.convert(request.path_param, Identifier)
     except msgspec.ValidationError:
-        raise invalid_field(
-            "name", f"got {request.path_param[:100]!r}, which cannot be the name of a namespace"
-        ) from None
+        raise invalid_field("name", f"{request.path_param[:100]!r} is not a valid namespace name") from None
     request.authorize(name, "name")
     return name
 

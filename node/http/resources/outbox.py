@@ -32,9 +32,7 @@ def accepts_locally(query: dict[str, str]) -> bool:
     """Return whether the request has `accept=local`."""
     mode = query.get(ACCEPT)
     if mode not in (None, "local", "cluster"):
-        raise invalid_field(
-            ACCEPT, f"got {mode[:40]!r}, expected `cluster` (a majority has it) or `local` (this peer has it)"
-        )
+        raise invalid_field(ACCEPT, f"got {mode[:40]!r}, expected `cluster` or `local`")
     return mode == "local"
 
 
@@ -75,19 +73,30 @@ async def delete_entry(service: HttpService, request: HttpRequest) -> web.Stream
     if number not in service.peer.islands.outbox.entries:
         raise _no_such_entry(service, request)
     if not service.peer.islands.outbox.delete(number):
-        raise ProblemError(409, "conflict", "it is on its way to the cluster, or run on an island", field="number")
+        raise ProblemError(
+            409,
+            "conflict",
+            (
+                "cannot delete the outbox entry: it is being delivered, or its tasks have started in a minority "
+                "partition"
+            ),
+            field="number",
+        )
     service.gateway.wake()
     return service.responses.json(b"", status=204)
 
 
 def _parse_number(text: str, field: str) -> int:
     if not (text.isascii() and text.isdigit() and len(text) <= 12):
-        raise invalid_field(field, f"got {text[:40]!r}, expected the number of a letter, as it came with 202")
+        raise invalid_field(field, f"got {text[:40]!r}, expected an outbox entry number")
     return int(text)
 
 
 def _no_such_entry(service: HttpService, request: HttpRequest) -> ProblemError:
-    detail = f"the outbox of peer {service.peer.id!r} holds no {request.path_param[:40]!r}; each peer has its own"
+    detail = (
+        f"the outbox of peer {service.peer.id!r} has no entry {request.path_param[:40]!r}; query the peer "
+        "that accepted the submission"
+    )
     return ProblemError(404, "not_found", detail, field="number")
 
 

@@ -94,14 +94,16 @@ def _validate_target(
     """Validate the target of a pause, check the caller's access, and return the target's name."""
     if kind == "cluster":
         if name:
-            raise invalid_field(field, f"got {name[:100]!r}; a pause of the cluster has no name")
+            raise invalid_field(field, f"got {name[:100]!r}, but pausing the cluster takes no name")
         request.authorize(None)
         return ""
     if kind == "peer":
         request.authorize(None)
         members = sorted(member.id for member in service.peer.status().members)
         if name not in members:
-            raise ProblemError(404, "not_found", f"no peer {name[:64]!r}; there are {', '.join(members)}", field=field)
+            raise ProblemError(
+                404, "not_found", f"peer {name[:64]!r} not found; the members are {', '.join(members)}", field=field
+            )
         return name
     namespace, slash, queue = name.partition("/") if kind == "queue" else (name, "", "")
     if kind == "queue" and not slash:
@@ -110,6 +112,6 @@ def _validate_target(
         try:
             msgspec.convert(part, _NAME_TYPES[kind])
         except msgspec.ValidationError:
-            raise invalid_field(field, f"got {name[:100]!r}, which cannot be the name of a {kind}") from None
+            raise invalid_field(field, f"{name[:100]!r} is not a valid {kind} name") from None
     request.authorize(None if kind == "handler" else namespace, field)
     return name

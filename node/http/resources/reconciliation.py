@@ -241,7 +241,7 @@ def _parse_cursor(text: str | None) -> int | None:
 
 def _parse_integer(field: str, text: str) -> int:
     if not (text.isascii() and text.isdigit() and len(text) <= 15):
-        raise invalid_field(field, f"got {text[:40]!r}, expected a number as a list told it")
+        raise invalid_field(field, f"got {text[:40]!r}, expected a non-negative integer")
     return int(text)
 
 
@@ -251,5 +251,8 @@ def _number_from_path(request: HttpRequest) -> int:
 
 def _not_found(resource: str, number: int) -> ProblemError:
     return ProblemError(
-        404, "not_found", f"there is no {resource} {number}, or it was settled long ago", field="number"
+        404,
+        "not_found",
+        f"{resource} {number} not found; the ID is wrong or the record has been purged",
+        field="number",
     )

@@ -55,9 +55,7 @@ async def put_rollout(service: HttpService, request: HttpRequest) -> web.StreamR
     try:
         name = msgspec.convert(request.path_param, HandlerName)
     except msgspec.ValidationError:
-        raise invalid_field(
-            "name", f"got {request.path_param[:100]!r}, which cannot be the name of a handler or a flag"
-        ) from None
+        raise invalid_field("name", f"{request.path_param[:100]!r} is not a valid handler or flag name") from None
     body = decode(await request.json_body(), RolloutRequest)
     await service.gateway.read_index(request.timeout_s())  # The default for `old` depends on the current state.
     existing = service.peer.machine.rollouts.get(name)
@@ -103,7 +101,7 @@ async def _finish(
 def _find(service: HttpService, request: HttpRequest) -> RolloutRecord:
     found = service.peer.machine.rollouts.get(request.path_param)
     if found is None:
-        raise ProblemError(404, "not_found", f"there is no rollout {request.path_param[:128]!r}", field="name")
+        raise ProblemError(404, "not_found", f"rollout {request.path_param[:128]!r} not found", field="name")
     return found
 
 
@@ -111,11 +109,15 @@ def _resolve_variants(service: HttpService, body: RolloutRequest, existing: Roll
     if body.kind == "flag":
         if body.new is not None or body.old is not None:
             raise invalid_field(
-                "new" if body.new is not None else "old", "a flag is off or on: leave `old` and `new` out"
+                "new" if body.new is not None else "old",
+                "a flag rollout always goes from off to on; remove `old` and `new`",
             )
         return OFF, ON
     if body.new is None:
-        raise invalid_field("new", f"missing: which {'version' if body.kind == 'handler' else 'one'} is rolled out?")
+        raise invalid_field(
+            "new",
+            (f"`new` is required; set it to the {'version' if body.kind == 'handler' else body.kind} to roll out"),
+        )
     if body.kind == "strategy":
         _check_strategy(service, body.new)
     if body.old is not None:

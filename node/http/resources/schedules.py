@@ -147,7 +147,8 @@ async def put_schedule(service: HttpService, request: HttpRequest) -> web.Stream
     window_ms = round(body.catch_up_window * 1000)
     if body.catch_up == "all" and not fits_window(rule, window_ms):
         raise invalid_field(
-            "catch_up_window", f"it holds more than {MAX_CATCH_UP:,} occasions of this rule; shorten it"
+            "catch_up_window",
+            f"the catch-up window covers more than {MAX_CATCH_UP:,} occurrences of this rule; shorten it",
         )
     config = body.task.config
     if config is not None:
@@ -157,7 +158,7 @@ async def put_schedule(service: HttpService, request: HttpRequest) -> web.Stream
     await check_handlers(service, (body.task,), ("task.",), request.timeout_s())
     first_ms = next_ms(rule, zone, service.peer.wall_ms())
     if first_ms is None:
-        raise invalid_field("rule", f"{body.rule!r} never comes again; expected one that does")
+        raise invalid_field("rule", f"the rule {body.rule!r} has no future occurrence")
     spec = ScheduleSpec(
         " ".join(body.rule.split()),
         body.zone,
@@ -232,13 +233,11 @@ def _build_template(service: HttpService, request: HttpRequest, body: ScheduleRe
     task = body.task
     for field in FORBIDDEN_TEMPLATE_FIELDS:
         if getattr(task, field):
-            fix = "use deadline_after" if field == "deadline" else "leave it out"
-            raise invalid_field(
-                f"task.{field}", f"every occasion creates a task of its own, for which this cannot be; {fix}"
-            )
+            fix = "use deadline_after" if field == "deadline" else "remove it"
+            raise invalid_field(f"task.{field}", f"this field is not allowed in the task template of a schedule; {fix}")
     if task.namespace not in ("default", namespace):
         raise invalid_field(
-            "task.namespace", f"got {task.namespace!r}; its tasks belong to the schedule's, {namespace!r}"
+            "task.namespace", f"got {task.namespace!r}, but the task must use the schedule's namespace {namespace!r}"
         )
     deadline = PLACEHOLDER_DEADLINE if body.deadline_after else None
     task = msgspec.structs.replace(task, namespace=namespace, deadline=deadline, config=None)
@@ -258,7 +257,7 @@ def _respond(
 def _find(service: HttpService, namespace: str, name: str) -> ScheduleRecord:
     found = service.peer.machine.schedules.get(namespace, name)
     if found is None:
-        raise ProblemError(404, "not_found", f"no schedule {name!r} in the namespace {namespace!r}", field="name")
+        raise ProblemError(404, "not_found", f"schedule {name!r} not found in namespace {namespace!r}", field="name")
     return found
 
 
@@ -289,7 +288,5 @@ def _parse_rule(text: str) -> ScheduleRule:
 def _load_zone(service: HttpService, name: str) -> tzinfo:
     zone = service.peer.ports.zones(name)
     if zone is None:
-        raise invalid_field(
-            "zone", f"got {name!r}, which this peer does not know; expected an IANA name such as Europe/Berlin"
-        )
+        raise invalid_field("zone", f"unknown time zone {name!r}; expected an IANA name such as Europe/Berlin")
     return zone

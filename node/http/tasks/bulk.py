@@ -116,7 +116,11 @@ class BulkExecutor:
                 return [problem_from_outcome(outcome)] * len(tasks)
             index = await self._service.gateway.read_index(self.timeout_s)
             tasks = [self._service.peer.find(task.id) or task for task in tasks]
-        return [problem_from_outcome(Refused(STALE_LOOKUP, "history moves on too fast; ask again"))] * len(tasks)
+        return [
+            problem_from_outcome(
+                Refused(STALE_LOOKUP, "history changed repeatedly during the purge; retry the request")
+            )
+        ] * len(tasks)
 
 
 async def _capture_problem(operation: Awaitable[object]) -> ActionResult:
@@ -135,9 +139,9 @@ def _purge_problem(task: Task, reason: str) -> ActionResult:
 
 _PURGE_MESSAGES: Final = {
     "not_ended": "task {} has not ended; cancel it first",
-    "needed": "a task that has not ended depends on task {}, and may want its result",
-    "changed": "task {} has had another round since; ask again",
-    "not_found": "task {} is not in history any more",
+    "needed": "cannot purge task {}: an unfinished task depends on it",
+    "changed": "task {} was retried during the purge; repeat the request",
+    "not_found": "task {} is no longer in history",
 }
 
 
@@ -172,7 +176,7 @@ def parse_cursor(body: BulkRequest, last_seq: int) -> BulkCursor:
         if position.window.below < 1 << 62 and position.encode(body.action) == body.cursor:
             return position
     raise invalid_field(
-        "cursor", f"this is no cursor of an earlier {body.action} in bulk; send one of its lines, or leave it out"
+        "cursor", f"invalid cursor for bulk {body.action}; use a cursor returned by the same action, or omit it"
     )
 
 
@@ -187,7 +191,9 @@ async def post_bulk(service: HttpService, request: HttpRequest) -> web.StreamRes
     task_filter = _validate_request(body, action)
     limit = service.settings.limits.ndjson_streams
     if service.ndjson_streams >= limit:
-        raise ProblemError(429, "too_many", f"{limit} streams of tasks are open at this peer already", retry_after_s=1)
+        raise ProblemError(
+            429, "too_many", f"this peer has reached its limit of {limit} task streams; retry shortly", retry_after_s=1
+        )
     service.ndjson_streams += 1
     try:
         index, _ = await prepare_read(service, request, None)
@@ -202,19 +208,20 @@ async def post_bulk(service: HttpService, request: HttpRequest) -> web.StreamRes
 def _validate_request(body: BulkRequest, action: BulkScope) -> TaskFilter:
     """Check that the fields of the request are consistent with its action, and return the filter."""
     if body.filter.is_empty and not body.all:
-        raise invalid_field(
-            "filter", "an empty filter means every task; say so with `all: true`, or name what is meant"
-        )
+        raise invalid_field("filter", "an empty filter matches every task; add a filter or confirm with `all: true`")
     if body.all and not body.filter.is_empty:
-        raise invalid_field("all", "there is a filter as well; send one of them")
+        raise invalid_field("all", "`all` cannot be combined with a filter; remove one of them")
     if (body.priority is not None) is not (body.action == "priority"):
-        expected = "is missing" if body.priority is None else "stands beside another action"
-        raise invalid_field("priority", f"the field {expected}; `priority` belongs to the action priority")
+        expected = "is required" if body.priority is None else "is allowed only"
+        raise invalid_field("priority", f"the field `priority` {expected} for the action `priority`")
     if body.reason and body.action != "cancel":
-        raise invalid_field("reason", "only the action cancel has a reason")
+        raise invalid_field("reason", "the field `reason` is allowed only for the action `cancel`")
     if body.filter.state is not None and body.filter.state not in action.states:
         states = ", ".join(state for state in action.states)
-        raise invalid_field("filter.state", f"got {body.filter.state}; {body.action} is for tasks that are {states}")
+        raise invalid_field(
+            "filter.state",
+            (f"got {body.filter.state}, but the action {body.action} applies only to tasks in these states: {states}"),
+        )
     return build_filter(body.filter)
 
 

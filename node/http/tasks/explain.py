@@ -35,31 +35,31 @@ def explain_task(task: Task, machine: MachineView) -> ExplanationInfo:
 
 def _explain_held(task: Task, _machine: MachineView, info: ExplanationInfo) -> Sequence[str]:
     if task.reason == "quarantined":
-        summary = f"{task.peer_failures} peers died while they ran it, so it is suspected of killing them"
-        return summary, f"look at it, then POST /v1/tasks/{task.id}/ready lets it run again, /cancel ends it"
+        summary = f"the task is quarantined because {task.peer_failures} peers failed while running it"
+        return summary, f"investigate, then release it with POST /v1/tasks/{task.id}/ready or cancel it"
     if task.reason == "needs_intervention":
         plan = info.plan
-        decided = f", as {plan.strategy} decided" if plan is not None else ""
-        summary = f"it waits for a person{decided}{_error_suffix(task.error)}"
-        return summary, f"POST /v1/tasks/{task.id}/ready lets it run again, /cancel ends it"
+        decided = f" (decided by {plan.strategy})" if plan is not None else ""
+        summary = f"the task needs operator intervention{decided}{_error_suffix(task.error)}"
+        return summary, f"release it with POST /v1/tasks/{task.id}/ready or cancel it"
     by = f" by {task.principal}" if task.principal else ""
-    return f"it was submitted{by} to be held", f"POST /v1/tasks/{task.id}/ready lets it go"
+    return f"the task was submitted{by} as held", f"release it with POST /v1/tasks/{task.id}/ready"
 
 
 def _explain_scheduled(task: Task, machine: MachineView, info: ExplanationInfo) -> Sequence[str]:
     if not task.due_by_elapsed:
         info.until = info.expected_start = format_time(task.due_ms)
-        return (f"it may not start before {info.until}, as was asked",)
+        return (f"the task is scheduled to start no earlier than {info.until}",)
     left_s = max(0, task.due_ms - machine.elapsed) / 1000
     info.until = info.expected_start = format_time(wall_ms_of(machine.stamp) + max(0, task.due_ms - machine.elapsed))
     last = read_timeline(task)[-1].kind
     if last == "requeued":
-        return (f"attempt {task.attempt} was lost with its peer; another one begins in {left_s:.1f} s",)
+        return (f"attempt {task.attempt} was lost with its peer; the next attempt starts in {left_s:.1f} s",)
     if info.retry is None or last == "snoozed":
-        return (f"its handler asked to be run again later; that is in {left_s:.1f} s",)
+        return (f"the handler snoozed the task; it runs again in {left_s:.1f} s",)
     retry = info.retry
     summary = f"attempt {task.attempt} failed{_error_suffix(task.error)}"
-    return summary, f"retry {retry.number} of {retry.max} comes in {left_s:.1f} s"
+    return summary, f"retry {retry.number} of {retry.max} starts in {left_s:.1f} s"
 
 
 def _explain_blocked(task: Task, machine: MachineView, info: ExplanationInfo) -> Sequence[str]:
@@ -70,12 +70,13 @@ def _explain_blocked(task: Task, machine: MachineView, info: ExplanationInfo) ->
         states[dependency.state] = states.get(dependency.state, 0) + 1
     breakdown = ", ".join([f"{count} {state}" for state, count in states.items()])
     summary = (
-        f"it waits for {len(dependencies)} of the {len(task.after)} tasks it comes after ({breakdown or 'just ended'})"
+        f"the task is waiting for {len(dependencies)} of its {len(task.after)} dependencies "
+        f"({breakdown or 'just ended'})"
     )
     first = dependencies[0] if dependencies else None
     if first is None:
         return (summary,)
-    return summary, f"the first is {first.id}, {first.handler}; `quorate why {first.id}` says why that is not done"
+    return summary, f"the first is {first.id} ({first.handler}); run `quorate task why {first.id}` for details"
 
 
 def _explain_ready(task: Task, machine: MachineView, info: ExplanationInfo) -> Sequence[str]:
@@ -98,15 +99,15 @@ def _explain_running(task: Task, machine: MachineView, info: ExplanationInfo) ->
         None if checkpoints is None or not checkpoints.last else checkpoints.last,
         phase,
     )
-    summary = f"attempt {run.attempt} runs on peer {run.peer} since {run.since}, for {run.elapsed_s:.1f} s"
-    failure_handler = f"it is that of the failure handler {task.current_handler}" if phase == "failure" else ""
-    typical = f"such attempts take about {run.expected_s:.1f} s" if run.expected_s else ""
-    limit = f"its timeout is in {run.timeout_left_s:.1f} s" if run.timeout_left_s is not None else ""
-    checkpoint = (
-        f"it has saved checkpoint {run.checkpoint}, from which another attempt would go on" if run.checkpoint else ""
-    )
+    summary = f"attempt {run.attempt} has been running on peer {run.peer} since {run.since} ({run.elapsed_s:.1f} s)"
+    failure_handler = f"it is running the failure handler {task.current_handler}" if phase == "failure" else ""
+    typical = f"this handler usually takes about {run.expected_s:.1f} s" if run.expected_s else ""
+    limit = f"the attempt times out in {run.timeout_left_s:.1f} s" if run.timeout_left_s is not None else ""
+    checkpoint = f"a new attempt would resume from checkpoint {run.checkpoint}" if run.checkpoint else ""
     session_lost = (
-        "" if task.peer in machine.sessions else f"peer {task.peer} has no session any more; the attempt will end"
+        ""
+        if task.peer in machine.sessions
+        else f"the session of peer {task.peer} has ended, so the attempt will be stopped"
     )
     return summary, failure_handler, typical, limit, checkpoint, session_lost
 
@@ -117,13 +118,20 @@ def _explain_succeeded(task: Task, _machine: MachineView, _info: ExplanationInfo
 
 
 def _explain_failed(task: Task, _machine: MachineView, info: ExplanationInfo) -> Sequence[str]:
-    summary = f"it failed for good at {format_hlc(task.ended_stamp)}{_error_suffix(task.error)}"
-    plan = f"{info.plan.strategy} decided on {info.plan.action} after attempt {info.plan.attempt}" if info.plan else ""
+    summary = f"the task failed permanently at {format_hlc(task.ended_stamp)}{_error_suffix(task.error)}"
+    plan = (
+        (
+            f"recovery strategy {info.plan.strategy} chose the action {info.plan.action} after attempt "
+            f"{info.plan.attempt}"
+        )
+        if info.plan
+        else ""
+    )
     return (
         summary,
         plan,
         _explain_failure_handler(task),
-        f"POST /v1/tasks/{task.id}/retry gives it a fresh round of attempts",
+        f"retry it with POST /v1/tasks/{task.id}/retry",
     )
 
 
@@ -137,7 +145,7 @@ def _explain_failure_handler(task: Task) -> str:
 
 
 def _explain_cancelled(task: Task, _machine: MachineView, _info: ExplanationInfo) -> Sequence[str]:
-    return (f"it was cancelled at {format_hlc(task.ended_stamp)}{': ' + task.reason if task.reason else ''}",)
+    return ((f"the task was cancelled at {format_hlc(task.ended_stamp)}{(': ' + task.reason if task.reason else '')}"),)
 
 
 def _explain_time_limits(task: Task, machine: MachineView) -> Sequence[str]:
@@ -149,14 +157,14 @@ def _explain_time_limits(task: Task, machine: MachineView) -> Sequence[str]:
         sentences.append(f"its deadline is {format_time(task.deadline_ms)}{_AT_DEADLINE[action]}")
     due = task.runtime.total_due if task.runtime is not None else 0
     if due:
-        sentences.append(f"its total timeout is in {max(0, due - machine.elapsed) / 1000:.1f} s")
+        sentences.append(f"its total timeout expires in {max(0, due - machine.elapsed) / 1000:.1f} s")
     return sentences
 
 
 _AT_DEADLINE: Final = {
     "nothing": "",
-    "cancel": ", and then it is cancelled",
-    "escalate": ", and then it gets the highest priority",
+    "cancel": ", when it will be cancelled",
+    "escalate": ", when it will be escalated to the highest priority",
 }
 
 

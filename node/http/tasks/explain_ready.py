@@ -49,20 +49,20 @@ def explain_ready(task: Task, machine: MachineView, info: ExplanationInfo) -> Se
 def _describe_availability(eligibility: TaskExplanation) -> str:
     free = [peer.peer for peer in eligibility.peers if not peer.blocking_reason]
     if free:
-        return f"it may run at once on {_join_peers(free)}"
+        return f"the task can start now on {_join_peers(free)}"
     busy = [peer.peer for peer in eligibility.peers if peer.blocking_reason == "busy"]
     if busy:
-        return f"every peer that may run it is busy ({_join_peers(busy)}); it is taken when a place is free"
-    return f"no peer may run it just now: {_describe_blocked_peers(eligibility)}"
+        return f"all eligible peers are busy ({_join_peers(busy)}); the task starts when a slot is free"
+    return f"no peer can run the task now: {_describe_blocked_peers(eligibility)}"
 
 
 def _describe_position(position: QueuePositionInfo, eligibility: TaskExplanation) -> str:
     inherited = (
-        f", lifted to {position.inherited_priority} by what waits for it"
+        f" ({position.inherited_priority} inherited from its dependents)"
         if position.inherited_priority is not None
         else ""
     )
-    ahead = f"{eligibility.ahead} tasks stand before it" if eligibility.ahead else "it stands first"
+    ahead = f"{eligibility.ahead} tasks are ahead of it" if eligibility.ahead else "it is first"
     return (
         f"{ahead} in queue {position.queue} of namespace {position.namespace}; its priority is {position.priority}{inherited}, "
         f"and it has waited for {position.waiting_s:.1f} s"
@@ -72,7 +72,7 @@ def _describe_position(position: QueuePositionInfo, eligibility: TaskExplanation
 def _describe_expected_start(info: ExplanationInfo, eligibility: TaskExplanation) -> str:
     if info.expected_start is None:
         return ""
-    typical = f"attempts of its handler take about {eligibility.run_ms / 1000:.1f} s"
+    typical = f"its handler usually takes about {eligibility.run_ms / 1000:.1f} s"
     return f"{typical}, so it should start by {info.expected_start}"
 
 
@@ -88,11 +88,11 @@ def _explain_paused(
     )
     return [
         f"{pause.kind} {pause.name}".rstrip()
-        + f" is paused since {format_hlc(pause.since_stamp)}"
+        + f" has been paused since {format_hlc(pause.since_stamp)}"
         + (f" by {pause.principal}" if pause.principal else "")
         + (f": {pause.reason}" if pause.reason else "")
         for pause in eligibility.pauses
-    ] or ["what it needs is paused"]
+    ] or ["the task is blocked by a pause"]
 
 
 def _explain_quota(
@@ -100,7 +100,7 @@ def _explain_quota(
 ) -> Sequence[str]:
     running, allowed = eligibility.quota or (0, 0)
     info.blocked_by = BlockerInfo("quota", running=running, allowed=allowed)
-    return [f"namespace {task.namespace} may run {allowed} tasks at once, and runs {running}"]
+    return [f"namespace {task.namespace} has reached its quota of {allowed} concurrent tasks ({running} running)"]
 
 
 def _explain_throttled(
@@ -118,12 +118,12 @@ def _explain_throttled(
     )
     limits = []
     if throttle.running:
-        limits.append(f"{throttle.running} at once")
+        limits.append(f"{throttle.running} concurrent attempts")
     if throttle.starts:
         limits.append(f"{throttle.starts} starts in {throttle.per_ms / 1000:g} s")
     return [
-        f"tasks of its throttle {throttle.key!r} are limited to {' and '.join(limits)}",
-        f"{eligibility.ahead} stand before it there",
+        f"throttle {throttle.key!r} limits its tasks to {' and '.join(limits)}",
+        f"{eligibility.ahead} throttled tasks are ahead of it",
     ]
 
 
@@ -136,8 +136,13 @@ def _explain_circuit_open(
     left_ms = max(0, breaker.due - machine.elapsed)
     until = format_time(wall_ms_of(machine.stamp) + left_ms) if breaker.state == "open" else None
     info.blocked_by = BlockerInfo("circuit_open", key=breaker.name, since=format_hlc(breaker.since), until=until)
-    next_step = f"a few are tried from {until} on" if until else "a few are being tried now"
-    return [f"handler {breaker.name} failed so often that it is not run since {format_hlc(breaker.since)}; {next_step}"]
+    next_step = f"trial attempts start at {until}" if until else "trial attempts are in progress"
+    return [
+        (
+            f"the circuit breaker of handler {breaker.name} opened at {format_hlc(breaker.since)} after repeated "
+            f"failures; {next_step}"
+        )
+    ]
 
 
 def _explain_no_suitable_peer(
@@ -155,9 +160,9 @@ def _explain_no_free_peer(
 ) -> Sequence[str]:
     reserving_peer = machine.reserving_peer(task)
     info.blocked_by = BlockerInfo("no_free_peer", reserved_on=reserving_peer)
-    parts = [f"what it requires is taken by other attempts: {_describe_blocked_peers(eligibility)}"]
+    parts = [f"the required resources are in use by other attempts: {_describe_blocked_peers(eligibility)}"]
     if reserving_peer:
-        parts.append(f"it has waited long, so {reserving_peer} gives what is missing to nothing that stands behind it")
+        parts.append(f"peer {reserving_peer} is reserving capacity for the task because it has waited a long time")
     return parts
 
 
@@ -165,7 +170,7 @@ def _explain_other(
     _task: Task, _machine: MachineView, eligibility: TaskExplanation, info: ExplanationInfo
 ) -> Sequence[str]:
     info.blocked_by = BlockerInfo(info.reason or "")
-    return [f"{info.reason} keeps it: {_describe_blocked_peers(eligibility)}"]
+    return [f"the task is blocked ({info.reason}): {_describe_blocked_peers(eligibility)}"]
 
 
 _EXPLAINERS: Final[Mapping[str, Callable[[Task, MachineView, TaskExplanation, ExplanationInfo], Sequence[str]]]] = {

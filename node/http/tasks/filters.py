@@ -62,7 +62,7 @@ def parse_labels(text: str | None) -> tuple[tuple[str, str], ...]:
     pairs = [part.partition("=") for part in text.split(",")]
     if len(pairs) > MAX_FILTER_LABELS or not all(name and sign for name, sign, _ in pairs):
         raise invalid_field(
-            "label", f"got {text[:100]!r}, expected name=value, or up to {MAX_FILTER_LABELS} of them with commas"
+            "label", f"got {text[:100]!r}, expected up to {MAX_FILTER_LABELS} comma-separated name=value pairs"
         )
     return tuple((name, value) for name, _, value in pairs)
 
@@ -81,7 +81,7 @@ def _parse_time(name: str, query: Mapping[str, str]) -> int | None:
     try:
         at: datetime = msgspec.convert(query[name], Timestamp)
     except msgspec.ValidationError:
-        detail = f"got {query[name][:40]!r}, expected RFC 3339 with a zone, e.g. 2026-11-20T18:00:00Z"
+        detail = f"got {query[name][:40]!r}, expected an RFC 3339 timestamp with a time zone, e.g. 2026-11-20T18:00:00Z"
         raise invalid_field(name, detail) from None
     return to_epoch_ms(at, name)
 

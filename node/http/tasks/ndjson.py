@@ -47,13 +47,14 @@ class _InputLine(msgspec.Struct):
 async def post_stream(service: HttpService, request: HttpRequest, context: SubmissionContext) -> web.StreamResponse:
     if request.preferred_wait_s():
         raise invalid_field(
-            "Prefer", "a stream of tasks is not waited for; send the ids it answers to POST /v1/tasks/wait"
+            "Prefer",
+            ("a streaming submission does not support `Prefer: wait`; pass the returned IDs to POST /v1/tasks/wait"),
         )
     timeout_s, key = request.timeout_s(), request.idempotency_key()
     limit = service.settings.limits.ndjson_streams
     if service.ndjson_streams >= limit:
         raise ProblemError(
-            429, "too_many", f"{limit} streams of tasks are being read at this peer already", retry_after_s=1
+            429, "too_many", f"this peer has reached its limit of {limit} task streams; retry shortly", retry_after_s=1
         )
     service.ndjson_streams += 1
     try:
@@ -130,7 +131,7 @@ class _SubmitStream:
         line = _InputLine(self._line_number)
         limit = self._service.settings.limits.ndjson_lines
         if line.number > limit:
-            raise too_large("", f"a stream has at most {limit:,} lines; send the rest in another")
+            raise too_large("", f"a stream can have at most {limit:,} lines; send the rest in another request")
         try:
             line.body = decode(text, TaskRequest)
         except ProblemError as problem:
@@ -160,9 +161,9 @@ class _SubmitStream:
         if body.ref is None:
             return
         if body.ref in self._refs:
-            raise invalid_field("ref", f"the ref {body.ref!r} was used in an earlier line; give every task its own")
+            raise invalid_field("ref", f"the ref {body.ref!r} was used in an earlier line; refs must be unique")
         if len(self._refs) >= MAX_REFS:
-            raise too_large("ref", f"a stream has at most {MAX_REFS:,} refs; name earlier tasks by their ids")
+            raise too_large("ref", f"a stream can have at most {MAX_REFS:,} refs; refer to earlier tasks by ID")
         self._refs[body.ref] = task
 
     async def _submit(self, lines: Sequence[_InputLine]) -> None:

@@ -139,6 +139,6 @@ def decode_cursor(cursor: str | None) -> int:
     if len(data) != 8 or encode_cursor(int.from_bytes(data)) != cursor:
         raise invalid_field(
             "cursor",
-            "this is no cursor of a list; send back what the last page gave, or leave it out for the first page",
+            "invalid cursor; use the cursor from the previous page, or omit it for the first page",
         )
     return int.from_bytes(data)

@@ -51,7 +51,7 @@ async def post_tasks(service: HttpService, request: HttpRequest) -> web.StreamRe
     if request.content_type() == NDJSON:
         if is_local:
             raise invalid_field(
-                outbox.ACCEPT, "a stream is accepted by the cluster only; send tasks one by one, or together"
+                outbox.ACCEPT, "a streaming submission does not support accept=local; send a single task or a batch"
             )
         return await post_stream(service, request, context)
     timeout_s = request.timeout_s()
@@ -104,7 +104,7 @@ async def _post_locally(
 def _decode_batch(service: HttpService, body: bytes) -> list[TaskRequest]:
     tasks, limit = decode(body, TaskBatchRequest).tasks, service.settings.limits.request_tasks
     if len(tasks) > limit:
-        fix = "send fewer, or a stream (application/x-ndjson)"
+        fix = "send fewer tasks or use a stream (application/x-ndjson)"
         raise too_large("tasks", f"got {len(tasks):,} tasks, expected at most {limit:,}; {fix}")
     return tasks
 

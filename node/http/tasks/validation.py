@@ -87,7 +87,7 @@ def _has_strategy(service: HttpService, strategy: str) -> bool:
 def _unknown_strategy_message(service: HttpService, strategy: str) -> str:
     plugins = {name for session in service.peer.machine.sessions.values() for name in session.info.strategies}
     known = ", ".join(sorted(plugins | set(service.settings.placement.names)))
-    return f"no peer has the placement strategy {strategy!r}; there are {known}"
+    return f"no peer has the placement strategy {strategy!r}; available strategies: {known}"
 
 
 def _is_unknown(service: HttpService, handler: str) -> bool:

@@ -32,10 +32,12 @@ async def post_wait(service: HttpService, request: HttpRequest) -> web.StreamRes
     body = decode(await request.json_body(), WaitRequest)
     limit = service.settings.limits.request_tasks
     if len(body.ids) > limit:
-        raise too_large("ids", f"got {len(body.ids):,} ids, expected at most {limit:,}; ask several times")
+        raise too_large(
+            "ids", f"got {len(body.ids):,} IDs, expected at most {limit:,}; split them into several requests"
+        )
     ids = [TaskId(task) for task in body.ids]
     if len(set(ids)) < len(ids):
-        raise invalid_field("ids", "an id stands here twice; name every task once")
+        raise invalid_field("ids", "the list contains a duplicate task ID; remove it")
     index, _ = await prepare_read(service, request, None)
     if request.permissions.is_namespace_scoped:
         for task in ids:
