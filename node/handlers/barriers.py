@@ -5,13 +5,15 @@ when the arrival commits.
 """
 
 from collections.abc import Mapping
-from typing import Any
+from typing import Any, TypeVar
 
 import msgspec
 
 from quorate.node.handlers.effects import InvalidEffectError
 from quorate.scheduling.model.effects import StagedArrival
 from quorate.scheduling.model.task import Attempt
+
+RequestT = TypeVar("RequestT", bound=msgspec.Struct)
 
 
 def build_barrier_arrival(attempt: Attempt, namespace: str, name: str, fields: Mapping[str, Any]) -> StagedArrival:
@@ -23,7 +25,7 @@ def build_barrier_arrival(attempt: Attempt, namespace: str, name: str, fields: M
         raise InvalidEffectError(
             "style", "a double barrier cannot be staged, because the attempt ends before it could leave"
         )
-    timeout_ms, retention_ms = round(request.timeout * 1000), round(request.keep * 1000)
+    timeout_ms, retention_ms = round(request.timeout * 1000), round(request.retention * 1000)
     return StagedArrival(
         "barrier",
         namespace,
@@ -42,13 +44,13 @@ def build_latch_arrival(attempt: Attempt, namespace: str, name: str, count: int,
     from quorate.api.barriers import LatchCountDownRequest
 
     request = _validate(name, {"count": count, "party": party or attempt.task}, LatchCountDownRequest)
-    timeout_ms, retention_ms = round(request.lasts * 1000), round(request.keep * 1000)
+    timeout_ms, retention_ms = round(request.ttl * 1000), round(request.retention * 1000)
     return StagedArrival(
         "latch", namespace, name, party or attempt.task, request.count, timeout_ms, "shrink", "once", retention_ms
     )
 
 
-def _validate(name: str, fields: Mapping[str, Any], request_type: type[Any]) -> Any:
+def _validate(name: str, fields: Mapping[str, Any], request_type: type[RequestT]) -> RequestT:
     # Imported lazily to keep child process startup fast.
     from quorate.api.types import PrimitiveName
     from quorate.node.admission.decode import decode

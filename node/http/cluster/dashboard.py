@@ -11,9 +11,8 @@ from typing import Final
 from aiohttp import web
 
 from quorate.api import cluster as api
-from quorate.consensus.fsm import LAST_SEQ, TaskFilter
+from quorate.consensus.fsm import LAST_SEQ, StateMachine, TaskFilter
 from quorate.consensus.status import MemberStatus, PeerStatus
-from quorate.node.http.ports import MachineView
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route
 from quorate.node.http.serialization import format_hlc
@@ -43,7 +42,7 @@ async def get_ui(service: HttpService, _request: HttpRequest) -> web.StreamRespo
     return service.responses.build(page.encode(), "text/html; charset=utf-8", headers=HEADERS)
 
 
-def render_page(status: PeerStatus, machine: MachineView) -> str:
+def render_page(status: PeerStatus, machine: StateMachine) -> str:
     running = machine.select_newest(TaskFilter(state=State.RUNNING), LAST_SEQ, MAX_LISTED_TASKS).tasks
     title = escape(f"Cluster {status.cluster} (peer {status.peer})")
     return "\n".join(
@@ -71,7 +70,7 @@ def render_page(status: PeerStatus, machine: MachineView) -> str:
 _LIVE_STATES: Final = (State.READY, State.RUNNING, State.SCHEDULED, State.BLOCKED, State.HELD)
 
 
-def _render_summary(status: PeerStatus, machine: MachineView) -> str:
+def _render_summary(status: PeerStatus, machine: StateMachine) -> str:
     unreachable = [member.id for member in status.members if not member.connected]
     leader = escape(status.leader) if status.leader else _highlight("none")
     connectivity = _highlight(f"cannot reach {', '.join(unreachable)}") if unreachable else "all peers reachable"
@@ -98,12 +97,12 @@ def _peer_row(member: MemberStatus, status: PeerStatus) -> Sequence[str]:
     )
 
 
-def _queue_rows(machine: MachineView) -> Iterable[Sequence[str]]:
+def _queue_rows(machine: StateMachine) -> Iterable[Sequence[str]]:
     for queue, counts in machine.counts().items():
         yield escape(queue), *[str(counts.get(state, 0)) for state in _LIVE_STATES]
 
 
-def _task_row(task: Task, machine: MachineView) -> Sequence[str]:
+def _task_row(task: Task, machine: StateMachine) -> Sequence[str]:
     ran_s = max(0, wall_ms_of(machine.stamp) - wall_ms_of(task.started_stamp)) / 1000
     attempt = f"{task.attempt} (retry)" if task.attempt > 1 else str(task.attempt)
     return task.id, escape(task.current_handler), escape(task.namespace), escape(task.peer), attempt, f"{ran_s:.1f} s"

@@ -21,9 +21,9 @@ from quorate.api.groups import (
     SagaStepInfo,
     WorkQueueInfo,
 )
+from quorate.consensus.fsm import StateMachine
 from quorate.consensus.fsm.queries.groups import GroupQueries
 from quorate.consensus.fsm.records.groups import GroupMember, GroupRecord
-from quorate.node.http.ports import MachineView
 from quorate.node.http.serialization import WireTime, format_hlc, format_time
 from quorate.scheduling.model.group import verdict_of
 from quorate.scheduling.model.hlc import wall_ms_of
@@ -32,7 +32,7 @@ from quorate.scheduling.model.task import State
 MAX_LISTED_STEPS: Final = 100
 
 
-def render_group(group: GroupRecord, machine: MachineView) -> GroupInfo:
+def render_group(group: GroupRecord, machine: StateMachine) -> GroupInfo:
     groups = machine.groups
     states = groups.live_counts(group.id)
     counts = {str(state): count for state, count in sorted(states.items())}
@@ -89,7 +89,7 @@ def _mean_run_ms(group: GroupRecord) -> float:
     return group.ran_ms / group.succeeded
 
 
-def _estimated_end(group: GroupRecord, running: int, machine: MachineView) -> WireTime:
+def _estimated_end(group: GroupRecord, running: int, machine: StateMachine) -> WireTime:
     """Estimate the completion time from the mean run time and the current concurrency."""
     remaining = group.members - group.succeeded - group.failed - group.cancelled
     if group.phase != "running" or not group.succeeded or not remaining:
@@ -113,7 +113,7 @@ def _render_intervention(
     return InterventionInfo(stuck, compensation.task, compensation.error, remaining)
 
 
-def render_member(member: GroupMember, machine: MachineView) -> GroupMemberInfo:
+def render_member(member: GroupMember, machine: StateMachine) -> GroupMemberInfo:
     live = machine.tasks.get(member.task)
     return GroupMemberInfo(
         id=member.task,

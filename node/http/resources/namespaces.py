@@ -10,6 +10,7 @@ from quorate.api import namespaces as api
 from quorate.api.namespaces import NamespaceInfo, NamespaceListInfo, NamespaceRequest
 from quorate.api.tasks import RetryInfo
 from quorate.api.types import Identifier
+from quorate.consensus.fsm import StateMachine
 from quorate.consensus.fsm.records.namespaces import NamespaceRecord
 from quorate.consensus.protocol.commands import SetNamespace
 from quorate.node.admission.decode import decode
@@ -17,7 +18,6 @@ from quorate.node.admission.defaults import build_retry
 from quorate.node.admission.errors import invalid_field
 from quorate.node.http.consistency import prepare_read
 from quorate.node.http.pagination import parse_limit
-from quorate.node.http.ports import MachineView
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route
 from quorate.node.http.serialization import encode
@@ -84,7 +84,7 @@ def _parse_name(request: HttpRequest) -> str:
     return name
 
 
-def render_namespace(name: str, machine: MachineView) -> NamespaceInfo:
+def render_namespace(name: str, machine: StateMachine) -> NamespaceInfo:
     settings = machine.namespaces.get(name) or _DEFAULT_SETTINGS
     return NamespaceInfo(
         name,

@@ -14,7 +14,7 @@ from quorate.api.explain import (
     RunningAttemptInfo,
     TaskGroupInfo,
 )
-from quorate.node.http.ports import MachineView
+from quorate.consensus.fsm import StateMachine
 from quorate.node.http.serialization import format_hlc, format_time
 from quorate.node.http.tasks.explain_ready import explain_ready
 from quorate.node.http.tasks.task_info import current_reason, has_ended, read_timeline, render_recovery
@@ -24,7 +24,7 @@ from quorate.scheduling.model.task import Ms, State, Task, TaskError, TaskId
 MAX_LISTED_DEPENDENCIES: Final = 20
 
 
-def explain_task(task: Task, machine: MachineView) -> ExplanationInfo:
+def explain_task(task: Task, machine: StateMachine) -> ExplanationInfo:
     info = ExplanationInfo(task.id, task.state, current_reason(task, machine), "")
     info.plan, info.group = next(reversed(render_recovery(task)), None), _render_group(task, machine)
     info.retry = _render_retry_progress(task) if not has_ended(task) else None
@@ -33,7 +33,7 @@ def explain_task(task: Task, machine: MachineView) -> ExplanationInfo:
     return info
 
 
-def _explain_held(task: Task, _machine: MachineView, info: ExplanationInfo) -> Sequence[str]:
+def _explain_held(task: Task, _machine: StateMachine, info: ExplanationInfo) -> Sequence[str]:
     if task.reason == "quarantined":
         summary = f"the task is quarantined because {task.peer_failures} peers failed while running it"
         return summary, f"investigate, then release it with POST /v1/tasks/{task.id}/ready or cancel it"
@@ -46,7 +46,7 @@ def _explain_held(task: Task, _machine: MachineView, info: ExplanationInfo) -> S
     return f"the task was submitted{by} as held", f"release it with POST /v1/tasks/{task.id}/ready"
 
 
-def _explain_scheduled(task: Task, machine: MachineView, info: ExplanationInfo) -> Sequence[str]:
+def _explain_scheduled(task: Task, machine: StateMachine, info: ExplanationInfo) -> Sequence[str]:
     if not task.due_by_elapsed:
         info.until = info.expected_start = format_time(task.due_ms)
         return (f"the task is scheduled to start no earlier than {info.until}",)
@@ -62,7 +62,7 @@ def _explain_scheduled(task: Task, machine: MachineView, info: ExplanationInfo) 
     return summary, f"retry {retry.number} of {retry.max} starts in {left_s:.1f} s"
 
 
-def _explain_blocked(task: Task, machine: MachineView, info: ExplanationInfo) -> Sequence[str]:
+def _explain_blocked(task: Task, machine: StateMachine, info: ExplanationInfo) -> Sequence[str]:
     dependencies = [machine.tasks[dependency] for dependency in task.after if dependency in machine.tasks]
     info.waits_for = [_render_dependency(dependency, machine) for dependency in dependencies[:MAX_LISTED_DEPENDENCIES]]
     states: dict[State, int] = {}
@@ -79,11 +79,11 @@ def _explain_blocked(task: Task, machine: MachineView, info: ExplanationInfo) ->
     return summary, f"the first is {first.id} ({first.handler}); run `quorate task why {first.id}` for details"
 
 
-def _explain_ready(task: Task, machine: MachineView, info: ExplanationInfo) -> Sequence[str]:
+def _explain_ready(task: Task, machine: StateMachine, info: ExplanationInfo) -> Sequence[str]:
     return explain_ready(task, machine, info)
 
 
-def _explain_running(task: Task, machine: MachineView, info: ExplanationInfo) -> Sequence[str]:
+def _explain_running(task: Task, machine: StateMachine, info: ExplanationInfo) -> Sequence[str]:
     ran_ms = max(0, wall_ms_of(machine.stamp) - wall_ms_of(task.started_stamp))
     expected_ms = machine.expected_ms(task.current_handler)
     left_ms = max(0, task.due_ms - machine.limits.attempt_grace_ms - machine.elapsed) if task.due_ms else None
@@ -112,12 +112,12 @@ def _explain_running(task: Task, machine: MachineView, info: ExplanationInfo) ->
     return summary, failure_handler, typical, limit, checkpoint, session_lost
 
 
-def _explain_succeeded(task: Task, _machine: MachineView, _info: ExplanationInfo) -> Sequence[str]:
+def _explain_succeeded(task: Task, _machine: StateMachine, _info: ExplanationInfo) -> Sequence[str]:
     peer = f" on peer {task.peer}" if task.peer else ""
     return (f"attempt {task.attempt} succeeded{peer} at {format_hlc(task.ended_stamp)}",)
 
 
-def _explain_failed(task: Task, _machine: MachineView, info: ExplanationInfo) -> Sequence[str]:
+def _explain_failed(task: Task, _machine: StateMachine, info: ExplanationInfo) -> Sequence[str]:
     summary = f"the task failed permanently at {format_hlc(task.ended_stamp)}{_error_suffix(task.error)}"
     plan = (
         (
@@ -144,11 +144,11 @@ def _explain_failure_handler(task: Task) -> str:
     return f"its failure handler {task.current_handler} succeeded" if runtime.handled is not None else ""
 
 
-def _explain_cancelled(task: Task, _machine: MachineView, _info: ExplanationInfo) -> Sequence[str]:
+def _explain_cancelled(task: Task, _machine: StateMachine, _info: ExplanationInfo) -> Sequence[str]:
     return ((f"the task was cancelled at {format_hlc(task.ended_stamp)}{(': ' + task.reason if task.reason else '')}"),)
 
 
-def _explain_time_limits(task: Task, machine: MachineView) -> Sequence[str]:
+def _explain_time_limits(task: Task, machine: StateMachine) -> Sequence[str]:
     if has_ended(task):
         return ()
     sentences = []
@@ -168,7 +168,7 @@ _AT_DEADLINE: Final = {
 }
 
 
-def _render_dependency(dependency: Task, machine: MachineView) -> DependencyInfo:
+def _render_dependency(dependency: Task, machine: StateMachine) -> DependencyInfo:
     remaining_ms: Ms | None = None
     expected_ms = machine.expected_ms(dependency.current_handler)
     if dependency.state is State.RUNNING and expected_ms:
@@ -193,7 +193,7 @@ def _render_retry_progress(task: Task) -> RetryProgressInfo | None:
     return RetryProgressInfo(task.failures, task.failures, max_retries, error.type, error.message, snoozes)
 
 
-def _render_group(task: Task, machine: MachineView) -> TaskGroupInfo | None:
+def _render_group(task: Task, machine: StateMachine) -> TaskGroupInfo | None:
     if task.options is None or not task.options.group:
         return None
     group = machine.groups.get(TaskId(task.options.group))
@@ -206,7 +206,7 @@ def _error_suffix(error: TaskError | None) -> str:
     return f": {error.type}: {error.message}".rstrip(". ") if error is not None else ""
 
 
-_EXPLAINERS: Final[Mapping[State, Callable[[Task, MachineView, ExplanationInfo], Sequence[str]]]] = {
+_EXPLAINERS: Final[Mapping[State, Callable[[Task, StateMachine, ExplanationInfo], Sequence[str]]]] = {
     State.HELD: _explain_held,
     State.SCHEDULED: _explain_scheduled,
     State.BLOCKED: _explain_blocked,

@@ -5,8 +5,7 @@ from typing import Final
 
 from quorate.api.explain import BlockerInfo, ExplanationInfo, PeerEligibilityInfo, QueuePositionInfo
 from quorate.api.pauses import PauseInfo
-from quorate.consensus.fsm import TaskExplanation
-from quorate.node.http.ports import MachineView
+from quorate.consensus.fsm import StateMachine, TaskExplanation
 from quorate.node.http.serialization import format_hlc, format_time
 from quorate.scheduling.model.hlc import wall_ms_of
 from quorate.scheduling.model.task import Task
@@ -15,7 +14,7 @@ MAX_NAMED_PEERS: Final = 5
 """Maximum number of peers named in the text. The structured fields list all of them."""
 
 
-def explain_ready(task: Task, machine: MachineView, info: ExplanationInfo) -> Sequence[str]:
+def explain_ready(task: Task, machine: StateMachine, info: ExplanationInfo) -> Sequence[str]:
     """Fill in the fields of `info` for a ready task and return the sentences of the explanation."""
     eligibility = machine.explain(task)
     now_ms = wall_ms_of(machine.stamp)
@@ -77,7 +76,7 @@ def _describe_expected_start(info: ExplanationInfo, eligibility: TaskExplanation
 
 
 def _explain_paused(
-    _task: Task, _machine: MachineView, eligibility: TaskExplanation, info: ExplanationInfo
+    _task: Task, _machine: StateMachine, eligibility: TaskExplanation, info: ExplanationInfo
 ) -> Sequence[str]:
     info.blocked_by = BlockerInfo(
         "paused",
@@ -96,7 +95,7 @@ def _explain_paused(
 
 
 def _explain_quota(
-    task: Task, _machine: MachineView, eligibility: TaskExplanation, info: ExplanationInfo
+    task: Task, _machine: StateMachine, eligibility: TaskExplanation, info: ExplanationInfo
 ) -> Sequence[str]:
     running, allowed = eligibility.quota or (0, 0)
     info.blocked_by = BlockerInfo("quota", running=running, allowed=allowed)
@@ -104,7 +103,7 @@ def _explain_quota(
 
 
 def _explain_throttled(
-    task: Task, machine: MachineView, eligibility: TaskExplanation, info: ExplanationInfo
+    task: Task, machine: StateMachine, eligibility: TaskExplanation, info: ExplanationInfo
 ) -> Sequence[str]:
     throttle = eligibility.throttle
     if throttle is None:
@@ -128,7 +127,7 @@ def _explain_throttled(
 
 
 def _explain_circuit_open(
-    task: Task, machine: MachineView, eligibility: TaskExplanation, info: ExplanationInfo
+    task: Task, machine: StateMachine, eligibility: TaskExplanation, info: ExplanationInfo
 ) -> Sequence[str]:
     breaker = eligibility.breaker
     if breaker is None:
@@ -146,7 +145,7 @@ def _explain_circuit_open(
 
 
 def _explain_no_suitable_peer(
-    task: Task, _machine: MachineView, eligibility: TaskExplanation, info: ExplanationInfo
+    task: Task, _machine: StateMachine, eligibility: TaskExplanation, info: ExplanationInfo
 ) -> Sequence[str]:
     info.blocked_by = BlockerInfo("no_suitable_peer")
     with_handler = [peer for peer in eligibility.peers if peer.blocking_reason != "no_handler"]
@@ -156,7 +155,7 @@ def _explain_no_suitable_peer(
 
 
 def _explain_no_free_peer(
-    task: Task, machine: MachineView, eligibility: TaskExplanation, info: ExplanationInfo
+    task: Task, machine: StateMachine, eligibility: TaskExplanation, info: ExplanationInfo
 ) -> Sequence[str]:
     reserving_peer = machine.reserving_peer(task)
     info.blocked_by = BlockerInfo("no_free_peer", reserved_on=reserving_peer)
@@ -167,13 +166,13 @@ def _explain_no_free_peer(
 
 
 def _explain_other(
-    _task: Task, _machine: MachineView, eligibility: TaskExplanation, info: ExplanationInfo
+    _task: Task, _machine: StateMachine, eligibility: TaskExplanation, info: ExplanationInfo
 ) -> Sequence[str]:
     info.blocked_by = BlockerInfo(info.reason or "")
     return [f"the task is blocked ({info.reason}): {_describe_blocked_peers(eligibility)}"]
 
 
-_EXPLAINERS: Final[Mapping[str, Callable[[Task, MachineView, TaskExplanation, ExplanationInfo], Sequence[str]]]] = {
+_EXPLAINERS: Final[Mapping[str, Callable[[Task, StateMachine, TaskExplanation, ExplanationInfo], Sequence[str]]]] = {
     "paused": _explain_paused,
     "quota": _explain_quota,
     "throttled": _explain_throttled,

@@ -18,7 +18,7 @@ from quorate.api.tasks import (
     TimelineEventInfo,
     TimelineInfo,
 )
-from quorate.node.http.ports import MachineView
+from quorate.consensus.fsm import StateMachine
 from quorate.node.http.serialization import NULL, OMITTED, format_hlc, format_optional_hlc, format_optional_time
 from quorate.scheduling.model.group import user_key
 from quorate.scheduling.model.lifecycle import EVENT_DESCRIPTIONS
@@ -57,7 +57,7 @@ def _render_plan(plan: RecoveryPlan) -> RecoveryPlanInfo:
     )
 
 
-def render_task(task: Task, machine: MachineView) -> TaskInfo:
+def render_task(task: Task, machine: StateMachine) -> TaskInfo:
     info = TaskInfo(
         task.id,
         task.state,
@@ -183,7 +183,7 @@ def render_timeline(task: Task) -> TimelineInfo:
     return TimelineInfo(task.id, events, task.event_count - len(retained))
 
 
-def current_reason(task: Task, machine: MachineView) -> str | None:
+def current_reason(task: Task, machine: StateMachine) -> str | None:
     """Return the task's stored reason, or the condition that currently blocks a ready task."""
     if task.reason:
         return task.reason

@@ -44,7 +44,7 @@ async def test_upcoming_occurrences_flag_daylight_saving_changes(site: Site) -> 
     await put(site, "/v1/schedules/nightly", NIGHTLY)
     _, data = await site.get("/v1/schedules/nightly/next?n=366")
     assert len({item["at"] for item in data["occurrences"]}) == 366
-    moved = [item for item in data["occurrences"] if item["note"] and "jumps over" in item["note"]]
+    moved = [item for item in data["occurrences"] if item["note"] and "skips" in item["note"]]
     twice = [item for item in data["occurrences"] if item["note"] and "twice" in item["note"]]
     assert [item["local"][10:] for item in moved] == ["T03:00:00+02:00"]
     assert [item["local"][10:] for item in twice] == ["T02:30:00+02:00"]
