@@ -71,7 +71,7 @@ async def test_read_only_principal_cannot_write(site: Site, method: str, path: s
     task = site.peer.put()
     status, data = await request_as(site, "reader", method, path.replace("{id}", task), body)
     assert (status, data["field"]) == (403, "principal")
-    assert f"`{permission}`" in data["detail"]
+    assert f"needs '{permission}'" in data["detail"]
     assert (site.peer.submitted, site.peer.called) == ([], [])
     assert (await request_as(site, "reader", "GET", f"/v1/tasks/{task}"))[0] == 200
 

@@ -123,7 +123,7 @@ def test_open_breaker_blocks_tasks_until_reset(client: quorate.Client) -> None:
     assert 0 < breaker.half_open_in <= 60
     waiting = client.submit(failing_handlers.breaks)
     assert (waiting.info().state, waiting.info().reason) == ("ready", "circuit_open")
-    assert "failed so often" in client.why(waiting.id).explanation
+    assert "after repeated failures" in client.why(waiting.id).explanation
     client.reset_breaker("handler", "f.breaks")
     waiting.exception(timeout=30)
     assert [item.state for item in client.breakers() if item.name == "f.breaks"] == ["closed"]

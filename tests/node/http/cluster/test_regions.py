@@ -22,6 +22,6 @@ def test_region_lag_is_lag_of_slowest_peer() -> None:
 
 async def test_readyz_and_cluster_status_include_regions(site: Site) -> None:
     async with site.http.get("/readyz?verbose") as response:
-        assert "[+]regions ok: none named in the cluster file" in await response.text()
+        assert "[+]regions ok: no regions configured" in await response.text()
     data: Any = (await site.get("/v1/cluster"))[1]
     assert data["regions"] == []

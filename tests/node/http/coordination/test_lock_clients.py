@@ -319,7 +319,7 @@ async def test_limiter_allows_burst_then_enforces_rate(client: AsyncClient, othe
     for _ in range(4):
         await gateway.acquire()
     assert session.boottime_s() - started >= 0.08, "two at once, two at twenty a second"
-    with pytest.raises(ConflictError, match="would let it through in"):
+    with pytest.raises(ConflictError, match="has no permits available for"):
         await other.limiter("gateway", 20, burst=2).acquire(2, wait=0)
 
 

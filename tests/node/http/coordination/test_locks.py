@@ -103,7 +103,7 @@ async def test_expired_wait_returns_conflict(site: Site) -> None:
     site.peer.advance_time(21)
     status, problem = await late
     assert (status, problem["type"]) == (409, "urn:quorate:problem:held")
-    assert "before the wait was over" in problem["detail"]
+    assert "when the wait timed out" in problem["detail"]
 
 
 async def test_wait_times_out_by_cluster_time_not_peer_clock(site: Site) -> None:

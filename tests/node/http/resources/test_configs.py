@@ -123,9 +123,9 @@ async def test_config_put_supports_version_preconditions(site: Site) -> None:
         ("failure_tolerance", -1, "0 to 100"),
         ("checkpoint_interval", 0, "1 to"),
         ("mode", "zigzag", "expected one of map_reduce, parallel, pipelined, saga"),
-        ("strategy", "zigzag", "there are capability, cost"),
+        ("strategy", "zigzag", "available strategies: capability, cost"),
         ("active", "yes", "bool"),
-        ("colour", 1, "no field"),
+        ("colour", 1, "unknown field"),
     ],
 )
 async def test_invalid_config_value_error_names_field_and_range(

@@ -41,7 +41,7 @@ async def test_explains_task_submitted_as_held(site: Site) -> None:
     task = site.peer.put(held=True, principal="alice")
     data = await explain(site, task)
     assert (data["state"], data["reason"]) == ("held", None)
-    assert "submitted by alice to be held" in data["explanation"]
+    assert "submitted by alice as held" in data["explanation"]
     assert f"/v1/tasks/{task}/ready" in data["explanation"]
 
 
@@ -51,7 +51,7 @@ async def test_explains_quarantined_task(site: Site) -> None:
     record.state, record.reason, record.peer_failures = record.state.HELD, "quarantined", 5
     data = await explain(site, task)
     assert data["reason"] == "quarantined"
-    assert "5 peers died while they ran it" in data["explanation"]
+    assert "5 peers failed while running it" in data["explanation"]
 
 
 async def test_explains_task_that_needs_intervention(site: Site) -> None:
@@ -60,7 +60,7 @@ async def test_explains_task_that_needs_intervention(site: Site) -> None:
     record.state, record.reason = record.state.HELD, "needs_intervention"
     record.error = TaskError("Refund", "the bank said no")
     data = await explain(site, task)
-    assert "waits for a person" in data["explanation"]
+    assert "needs operator intervention" in data["explanation"]
     assert "Refund: the bank said no" in data["explanation"]
 
 
@@ -82,7 +82,7 @@ async def test_explains_pending_retry_with_last_error(site: Site) -> None:
     assert data["retry"]["number"] == 1
     assert (data["retry"]["max"], data["retry"]["error"]) == (3, "GatewayDown")
     assert "Attempt 1 failed: GatewayDown: no answer." in data["explanation"]
-    assert "Retry 1 of 3 comes in 60.0 s." in data["explanation"]
+    assert "Retry 1 of 3 starts in 60.0 s." in data["explanation"]
     assert data["until"] == data["expected_start"]
 
 
@@ -90,7 +90,7 @@ async def test_explains_snooze_without_reporting_failure(site: Site) -> None:
     task = site.peer.put()
     site.peer._apply(Finish(task, site.peer.start(task), (SnoozeAttempt(30_000, "not open yet"),)))
     data = await explain(site, task)
-    assert "Its handler asked to be run again later" in data["explanation"]
+    assert "The handler snoozed the task" in data["explanation"]
     assert data["retry"]["snoozes"] == 1
 
 
@@ -100,7 +100,7 @@ async def test_explains_blocked_task_with_dependency_states(site: Site) -> None:
     site.peer.start(first)
     data = await explain(site, task)
     assert [(need["id"], need["state"]) for need in data["waits_for"]] == [(first, "running"), (second, "held")]
-    assert "waits for 2 of the 2 tasks it comes after (1 running, 1 held)" in data["explanation"]
+    assert "waiting for 2 of its 2 dependencies (1 running, 1 held)" in data["explanation"]
     site.peer._apply(Finish(first, site.peer.machine.tasks[first].fence, ()))
 
 
@@ -116,10 +116,10 @@ async def test_explains_queue_position(site: Site) -> None:
         -5,
         -50.0,
     )
-    assert "2 tasks stand before it in queue default of namespace default" in data["explanation"]
+    assert "2 tasks are ahead of it in queue default of namespace default" in data["explanation"]
     data = await explain(site, high)
     assert (data["position"]["ahead"], data["reason"], data["blocked_by"]) == (0, None, None)
-    assert f"It may run at once on {ME}." in data["explanation"]
+    assert f"The task can start now on {ME}." in data["explanation"]
 
 
 async def test_estimates_start_time_when_all_peers_are_busy(site: Site) -> None:
@@ -130,7 +130,7 @@ async def test_estimates_start_time_when_all_peers_are_busy(site: Site) -> None:
     task = site.peer.put()
     data = await explain(site, task)
     assert [(peer["peer"], peer["blocked_by"]) for peer in data["peers"]] == [(ME, "busy")]
-    assert f"Every peer that may run it is busy ({ME})" in data["explanation"]
+    assert f"All eligible peers are busy ({ME})" in data["explanation"]
     assert data["expected_start"] is not None
     assert "should start by" in data["explanation"]
 
@@ -173,7 +173,7 @@ async def test_explains_capacity_reservation(site: Site) -> None:
     site.peer.advance_time(10.0)
     data = await explain(site, task)
     assert data["blocked_by"] == {"reason": "no_free_peer", "reserved_on": ME}
-    assert f"{ME} gives what is missing to nothing that stands behind it" in data["explanation"]
+    assert f"{ME} is reserving capacity for the task" in data["explanation"]
 
 
 async def test_explains_pause_with_principal_and_reason(site: Site) -> None:
@@ -185,7 +185,7 @@ async def test_explains_pause_with_principal_and_reason(site: Site) -> None:
     assert (paused["kind"], paused["name"], paused["reason"], paused["principal"]) == (
         "queue", "default/slow", "the printer burns", "alice",
     )  # fmt: skip
-    assert "Queue default/slow is paused since" in data["explanation"]
+    assert "Queue default/slow has been paused since" in data["explanation"]
     assert "by alice: the printer burns." in data["explanation"]
 
 
@@ -202,7 +202,7 @@ async def test_explains_pause_of_every_eligible_peer(site: Site) -> None:
         ("peer", ME),
         ("peer", "b"),
     ]
-    assert f"eer {ME} is paused since" in data["explanation"]
+    assert f"eer {ME} has been paused since" in data["explanation"]
 
 
 async def test_explains_namespace_concurrency_quota(site: Site) -> None:
@@ -210,7 +210,7 @@ async def test_explains_namespace_concurrency_quota(site: Site) -> None:
     site.peer.start(site.peer.put())
     data = await explain(site, site.peer.put())
     assert data["blocked_by"] == {"reason": "quota", "running": 1, "allowed": 1}
-    assert "Namespace default may run 1 tasks at once, and runs 1." in data["explanation"]
+    assert "Namespace default has reached its quota of 1 concurrent tasks (1 running)." in data["explanation"]
 
 
 async def test_explains_throttle_limits_and_queue_position(site: Site) -> None:
@@ -219,7 +219,7 @@ async def test_explains_throttle_limits_and_queue_position(site: Site) -> None:
         site.peer.put(options=options)
     data = await explain(site, site.peer.put(options=options))
     assert data["blocked_by"] == {"reason": "throttled", "key": "bank", "allowed": 1, "starts": 10, "per_s": 60.0}
-    assert "'bank' are limited to 1 at once and 10 starts in 60 s" in data["explanation"]
+    assert "'bank' limits its tasks to 1 concurrent attempts and 10 starts in 60 s" in data["explanation"]
     assert data["position"]["ahead"] == 2
 
 
@@ -247,7 +247,7 @@ async def test_explains_running_task_with_peer_and_timeout(site: Site) -> None:
     assert (run["peer"], run["attempt"], run["phase"], run["checkpoint"]) == (ME, 1, "main", None)
     assert run["timeout_left_s"] == 60.0
     assert run["expected_s"] is not None
-    assert f"Attempt 1 runs on peer {ME} since {run['since']}" in data["explanation"]
+    assert f"Attempt 1 has been running on peer {ME} since {run['since']}" in data["explanation"]
     assert "Its timeout is in 60.0 s." in data["explanation"]
 
 
@@ -257,7 +257,7 @@ async def test_explains_running_failure_handler(site: Site) -> None:
     site.peer.start(task)
     data = await explain(site, task)
     assert data["run"]["phase"] == "failure"
-    assert "It is that of the failure handler builtin.noop." in data["explanation"]
+    assert "It is running the failure handler builtin.noop." in data["explanation"]
 
 
 async def test_explains_finished_tasks(site: Site) -> None:
@@ -267,7 +267,7 @@ async def test_explains_finished_tasks(site: Site) -> None:
     site.peer._apply(Cancel(cancelled, "changed my mind"))
     assert f"Attempt 1 succeeded on peer {ME} at" in (await explain(site, done))["explanation"]
     data = await explain(site, failed)
-    assert "failed for good at" in data["explanation"]
+    assert "failed permanently at" in data["explanation"]
     assert "GatewayDown: no answer" in data["explanation"]
     assert data["plan"]["action"] == "fail"
     assert f"/v1/tasks/{failed}/retry" in data["explanation"]
@@ -279,8 +279,8 @@ async def test_explains_deadline_and_total_timeout(site: Site) -> None:
     options = TaskOptions(at_deadline="cancel", total_timeout_ms=90_000)
     task = site.peer.put(held=True, deadline_ms=START_MS + 86_400_000, options=options)
     data = await explain(site, task)
-    assert "Its deadline is 2026-05-29T20:26:40.000Z, and then it is cancelled." in data["explanation"]
-    assert "Its total timeout is in 90.0 s." in data["explanation"]
+    assert "Its deadline is 2026-05-29T20:26:40.000Z, when it will be cancelled." in data["explanation"]
+    assert "Its total timeout expires in 90.0 s." in data["explanation"]
 
 
 async def test_reports_no_suitable_peer_when_no_peer_is_live(site: Site) -> None:

@@ -124,7 +124,7 @@ async def test_why_endpoint_explains_waiting_tasks(site: Site) -> None:
     _, data = await site.get(f"/v1/tasks/{lost}/why")
     assert (data["reason"], "shop.gone" in data["explanation"]) == ("no_suitable_peer", True)
     site.peer.start(first)
-    assert "runs on peer a" in (await site.get(f"/v1/tasks/{first}/why"))[1]["explanation"]
+    assert "has been running on peer a" in (await site.get(f"/v1/tasks/{first}/why"))[1]["explanation"]
 
 
 async def test_task_list_merges_live_and_finished_tasks_in_stable_pages(site: Site) -> None:
@@ -284,7 +284,7 @@ async def test_cluster_status_is_available_without_quorum(site: Site) -> None:
 
 async def test_health_endpoints_use_kubernetes_format(site: Site) -> None:
     async with site.http.get("/livez?verbose") as response:
-        assert await response.text() == "[+]loop ok: turning\nok\n"
+        assert await response.text() == "[+]loop ok: running\nok\n"
     async with site.http.get("/readyz") as response:
         assert (response.status, await response.text()) == (200, "ok\n")
     async with site.http.get("/readyz?verbose") as response:
