@@ -30,7 +30,7 @@ def git(*arguments: str) -> bytes:
 def previous_revision() -> str:
     """Return the latest release tag or its substitute commit, or "" if the git history is unavailable."""
     tags = git("tag", "--list", "v*", "--merged", "HEAD", "--no-contains", "HEAD", "--sort=-version:refname")
-    fixture_commit = git("log", "-1", "--format=%H", "--diff-filter=A", "--", FORMAT_FIXTURES)
+    fixture_commit = git("log", "-1", "--format=%H", "--no-renames", "--diff-filter=A", "--", FORMAT_FIXTURES)
     return next(iter([*tags.decode().split(), *fixture_commit.decode().split()]), "")
 
 
