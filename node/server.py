@@ -91,6 +91,7 @@ class Node:
             ConfigError: The cluster file names a plugin that is not installed.
         """
         self.config = config
+        self.metrics = CollectorRegistry()
         self.me = config.peer(peer_id)
         self.host = detect_resources()
         strategies = plugins.load(plugins.STRATEGIES)
@@ -227,7 +228,7 @@ class Node:
             http_settings(config, self.settings, tokens, self.registry.declarations()),
             history_list,
             wake=self.driver.wake,
-            registry=CollectorRegistry(),
+            registry=self.metrics,
             certificate_principal=self._principal_of,
             extra_checks=self._readiness_checks,
         )

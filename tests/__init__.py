@@ -1,1 +1,1 @@
-"""The laws of the product, each stated by a test; the tree mirrors the packages."""
+"""The test suite. Its packages mirror those of the product."""

@@ -1,10 +1,7 @@
-"""What all tests share.
+"""Shared pytest configuration.
 
-Law: `make test` gives the same verdict twice: property tests draw their examples from a fixed seed. `make soak` is
-where chance comes in, and a failure found there is printed with what repeats it.
-
-`make test` runs on every core, and any process may run any test. Only what starts real peers waits in one line, so that
-no cluster is starved by another.
+Property tests use a fixed seed, except in `make soak`. Tests run in parallel, but those that start real peers run
+serially, so that clusters do not compete for CPU.
 """
 
 import signal
@@ -15,14 +12,14 @@ import structlog
 from hypothesis import HealthCheck, settings
 
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
-    # A shell starts what runs in its background deaf to Ctrl-C, and children inherit it; tests press it all the same.
+    # Shells ignore SIGINT in background jobs and their children, but some tests need to send it.
     signal.signal(signal.SIGINT, signal.default_int_handler)
 
 settings.register_profile(
     "repeatable",
     derandomize=True,
     max_examples=100,
-    # A machine busy with three peers is slow at times; that says nothing about the property.
+    # Timing on a busy machine is unrelated to the property under test.
     deadline=None,
     suppress_health_check=[HealthCheck.too_slow],
 )
@@ -35,15 +32,15 @@ settings.register_profile(
 )
 settings.load_profile("repeatable")
 
-# A peer in the process of a test logs beside what the test reads; `sys.stderr` is another one in each test.
+# Keep the logs of in-process peers off stdout. pytest replaces `sys.stderr` for each test.
 structlog.configure(logger_factory=lambda *_: structlog.PrintLogger(sys.stderr))
 
 STARTS_PEERS = {"LiveCluster", "demo_command", "write_cluster"}
-"""One of these is known to every file whose tests start real peers."""
+"""A test module starts real peers if it defines or imports one of these names."""
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    if not hasattr(config, "workerinput"):  # not one of several processes
+    if not hasattr(config, "workerinput"):  # not running under xdist
         return
     live: list[pytest.Item] = []
     others: list[pytest.Item] = []
@@ -52,5 +49,5 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         (live if STARTS_PEERS & known.keys() else others).append(item)
     for item in live:
         item.add_marker(pytest.mark.xdist_group("real peers"))
-    # They begin: their line is long by the clock, and leaves much of the processor to the others.
+    # Start the serial group first, because it takes the longest and uses little CPU.
     items[:] = [*live, *others]

@@ -1,7 +1,4 @@
-"""Waiting in tests.
-
-Law: a test waits for a fact with a deadline, never for a time. This is the only file of the tests that may sleep.
-"""
+"""Poll for a condition with a timeout. This is the only test module that may sleep."""
 
 import asyncio
 import time
@@ -13,10 +10,13 @@ POLL_EVERY_S = 0.01
 T = TypeVar("T")
 
 
-def eventually(predicate: Callable[[], T], within_s: float, what: str = "the awaited fact") -> T:
-    """The first true value of `predicate()`, or an AssertionError naming `what` after `within_s` seconds.
+def eventually(predicate: Callable[[], T], within_s: float, what: str = "the condition") -> T:
+    """Poll `predicate` and return its first truthy value.
 
-    An AssertionError inside the predicate means "not yet"; any other exception ends the wait at once.
+    An AssertionError in the predicate counts as a false result. Other exceptions propagate.
+
+    Raises:
+        AssertionError: `within_s` seconds passed. The message includes `what` and the last result.
     """
     deadline = time.monotonic() + within_s
     last: object
@@ -30,12 +30,12 @@ def eventually(predicate: Callable[[], T], within_s: float, what: str = "the awa
                 return seen
             last = seen
         if time.monotonic() >= deadline:
-            raise _too_late(what, within_s, last)
+            raise _timeout_error(what, within_s, last)
         time.sleep(POLL_EVERY_S)
 
 
-async def eventually_async(predicate: Callable[[], Awaitable[T]], within_s: float, what: str = "the awaited fact") -> T:
-    """`eventually` for a coroutine function: leaves the loop free between two looks and ends a look that hangs."""
+async def eventually_async(predicate: Callable[[], Awaitable[T]], within_s: float, what: str = "the condition") -> T:
+    """Poll an async predicate like `eventually`, and cancel it if it is still running at the timeout."""
     last: object = "no answer"
     limit = asyncio.timeout(within_s)
     try:
@@ -53,8 +53,8 @@ async def eventually_async(predicate: Callable[[], Awaitable[T]], within_s: floa
     except TimeoutError:
         if not limit.expired():
             raise
-        raise _too_late(what, within_s, last) from None
+        raise _timeout_error(what, within_s, last) from None
 
 
-def _too_late(what: str, within_s: float, last: object) -> AssertionError:
-    return AssertionError(f"not within {within_s:g} s: {what} (last seen: {last!r})")
+def _timeout_error(what: str, within_s: float, last: object) -> AssertionError:
+    return AssertionError(f"timed out after {within_s:g} s waiting for: {what} (last seen: {last!r})")

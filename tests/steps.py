@@ -1,4 +1,4 @@
-"""Work in steps rather than in seconds: the same on every machine, however busy."""
+"""Measure work in executed lines, which do not depend on the machine's speed or load."""
 
 import sys
 from collections.abc import Callable
@@ -7,7 +7,7 @@ from typing import Any
 
 
 def steps_of(work: Callable[[], Any]) -> int:
-    """Lines of Python it takes, with every round of every loop."""
+    """Return the number of Python lines that `work()` executes."""
     steps = 0
 
     def count(_frame: FrameType, event: str, _about: object) -> Any:

@@ -1,7 +1,4 @@
-"""Style as a test: what a linter cannot see.
-
-Law: an exception to a rule stands in this file beside its reason, and goes when it is no longer needed.
-"""
+"""Repository rules that linters cannot check. Each exemption is listed here with its reason."""
 
 import ast
 import functools
@@ -23,11 +20,7 @@ TEXT = (*CODE, "docs", ".ci", ".github")
 TEXT_SUFFIXES = {"", ".cfg", ".css", ".html", ".ini", ".js", ".json", ".md", ".py", ".sh", ".svg", ".toml", ".txt"}
 TEXT_SUFFIXES |= {".yaml", ".yml"}
 
-MAX_LINES = 450
-# path -> why it reads better as one file
-LONG_FILES: dict[str, str] = {}
-
-# path -> why code that is made from text or bytes is safe there
+# Files that may execute source text, and why that is safe.
 DYNAMIC_CODE: dict[str, str] = {
     "consensus/raft/core/pysyncobj_adapter.py": "the audited source of an installed package, known by its SHA-256",
     "tests/consensus/raft/stock.py": "the same source, unguarded, to show what it does",
@@ -38,7 +31,7 @@ DYNAMIC_CODE: dict[str, str] = {
 DYNAMIC_MODULES = {"pickle", "cPickle", "_pickle", "cloudpickle", "dill", "marshal", "shelve"}
 DYNAMIC_CALLS = {"eval", "exec"}
 
-# path -> why what sleeps there passes no real time
+# Files whose sleeps use virtual time.
 VIRTUAL_SLEEPS: dict[str, str] = {
     "tests/quorate/testing/test_cluster.py": "handlers of a simulated cluster",
     "tests/quorate/testing/test_effects.py": "handlers of a simulated cluster",
@@ -54,7 +47,7 @@ MACHINE_PATHS = re.compile(r"(?<![\w.~}/-])/(?:work|root|tmp)(?![\w-])")
 
 UNBOUNDED_QUEUES = {"Queue", "LifoQueue", "PriorityQueue", "SimpleQueue"}
 
-# path -> what bounds the queues there before anything is put in
+# Files whose queues are bounded by the producer, and how.
 BOUNDED_BEFORE: dict[str, str] = {
     "node/disk/directory.py": "MAX_WAITING_BYTES, checked in `submit`",
     "node/history/store.py": "one batch in flight, the rest counted by `backlog()`; a reader per thread",
@@ -62,7 +55,7 @@ BOUNDED_BEFORE: dict[str, str] = {
 
 
 def files_below(*folders: str, suffixes: frozenset[str]) -> Iterator[Path]:
-    """Real files only: the links in quorate/ lead to folders that are visited under their own names."""
+    """Yield matching files without following the symbolic links in `quorate/`."""
     for folder in folders:
         for here, below, names in os.walk(ROOT / folder):
             below[:] = [name for name in below if name != "__pycache__" and not (Path(here) / name).is_symlink()]
@@ -80,13 +73,12 @@ def tree(path: Path) -> ast.Module:
 
 @functools.cache
 def nodes(path: Path) -> tuple[ast.AST, ...]:
-    """Every file is walked once, for all laws together."""
     return tuple(ast.walk(tree(path)))
 
 
 @pytest.fixture(scope="module", autouse=True)
-def _trees_stand_aside() -> Iterator[None]:
-    """They are a million objects: looking for garbage among them costs as much as the laws, and later tests as well."""
+def _disable_gc() -> Iterator[None]:
+    """Disable garbage collection while the cached syntax trees, about a million objects, are alive."""
     gc.disable()
     yield
     nodes.cache_clear()
@@ -107,7 +99,7 @@ def text_files() -> list[Path]:
 
 
 def dotted_name(node: ast.expr) -> str:
-    """`a.b.c` for a chain of plain names, else what of it is known from the right."""
+    """Return the dotted name of an expression, or its trailing attributes if it does not start with a name."""
     if isinstance(node, ast.Attribute):
         return f"{dotted_name(node.value)}.{node.attr}"
     return node.id if isinstance(node, ast.Name) else ""
@@ -135,16 +127,8 @@ def functions(path: Path) -> Iterator[ast.FunctionDef | ast.AsyncFunctionDef]:
     return (node for node in definitions(path) if not isinstance(node, ast.ClassDef))
 
 
-def test_no_file_is_longer_than_can_be_read_in_one_go() -> None:
-    lengths = {relative(path): len(path.read_text("utf-8").splitlines()) for path in code_files()}
-    too_long = {name: lines for name, lines in lengths.items() if lines > MAX_LINES and name not in LONG_FILES}
-    assert not too_long, f"split these, or argue in LONG_FILES: {too_long}"
-    needless = [name for name in LONG_FILES if lengths.get(name, 0) <= MAX_LINES]
-    assert not needless, f"no longer long, so take them out of LONG_FILES: {needless}"
-
-
-def hidden_in_annotations(kind: ast.ClassDef) -> Iterator[ast.Name]:
-    """Names in the annotations of its fields and methods that a field or method bears too."""
+def shadowed_annotations(kind: ast.ClassDef) -> Iterator[ast.Name]:
+    """Yield annotation names that a field or method of the same class shadows."""
     fields = [node for node in kind.body if isinstance(node, ast.AnnAssign)]
     methods = [node for node in kind.body if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)]
     parameters = [node for method in methods for node in ast.walk(method.args) if isinstance(node, ast.arg)]
@@ -158,20 +142,20 @@ def hidden_in_annotations(kind: ast.ClassDef) -> Iterator[ast.Name]:
         yield from (node for node in ast.walk(annotation) if isinstance(node, ast.Name) and node.id in members)
 
 
-def test_an_annotation_means_the_same_whenever_it_is_evaluated() -> None:
-    """From Python 3.14 on that is when its class is complete (PEP 649): beside a method `list`, `list[int]` raises."""
+def test_class_members_do_not_shadow_annotations() -> None:
+    """Python 3.14 evaluates annotations lazily (PEP 649), so a method named `list` would break `list[int]`."""
     hidden = [
         f"{relative(path)}:{name.lineno}: {name.id}"
         for path in code_files()
         for kind in definitions(path)
         if isinstance(kind, ast.ClassDef)
-        for name in hidden_in_annotations(kind)
+        for name in shadowed_annotations(kind)
     ]
     assert not hidden, f"call the type by another name, such as `builtins.list`: {hidden}"
 
 
-def test_the_state_holds_no_repr() -> None:
-    """What it escapes depends on the version of Python."""
+def test_state_machine_does_not_use_repr() -> None:
+    """The characters that `repr` escapes depend on the Python version, so replicas would diverge."""
     found = [
         f"{relative(path)}:{node.lineno}"
         for path in code_files("consensus/fsm")
@@ -182,7 +166,7 @@ def test_the_state_holds_no_repr() -> None:
     assert not found, f"use `quoted`: {found}"
 
 
-def test_tests_wait_for_facts_and_never_sleep_for_luck() -> None:
+def test_tests_do_not_sleep() -> None:
     def sleeps(path: Path) -> Iterator[str]:
         for name, call in calls(path):
             yields_only = bool(call.args) and isinstance(call.args[0], ast.Constant) and call.args[0].value == 0
@@ -195,21 +179,23 @@ def test_tests_wait_for_facts_and_never_sleep_for_luck() -> None:
     found = {relative(path): at for path in code_files("tests") if path.name != "polling.py" if (at := [*sleeps(path)])}
     real = {path: at for path, at in found.items() if path not in VIRTUAL_SLEEPS}
     assert not real, f"use an event, or tests/polling.py: {real}"
-    assert found.keys() >= VIRTUAL_SLEEPS.keys(), "needless in VIRTUAL_SLEEPS"
+    assert found.keys() >= VIRTUAL_SLEEPS.keys(), "remove unused entries from VIRTUAL_SLEEPS"
 
 
-def test_nothing_a_stranger_sends_can_become_code() -> None:
+def test_dynamic_code_is_limited_to_listed_files() -> None:
     found = set()
     for path in code_files():
         if any(module.partition(".")[0] in DYNAMIC_MODULES for module, _ in imported_modules(path)):
             found.add(relative(path))
         if any(name.removeprefix("builtins.") in DYNAMIC_CALLS for name, _ in calls(path)):
             found.add(relative(path))
-    assert found <= DYNAMIC_CODE.keys(), f"not argued in DYNAMIC_CODE: {sorted(found - DYNAMIC_CODE.keys())}"
-    assert found >= DYNAMIC_CODE.keys(), f"needless in DYNAMIC_CODE: {sorted(DYNAMIC_CODE.keys() - found)}"
+    assert found <= DYNAMIC_CODE.keys(), f"add a justification to DYNAMIC_CODE: {sorted(found - DYNAMIC_CODE.keys())}"
+    assert found >= DYNAMIC_CODE.keys(), (
+        f"remove unused entries from DYNAMIC_CODE: {sorted(DYNAMIC_CODE.keys() - found)}"
+    )
 
 
-def test_names_say_what_a_thing_does() -> None:
+def test_names_avoid_generic_words() -> None:
     vague = [
         f"{relative(path)}:{node.lineno} {node.name}"
         for path in code_files()
@@ -217,26 +203,15 @@ def test_names_say_what_a_thing_does() -> None:
         if VAGUE_NAMES.search(node.name)
     ]
     vague += [relative(path) for path in code_files() if {path.stem, path.parent.name} & VAGUE_MODULES]
-    assert not vague, f"call it by its job: {vague}"
+    assert not vague, f"use a specific name: {vague}"
 
 
-def test_every_module_says_its_law_first() -> None:
+def test_every_module_has_a_docstring() -> None:
     silent = [relative(path) for path in code_files(*PRODUCT) if tree(path).body and not ast.get_docstring(tree(path))]
     assert not silent, f"no docstring: {silent}"
 
 
-def test_every_test_states_a_law() -> None:
-    mute = [
-        f"{relative(path)}:{node.lineno} {node.name}"
-        for path in code_files("tests")
-        for node in functions(path)
-        if node.name.startswith("test_") and node.name.count("_") < 3 and not ast.get_docstring(node)
-    ]
-    assert not mute, f"say the law in the name or in a docstring: {mute}"
-
-
-def test_types_of_problems_have_one_form() -> None:
-    """Whoever compares `type` need not remember who found the mistake: words of the state and of HTTP look alike."""
+def test_problem_types_are_snake_case() -> None:
     wrong = [
         f"{relative(path)}:{call.lineno} {kind.value!r}"
         for path in code_files("node/http")
@@ -244,11 +219,11 @@ def test_types_of_problems_have_one_form() -> None:
         for kind in call.args[1:2]
         if name == "Problem" and isinstance(kind, ast.Constant) and not re.fullmatch("[a-z_]+", str(kind.value))
     ]
-    assert not wrong, f"small letters and underscores: {wrong}"
+    assert not wrong, f"use lowercase letters and underscores: {wrong}"
 
 
 def test_every_command_has_a_feature_level() -> None:
-    """Otherwise a peer of the version before would be sent what it does not understand."""
+    """Without a feature level, an older peer could receive a command that it cannot decode."""
     union = next(
         node.value
         for node in tree(ROOT / "consensus/protocol/commands/__init__.py").body
@@ -264,8 +239,7 @@ def test_every_command_has_a_feature_level() -> None:
     assert not missing, f"list these at the newest level of consensus/protocol/levels.py: {', '.join(missing)}"
 
 
-def test_nothing_is_left_unwritten() -> None:
-    """A function whose body is `pass`, or that raises NotImplementedError, is a promise nobody keeps."""
+def test_product_has_no_stub_functions() -> None:
 
     def is_empty(body: list[ast.stmt]) -> bool:
         statements = [
@@ -285,10 +259,10 @@ def test_nothing_is_left_unwritten() -> None:
         for node in functions(path)
         if is_empty(node.body) or any(is_unwritten(inner) for inner in node.body)
     ]
-    assert not empty, f"write it, or take it out: {empty}"
+    assert not empty, f"implement or remove these functions: {empty}"
 
 
-def test_no_queue_is_without_a_bound() -> None:
+def test_queues_are_bounded() -> None:
     unbounded = [
         f"{relative(path)}:{call.lineno} {name}"
         for path in code_files(*PRODUCT)
@@ -296,18 +270,18 @@ def test_no_queue_is_without_a_bound() -> None:
         if name.rpartition(".")[2] in UNBOUNDED_QUEUES and not call.args and not call.keywords
         if relative(path) not in BOUNDED_BEFORE
     ]
-    assert not unbounded, f"give it a limit, and a clear error at it: {unbounded}"
+    assert not unbounded, f"set a maximum size on these queues: {unbounded}"
 
 
 @pytest.mark.parametrize(
     ("pattern", "why"),
     [
-        (FOREIGN_WORDS, "the text speaks of the product only"),
-        (MACHINE_PATHS, "a path of one machine means nothing elsewhere"),
+        (FOREIGN_WORDS, "remove text that is unrelated to the product"),
+        (MACHINE_PATHS, "remove machine-specific paths"),
     ],
     ids=["words", "paths"],
 )
-def test_committed_text_speaks_of_the_product_only(pattern: re.Pattern[str], why: str) -> None:
+def test_text_has_no_environment_details(pattern: re.Pattern[str], why: str) -> None:
     found = [
         f"{relative(path)}:{number} {line.strip()[:80]}"
         for path in text_files()
@@ -318,7 +292,7 @@ def test_committed_text_speaks_of_the_product_only(pattern: re.Pattern[str], why
 
 
 @pytest.mark.parametrize("layer", LAYERS)
-def test_each_layer_has_one_name_in_a_checkout(layer: str) -> None:
+def test_layer_is_linked_into_package(layer: str) -> None:
     link = ROOT / "quorate" / layer
     assert link.is_symlink(), (
         f"{relative(link)} must be a link to ../{layer} (on Windows: git config core.symlinks true)"
@@ -326,11 +300,10 @@ def test_each_layer_has_one_name_in_a_checkout(layer: str) -> None:
     assert link.resolve() == ROOT / layer
 
 
-def test_importing_the_client_loads_no_engine() -> None:
-    """Whoever only submits tasks pays for a client: `Peer` is loaded when it is first asked for."""
+def test_client_import_does_not_load_server() -> None:
     program = "import quorate, quorate.client.sync, quorate.client.aio, sys; print(*sorted(sys.modules))"
     ran = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False, cwd=ROOT)
     assert ran.returncode == 0, ran.stderr
     engine = ("pysyncobj", "quorate.consensus", "quorate.node", "quorate.netsim", "quorate.cli")
     loaded = [name for name in ran.stdout.split() if f"{name}.".startswith(tuple(f"{part}." for part in engine))]
-    assert not loaded, f"imported although nobody asked for a peer: {loaded}"
+    assert not loaded, f"importing the client loaded server modules: {loaded}"

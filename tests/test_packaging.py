@@ -1,7 +1,4 @@
-"""What a user gets from `pip install quorate`.
-
-Law: the wheel holds every module of the product and nothing else, and works without the checkout.
-"""
+"""Check that the wheel contains exactly the product and works without the checkout."""
 
 import os
 import subprocess
@@ -31,7 +28,7 @@ print(*names)
 
 
 def run(*command: str | Path, cwd: Path) -> str:
-    """The command's output, or a failing test with all it said. Nothing in its environment points to the checkout."""
+    """Run a command without `PYTHON*` environment variables and return its output."""
     environment = {name: value for name, value in os.environ.items() if not name.startswith("PYTHON")}
     ran = subprocess.run(
         [str(part) for part in command],
@@ -48,7 +45,7 @@ def run(*command: str | Path, cwd: Path) -> str:
 
 @pytest.fixture(scope="module")
 def wheel(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Built as the index would: source archive first, then the wheel from that archive alone."""
+    """Build the source distribution, then build the wheel from it."""
     out = tmp_path_factory.mktemp("dist")
     run(sys.executable, "-m", "build", "--no-isolation", "--outdir", out, ROOT, cwd=out)
     (built,) = out.glob("*.whl")
@@ -57,9 +54,9 @@ def wheel(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture(scope="module")
 def installed(wheel: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """A fresh environment with the wheel in it; the dependencies are lent by the environment that runs the tests.
+    """Install the wheel into a new environment that borrows this environment's dependencies.
 
-    They are lent by a .pth file: one that such a folder contains itself, as the editable install's, is not followed.
+    Python does not process nested .pth files, so the editable install of the checkout stays invisible.
     """
     home = tmp_path_factory.mktemp("user")
     venv.create(home, with_pip=False, symlinks=True)
@@ -83,7 +80,7 @@ def installed(wheel: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
     return home
 
 
-def test_the_wheel_holds_the_product_and_nothing_else(wheel: Path) -> None:
+def test_wheel_contains_only_product_files(wheel: Path) -> None:
     packed = {name for name in zipfile.ZipFile(wheel).namelist() if ".dist-info/" not in name}
     assert {name.split("/")[0] for name in packed} == {"quorate"}
 
@@ -97,14 +94,13 @@ def test_the_wheel_holds_the_product_and_nothing_else(wheel: Path) -> None:
     assert {f"quorate/{path.relative_to(ROOT).as_posix()}" for path in data} <= packed
 
 
-def test_every_module_of_the_wheel_can_be_imported_away_from_the_checkout(installed: Path) -> None:
+def test_installed_modules_are_importable(installed: Path) -> None:
     names = run(installed / "bin" / "python", "-c", IMPORT_EVERYTHING, cwd=installed).split()
     assert {f"quorate.{layer}" for layer in LAYERS} <= set(names)
 
 
-def test_the_wheel_simulates_a_cluster_and_draws_it(installed: Path) -> None:
-    """Nothing of it needs the tests, or a tool of theirs."""
-    told = run(
+def test_installed_simulator_writes_html_report(installed: Path) -> None:
+    output = run(
         installed / "bin" / "quorate",
         "netsim",
         "replay",
@@ -115,9 +111,9 @@ def test_the_wheel_simulates_a_cluster_and_draws_it(installed: Path) -> None:
         "run.html",
         cwd=installed,
     )
-    assert "a becomes leader of term 1" in told
+    assert "a becomes leader of term 1" in output
     assert (installed / "run.html").read_text().startswith("<!doctype html>")
 
 
-def test_the_command_of_the_wheel_explains_itself(installed: Path) -> None:
+def test_installed_cli_prints_help(installed: Path) -> None:
     assert "Usage: quorate" in run(installed / "bin" / "quorate", "--help", cwd=installed)

@@ -1,4 +1,4 @@
-"""The waiting that all other tests rest on."""
+"""Tests of the polling functions that other tests use."""
 
 import asyncio
 
@@ -7,56 +7,58 @@ import pytest
 from tests.polling import eventually, eventually_async
 
 
-def test_a_fact_that_comes_true_is_returned() -> None:
-    looks = iter([0, 0, 7])
-    assert eventually(lambda: next(looks), within_s=5, what="a seven") == 7
+def test_eventually_returns_first_truthy_value() -> None:
+    results = iter([0, 0, 7])
+    assert eventually(lambda: next(results), within_s=5, what="a seven") == 7
 
 
-def test_a_fact_that_stays_away_fails_with_its_name_and_what_was_seen() -> None:
-    with pytest.raises(AssertionError, match=r"not within 0\.02 s: a leader \(last seen: None\)"):
+def test_timeout_reports_condition_and_last_value() -> None:
+    with pytest.raises(AssertionError, match=r"timed out after 0\.02 s waiting for: a leader \(last seen: None\)"):
         eventually(lambda: None, within_s=0.02, what="a leader")
 
 
-def test_an_assertion_inside_the_look_means_not_yet() -> None:
-    looks = iter([False, True])
+def test_eventually_retries_after_assertion_error() -> None:
+    results = iter([False, True])
 
-    def look() -> str:
-        assert next(looks), "still following"
+    def predicate() -> str:
+        assert next(results), "still following"
         return "leader"
 
-    assert eventually(look, within_s=5, what="a leader") == "leader"
+    assert eventually(predicate, within_s=5, what="a leader") == "leader"
 
 
-def test_any_other_exception_ends_the_wait_at_once() -> None:
-    def look() -> bool:
+def test_eventually_propagates_other_exceptions() -> None:
+    def predicate() -> bool:
         raise ConnectionRefusedError
 
     with pytest.raises(ConnectionRefusedError):
-        eventually(look, within_s=60, what="an answer")
+        eventually(predicate, within_s=60, what="an answer")
 
 
-async def test_the_async_wait_leaves_the_loop_free_for_what_it_waits_for() -> None:
+async def test_eventually_async_does_not_block_loop() -> None:
     happened = asyncio.Event()
     asyncio.get_running_loop().call_soon(happened.set)
 
-    async def look() -> bool:
+    async def predicate() -> bool:
         return happened.is_set()
 
-    assert await eventually_async(look, within_s=5, what="the event")
+    assert await eventually_async(predicate, within_s=5, what="the event")
 
 
-async def test_the_async_wait_ends_a_look_that_hangs() -> None:
-    async def look() -> bool:
+async def test_eventually_async_cancels_hanging_predicate() -> None:
+    async def predicate() -> bool:
         await asyncio.Event().wait()
         return True
 
-    with pytest.raises(AssertionError, match=r"not within 0\.02 s: an answer \(last seen: 'no answer'\)"):
-        await eventually_async(look, within_s=0.02, what="an answer")
+    with pytest.raises(
+        AssertionError, match=r"timed out after 0\.02 s waiting for: an answer \(last seen: 'no answer'\)"
+    ):
+        await eventually_async(predicate, within_s=0.02, what="an answer")
 
 
-async def test_a_timeout_of_the_look_itself_is_not_mistaken_for_the_deadline() -> None:
-    async def look() -> bool:
+async def test_eventually_async_propagates_predicate_timeout() -> None:
+    async def predicate() -> bool:
         raise TimeoutError("the peer did not answer")
 
     with pytest.raises(TimeoutError, match="the peer did not answer"):
-        await eventually_async(look, within_s=60, what="an answer")
+        await eventually_async(predicate, within_s=60, what="an answer")

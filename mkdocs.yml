@@ -1,0 +1,114 @@
+site_name: Quorate
+site_description: A distributed task queue for Python with no broker, database or central coordinator
+site_dir: build/site
+strict: true
+hooks: [docs/hooks.py]
+exclude_docs: |
+  hooks.py
+  __pycache__
+
+theme:
+  name: material
+  font: false
+  features: [content.code.copy, navigation.footer, navigation.indexes, navigation.sections, navigation.tabs]
+
+validation:
+  omitted_files: warn
+  absolute_links: warn
+  unrecognized_links: warn
+  anchors: warn
+
+plugins:
+  - search
+  - mkdocstrings:
+      handlers:
+        python:
+          options:
+            docstring_section_style: list
+            filters: ["!^_"]
+            inherited_members: true
+            members_order: source
+            merge_init_into_class: true
+            separate_signature: true
+            show_root_heading: true
+            show_signature_annotations: true
+            show_source: false
+
+markdown_extensions:
+  - admonition
+  - attr_list
+  - pymdownx.highlight
+  - pymdownx.superfences:
+      custom_fences:
+        - name: mermaid
+          class: mermaid
+          format: !!python/name:pymdownx.superfences.fence_code_format
+  - toc:
+      permalink: true
+
+nav:
+  - Home: index.md
+  - Tutorial:
+      - tutorial/quickstart.md
+      - tutorial/testing.md
+      - celery.md
+  - How-to guides:
+      - guide/index.md
+      - Running tasks:
+          - guide/retries.md
+          - guide/timeouts.md
+          - guide/priorities.md
+          - guide/schedules.md
+          - guide/placement.md
+          - guide/circuit-breakers.md
+          - guide/task-configs.md
+      - Workflows:
+          - guide/groups.md
+          - guide/sagas.md
+          - guide/atomic-effects.md
+          - guide/checkpoints.md
+      - Coordination:
+          - guide/locks.md
+          - guide/fencing.md
+          - guide/barriers.md
+          - guide/standby.md
+          - guide/service-registry.md
+          - guide/tooz.md
+      - Network partitions:
+          - guide/outbox.md
+          - guide/islands.md
+      - Administration:
+          - guide/troubleshooting.md
+          - guide/bulk-actions.md
+          - guide/rollouts.md
+          - guide/namespaces.md
+          - guide/access-control.md
+          - guide/members.md
+          - guide/plugins.md
+  - Concepts:
+      - concepts/guarantees.md
+      - concepts/architecture.md
+      - concepts/simulation.md
+      - concepts/glossary.md
+  - Operations:
+      - operations/index.md
+      - operations/deployment.md
+      - operations/joining.md
+      - operations/replacement.md
+      - operations/drain.md
+      - operations/rolling.md
+      - operations/upgrades.md
+      - operations/leadership.md
+      - operations/snapshots.md
+      - operations/restarts.md
+      - operations/partitions.md
+      - operations/recovery.md
+  - Reference:
+      - reference/python.md
+      - reference/types.md
+      - reference/cli.md
+      - reference/http.md
+      - reference/configuration.md
+      - reference/metrics.md
+      - features.md
+      - dependencies.md

@@ -1,0 +1,67 @@
+"""Run the examples of the README, the tutorial and the Celery guide."""
+
+import os
+import re
+import shutil
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from quorate.node.config import load
+from tests.live.processes import ROOT, LiveCluster
+
+EXAMPLE = ROOT / "examples" / "quickstart"
+TUTORIAL = "docs/tutorial/quickstart.md"
+
+
+def code_blocks(page: str, language: str) -> list[str]:
+    return re.findall(rf"```(?:{language})\n(.*?)```", (ROOT / page).read_text("utf-8"), re.DOTALL)
+
+
+def run_script(cluster: LiveCluster, script: str) -> str:
+    environment = {
+        **os.environ,
+        "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
+        "QUORATE_ENDPOINTS": ",".join(f"127.0.0.1:{port}" for port in cluster.http_port.values()),
+    }
+    return subprocess.check_output(
+        ["sh", "-ec", script], cwd=cluster.directory, env=environment, text=True, timeout=200
+    )
+
+
+@pytest.fixture
+def peers(tmp_path: Path) -> Iterator[LiveCluster]:
+    for file in EXAMPLE.glob("*.py"):
+        shutil.copy(file, tmp_path)
+    (tmp_path / "arithmetic.py").write_text(code_blocks("docs/celery.md", "python")[0])
+    cluster = LiveCluster(tmp_path, "abc", "modules: [shop, arithmetic]\n")
+    try:
+        cluster.start()
+        cluster.wait_until_ready()
+        yield cluster
+    finally:
+        cluster.stop()
+
+
+def test_pages_show_the_example_files() -> None:
+    files = [(EXAMPLE / name).read_text("utf-8") for name in ("shop.py", "cluster.yaml", "order.py", "test_shop.py")]
+    assert code_blocks(TUTORIAL, "python|yaml") == files
+    assert code_blocks("README.md", "python|yaml") == files[:3]
+    assert [peer.http.port for peer in load(EXAMPLE / "cluster.yaml").peers] == [8101, 8102, 8103]
+
+
+@pytest.mark.slow
+def test_tutorial_works_before_and_after_a_peer_is_killed(peers: LiveCluster) -> None:
+    assert "charged 999 cents for o-0" in run_script(peers, "".join(code_blocks(TUTORIAL, "sh")))
+    peers.kill("a")
+    assert run_script(peers, "python order.py") == "charged 1250 cents for o-1\n"
+    run_script(peers, "mypy --strict shop.py order.py test_shop.py")
+
+
+@pytest.mark.slow
+def test_celery_guide_example_runs(peers: LiveCluster) -> None:
+    (peers.directory / "main.py").write_text("".join(code_blocks("docs/celery.md", "python")))
+    assert "nightly" in run_script(peers, "python main.py; quorate schedule list -o json")
