@@ -156,6 +156,5 @@ def up(file: Path) -> int:
 
     FILE defaults to cluster.yaml. Each peer runs in its own process until Ctrl-C. A peer that exits is not restarted.
     """
-
     config = load(file)
     return PeerSupervisor(file, config).run()

@@ -25,7 +25,6 @@ COLUMNS = ("name", "holder", "fence", "since", "waiting")
 
 def holder_commands(kind: PrimitiveKind, summary: str, find: Find) -> click.Group:
     """Build the command group for one kind of primitive."""
-
     group = click.Group(kind, help=summary)
 
     @group.command("list", help=f"List the {kind}s that are in use.", epilog=examples(f"coord {kind} list billing"))
