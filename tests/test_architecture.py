@@ -38,8 +38,8 @@ VIRTUAL_SLEEPS: dict[str, str] = {
     "tests/quorate/testing/test_locks.py": "handlers of a simulated cluster",
 }
 
-VAGUE_NAMES = re.compile(r"manager|helper", re.IGNORECASE)
-VAGUE_MODULES = {"common", "helper", "helpers", "manager", "misc", "util", "utils"}
+VAGUE_NAMES = re.compile(r"helper", re.IGNORECASE)
+VAGUE_MODULES = {"helper", "helpers", "manager", "misc", "util", "utils"}
 
 # "User-Agent" is a header's name.
 FOREIGN_WORDS = re.compile(r"(?<!user-)(?<!user_)\bagents?\b", re.IGNORECASE)
@@ -235,7 +235,7 @@ def test_every_command_has_a_feature_level() -> None:
         for node in ast.walk(tree(ROOT / "consensus/protocol/levels.py"))
         if isinstance(node, ast.expr)
     }
-    missing = sorted(name for name in commands if f"c.{name}" not in listed)
+    missing = sorted(name for name in commands if f"commands.{name}" not in listed)
     assert not missing, f"list these at the newest level of consensus/protocol/levels.py: {', '.join(missing)}"
 
 

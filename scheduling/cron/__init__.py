@@ -1,0 +1,1 @@
+"""Cron and interval rules, and the policy that selects which due occurrence fires."""

@@ -11,6 +11,8 @@ import pytest
 
 from tests.live.processes import LiveCluster
 
+pytestmark = pytest.mark.slow
+
 TASKS = "/v1/tasks"
 UNKNOWN_ID = "01ARZ3NDEKTSV4RRFFQ69G5FAV"
 

@@ -10,6 +10,8 @@ import quorate
 from tests.live.processes import ROOT, LiveCluster
 from tests.polling import eventually
 
+pytestmark = pytest.mark.slow
+
 TIMEOUT_S = 60.0
 TTL_S = 2.0
 

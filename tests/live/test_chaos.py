@@ -106,6 +106,7 @@ def test_orders_ledger_balances_after_partitions(tmp_path: Path, peers: str) -> 
     assert not peer_pids(tmp_path)
 
 
+@pytest.mark.slow
 def test_invalid_options_are_rejected_before_starting_peers(tmp_path: Path) -> None:
     for options, expected in (
         (["--faults", "kill,flood"], "'flood'"),
@@ -173,6 +174,7 @@ def list_tasks(cluster: LiveCluster) -> list[Any]:
     return list(report["tasks"])
 
 
+@pytest.mark.slow
 def test_drill_requires_opt_in(cluster: LiveCluster) -> None:
     result = run_live(cluster.directory, "--cluster", str(cluster.file), "--seconds", "5")
     assert result.returncode == 1
@@ -201,6 +203,7 @@ def test_drill_freezes_peers_and_leaves_cluster_healthy(drillable: LiveCluster) 
     assert namespaces == {"drill"}
 
 
+@pytest.mark.slow
 def test_drill_rejects_forbidden_faults_and_unhealthy_cluster(drillable: LiveCluster) -> None:
     file = str(drillable.file)
     for options, expected in (

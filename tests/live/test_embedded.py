@@ -17,6 +17,8 @@ from quorate.node.config import ConfigError
 from tests.live.processes import ROOT, LiveCluster
 from tests.polling import eventually
 
+pytestmark = pytest.mark.slow
+
 
 class Sites:
     """Runs one `examples/embedded` program for each peer of a cluster."""

@@ -11,6 +11,8 @@ import pytest
 from tests.live.processes import LiveCluster
 from tests.polling import eventually
 
+pytestmark = pytest.mark.slow
+
 HANDLERS = """
 import os, subprocess, time
 import quorate

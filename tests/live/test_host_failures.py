@@ -13,6 +13,8 @@ import pytest
 from tests.live.processes import LiveCluster
 from tests.polling import eventually
 
+pytestmark = pytest.mark.slow
+
 EXIT_FATAL = 70
 MIB = 1024 * 1024
 

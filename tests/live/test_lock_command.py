@@ -11,6 +11,8 @@ import pytest
 from tests.live.processes import ROOT, LiveCluster
 from tests.polling import eventually
 
+pytestmark = pytest.mark.slow
+
 WORKER_SCRIPT = str(ROOT / "tests/quorate/supervise/deeds.py")
 PRINT_FENCE_AND_TIME = "import os, time; print(os.environ['QUORATE_FENCE'], time.clock_gettime(time.CLOCK_BOOTTIME))"
 TIMEOUT_S = 60.0

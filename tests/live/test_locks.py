@@ -18,6 +18,8 @@ from quorate.client.coordination.specs import task_owner
 from tests.live.processes import ROOT, LiveCluster
 from tests.polling import eventually, eventually_async
 
+pytestmark = pytest.mark.slow
+
 TIMEOUT_S = 60.0
 TTL_S = 2.0
 HOLD_S = 300

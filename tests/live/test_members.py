@@ -6,9 +6,13 @@ import subprocess
 import sys
 from typing import Any
 
+import pytest
+
 from quorate.netsim.live.network.ports import free_ports
 from tests.live.processes import ROOT, START_TIMEOUT_S, LiveCluster
 from tests.polling import eventually
+
+pytestmark = pytest.mark.slow
 
 
 def run_cli(cluster: LiveCluster, via: str, *arguments: str) -> str:

@@ -18,6 +18,8 @@ from quorate.guards import sql
 from tests.live.processes import ROOT, LiveCluster
 from tests.polling import eventually
 
+pytestmark = pytest.mark.slow
+
 TIMEOUT_S = 60.0
 LOCKED_S = 0.5
 

@@ -13,6 +13,8 @@ import quorate
 from tests.live.processes import ROOT, LiveCluster
 from tests.polling import eventually
 
+pytestmark = pytest.mark.slow
+
 TIMEOUT_S = 60.0
 PRINT_FENCE_AND_SLEEP = "import os, time; print(os.environ['QUORATE_FENCE'], flush=True); time.sleep(600)"
 

@@ -14,6 +14,8 @@ import pytest
 from tests.live.processes import LiveCluster
 from tests.polling import eventually
 
+pytestmark = pytest.mark.slow
+
 TIMEOUT_S = 30.0
 
 

@@ -21,6 +21,8 @@ from quorate.node.transport.handshake import encode_hello
 from tests.live.processes import ROOT, START_TIMEOUT_S, LiveCluster
 from tests.polling import eventually
 
+pytestmark = pytest.mark.slow
+
 CLOSED = "(?i)reset|closed|alert|eof|broken pipe"
 """Matches the errors for a closed connection, which vary with timing."""
 TLS = "tls: {ca: certs/ca.pem, cert: 'certs/{id}.pem', key: 'certs/{id}.key'}\n"

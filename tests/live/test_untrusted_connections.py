@@ -16,6 +16,8 @@ from quorate.node.transport.handshake import encode_hello
 from tests.live.processes import LiveCluster
 from tests.polling import eventually
 
+pytestmark = pytest.mark.slow
+
 HALF_OPEN = 2_000
 ADDRESSES = 25
 """The flood uses enough source addresses to stay below the per-address limit."""

@@ -25,6 +25,7 @@ def short_convergence_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(f"{module}.SETTLE_WITHIN_S", 25.0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", MUTANTS)
 def test_each_mutant_is_caught(name: str) -> None:
     result = catch(name)
@@ -34,11 +35,13 @@ def test_each_mutant_is_caught(name: str) -> None:
     assert not STALE_PATCH.search(result.text), f"{name} no longer fits the code that it patches: {result.text}"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("scenario", SCENARIOS)
 def test_unmodified_code_passes_directed_scenario(scenario: str) -> None:
     SCENARIOS[scenario]()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("profile", "seed"), KNOWN_SEEDS)
 def test_unmodified_code_passes_known_seed(profile: str, seed: int) -> None:
     assert run(None, profile, seed) is None

@@ -33,6 +33,7 @@ def encode_result(change: ApplyResult) -> bytes:
     return msgspec.msgpack.encode([change.events, change.results, change.ended], order="deterministic")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 def test_replica_restored_from_snapshot_behaves_identically(seed: int) -> None:
     generator = Traffic(seed)
@@ -73,6 +74,7 @@ def test_events_follow_transition_table(seed: int) -> None:
     assert max(results.values()) == 1, "at most one result is committed"
 
 
+@pytest.mark.slow
 def test_random_traffic_covers_all_transitions_and_main_rejections() -> None:
     kinds: set[str] = set()
     reasons: set[str] = set()

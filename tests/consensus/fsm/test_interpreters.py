@@ -21,6 +21,7 @@ def test_quoting_is_independent_of_unicode_version(name: str) -> None:
     assert summarize(rejection) == f"not_found.vote (name='{name}')"
 
 
+@pytest.mark.slow
 @given(st.text() | st.text("'\"\\\n\u202eü"))
 def test_quoted_name_is_valid_python_literal(name: str) -> None:
     assert ast.literal_eval(quoted(name)) == name

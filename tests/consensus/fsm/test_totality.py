@@ -76,6 +76,7 @@ LEAVES = WORDS | NUMBERS | st.none() | st.booleans() | st.binary(max_size=4)
 FIELDS = st.recursive(LEAVES, lambda inner: st.lists(inner, max_size=4), max_leaves=10)
 
 
+@pytest.mark.slow
 @given(st.lists(st.tuples(TAGS, st.lists(FIELDS, max_size=6)), max_size=6))
 def test_arbitrary_command_fields_preserve_invariants(
     commands: list[tuple[str, list[object]]],

@@ -215,6 +215,7 @@ def test_only_one_change_is_uncommitted_at_a_time() -> None:
     world.wait_for_leader()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(40, 46))
 def test_safety_holds_under_membership_changes_and_faults(seed: int) -> None:
     world = LabCluster(seed, spares=2).start()

@@ -146,6 +146,7 @@ def test_l4_pysyncobj_raises_after_queueing_command() -> None:
     assert last[1] == (len(queue) - 1,), "the rejected command was queued anyway"
 
 
+@pytest.mark.slow
 def test_l4_quorate_accepts_many_proposals_between_steps() -> None:
     ours = SoloRaft(peers=1)
     ours.settle()

@@ -202,6 +202,7 @@ def crash_points(disk: LabDisk, settings: RaftSettings) -> Iterator[tuple[SoloRa
         yield SoloRaft(peers=1, disk=recovered, settings=settings), acknowledged
 
 
+@pytest.mark.slow
 def test_s3_s4_quorate_survives_every_crash_point_of_compaction() -> None:
     settings = RaftSettings(keep_entries=2, segment_bytes=2_048, snapshot_step_bytes=200)
     first = SoloRaft(peers=1, settings=settings)

@@ -130,6 +130,7 @@ def test_n_pysyncobj_grants_held_lock_to_client_with_fast_clock() -> None:
     assert locks.isAcquired("door", "fast", 150.0)
 
 
+@pytest.mark.slow
 def test_n_quorate_imports_only_three_pysyncobj_classes() -> None:
     imported = set()
     for directory in ("consensus", "node", "netsim", "scheduling", "quorate"):

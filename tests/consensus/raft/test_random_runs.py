@@ -26,6 +26,7 @@ def run(seed: int, faults: tuple[str, ...], peers: int, seconds: float = 40.0) -
     return world
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_safety_holds_under_network_faults(seed: int) -> None:
     assert len(run(seed, NETWORK, 3).acked) > 20

@@ -4,6 +4,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from quorate.node.config import load
 from tests.live.processes import LiveCluster
 
@@ -17,6 +19,7 @@ def test_guide_cluster_has_one_peer_with_git_ignored_data() -> None:
     assert Path(peer.data).resolve() == ROOT / "var" / "guide"
 
 
+@pytest.mark.slow
 def test_example_runs_with_embedded_peer(tmp_path: Path) -> None:
     file = LiveCluster(tmp_path, "a").file
     run = [sys.executable, "-m", "examples.guide.groups", str(file), "a"]

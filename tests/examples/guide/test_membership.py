@@ -5,11 +5,14 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 import quorate
 from examples.guide import membership
 from tests.live.processes import LiveCluster
 
 
+@pytest.mark.slow
 def test_membership_example_and_commands(tmp_path: Path) -> None:
     cluster = LiveCluster(tmp_path, "a")
     with quorate.Peer(cluster.file, "a", []) as peer, quorate.Client([peer.url]) as client:

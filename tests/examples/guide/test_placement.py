@@ -42,6 +42,7 @@ def client(cluster: LiveCluster) -> Iterator[quorate.Client]:
         yield client
 
 
+@pytest.mark.slow
 def test_placement_example(client: quorate.Client) -> None:
     assert example.run(client) == {
         "regions": ["eu-west"],

@@ -17,6 +17,7 @@ def client(tmp_path_factory: pytest.TempPathFactory) -> Iterator[quorate.Client]
         yield client
 
 
+@pytest.mark.slow
 def test_good_version_is_promoted_and_broken_version_is_rolled_back(client: quorate.Client) -> None:
     seen = rollouts.run(client)
     assert seen["before"] == {"exact": 40}

@@ -23,6 +23,7 @@ def client(tmp_path_factory: pytest.TempPathFactory) -> Iterator[quorate.Client]
         yield client
 
 
+@pytest.mark.slow
 def test_schedules_example(client: quorate.Client) -> None:
     results = schedules.run(client)
     assert results["every night at"] == ["02:30", "03:00"], "once a year the clock jumps over it"
@@ -31,6 +32,7 @@ def test_schedules_example(client: quorate.Client) -> None:
     assert (results["fired"], results["paused"], results["left"]) == (True, (True, None), ["nightly"])
 
 
+@pytest.mark.slow
 def test_deadline_cancels_or_escalates_and_total_timeout_fails(client: quorate.Client) -> None:
     assert deadlines.run(client) == {
         "deadline": ("TaskCancelled", "deadline"),

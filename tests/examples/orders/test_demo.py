@@ -56,6 +56,7 @@ def test_demo_passes_audit_and_cleans_up(tmp_path: Path) -> None:
     expect_gone(demo.stdout)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 def test_interrupted_demo_stops_its_processes(tmp_path: Path, number: signal.Signals) -> None:
     with subprocess.Popen(

@@ -5,6 +5,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import msgspec
+import pytest
 
 from examples.orders.checks.books import Books, CheckResult
 from examples.orders.checks.effects import money_moved_once
@@ -53,12 +54,14 @@ def books_after_paying(directory: Path, *, key_check: bool) -> tuple[CheckResult
     return money_moved_once(books), books
 
 
+@pytest.mark.slow
 def test_with_the_key_check_every_order_is_charged_once(tmp_path: Path) -> None:
     finding, books = books_after_paying(tmp_path, key_check=True)
     assert finding.ok, finding.detail
     assert sum(line.outcome is LedgerOutcome.REPEATED for line in books.ledger) > 0
 
 
+@pytest.mark.slow
 def test_audit_detects_double_charges_without_key_check(tmp_path: Path) -> None:
     finding, _ = books_after_paying(tmp_path, key_check=False)
     assert not finding.ok

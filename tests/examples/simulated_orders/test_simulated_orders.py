@@ -20,6 +20,7 @@ def run_pytest(*args: str) -> str:
     return subprocess.run(command, capture_output=True, text=True, check=False, cwd=ROOT).stdout
 
 
+@pytest.mark.slow
 def test_seed_search_finds_race_and_prints_reproduction_command() -> None:
     """The printed seed must fail again with the same digest."""
     output = run_pytest(str(EXAMPLE), "-k", "naive and every", "--quorate-seeds", str(SEEDS), "-x")
@@ -33,6 +34,7 @@ def test_seed_search_finds_race_and_prints_reproduction_command() -> None:
     assert digest[0] in run_pytest(repeat[1], "--quorate-seed", repeat[2])
 
 
+@pytest.mark.slow
 def test_targeted_freeze_breaks_naive_workflow_on_every_seed() -> None:
     assert "5 failed" in run_pytest(str(EXAMPLE), "-k", "naive and frozen", "--quorate-seeds", "5")
 
@@ -45,6 +47,7 @@ def test_fenced_workflow_passes_on_every_seed() -> None:
     assert "5 passed" in run_pytest(str(EXAMPLE), "-k", "fenced and frozen", "--quorate-seeds", "5")
 
 
+@pytest.mark.slow
 def test_tutorial_code_matches_example(tmp_path: Path) -> None:
     """The first code block must pass as a test, and the others must appear verbatim in the example."""
     first, *others = re.findall(r"```python\n(.*?)```", TUTORIAL.read_text("utf-8"), re.DOTALL)

@@ -18,6 +18,7 @@ def test_fenced_sagas_pass_on_every_seed() -> None:
     assert f"{2 * SEEDS} passed" in output, output
 
 
+@pytest.mark.slow
 def test_seed_search_finds_reproducible_double_refund() -> None:
     output = run_pytest(str(EXAMPLE), "-k", "hasty and ends", "--quorate-seeds", str(SEARCH_SEEDS), "-x")
     assert "1 failed" in output, output
@@ -28,6 +29,7 @@ def test_seed_search_finds_reproducible_double_refund() -> None:
     assert digest[0] in run_pytest(repeat[1], "--quorate-seed", repeat[2])
 
 
+@pytest.mark.slow
 def test_targeted_freeze_breaks_only_unfenced_compensation() -> None:
     assert "3 failed" in run_pytest(str(EXAMPLE), "-k", "hasty and stops", "--quorate-seeds", "3")
     assert "3 passed" in run_pytest(str(EXAMPLE), "-k", "careful and stops", "--quorate-seeds", "3")

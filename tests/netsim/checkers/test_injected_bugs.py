@@ -365,6 +365,7 @@ def short_convergence_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("quorate.netsim.runner.play.SETTLE_WITHIN_S", 25.0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("injected", INJECTED_BUGS, ids=lambda p: f"{p.checker}-{p.bug.__name__}")
 def test_expected_checker_detects_injected_bug(injected: InjectedBug, monkeypatch: pytest.MonkeyPatch) -> None:
     injected.bug(monkeypatch)
@@ -373,6 +374,7 @@ def test_expected_checker_detects_injected_bug(injected: InjectedBug, monkeypatc
     assert violation.check == injected.checker, str(violation)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("scenario", SCENARIOS, ids=lambda s: s.name)
 def test_scenario_passes_without_injected_bug(scenario: Scenario) -> None:
     outcome = play(scenario)

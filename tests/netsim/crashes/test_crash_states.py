@@ -58,6 +58,7 @@ def newest_segment(files: dict[str, bytes]) -> str:
 # --- the campaign
 
 
+@pytest.mark.slow
 def test_crashes_keep_flushed_data_and_corruption_is_detected() -> None:
     """Run a tenth of the trials of `make soak`."""
     report = campaign(1_000, 1_000, 200, seed=1)
@@ -156,6 +157,7 @@ KNOWN: dict[Callable[[pytest.MonkeyPatch], None], tuple[int, int, int, int]] = {
 """Campaign arguments (crashes, bit flips, truncations, seed) that are known to expose each bug."""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("bug", KNOWN, ids=lambda bug: bug.__name__)
 def test_campaign_catches_storage_mutant(
     bug: Callable[[pytest.MonkeyPatch], None], monkeypatch: pytest.MonkeyPatch

@@ -27,6 +27,7 @@ def held_task(peer: Peer, *, args: bytes = b"{}") -> NewTask:
     return NewTask(id=peer.new_id(), handler="sim.work", args=args, held=True)
 
 
+@pytest.mark.slow
 def test_leader_accepts_writes_while_writing_snapshot() -> None:
     world = cluster()
     leader = leader_id(world)

@@ -166,6 +166,7 @@ def fixed_offset_zone(hours: int) -> tzinfo:
     return timezone(timedelta(hours=hours))
 
 
+@pytest.mark.slow
 def test_different_time_zone_databases_do_not_cause_divergence() -> None:
     """Only the leader computes the next occurrence, and it replicates the result."""
     world = cluster(seed=34)
@@ -274,6 +275,7 @@ def test_queued_occurrences_run_sequentially() -> None:
     assert schedule_at(world, leader).last_ms > WALL_START_MS
 
 
+@pytest.mark.slow
 def test_rejected_schedules_do_not_block_other_schedules() -> None:
     """A closed namespace has more due schedules than fit in one batch. They catch up when it reopens."""
     world = cluster(seed=33)

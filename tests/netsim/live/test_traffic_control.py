@@ -71,6 +71,7 @@ def three() -> Iterator[ThreeNamespaces]:
         namespaces.net.remove()
 
 
+@pytest.mark.slow
 def test_bandwidth_limit_applies_until_removed(three: ThreeNamespaces) -> None:
     min_s = 0.7 * BYTES / RATE
     applied = asyncio.run(three.net.links.add_rule([("a", "b"), ("a", "c")], LimitBandwidth(RATE)))

@@ -12,6 +12,7 @@ SCENARIOS = sorted(FOLDER.glob("*.yaml"))
 LONGEST = 60
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("file", SCENARIOS, ids=lambda file: file.stem)
 def test_bundled_scenario_matches_its_transcript(file: Path) -> None:
     result = record_run(loader.load_scenario(file))

@@ -23,6 +23,7 @@ from tests.netsim import fake_play
 BAD = Scenario(faults=(Fault(at=1.0, do="kill", on=("a",)),), operations=(Operation(at=0.5, do="submit", key="k"),))
 
 
+@pytest.mark.slow
 def test_parallel_results_arrive_in_job_order() -> None:
     jobs = list(interleave_jobs(("single", "pair"), range(5, 7)))
     assert [(job.profile, job.seed) for job in jobs] == [("single", 5), ("pair", 5), ("single", 6), ("pair", 6)]

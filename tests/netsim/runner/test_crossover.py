@@ -42,6 +42,7 @@ FALSE_ALARMS = {
 """Situations that are prone to false positives in the checkers, each with a seed that produces it."""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("case", FALSE_ALARMS)
 def test_checkers_report_no_false_positive(case: str) -> None:
     run(FALSE_ALARMS[case], CROSSED)

@@ -33,6 +33,7 @@ def digest_in(python: str, hash_seed: str) -> str:
     return done.stdout.strip()
 
 
+@pytest.mark.slow
 def test_digest_is_independent_of_hash_seed() -> None:
     digests = {digest_in(sys.executable, hash_seed) for hash_seed in ("0", "1", "4711")}
     assert digests == {run(7, SHORT).digest}

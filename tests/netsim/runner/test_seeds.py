@@ -29,9 +29,10 @@ ESSENTIAL = {
 SEEDS = {profile: 20 if profile in ESSENTIAL else 5 for profile in sorted(PROFILES)}
 
 
-def profile_param(profile: str, *values: object) -> object:
+def profile_param(profile: str, *values: object, slow: bool = True) -> object:
     """Group a profile's tests on one pytest worker, so that they share cached results."""
-    return pytest.param(profile, *values, marks=pytest.mark.xdist_group(f"seeds of {profile}"))
+    group = pytest.mark.xdist_group(f"seeds of {profile}")
+    return pytest.param(profile, *values, marks=[group, pytest.mark.slow] if slow else [group])
 
 
 @cache
@@ -40,7 +41,8 @@ def run_seed(profile: str, seed: int) -> JobResult:
 
 
 @pytest.mark.parametrize(
-    ("profile", "seed"), [profile_param(profile, seed) for profile in SEEDS for seed in range(SEEDS[profile])]
+    ("profile", "seed"),
+    [profile_param(profile, seed, slow=seed > 0) for profile in SEEDS for seed in range(SEEDS[profile])],
 )
 def test_seed_passes_all_checkers(profile: str, seed: int) -> None:
     result = run_seed(profile, seed)

@@ -59,6 +59,7 @@ def test_every_disk_operation_is_a_failpoint(op: Create | Write | Sync | Rename 
     assert world.reached == {DISK_FAILPOINTS[type(op)]: 1}
 
 
+@pytest.mark.slow
 def test_scenario_files_reach_every_failpoint() -> None:
     """Some failpoints need expired tombstones or 1,000 entries, which random runs are too short to reach."""
     reached: Counter[str] = Counter()

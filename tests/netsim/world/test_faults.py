@@ -22,6 +22,7 @@ AMOUNTS = {"kill_at": "flush.submit", "power_at": "flush.submit", "member": "non
 TO = ("partial", "one_way", "drop", "half_open", "stall", "slow_link", "stale_frames")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("do", sorted(FAULT_KINDS))
 def test_cluster_survives_each_fault_kind(do: str) -> None:
     amount = AMOUNTS.get(do)

@@ -148,6 +148,7 @@ async def test_child_that_ignores_cancellation_is_killed() -> None:
         assert value_of(await harness.run("t.print_isolated")) == "printed"
 
 
+@pytest.mark.slow
 async def test_timed_out_child_is_killed_without_abandoning_thread() -> None:
     async with pool_harness(processes=1) as harness:
         await harness.run("t.print_isolated")

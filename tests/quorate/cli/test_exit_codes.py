@@ -56,6 +56,7 @@ def test_response_from_minority_partition_warns_on_stderr(run: Run, cluster: Fak
     assert "minority partition (a, c)" in shown.error
 
 
+@pytest.mark.slow
 def test_command_line_options_override_environment(run: Run, cluster: FakeCluster, tmp_path: Path) -> None:
     unreachable, reachable = "127.0.0.1:1", ",".join(cluster.endpoints)
     file = tmp_path / "cluster.yaml"

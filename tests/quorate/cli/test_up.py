@@ -95,6 +95,7 @@ def test_peer_with_startup_error_is_not_reported_as_running(tmp_path: Path) -> N
         assert supervisor._starting == starting
 
 
+@pytest.mark.slow
 def test_invalid_cluster_file_is_rejected(tmp_path: Path) -> None:
     file = tmp_path / "cluster.yaml"
     file.write_text("cluster: together\npeers: []\nworker: 3\n")

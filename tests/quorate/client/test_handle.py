@@ -99,6 +99,7 @@ def test_wait_fails_over_when_peer_dies(cluster: FakeCluster, client: Client) ->
     assert handle.result(timeout=5) == "done elsewhere"
 
 
+@pytest.mark.slow
 def test_failed_wait_can_be_repeated(cluster: FakeCluster) -> None:
     # Successful calls share this timeout, so it must be long enough for a busy host.
     with Client(cluster.endpoints, timeout=2.0, connect_timeout=2.0) as client:

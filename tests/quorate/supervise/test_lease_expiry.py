@@ -89,6 +89,7 @@ def test_supervisor_kills_frozen_watchdog_and_command(stubborn: Candidate) -> No
     assert stubborn.last_write() < known_until + 1
 
 
+@pytest.mark.slow
 def test_command_outlives_lease_when_supervisor_and_watchdog_both_freeze(stubborn: Candidate) -> None:
     """Only the fencing token covers this case. It also proves that the other tests can fail."""
     watchdog = stubborn.watchdog()

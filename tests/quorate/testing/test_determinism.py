@@ -50,6 +50,7 @@ def run_program(seed: int, hash_seed: str) -> str:
     return result.stdout
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [1, 2])
 def test_same_seed_gives_same_run_for_any_hash_seed(seed: int) -> None:
     """The handlers use both the global random generator and `cluster.random`."""
@@ -58,5 +59,6 @@ def test_same_seed_gives_same_run_for_any_hash_seed(seed: int) -> None:
     assert "fault:" in first
 
 
+@pytest.mark.slow
 def test_different_seed_gives_different_run() -> None:
     assert run_program(1, "0") != run_program(3, "0")

@@ -48,6 +48,7 @@ def run_pytest(suite: pytest.Pytester, *args: str) -> pytest.RunResult:
     return suite.runpytest_subprocess("-p", "no:asyncio", *args)
 
 
+@pytest.mark.slow
 def test_seeds_option_runs_test_once_per_seed(suite: pytest.Pytester) -> None:
     suite.makepyfile(PASSES)
     run_pytest(suite).assert_outcomes(passed=2)
@@ -56,6 +57,7 @@ def test_seeds_option_runs_test_once_per_seed(suite: pytest.Pytester) -> None:
     result.stdout.fnmatch_lines(["*test_draws[[]seed=0[]] PASSED*", "*test_draws[[]seed=4[]] PASSED*"])
 
 
+@pytest.mark.slow
 def test_failure_report_has_transcript_and_rerun_command(suite: pytest.Pytester) -> None:
     path = suite.makepyfile(FAILS)
     result = run_pytest(suite, "--quorate-seeds", "5")
@@ -75,6 +77,7 @@ def test_failure_report_has_transcript_and_rerun_command(suite: pytest.Pytester)
     assert transcript == [line for line in again.outlines if " (by t.charge " in line or "digest" in line]
 
 
+@pytest.mark.slow
 def test_marker_sets_peers_and_seeds_and_options_override_it(suite: pytest.Pytester) -> None:
     suite.makepyfile(
         """
@@ -113,6 +116,7 @@ def test_invalid_seed_options_are_rejected(suite: pytest.Pytester) -> None:
         assert message in result.stderr.str()
 
 
+@pytest.mark.slow
 def test_node_id_of_failure_selects_its_seed(suite: pytest.Pytester) -> None:
     """Other tests in the same run keep their default seeds."""
     path = suite.makepyfile(FAILS)
@@ -122,6 +126,7 @@ def test_node_id_of_failure_selects_its_seed(suite: pytest.Pytester) -> None:
     result.stdout.fnmatch_lines(["*test_charges[[]seed=3[]] FAILED*", "*test_draws[[]seed=0[]] PASSED*"])
 
 
+@pytest.mark.slow
 def test_guarantees_are_checked_unless_marker_disables_them(suite: pytest.Pytester) -> None:
     """A violation must be reported as a test failure, not as a teardown error."""
     suite.makepyfile(
@@ -184,6 +189,7 @@ WAITS = """
 """
 
 
+@pytest.mark.slow
 def test_misspelled_effect_fails_test_and_missing_effect_warns(
     suite: pytest.Pytester,
 ) -> None:

@@ -88,6 +88,7 @@ RULES = st.tuples(
 ).map(" ".join)
 
 
+@pytest.mark.slow
 @settings(max_examples=150, deadline=None)
 @given(
     RULES, st.sampled_from([(name, at) for name, moments in CHANGES.items() for at in moments]), st.integers(-30, 20)

@@ -44,6 +44,7 @@ def test_reported_cycle_follows_dependency_edges(after: dict[int, list[int]]) ->
         assert waited_for in after[waiting]
 
 
+@pytest.mark.slow
 def test_long_chain_does_not_overflow_the_stack() -> None:
     chain: dict[int, list[int]] = {n: [n + 1] for n in range(100_000)}
     assert find_cycle(chain) == []

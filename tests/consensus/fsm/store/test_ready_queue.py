@@ -83,6 +83,7 @@ RESTORE = st.tuples(st.just("restore"))
 STEPS = st.lists(st.one_of(ADD, ADD, ADD, TAKE, TAKE, RESTORE), min_size=10, max_size=60)
 
 
+@pytest.mark.slow
 @of_hypothesis(deadline=None, max_examples=300)
 @given(STEPS, st.dictionaries(st.sampled_from(["a", "b", "a/p", "c/q"]), st.integers(1, 5)))
 def test_fair_share_matches_reference_model(steps: list[Any], weights: dict[str, int]) -> None:

@@ -3,6 +3,7 @@
 from typing import Any
 
 import msgspec
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -28,6 +29,7 @@ from tests.consensus.fsm.harness import LogHarness, id_of
 from tests.consensus.fsm.tasks.group_helpers import check_groups, gid, member, ready_log
 
 
+@pytest.mark.slow
 @settings(max_examples=60, deadline=None)
 @given(st.data())
 def test_group_counts_stay_consistent_and_sagas_finish(

@@ -202,6 +202,7 @@ async def test_waiter_keeps_queue_position_after_failover(site: Site, open_site:
         await (await second).release()
 
 
+@pytest.mark.slow
 async def test_idle_session_is_closed(site: Site, client: AsyncClient) -> None:
     async with client.lock("door", ttl=1):
         assert len(site.peer.machine.coordination.sessions) == 1

@@ -115,6 +115,7 @@ async def test_coroutine_restarts_after_leadership_is_regained(client: AsyncClie
     assert fences[0] < fences[1]
 
 
+@pytest.mark.slow
 async def test_candidate_regains_leadership_after_cluster_outage(
     client: AsyncClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -237,6 +237,7 @@ async def test_snapshot_install_reports_gap_to_subscribers(site: Site) -> None:
     assert json.loads(data["data"])["after"] == first["id"]
 
 
+@pytest.mark.slow
 async def test_resuming_on_lagging_peer_does_not_repeat_events(site: Site) -> None:
     async with site.http.get("/v1/events") as response:
         for _ in range(5):
@@ -260,6 +261,7 @@ async def test_event_stream_filters(site: Site) -> None:
     assert json.loads(event["data"])["task"] == task
 
 
+@pytest.mark.slow
 async def test_stalled_event_subscriber_is_disconnected(open_site: OpenSite) -> None:
     site = await open_site(HttpSettings(limits=HttpLimits(event_buffer_bytes=100_000)))
     with socket.socket() as reader:

@@ -3,6 +3,8 @@
 import asyncio
 from typing import Any
 
+import pytest
+
 from quorate.consensus.protocol.commands import Refused
 from quorate.node.admission.errors import _REJECTIONS
 from quorate.node.http import HttpSettings
@@ -242,6 +244,7 @@ async def test_unacknowledged_proposal_returns_504_unknown(site: Site) -> None:
     assert (status, data["outcome"]) == (504, "unknown")
 
 
+@pytest.mark.slow
 async def test_request_times_out_if_peer_never_replies(site: Site) -> None:
     site.peer.silent = True
     status, data = await site.post("/v1/tasks", {"handler": "shop.ship"}, Quorate_Timeout="0.05")
