@@ -66,9 +66,7 @@ class Authenticator:
             self._verified_hosts.add(host)
 
     def authenticate(self, headers: CIMultiDictProxy[str], connection: CertificateSource) -> str:
-        """Return the caller's principal. Raise `ProblemError` (401) if credentials are invalid, or required but
-        missing.
-        """
+        """Return the caller's principal, or raise `ProblemError` (401) if authentication fails."""
         authorization = headers.get("Authorization")
         if authorization is not None:
             return self._verify_token(authorization)

@@ -72,7 +72,7 @@ HANDLER_MODULES: Final = (
 
 
 class Router:
-    """Finds the route of a request."""
+    """Looks up routes by exact path first, then by path template."""
 
     def __init__(self) -> None:
         self._by_path: dict[str, dict[str, Route]] = {}

@@ -19,7 +19,7 @@ class ScheduleRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, k
     """The definition of a schedule.
 
     Attributes:
-        rule: Cron expression or interval.
+        rule: A cron expression (`30 2 * * mon-fri`, `@daily`) or an interval (`every 15m [from <RFC 3339>]`).
         zone: Time zone in which the rule is evaluated.
         task: Template of the task that each occurrence creates, in the schedule's namespace. It must not set `key`,
             `ref`, `after`, `not_before`, `deadline` or `compensate`.

@@ -63,7 +63,8 @@ def _describe_position(position: QueuePositionInfo, eligibility: TaskExplanation
     )
     ahead = f"{eligibility.ahead} tasks are ahead of it" if eligibility.ahead else "it is first"
     return (
-        f"{ahead} in queue {position.queue} of namespace {position.namespace}; its priority is {position.priority}{inherited}, "
+        f"{ahead} in queue {position.queue} of namespace {position.namespace}; "
+        f"its priority is {position.priority}{inherited}, "
         f"and it has waited for {position.waiting_s:.1f} s"
     )
 

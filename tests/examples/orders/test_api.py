@@ -41,7 +41,7 @@ def no_quorum(_: int, tasks: list[dict[str, object]]) -> web.Response:
 
 
 def came_too_slowly(_: int, tasks: list[dict[str, object]]) -> web.Response:
-    return web.json_response({"type": "urn:quorate:problem:late", "outcome": "refused"}, status=408)
+    return web.json_response({"type": "urn:quorate:problem:request_timeout", "outcome": "refused"}, status=408)
 
 
 def last_line_too_many(_: int, tasks: list[dict[str, object]]) -> web.Response:
