@@ -243,7 +243,7 @@ def test_own_data_directory_is_accepted(file: Path) -> None:
     ("cluster", "peer", "got"),
     [
         ("mall", "a", "belongs to cluster 'mall'"),
-        ("shop", "b", "belongs to peer 'b', this peer is 'a'"),
+        ("shop", "b", "belongs to peer 'b', but this peer is 'a'"),
     ],
 )
 def test_data_directory_of_another_peer_or_cluster_is_rejected(file: Path, cluster: str, peer: str, got: str) -> None:

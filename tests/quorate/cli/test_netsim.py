@@ -189,7 +189,7 @@ def test_html_option_writes_report(workspace: Workspace) -> None:
         (["replay", "7"], "--profile"),
         (["replay", "7", "--profile", "nothing"], "plain"),
         (["replay", "absent.yaml"], "absent.yaml"),
-        (["replay", "wrong.yaml"], "rite one of partition"),
+        (["replay", "wrong.yaml"], "Use one of partition"),
         (["replay", "wrong.yaml", "--profile", "plain"], "no profile"),
         (["replay", "7", "--profile", "plain", "--write-transcript"], "FILE"),
         (["run", "--html", "absent/run.html"], "'absent' does not exist"),
