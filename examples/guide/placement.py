@@ -24,7 +24,7 @@ def run(client: quorate.Client) -> dict[str, Any]:
         "licences held by": sorted({handle.future().result().peer for handle in licensed}),
         "preferred region": region_of(client, preferred.future().result().peer),
         "reason": reason,
-        "lacking": {peer.peer: peer.missing for peer in unsuitable},
+        "lacking": {peer.peer: list(peer.missing) for peer in unsuitable},
     }
 
 
