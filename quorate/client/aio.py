@@ -10,7 +10,6 @@ from quorate.client.coordination.aio_locks import AsyncElection, AsyncLock, Asyn
 from quorate.client.coordination.factories import CoordinationFactories
 from quorate.client.coordination.grants import AsyncGrant, AsyncLeadership
 from quorate.client.coordination.limiter import AsyncRateLimiter
-from quorate.client.coordination.specs import BarrierSpec, LimiterSpec, LockSpec
 from quorate.client.coordination.votes import AsyncVoteHandle
 from quorate.client.core import CONNECT_TIMEOUT_S, TIMEOUT_S, ClientCore, PreparedTasks
 from quorate.client.protocol import completion_token
@@ -18,6 +17,7 @@ from quorate.client.protocol.responses import task_result
 from quorate.client.protocol.settings import resolve_settings
 from quorate.client.protocol.tasks import RequestFactory, TaskOptions, TypedHandler, build_task_request
 from quorate.client.resources.root import AsyncResources
+from quorate.client.sessions.specs import BarrierSpec, LimiterSpec, LockSpec
 
 __all__ = ["AsyncClient", "AsyncHandle", "AsyncSubmitter", "as_completed", "gather"]
 

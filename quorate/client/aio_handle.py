@@ -5,12 +5,14 @@ import weakref
 from collections.abc import AsyncIterator, Iterable, Sequence
 from typing import Any, Generic, TypeVar, cast
 
+from quorate.api import explain as explain_api
+from quorate.api import tasks as tasks_api
 from quorate.api.explain import PlacementInfo
-from quorate.api.tasks import TaskInfo
+from quorate.api.tasks import CancelRequest, TaskInfo
 from quorate.client.core import ClientCore
 from quorate.client.protocol import completion_token
 from quorate.client.protocol.responses import task_error, task_result
-from quorate.client.resources.tasks import AsyncTaskMethods
+from quorate.client.protocol.tasks import new_key
 from quorate.errors import ConflictError, TaskCancelledError, TaskFailedError
 from quorate.scheduling.model.task import State
 
@@ -86,11 +88,11 @@ class AsyncHandle(Generic[R]):
         future = self._future
         if future is not None and future.done() and future.exception() is None:
             return future.result()
-        return await AsyncTaskMethods(self._core).task(self.id)
+        return await self._core.transport.call(tasks_api.GET, self.id)
 
     async def placement(self) -> PlacementInfo:
         """Return the peers that can run the task, with their scores, and the reasons why the others cannot."""
-        return await AsyncTaskMethods(self._core).placement(self.id)
+        return await self._core.transport.call(explain_api.PLACEMENT, self.id)
 
     async def cancel(self, reason: str = "") -> bool:
         """Cancel the task.
@@ -102,7 +104,7 @@ class AsyncHandle(Generic[R]):
             True if the task is now cancelled, or False if it had already succeeded or failed.
         """
         try:
-            await AsyncTaskMethods(self._core).cancel(self.id, reason)
+            await self._core.transport.call(tasks_api.CANCEL, self.id, body=CancelRequest(reason), key=new_key())
         except ConflictError:
             return False
         return True

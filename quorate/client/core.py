@@ -15,12 +15,12 @@ import msgspec
 from quorate.api import tasks as tasks_api
 from quorate.api.endpoint import NDJSON
 from quorate.api.tasks import AcceptedLineInfo, RejectedLineInfo, TaskBatchInfo, TaskInfo
-from quorate.client.coordination.session import SessionPool
 from quorate.client.protocol.failover import MAX_BACKOFF_S, TRANSIENT_STATUSES, UNKNOWN_STATUSES
 from quorate.client.protocol.messages import build_request, format_seconds
 from quorate.client.protocol.responses import decode_submit_line, line_error
 from quorate.client.protocol.settings import ConnectionSettings
 from quorate.client.protocol.tasks import encode_tasks, ensure_key, resolve_refs
+from quorate.client.sessions.session import SessionPool
 from quorate.client.transport.http import LONG_POLL_S, REOPEN_PAUSE_S, HttpTransport
 from quorate.client.transport.waiter import TaskWaiter, WaitOutcome
 from quorate.errors import OutcomeUnknownError, QuorateError

@@ -11,7 +11,6 @@ from quorate.client.coordination.factories import CoordinationFactories
 from quorate.client.coordination.grants import Grant, Leadership
 from quorate.client.coordination.limiter import AsyncRateLimiter
 from quorate.client.coordination.locks import Election, Lock, Membership
-from quorate.client.coordination.specs import BarrierSpec, LimiterSpec, LockSpec
 from quorate.client.coordination.votes import AsyncVoteHandle
 from quorate.client.core import CONNECT_TIMEOUT_S, TIMEOUT_S, ClientCore, PreparedTasks
 from quorate.client.handle import Handle, make_batch_handles
@@ -21,6 +20,7 @@ from quorate.client.protocol.settings import resolve_settings
 from quorate.client.protocol.tasks import RequestFactory, TaskOptions, TypedHandler, build_task_request
 from quorate.client.resources.root import AsyncResources
 from quorate.client.runner import BlockingRunner
+from quorate.client.sessions.specs import BarrierSpec, LimiterSpec, LockSpec
 
 P = ParamSpec("P")
 R = TypeVar("R")

@@ -14,7 +14,7 @@ import pytest
 
 import quorate
 from examples.guide.locks import add, balance, create
-from quorate.client.coordination.specs import task_owner
+from quorate.client.sessions.specs import task_owner
 from tests.live.processes import ROOT, LiveCluster
 from tests.polling import eventually, eventually_async
 

@@ -110,7 +110,7 @@ def _stand_by(
     grace_s: float | None,
     namespace: str,
 ) -> int:
-    from quorate.client.coordination.session import process_label
+    from quorate.client.sessions.session import process_label
     from quorate.client.standby import retry_during_outage
 
     try:

@@ -60,7 +60,7 @@ GRACE = click.option(
 
 
 def stop_policy(ttl_s: float, grace_s: float | None) -> StopPolicy:
-    from quorate.client.coordination.session import RENEWAL_TTL_FRACTION
+    from quorate.client.sessions.session import RENEWAL_TTL_FRACTION
 
     try:
         return StopPolicy.for_session(ttl_s, ttl_s * RENEWAL_TTL_FRACTION, grace_s)

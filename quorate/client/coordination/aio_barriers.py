@@ -15,11 +15,11 @@ from typing import Any, Literal
 from quorate.api import barriers as barriers_api
 from quorate.api.barriers import BarrierInfo, BarrierReleaseRequest, GenerationInfo
 from quorate.api.endpoint import Endpoint
-from quorate.client.coordination.session import KeepaliveSession, boottime_s
-from quorate.client.coordination.specs import BarrierSpec, Slot, task_owner
 from quorate.client.core import AsyncResource, ClientCore
 from quorate.client.protocol.messages import ClientResponse, build_request
 from quorate.client.protocol.tasks import new_key
+from quorate.client.sessions.session import KeepaliveSession, boottime_s
+from quorate.client.sessions.specs import BarrierSpec, Slot, task_owner
 from quorate.client.transport.http import LONG_POLL_S
 from quorate.errors import LeaseLostError, NotFoundError, QuorateError, RequestRejectedError
 

@@ -7,11 +7,11 @@ from typing import Generic, TypeVar
 
 from quorate.api import locks as locks_api
 from quorate.api.locks import BreakRequest, HolderInfo, PrimitiveInfo
-from quorate.client.coordination.acquisition import Acquisition, acquire
 from quorate.client.coordination.grants import AsyncGrant, AsyncLeadership
 from quorate.client.coordination.holders import Holders, watch_holders
-from quorate.client.coordination.specs import LockSpec, task_owner
 from quorate.client.core import AsyncResource, ClientCore
+from quorate.client.sessions.acquisition import Acquisition, acquire
+from quorate.client.sessions.specs import LockSpec, task_owner
 from quorate.client.transport.streams import AsyncStream
 from quorate.errors import LeaseLostError
 

@@ -8,9 +8,9 @@ from typing import Literal, TypeVar
 
 from quorate.api.barriers import BarrierInfo, GenerationInfo
 from quorate.client.coordination.aio_barriers import AsyncBarrier, AsyncBarrierBase, AsyncLatch
-from quorate.client.coordination.specs import BarrierSpec, thread_owner
 from quorate.client.core import ClientCore
 from quorate.client.runner import BlockingRunner, BlockingWrapper
+from quorate.client.sessions.specs import BarrierSpec, thread_owner
 
 B = TypeVar("B", bound=AsyncBarrierBase)
 

@@ -8,7 +8,8 @@ from collections.abc import Sequence
 from typing import Any, Generic, TypeVar
 
 from quorate.api.barriers import MINUTE_S
-from quorate.client.coordination.specs import (
+from quorate.client.protocol.filters import DEFAULT_NAMESPACE
+from quorate.client.sessions.specs import (
     TTL_S,
     BarrierSpec,
     LimiterSpec,
@@ -19,7 +20,6 @@ from quorate.client.coordination.specs import (
     ring_spec,
     semaphore_spec,
 )
-from quorate.client.protocol.filters import DEFAULT_NAMESPACE
 from quorate.scheduling.model.barrier import BarrierStyle, OnDeath
 
 LockT = TypeVar("LockT")

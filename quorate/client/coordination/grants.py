@@ -11,8 +11,8 @@ import msgspec
 
 from quorate.api import locks as locks_api
 from quorate.api.locks import ProclaimRequest
-from quorate.client.coordination.acquisition import Acquisition
 from quorate.client.runner import BlockingRunner
+from quorate.client.sessions.acquisition import Acquisition
 from quorate.errors import LeaseLostError
 
 

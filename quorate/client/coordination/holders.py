@@ -9,8 +9,8 @@ import msgspec
 from quorate.api import locks as locks_api
 from quorate.api.events import LockEventInfo
 from quorate.api.locks import HolderInfo
-from quorate.client.coordination.specs import LockSpec
 from quorate.client.protocol.messages import build_request
+from quorate.client.sessions.specs import LockSpec
 from quorate.client.transport.http import HttpTransport
 from quorate.scheduling.model.task import TaskId
 from quorate.scheduling.placement.affinity import affinity

@@ -2,9 +2,9 @@
 
 from quorate.api import limiters as limiters_api
 from quorate.api.limiters import RateLimitRequest
-from quorate.client.coordination.specs import LimiterSpec
 from quorate.client.core import AsyncResource, ClientCore
 from quorate.client.protocol.tasks import new_key
+from quorate.client.sessions.specs import LimiterSpec
 
 
 class AsyncRateLimiter(AsyncResource):

@@ -6,12 +6,12 @@ from types import TracebackType
 from typing import Generic, TypeVar
 
 from quorate.api.locks import HolderInfo, PrimitiveInfo
-from quorate.client.coordination.acquisition import Acquisition, acquire
 from quorate.client.coordination.aio_locks import AsyncElection, AsyncLock, AsyncMembership
 from quorate.client.coordination.grants import AsyncGrant, AsyncLeadership, Grant, Leadership
 from quorate.client.coordination.holders import Holders
-from quorate.client.coordination.specs import LockSpec, thread_owner
 from quorate.client.runner import BlockingRunner, BlockingWrapper
+from quorate.client.sessions.acquisition import Acquisition, acquire
+from quorate.client.sessions.specs import LockSpec, thread_owner
 from quorate.errors import LeaseLostError
 
 G = TypeVar("G", bound=Grant)

@@ -9,9 +9,9 @@ import msgspec
 from quorate.api import votes as votes_api
 from quorate.api.barriers import DAY_S, MINUTE_S
 from quorate.api.votes import BallotRequest, ProposalRequest, VoteInfo
-from quorate.client.coordination.session import boottime_s
 from quorate.client.core import AsyncResource, ClientCore
 from quorate.client.protocol.messages import format_seconds
+from quorate.client.sessions.session import boottime_s
 from quorate.client.transport.http import LONG_POLL_S
 from quorate.scheduling.policy.votes import Choice, VoteRule
 

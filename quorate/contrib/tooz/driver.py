@@ -18,8 +18,8 @@ from tooz.coordination import (
 )
 
 from quorate.client.coordination.grants import Leadership
-from quorate.client.coordination.specs import election_spec
 from quorate.client.protocol.filters import DEFAULT_NAMESPACE
+from quorate.client.sessions.specs import election_spec
 from quorate.contrib.tooz.codec import decode_capabilities, decode_name, encode_capabilities, encode_name
 from quorate.contrib.tooz.groups import ToozGroups
 from quorate.contrib.tooz.heartbeat import HeartbeatClient, translate_errors

@@ -14,7 +14,7 @@ from tooz.coordination import GroupAlreadyExist, GroupNotCreated, GroupNotEmpty,
 from quorate.api.kv import KeyValueInfo
 from quorate.api.locks import HolderInfo
 from quorate.client.coordination.grants import Leadership
-from quorate.client.coordination.specs import membership_spec
+from quorate.client.sessions.specs import membership_spec
 from quorate.contrib.tooz.codec import GROUP_KEY_PREFIX, group_to_key, key_to_group
 from quorate.contrib.tooz.heartbeat import HeartbeatClient
 from quorate.errors import ConflictError, LeaseLostError, NotFoundError

@@ -11,11 +11,11 @@ from typing import Any
 from tooz import ToozError
 from tooz.coordination import OperationTimedOut, ToozConnectionError
 
-from quorate.client.coordination.acquisition import Acquisition, acquire
 from quorate.client.coordination.grants import Leadership
-from quorate.client.coordination.session import KeepaliveSession, boottime_s
-from quorate.client.coordination.specs import LockSpec
 from quorate.client.core import ClientCore
+from quorate.client.sessions.acquisition import Acquisition, acquire
+from quorate.client.sessions.session import KeepaliveSession, boottime_s
+from quorate.client.sessions.specs import LockSpec
 from quorate.client.sync import Client
 from quorate.errors import ConnectError, NoQuorumError, NotFoundError, OutcomeUnknownError, QuorateError
 

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from tooz import locking, utils
 
 from quorate.client.coordination.grants import Grant
-from quorate.client.coordination.specs import lock_spec
+from quorate.client.sessions.specs import lock_spec
 from quorate.contrib.tooz.codec import encode_name
 from quorate.contrib.tooz.heartbeat import HeartbeatClient, translate_errors
 from quorate.errors import ConflictError, LeaseLostError

@@ -78,7 +78,9 @@ def test_view_fits_screen_and_counts_hidden_tasks() -> None:
 
 
 def test_view_highlights_problems() -> None:
-    partitioned = cluster_info(leader=None, peers=[member_info("a"), member_info("b", connected=False)], unreachable=["b"])
+    partitioned = cluster_info(
+        leader=None, peers=[member_info("a"), member_info("b", connected=False)], unreachable=["b"]
+    )
     screen = render_text(ClusterSample(partitioned, [running(1, ran_s=3700, attempt=2)]))
     for expected in ("no leader", "cannot reach b", "unreachable", "1:01:40", "2 (retry)"):
         assert expected in screen

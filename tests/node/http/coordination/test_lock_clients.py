@@ -9,8 +9,8 @@ import pytest
 from quorate.api.locks import HolderInfo
 from quorate.cli import main
 from quorate.client.aio import AsyncClient
-from quorate.client.coordination import session
 from quorate.client.coordination.holders import owner_of
+from quorate.client.sessions import session
 from quorate.client.sync import Client
 from quorate.errors import ConflictError, LeaseLostError, RequestRejectedError
 from tests.node.http.conftest import OpenSite, Site

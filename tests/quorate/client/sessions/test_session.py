@@ -7,12 +7,12 @@ import msgspec
 import pytest
 
 from quorate.api.sessions import BatchItemInfo, SessionDetailInfo
-from quorate.client.coordination import session
-from quorate.client.coordination.acquisition import Acquisition
-from quorate.client.coordination.batcher import STATUS_HELD
-from quorate.client.coordination.session import KeepaliveSession, SessionPool
-from quorate.client.coordination.specs import lock_spec
 from quorate.client.protocol.messages import ClientRequest, ClientResponse
+from quorate.client.sessions import session
+from quorate.client.sessions.acquisition import Acquisition
+from quorate.client.sessions.batcher import STATUS_HELD
+from quorate.client.sessions.session import KeepaliveSession, SessionPool
+from quorate.client.sessions.specs import lock_spec
 from quorate.client.transport.http import HttpTransport
 from quorate.errors import ConnectError, NotFoundError
 

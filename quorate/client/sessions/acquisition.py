@@ -15,9 +15,9 @@ from quorate.api import locks as locks_api
 from quorate.api.endpoint import RetrySafety
 from quorate.api.locks import MAX_QUEUE_WAIT_S, ReleaseRequest
 from quorate.api.sessions import BatchItemInfo, BatchItemRequest
-from quorate.client.coordination.batcher import STATUS_HELD, STATUS_WAITING
-from quorate.client.coordination.session import KeepaliveSession, SessionPool, boottime_s, withdraw
-from quorate.client.coordination.specs import LockSpec, Slot
+from quorate.client.sessions.batcher import STATUS_HELD, STATUS_WAITING
+from quorate.client.sessions.session import KeepaliveSession, SessionPool, boottime_s, withdraw
+from quorate.client.sessions.specs import LockSpec, Slot
 from quorate.errors import ConflictError, NotFoundError, QuorateError, RequestRejectedError, make_rejection_error
 from quorate.scheduling.policy.lease import safe_lease_s
 

@@ -8,8 +8,8 @@ import msgspec
 import pytest
 
 from quorate.api.sessions import BatchItemInfo, BatchItemRequest
-from quorate.client.coordination.batcher import AcquireBatcher
 from quorate.client.protocol.messages import ClientRequest
+from quorate.client.sessions.batcher import AcquireBatcher
 from quorate.errors import ConnectError
 
 OnLines = Callable[[list[bytes]], None]

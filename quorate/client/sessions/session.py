@@ -25,9 +25,9 @@ from quorate.api import sessions as sessions_api
 from quorate.api.endpoint import Endpoint
 from quorate.api.locks import ReleaseRequest
 from quorate.api.sessions import SessionInfo, SessionRequest
-from quorate.client.coordination.batcher import AcquireBatcher
-from quorate.client.coordination.specs import LockSpec, Slot
 from quorate.client.protocol.messages import RequestOptions
+from quorate.client.sessions.batcher import AcquireBatcher
+from quorate.client.sessions.specs import LockSpec, Slot
 from quorate.client.transport.http import HttpTransport
 from quorate.errors import NotFoundError, QuorateError
 from quorate.scheduling.model.limits import PrimitiveKind
