@@ -22,7 +22,7 @@ def client(tmp_path_factory: pytest.TempPathFactory) -> Iterator[quorate.Client]
 def test_failures_example_retries_handles_and_snoozes(client: quorate.Client) -> None:
     paid, error, handled, seen = failures.run(client)
     assert (paid, seen) == ("o-1 is paid", "seen at attempt 3")
-    assert (error["type"], error["message"], error["code"]) == ("Fail", "o-1 has no address", "ADDRESS")
+    assert (error.type, error.message, error.code) == ("Fail", "o-1 has no address", "ADDRESS")
     assert handled == "notified the customer of o-1: o-1 has no address (ADDRESS)"
 
 

@@ -64,7 +64,7 @@ def test_group_commands(client: quorate.Client, tmp_path: Path, capsys: pytest.C
     prefix = ["--endpoints", client.endpoints[0], "-o", "json", "group"]
     assert main([*prefix, "submit", str(file), "--wait"]) == 7
     group = json.loads(capsys.readouterr().out)
-    assert (group["verdict"], group["counts"]) == ("failed", {"succeeded": 1, "failed": 1})
+    assert (group["health"], group["counts"]) == ("failed", {"succeeded": 1, "failed": 1})
     assert main([*prefix, "show", group["id"], "--tasks"]) == 0
     assert [member["state"] for member in json.loads(capsys.readouterr().out)] == ["succeeded", "failed"]
     assert main([*prefix, "graph", group["id"]]) == 0

@@ -33,7 +33,19 @@ def test_namespace_and_pause_commands(
     assert main(["namespace", "show", "shop"]) == 0
     assert "vip" in capsys.readouterr().out
     assert main(["namespace", "reset", "shop"]) == 0
-    assert client.namespaces.get("shop") == quorate.client.resources.namespaces.NamespaceInfo("shop")
+    assert client.namespaces.get("shop") == quorate.NamespaceInfo(
+        "shop",
+        weight=1,
+        live=None,
+        running=None,
+        rate=None,
+        burst=None,
+        closed=False,
+        queues={},
+        retry=None,
+        live_now=0,
+        running_now=0,
+    )
     client.namespaces.set("shop", closed=True)
     client.namespaces.reset("shop")
     assert not client.namespaces.get("shop").closed

@@ -35,8 +35,8 @@ def test_schedules_example(client: quorate.Client) -> None:
 @pytest.mark.slow
 def test_deadline_cancels_or_escalates_and_total_timeout_fails(client: quorate.Client) -> None:
     assert deadlines.run(client) == {
-        "deadline": ("TaskCancelled", "deadline"),
-        "total timeout": ("TaskFailed", "TotalTimeout"),
+        "deadline": ("TaskCancelledError", "deadline"),
+        "total timeout": ("TaskFailedError", "TotalTimeout"),
         "escalated": 100,
     }
 

@@ -8,12 +8,14 @@ from pathlib import Path
 from typing import NamedTuple
 
 import click
+import msgspec
 import pytest
 
 from quorate.cli import main
 from quorate.cli.app import quorate
 from quorate.node.admin.join import RETRY_INTERVAL_S, JoinError, JoinOptions, join
 from tests.quorate.fake_cluster import NO_QUORUM, UNKNOWN, FakeCluster, slow_down
+from tests.quorate.responses import cluster_info, member_info
 
 ABSENT = "01ARZ3NDEKTSV4RRFFQ69G5FAV"
 
@@ -50,7 +52,7 @@ def test_success_exits_0(run: Run, cluster: FakeCluster) -> None:
 
 
 def test_response_from_minority_partition_warns_on_stderr(run: Run, cluster: FakeCluster) -> None:
-    cluster.peers[0].script.append((200, {"Quorate-Island": "a,c"}, {"leader": None}))
+    cluster.peers[0].script.append((200, {"Quorate-Island": "a,c"}, msgspec.to_builtins(cluster_info(leader=None))))
     shown = run("cluster", "leader", "show", "-o", "json")
     assert (shown.code, json.loads(shown.out)["leader"]) == (0, None)
     assert "minority partition (a, c)" in shown.error
@@ -69,8 +71,8 @@ def test_command_line_options_override_environment(run: Run, cluster: FakeCluste
 
 
 def test_member_list_suggests_removing_offline_member(run: Run, cluster: FakeCluster) -> None:
-    members = [{"id": "a", "duty": "serving"}, {"id": "d", "duty": "offline"}]
-    cluster.peers[0].script.append((200, {}, {"leader": "a", "peers": members}))
+    members = [member_info("a"), member_info("d", state="offline")]
+    cluster.peers[0].script.append((200, {}, msgspec.to_builtins(cluster_info(peers=members))))
     assert run("member", "list").error.count("quorate member remove") == 1
 
 

@@ -84,7 +84,7 @@ async def test_interrupted_stream_resumes_without_skipping_or_repeating(
         batches += 1
         lines = await batch(stream)
         if batches == 2:
-            stream._call.request.transport.abort()
+            stream._request.raw.transport.abort()
         return lines
 
     monkeypatch.setattr(bulk._BulkStream, "_run_batch", breaking)

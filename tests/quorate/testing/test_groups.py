@@ -57,7 +57,7 @@ def test_failed_saga_passes_step_results_to_compensations(ready: Cluster) -> Non
 def test_group_key_deduplicates_and_rejects_different_body(ready: Cluster) -> None:
     first = ready.groups.parallel([note.request("one")], key="k")
     assert ready.groups.parallel([note.request("one")], key="k").id == first.id
-    with pytest.raises(RequestRejectedError, match="other contents"):
+    with pytest.raises(RequestRejectedError, match="different body"):
         ready.groups.parallel([note.request("two")], key="k")
 
 

@@ -101,7 +101,7 @@ async def test_cli_proposes_casts_and_closes_vote(
 
     assert (await run("propose", "plan", "go", "--voter", "a=2", "--voter", "b", "--rule", "unanimous"))[0] == 0
     assert (await run("propose", "plan", "go", "--voter", "a=x"))[0] == 1
-    assert '"cast":{"a":"yes"}' in (await run("cast", "plan", "a", "yes"))[1]
+    assert '"ballots":{"a":"yes"}' in (await run("cast", "plan", "a", "yes"))[1]
     assert '"state":"open"' in (await run("show", "plan"))[1]
     assert '"state":"undecided"' in (await run("close", "plan"))[1]
     assert '"state":"undecided"' in (await run("wait", "plan"))[1]
