@@ -13,7 +13,7 @@ from tests.polling import eventually
 
 pytestmark = pytest.mark.slow
 
-WORKER_SCRIPT = str(ROOT / "tests/quorate/supervise/deeds.py")
+WORKER_SCRIPT = str(ROOT / "tests/quorate/supervise/writer.py")
 PRINT_FENCE_AND_TIME = "import os, time; print(os.environ['QUORATE_FENCE'], time.clock_gettime(time.CLOCK_BOOTTIME))"
 TIMEOUT_S = 60.0
 
@@ -58,8 +58,8 @@ def test_lock_command_returns_child_exit_code(holders: Holders) -> None:
 
 @pytest.mark.parametrize("verb", ["lock", "coord election run"])
 def test_next_holder_starts_only_after_killed_holder_stops_working(holders: Holders, tmp_path: Path, verb: str) -> None:
-    first = holders.start(verb, sys.executable, "-S", WORKER_SCRIPT, str(tmp_path), "deaf", "stray")
-    eventually(lambda: len([*tmp_path.glob("*.deed")]) == 2, TIMEOUT_S, "the first holder is working")
+    first = holders.start(verb, sys.executable, "-S", WORKER_SCRIPT, str(tmp_path), "ignore-term", "daemon")
+    eventually(lambda: len([*tmp_path.glob("*.stamp")]) == 2, TIMEOUT_S, "the first holder is working")
     second = holders.start(verb, sys.executable, "-c", PRINT_FENCE_AND_TIME)
     first.kill()
     killed_at = time.clock_gettime(time.CLOCK_BOOTTIME)
@@ -67,5 +67,5 @@ def test_next_holder_starts_only_after_killed_holder_stops_working(holders: Hold
     fence, started = output.split()
     assert int(fence) > 0
     assert second.returncode == 0
-    assert max(float(path.read_text()) for path in tmp_path.glob("*.deed")) < float(started)
+    assert max(float(path.read_text()) for path in tmp_path.glob("*.stamp")) < float(started)
     assert float(started) > killed_at

@@ -51,7 +51,7 @@ def test_cluster_survives_peer_replacement_and_address_change(cluster: LiveClust
     first = cluster.submit("a", "builtin.echo", args={"n": 1})
     join(cluster, "d")
     eventually(
-        lambda: b"members add d" in (cluster.request("d", "GET", "/readyz")[1] or b""),
+        lambda: b"member add d" in (cluster.request("d", "GET", "/readyz")[1] or b""),
         START_TIMEOUT_S,
         "d waits to be added",
     )

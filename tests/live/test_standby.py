@@ -84,11 +84,11 @@ def test_standby_takes_over_when_active_instance_is_killed(candidates: Candidate
     ("arguments", "code", "message"),
     [
         (["billing", "invoices", "--", "sh", "-c", "exit 9"], 9, ""),
-        (["billing", "invoices"], 1, "Say it behind `--`"),
+        (["billing", "invoices"], 1, "Put it after `--`"),
         (["billing", "--", "true"], 1, "task_id: got nothing"),
         (["billing", "invoices", "--liveness-check-interval", "1", "--", "true"], 1, "expected 2 to"),
         (["billing", "invoices", "--grace", "60", "--", "true"], 1, "--grace"),
-        (["billing", "nobody", "--status"], 3, "Nobody stands by for billing/nobody"),
+        (["billing", "unused", "--status"], 3, "No instances are running for billing/unused"),
     ],
 )
 def test_standby_exit_codes_and_usage_errors(

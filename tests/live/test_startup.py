@@ -134,7 +134,7 @@ MODULES = {
     "import_error": ("import quorate\nimport no_such_thing\n", "no_such_thing", "my_handlers.py, line 2"),
     "reserved": (
         "import quorate\n@quorate.task('builtin.echo')\ndef mine(): ...\n",
-        "Quorate's own",
+        "is reserved",
         "my_handlers.py, line 2",
     ),
 }

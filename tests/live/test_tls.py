@@ -213,7 +213,7 @@ def test_joining_peer_receives_certificate_valid_until_removal(secured: TlsClust
     join_directory = secured.directory / "newcomer"
     joined = quorate(secured, *arguments, "--dir", str(join_directory), "--no-start")
     assert joined.returncode == 0, joined.stderr
-    peer = joined.stderr.split()[3].rstrip(",")
+    peer = joined.stderr.split()[3].rstrip(".")
     command = [sys.executable, "-m", "quorate.cli", *arguments, "--dir", str(join_directory)]
     with (join_directory / "log").open("wb") as log:
         process = subprocess.Popen(command, stdout=log, stderr=log, cwd="/", env=secured.environment({}))

@@ -142,7 +142,7 @@ def test_missed_heartbeats_release_locks_and_memberships(
     assert not lock.is_still_owner()
     assert not lock.release()
     eventually(lambda: not member.get_members(group).get(), within_s=10)
-    with pytest.raises(ToozError, match="not heard for 1 s"):
+    with pytest.raises(ToozError, match="no heartbeat for 1 s"):
         silent.heartbeat()
     silent.join_group(group).get()  # After reporting the expiry, the coordinator works again.
 
@@ -154,5 +154,5 @@ def test_coordinator_rejects_use_after_fork(
     with monkeypatch.context() as forked:
         forked.setattr(os, "getpid", lambda: 1)
         for operation in (member.get_groups, member.heartbeat, member.get_lock(group).acquire):
-            with pytest.raises(ToozError, match="needs its own"):
+            with pytest.raises(ToozError, match="before this process was forked"):
                 operation()
