@@ -86,6 +86,8 @@ nav:
           - guide/access-control.md
           - guide/members.md
           - guide/plugins.md
+      - Testing:
+          - guide/simulator.md
   - Concepts:
       - concepts/guarantees.md
       - concepts/architecture.md

@@ -61,7 +61,6 @@ def assert_no_task_lost(cluster: LiveCluster, load: Load) -> None:
             assert line["result"] == {"key": key}
 
 
-@pytest.mark.slow  # Each killed peer must restart and catch up.
 @pytest.mark.timeout(600)
 def test_acknowledged_tasks_survive_leader_kills(cluster: LiveCluster) -> None:
     load = Load(cluster)
@@ -90,6 +89,7 @@ def test_acknowledged_tasks_survive_killing_all_peers(cluster: LiveCluster) -> N
     assert_no_task_lost(cluster, load)
 
 
+@pytest.mark.slow
 def test_peer_without_quorum_returns_503_before_deadline(cluster: LiveCluster) -> None:
     cluster.kill("b", "c")
     task = {"handler": "builtin.noop"}
