@@ -18,11 +18,11 @@ from tests.node.http.conftest import OpenSite, Site
 def heal(site: Site, rule: str = "ask") -> TaskId:
     """Upload two offline results from peer b: one conflicts with the cluster's result and one is new."""
     options = with_rule(rule)  # type: ignore[arg-type]
-    task = site.peer.put(key="k", terms=options, handler="shop.ship")
+    task = site.peer.put(key="k", options=options, handler="shop.ship")
     site.peer.succeed(task, b'"cluster"')
     digest = site.peer.machine.tombstones[task].digest
     results = (
-        offline_result(outbox_task(1, key="k", digest=digest, terms=options)),
+        offline_result(outbox_task(1, key="k", digest=digest, options=options)),
         offline_result(outbox_task(2, namespace="other")),
     )
     site.peer.heal(episode(), *results)
