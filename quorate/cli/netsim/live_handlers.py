@@ -55,7 +55,7 @@ def record(seconds: float, failures: int) -> dict[str, str | int]:
     _append(msgspec.json.encode(effect) + b"\n")
     context.cancelled.wait(seconds)
     fails = context.attempt <= failures
-    over = {"type": "over", "run": run, "how": "failed" if fails else "succeeded", "at_ns": time.monotonic_ns()}
+    over = {"type": "over", "run": run, "outcome": "failed" if fails else "succeeded", "at_ns": time.monotonic_ns()}
     _append(msgspec.json.encode(over) + b"\n")
     if fails:
         raise RuntimeError("injected handler failure")
