@@ -11,8 +11,8 @@ def throttle_respected(books: Books) -> CheckResult:
     """Check that concurrency per warehouse reached `ROBOTS` somewhere and never exceeded it.
 
     A throttle counts only attempts that hold a lease, so an attempt stops counting when its process is killed or
-    frozen. This includes an attempt that the process had claimed but started only after the interruption. Robot steps
-    have no retry policy, so such an attempt can be recognized by the later attempt that replaced it.
+    frozen. The signal takes effect slightly after the recorded time, so an interrupted attempt can also start after
+    that time. Robot steps have no retry policy, so such an attempt is recognized by the later attempt that replaced it.
     """
     warehouses = {order.number: order.country for order in books.orders}
     ends = {(record.step, record.number, record.fence): record.at_ns for record in books.ended}

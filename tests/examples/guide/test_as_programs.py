@@ -31,8 +31,8 @@ def test_example_runs_with_embedded_peer(tmp_path: Path) -> None:
 
 def test_every_example_is_documented() -> None:
     guide = ROOT / "docs" / "guide"
-    index = (guide / "README.md").read_text("utf-8")
-    pages = {page.name: page.read_text("utf-8") for page in guide.glob("*.md") if page.name != "README.md"}
+    index = (guide / "index.md").read_text("utf-8")
+    pages = {page.name: page.read_text("utf-8") for page in guide.glob("*.md") if page.name != "index.md"}
     assert [name for name in pages if f"({name})" not in index] == []
     for program in sorted((ROOT / "examples" / "guide").glob("[a-z]*.py")):
         assert any(f"examples/guide/{program.name}" in page for page in pages.values()), program.name

@@ -23,7 +23,7 @@ def test_config_change_applies_to_later_submissions(client: quorate.Client) -> N
         "retries": 3,
         "group": ["the total of thursday", "the total of friday"],
         "tolerated": 20,
-        "refused": "retries: expected `int` <= 10 (a whole number from 0 to 10)",
+        "refused": "retries: expected `int` <= 10 (an integer from 0 to 10)",
     }
 
 

@@ -49,5 +49,5 @@ def test_documented_standby_settings_are_valid(tmp_path: Path) -> None:
 
 
 def test_documented_sql_matches_implementation() -> None:
-    (shown,) = re.findall(r"```sql\n(CREATE TABLE.*?)```", (PAGES / "fences.md").read_text("utf-8"), re.DOTALL)
+    (shown,) = re.findall(r"```sql\n(CREATE TABLE.*?)```", (PAGES / "fencing.md").read_text("utf-8"), re.DOTALL)
     assert "".join(shown.split()) == "".join(f"{sql.TABLE};{sql.UPSERT_FENCE};".split())

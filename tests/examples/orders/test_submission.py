@@ -25,7 +25,7 @@ class AcceptingApi:
         await asyncio.sleep(0)
         return [f"id-{task['ref']}" for task in tasks]
 
-    async def group(self, group: dict[str, Any], first: str) -> str:
+    async def submit_group(self, group: dict[str, Any], first: str) -> str:
         await asyncio.sleep(0)
         return f"id-{group['key']}"
 

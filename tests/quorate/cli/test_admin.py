@@ -16,7 +16,7 @@ def test_certs_create_never_overwrites_but_rotate_does(tmp_path: Path, capsys: p
     assert "tls:" in error
     before = (tmp_path / "certs" / "a.pem").read_bytes()
     assert main(["certs", "create", str(file)]) == 1
-    assert "never overwritten" in capsys.readouterr().err
+    assert "already contains" in capsys.readouterr().err
     assert (tmp_path / "certs" / "a.pem").read_bytes() == before
     assert main(["certs", "rotate", str(file)]) == 0
     assert (tmp_path / "certs" / "a.pem").read_bytes() != before

@@ -193,7 +193,7 @@ def test_failed_join_can_be_retried_with_another_id(tmp_path: Path) -> None:
         request = JoinOptions("127.0.0.1:1", "t", tmp_path, requested, "127.0.0.1:2", "127.0.0.1:3")
         with pytest.raises(JoinError):
             join(request, 0, pytest.fail)
-        assert json.loads((tmp_path / "newcomer.json").read_text())["id"] == stored
+        assert json.loads((tmp_path / "join.json").read_text())["id"] == stored
 
 
 @pytest.mark.parametrize("read_bytes", [1, 65_536], ids=["reset", "closed"])
@@ -202,10 +202,10 @@ def test_join_via_raft_port_warns_immediately(tmp_path: Path, read_bytes: int) -
     with socket.create_server(("127.0.0.1", 0)) as raft:
         threading.Thread(target=_hang_up_on, args=(raft, 2, read_bytes), daemon=True).start()
         request = JoinOptions(f"127.0.0.1:{raft.getsockname()[1]}", "t", tmp_path)
-        with pytest.raises(JoinError, match="under `http`"):
+        with pytest.raises(JoinError, match="`http` address"):
             join(request, RETRY_INTERVAL_S / 2, waits.append)
     assert len(waits) == 1
-    assert "peers talk to each other at the one under `raft`" in waits[0]
+    assert "not its `raft` address" in waits[0]
 
 
 def _hang_up_on(listener: socket.socket, callers: int, read_bytes: int) -> None:
