@@ -90,24 +90,26 @@ class Replication:
 
     def send(self, now: float, commit_index: int) -> None:
         """Send pending entries, commit updates, read probes and heartbeats."""
-        latest, beat = (self._state.last_index, commit_index, self.probe), now >= self.heartbeat_at
-        if latest == self._last_broadcast and not beat:
+        latest, heartbeat = (self._state.last_index, commit_index, self.probe), now >= self.heartbeat_at
+        if latest == self._last_broadcast and not heartbeat:
             return
-        if beat:
+        if heartbeat:
             self.heartbeat_at = now + self._settings.heartbeat_s
         self._last_broadcast = latest
         for peer, progress in self.progress.items():
             if progress.connected:
-                self._send_to(peer, progress, now, commit_index, beat=beat)
+                self._send_to(peer, progress, now, commit_index, heartbeat=heartbeat)
                 if progress.next <= latest[0] or progress.transfer is not None:
                     self._last_broadcast = None
 
-    def _send_to(self, peer: PeerId, progress: FollowerProgress, now: float, commit_index: int, *, beat: bool) -> None:
+    def _send_to(
+        self, peer: PeerId, progress: FollowerProgress, now: float, commit_index: int, *, heartbeat: bool
+    ) -> None:
         log = self._log
         if progress.transfer is None and progress.next <= log.base_index:
             progress.transfer = self._snapshots.begin(now)
         if progress.transfer is not None:
-            self._snapshots.send(peer, progress, now, self._state.term, self.probe, beat=beat)
+            self._snapshots.send(peer, progress, now, self._state.term, self.probe, heartbeat=heartbeat)
             return
         sent = False
         last_index = self._state.last_index
@@ -118,7 +120,7 @@ class Replication:
             progress.sent(entries[-1][1], size)
             sent = True
         has_update = progress.commit_sent < commit_index or progress.probe_sent < self.probe
-        if not sent and (beat or has_update):
+        if not sent and (heartbeat or has_update):
             self._append(peer, progress, [], commit_index)
 
     def _window_is_open(self, progress: FollowerProgress) -> bool:

@@ -40,7 +40,9 @@ class SnapshotSender:
         index, term, size = self._newest()
         return SnapshotTransfer(snapshot_name(index), index, term, size, now)
 
-    def send(self, peer: PeerId, progress: FollowerProgress, now: float, term: int, probe: int, *, beat: bool) -> None:
+    def send(
+        self, peer: PeerId, progress: FollowerProgress, now: float, term: int, probe: int, *, heartbeat: bool
+    ) -> None:
         transfer = progress.transfer
         assert transfer is not None
         if now - transfer.progressed_at > STALLED_S:
@@ -58,7 +60,7 @@ class SnapshotSender:
             self._wire.send(peer, self._chunk(transfer, data, term, progress.epoch, probe))
             transfer.sent += size
             sent = True
-        if not sent and (beat or progress.probe_sent < probe):
+        if not sent and (heartbeat or progress.probe_sent < probe):
             self._wire.send(peer, self._chunk(transfer, b"", term, progress.epoch, probe))
         progress.probe_sent = probe
 

@@ -53,7 +53,6 @@ class LabNode:
         self.failed: BaseException | None = None
         self._step_due = False
         self._wake = float("inf")
-        self._life_voters: tuple[PeerId, ...] = ()
         self.hashes: list[tuple[int, dict[PeerId, bytes]]] = []
         self.found = False
 
@@ -213,7 +212,7 @@ class LabCluster:
         self.leaders: dict[int, PeerId] = {}
         self.committed: dict[int, tuple[int, bytes]] = {}
         self.refused: list[str] = []
-        self.filter: Callable[[PeerId, PeerId, RaftMessage], bool] = lambda _frm, _to, _message: True
+        self.filter: Callable[[PeerId, PeerId, RaftMessage], bool] = lambda _sender, _to, _message: True
         self.acked: dict[bytes, int] = {}
         self.proposed: dict[PeerId, list[tuple[int, int, bytes]]] = {peer: [] for peer in self.ids}
         self.connect_retry = True

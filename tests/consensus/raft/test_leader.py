@@ -210,7 +210,7 @@ def test_snapshot_transfer_resumes_after_reconnect() -> None:
         world.run(0.003)
     chunks: list[int] = []
 
-    def watch(_frm: str, to: str, message: object) -> bool:
+    def watch(_sender: str, to: str, message: object) -> bool:
         if to == lagging and isinstance(message, SnapshotChunk) and message.data:
             chunks.append(message.offset)
             if len(chunks) == 8:
