@@ -42,10 +42,10 @@ def _winning_peer(order: Sequence[int]) -> PeerId:
     for n in order:
         cluster.world.unblock_links(partitions[n])
         cluster.run_until(
-            lambda n=n: not cluster.peer(islands[n]).islands.island.offline_log.episodes,
+            lambda n=n: not cluster.peer(islands[n]).islands.island.offline_log.episodes,  # type: ignore[misc]
             20.0,
             "all offline results are uploaded",
-        )  # type: ignore[misc]
+        )
     records = cluster.peer(cluster.leader()).machine.reconciliation
     require(
         len(records.conflicts()) == 1,
