@@ -21,14 +21,13 @@ from quorate.node.http.resources import (
     groups,
     kv,
     namespaces,
-    outbox,
     pauses,
     reconciliation,
     rollouts,
     schedules,
 )
 from quorate.node.http.route import ROUTES, Route
-from quorate.node.http.tasks import actions, bulk, checkpoints, get, placement, search, submit, wait
+from quorate.node.http.tasks import actions, bulk, checkpoints, get, outbox, placement, search, submit, wait
 
 HANDLER_MODULES: Final = (
     backup,

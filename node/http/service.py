@@ -17,7 +17,7 @@ from quorate.node.http.request import HttpRequest
 from quorate.node.http.response import ResponseBuilder
 from quorate.node.http.serialization import encode
 from quorate.node.http.settings import HttpSettings
-from quorate.node.http.tasks.task_info import render_task
+from quorate.node.http.task_info import render_task
 from quorate.scheduling.model.declaration import Declaration
 from quorate.scheduling.model.task import Retry, Task, TaskId
 

@@ -36,7 +36,7 @@ from quorate.node.admission.tasks import SubmissionContext, admit_batch, admit_t
 from quorate.node.handlers.effects import DEFAULT_STAGING
 from quorate.node.handlers.registry import HandlerRegistry
 from quorate.node.http.serialization import encode
-from quorate.node.http.tasks.task_info import render_task
+from quorate.node.http.task_info import render_task
 from quorate.scheduling.model.task import TERMINAL_STATES, NewTask, Task, TaskId
 
 TIMEOUT_S = 30.0

@@ -33,7 +33,7 @@ from quorate.consensus.protocol.events import (
     ValueEvent,
 )
 from quorate.node.http.serialization import encode, format_hlc, format_time
-from quorate.node.http.tasks.task_info import split_custom_event
+from quorate.node.http.task_info import split_custom_event
 from quorate.scheduling.model.lifecycle import EVENT_DESCRIPTIONS
 
 

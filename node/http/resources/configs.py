@@ -4,8 +4,6 @@ The ETag of a config is its version. `If-Match` and `If-None-Match` work as in t
 are rejected before anything is proposed.
 """
 
-from collections.abc import Sequence
-
 import msgspec
 from aiohttp import web
 
@@ -62,13 +60,6 @@ async def delete_config(service: HttpService, request: HttpRequest) -> web.Strea
     _check_name(request)
     index = await service.gateway.propose(DeleteConfig(request.path_param), request.timeout_s())
     return service.responses.json(b"", status=204, index=index)
-
-
-async def refresh_configs(service: HttpService, names: Sequence[str | None], timeout_s: float) -> None:
-    """Catch up with the leader if any config is unknown, because the local replica may be lagging."""
-    configs = service.peer.machine.configs
-    if any(name is not None and name not in configs for name in names):
-        await service.gateway.read_index(timeout_s)
 
 
 def render_config(record: TaskConfigRecord) -> ConfigInfo:

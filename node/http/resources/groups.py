@@ -22,7 +22,6 @@ from quorate.node.admission.tasks import admit_batch
 from quorate.node.http.consistency import prepare_read
 from quorate.node.http.pagination import parse_limit
 from quorate.node.http.request import HttpRequest, make_idempotent, parse_seconds
-from quorate.node.http.resources.configs import refresh_configs
 from quorate.node.http.resources.group_info import (
     MAX_GRAPH_NODES,
     render_graph,
@@ -35,7 +34,7 @@ from quorate.node.http.route import route
 from quorate.node.http.serialization import encode
 from quorate.node.http.service import HttpService
 from quorate.node.http.tasks.submit import REPLAYED_HEADER, submission_context
-from quorate.node.http.tasks.validation import check_handlers
+from quorate.node.http.tasks.validation import check_handlers, refresh_configs
 from quorate.scheduling.model.task import NewTask, TaskId, TaskOptions
 from quorate.scheduling.model.ulid import is_task_id
 

@@ -32,7 +32,7 @@ from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route
 from quorate.node.http.serialization import encode, format_hlc, format_optional_hlc, format_time
 from quorate.node.http.service import HttpService
-from quorate.node.http.tasks.task_info import render_error
+from quorate.node.http.task_info import render_error
 from quorate.scheduling.model.hlc import wall_ms_of
 
 

@@ -37,12 +37,11 @@ from quorate.node.admission.errors import ProblemError, invalid_field, problem_f
 from quorate.node.admission.tasks import build_task
 from quorate.node.http.consistency import prepare_read
 from quorate.node.http.request import HttpRequest
-from quorate.node.http.resources.configs import refresh_configs
 from quorate.node.http.route import route
 from quorate.node.http.serialization import WireTime, encode, format_hlc, format_optional_time, format_time
 from quorate.node.http.service import HttpService
 from quorate.node.http.tasks.submit import submission_context
-from quorate.node.http.tasks.validation import check_handlers
+from quorate.node.http.tasks.validation import check_handlers, refresh_configs
 from quorate.scheduling.cron import calendar
 from quorate.scheduling.cron.calendar import DstAnomaly, ScheduleRule, next_ms, parse_rule
 from quorate.scheduling.cron.schedule import MAX_CATCH_UP, ScheduleSpec, fits_window

@@ -1,1 +1,1 @@
-"""HTTP handlers for `/v1/tasks`, and the conversion of task records to responses."""
+"""HTTP handlers for `/v1/tasks` and for the outbox, which accepts tasks while the peer has no quorum."""

@@ -16,8 +16,8 @@ from quorate.api.explain import (
 )
 from quorate.consensus.fsm import StateMachine
 from quorate.node.http.serialization import format_hlc, format_time
+from quorate.node.http.task_info import current_reason, has_ended, read_timeline, render_recovery
 from quorate.node.http.tasks.explain_ready import explain_ready
-from quorate.node.http.tasks.task_info import current_reason, has_ended, read_timeline, render_recovery
 from quorate.scheduling.model.hlc import wall_ms_of
 from quorate.scheduling.model.task import Ms, State, Task, TaskError, TaskId
 

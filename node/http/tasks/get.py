@@ -12,8 +12,8 @@ from quorate.node.http.request import HttpRequest, parse_seconds
 from quorate.node.http.route import route
 from quorate.node.http.serialization import encode
 from quorate.node.http.service import HttpService
+from quorate.node.http.task_info import has_ended, render_timeline
 from quorate.node.http.tasks.explain import explain_task
-from quorate.node.http.tasks.task_info import has_ended, render_timeline
 from quorate.scheduling.model.task import Task
 from quorate.scheduling.model.ulid import is_task_id
 

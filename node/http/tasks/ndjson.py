@@ -19,10 +19,9 @@ from quorate.node.admission.decode import decode
 from quorate.node.admission.errors import ProblemError, invalid_field, no_quorum, problem_from_outcome, too_large
 from quorate.node.admission.tasks import SubmissionContext, admit_task
 from quorate.node.http.request import HttpRequest
-from quorate.node.http.resources.configs import refresh_configs
 from quorate.node.http.serialization import encode
 from quorate.node.http.service import HttpService
-from quorate.node.http.tasks.validation import find_invalid_tasks, to_problem
+from quorate.node.http.tasks.validation import find_invalid_tasks, refresh_configs, to_problem
 from quorate.scheduling.model.task import NewTask, TaskId
 
 BATCH_LINES: Final = 500

@@ -10,8 +10,8 @@ from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route
 from quorate.node.http.serialization import encode, format_time
 from quorate.node.http.service import HttpService
+from quorate.node.http.task_info import current_reason
 from quorate.node.http.tasks.get import check_task_id
-from quorate.node.http.tasks.task_info import current_reason
 from quorate.scheduling.model.hlc import wall_ms_of
 from quorate.scheduling.model.options import TaskOptions
 from quorate.scheduling.model.task import Task

@@ -25,8 +25,8 @@ from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route
 from quorate.node.http.serialization import encode
 from quorate.node.http.service import HttpService
+from quorate.node.http.task_info import current_reason, render_task
 from quorate.node.http.tasks.filters import parse_filter
-from quorate.node.http.tasks.task_info import current_reason, render_task
 from quorate.scheduling.model.task import TERMINAL_STATES, Task, TaskId
 
 

@@ -13,15 +13,14 @@ from quorate.node.admission.decode import decode, is_batch
 from quorate.node.admission.errors import ProblemError, invalid_field, too_large
 from quorate.node.admission.tasks import SubmissionContext, admit_batch, admit_task
 from quorate.node.http.request import HttpRequest
-from quorate.node.http.resources import outbox
-from quorate.node.http.resources.configs import refresh_configs
 from quorate.node.http.response import Headers
 from quorate.node.http.route import route
 from quorate.node.http.serialization import encode
 from quorate.node.http.service import HttpService
+from quorate.node.http.task_info import render_task
+from quorate.node.http.tasks import outbox
 from quorate.node.http.tasks.ndjson import post_stream
-from quorate.node.http.tasks.task_info import render_task
-from quorate.node.http.tasks.validation import check_handlers
+from quorate.node.http.tasks.validation import check_handlers, refresh_configs
 from quorate.scheduling.model.task import TaskId
 
 YIELD_EVERY: Final = 200

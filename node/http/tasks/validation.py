@@ -108,3 +108,10 @@ def _check_signature(
     if found is None:
         return None
     return (f".{found.argument}" if found.argument else ""), f"{handler}: {found.problem}"
+
+
+async def refresh_configs(service: HttpService, names: Sequence[str | None], timeout_s: float) -> None:
+    """Catch up with the leader if any config is unknown, because the local replica may be lagging."""
+    configs = service.peer.machine.configs
+    if any(name is not None and name not in configs for name in names):
+        await service.gateway.read_index(timeout_s)

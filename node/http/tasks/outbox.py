@@ -21,7 +21,7 @@ from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route
 from quorate.node.http.serialization import OMITTED, encode, format_time
 from quorate.node.http.service import HttpService
-from quorate.node.http.tasks.task_info import render_error
+from quorate.node.http.task_info import render_error
 from quorate.scheduling.model.hlc import wall_ms_of
 from quorate.scheduling.model.task import NewTask
 
