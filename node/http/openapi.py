@@ -23,24 +23,44 @@ from quorate.scheduling.model.task import State
 VERSION: Final = "3.1.0"
 REF: Final = "#/components/schemas/{name}"
 _QUERY: Final[dict[str, dict[str, Any]]] = {
-    "namespace": msgspec.json.schema(Identifier),
-    "queue": msgspec.json.schema(Identifier),
-    "handler": msgspec.json.schema(HandlerName),
-    "state": {"type": "string", "enum": list(State)},
+    "namespace": {**msgspec.json.schema(Identifier), "description": "Namespace name."},
+    "queue": {**msgspec.json.schema(Identifier), "description": "Queue name."},
+    "handler": {**msgspec.json.schema(HandlerName), "description": "Handler name."},
+    "state": {"type": "string", "enum": list(State), "description": "Task state."},
     "peer": {"type": "string", "description": "Peer ID."},
     "reconciliation": {"type": "string", "description": "Reconciliation ID."},
     "task": {"type": "string", "description": "Task ID."},
-    "phase": {"type": "string", "enum": sorted({*get_args(ReconciliationPhase), *get_args(Phase)})},
+    "phase": {
+        "type": "string",
+        "enum": sorted({*get_args(ReconciliationPhase), *get_args(Phase)}),
+        "description": "Phase of the reconciliation or conflict.",
+    },
     "label": {"type": "string", "description": "Required labels, as comma-separated name=value pairs."},
     "group": {"type": "string", "description": "Group ID."},
     "schedule": {"type": "string", "description": "Schedule, as namespace/name."},
     "reason": {"type": "string", "description": "Reason for the task's state, such as quota."},
     "error": {"type": "string", "description": "Type of the task's latest error."},
-    "submitted_before": {"type": "string", "format": "date-time"},
-    "submitted_after": {"type": "string", "format": "date-time"},
-    "ended_before": {"type": "string", "format": "date-time"},
-    "ended_after": {"type": "string", "format": "date-time"},
-    "format": {"type": "string", "enum": ["json", "mermaid"], "default": "json"},
+    "submitted_before": {
+        "type": "string",
+        "format": "date-time",
+        "description": "Only tasks submitted before this time.",
+    },
+    "submitted_after": {
+        "type": "string",
+        "format": "date-time",
+        "description": "Only tasks submitted after this time.",
+    },
+    "ended_before": {
+        "type": "string",
+        "format": "date-time",
+        "description": "Only tasks that finished before this time.",
+    },
+    "ended_after": {
+        "type": "string",
+        "format": "date-time",
+        "description": "Only tasks that finished after this time.",
+    },
+    "format": {"type": "string", "enum": ["json", "mermaid"], "default": "json", "description": "Output format."},
     "n": {"type": "integer", "minimum": 1, "description": "Number of occurrences."},
     "kind": {"type": "string", "description": "Target of the pause: cluster, namespace, queue, handler or peer."},
     "name": {"type": "string", "description": "Name of the target. A queue is written as namespace/queue."},
@@ -58,10 +78,21 @@ _QUERY: Final[dict[str, dict[str, Any]]] = {
     "session": {"type": "string", "description": "Delete the key when this session ends."},
     "previous": {"type": "string", "description": "If present, include the retained earlier values."},
     "keep_versions": {"type": "integer", "minimum": 0, "description": "Number of earlier values to retain."},
-    "limit": {"type": "integer", "minimum": 1, "maximum": MAX_PAGE_SIZE, "default": DEFAULT_PAGE_SIZE},
+    "limit": {
+        "type": "integer",
+        "minimum": 1,
+        "maximum": MAX_PAGE_SIZE,
+        "default": DEFAULT_PAGE_SIZE,
+        "description": "Maximum number of items per page.",
+    },
     "prefix": {"type": "string", "description": "Return only keys or names with this prefix."},
     "cursor": {"type": "string", "description": "Cursor returned with the previous page."},
-    "consistency": {"type": "string", "enum": ["linearizable", "stale"], "default": "linearizable"},
+    "consistency": {
+        "type": "string",
+        "enum": ["linearizable", "stale"],
+        "default": "linearizable",
+        "description": "`stale` reads the local replica without quorum and reports its age in a header.",
+    },
     "wait": {"type": "number", "minimum": 0, "maximum": MAX_WAIT_S, "description": "Seconds to wait for completion."},
     "after": {"type": "string", "pattern": r"^\d+\.\d+$", "description": "Resume after this event ID."},
     "verbose": {"type": "string", "description": "If present, list every check."},
@@ -85,6 +116,12 @@ _HEADERS: Final[dict[str, dict[str, Any]]] = {
     "Last-Event-ID": {"type": "string", "pattern": r"^\d+\.\d+$", "description": "Resume after this event ID."},
 }
 
+_PATH: Final = {
+    "id": "ID of the resource.",
+    "name": "Name of the resource, percent-encoded.",
+    "key": "Key of the entry.",
+    "number": "Number of the record, as shown in its listing.",
+}
 _ATTRIBUTE: Final = re.compile(r"^    (\w+): (.*(?:\n        .*)*)", re.MULTILINE)
 
 
@@ -141,17 +178,35 @@ def _media_type(*types: type) -> dict[str, Any]:
     return {"schema": refs[0] if refs else {}}
 
 
+def _parameter(name: str, location: str, schema: dict[str, Any]) -> dict[str, Any]:
+    return {
+        "name": name,
+        "in": location,
+        "description": schema["description"],
+        "required": location == "path",
+        "schema": schema,
+    }
+
+
+def _describe_access(endpoint: Endpoint[Any]) -> str:
+    if endpoint.public:
+        return "Requires no authentication" + (", unless `verbose` is set." if "verbose" in endpoint.query else ".")
+    if endpoint.permission is None:
+        return "Available to every authenticated principal."
+    scope = "" if endpoint.namespaced else " for all namespaces"
+    return f"Requires the `{endpoint.permission}` permission{scope}."
+
+
 def _operation(endpoint: Endpoint[Any]) -> dict[str, Any]:
-    parameters: list[dict[str, Any]] = [
-        {"name": name, "in": "query", "schema": _QUERY[name]} for name in endpoint.query
-    ]
-    parameters += [{"name": name, "in": "header", "schema": _HEADERS[name]} for name in endpoint.headers]
+    parameters = [_parameter(name, "query", _QUERY[name]) for name in endpoint.query]
+    parameters += [_parameter(name, "header", _HEADERS[name]) for name in endpoint.headers]
     if "{" in endpoint.path:
         name = endpoint.path.partition("{")[2].partition("}")[0]
-        parameters.append({"name": name, "in": "path", "required": True, "schema": {"type": "string"}})
+        parameters.append(_parameter(name, "path", {"type": "string", "description": _PATH[name]}))
     operation: dict[str, Any] = {
         "operationId": endpoint.name,
         "summary": endpoint.summary,
+        "description": _describe_access(endpoint),
         "parameters": parameters,
         "responses": _responses(endpoint),
     }

@@ -248,7 +248,7 @@ async def test_explains_running_task_with_peer_and_timeout(site: Site) -> None:
     assert run["timeout_left_s"] == 60.0
     assert run["expected_s"] is not None
     assert f"Attempt 1 has been running on peer {ME} since {run['since']}" in data["explanation"]
-    assert "Its timeout is in 60.0 s." in data["explanation"]
+    assert "The attempt times out in 60.0 s." in data["explanation"]
 
 
 async def test_explains_running_failure_handler(site: Site) -> None:
