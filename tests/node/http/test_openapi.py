@@ -49,24 +49,9 @@ NOTHING_THERE |= {"outbox_entry", "outbox_delete", "join_token_revoke", "authori
 NOTHING_THERE |= {"reconciliation", "conflict", "conflict_resolve"}
 
 
-async def test_every_operation_returns_documented_status_and_content_type(site: Site) -> None:
-    _, document = await site.get("/openapi.json")
-    task = site.peer.put(held=True)
-    bodies: dict[str, Any] = {"submit": {"handler": "shop.ship"}, "wait": {"ids": [task], "wait": 0}}
-    bodies |= {"restore": {"checkpoint": 1}, "kv_put": 1, "kv_increment": {"delta": 2}}
-    bodies |= {"namespace_set": {"weight": 2}, "pause": {"kind": "cluster"}}
-    _, join_token = await site.post("/v1/cluster/join-tokens", {})
-    joining_peer = {"peer_secret": "n" * 43, "raft": "127.0.0.1:7109", "http": "127.0.0.1:8109"}
-    bodies |= {"peer_add": {"id": "d"}, "join": {"token": join_token["token"], **joining_peer}}
-    bodies["breaker_reset"] = {"kind": "handler", "name": "x"}
-    worker = {"handler": "shop.ship"}
-    pool = {"mode": "worker_pool", "worker": worker, "open": True}
-    _, group = await site.post("/v1/groups", pool)
-    bodies |= {"group_submit": pool, "group_add": {"tasks": [worker]}, "group_items": {"items": [1]}}
-    bodies |= {"config_put": {"retries": 1}, "rollout_set": {"new": "2"}, "conflict_resolve": {"keep": "cluster"}}
-    await site.http.put("/v1/configs/x", json={})
-    bodies["bulk"] = {"action": "purge", "all": True}
-    bodies["schedule_set"] = {"rule": "30 2 * * *", "task": {"handler": "shop.ship"}}
+def coordination_bodies() -> dict[str, Any]:
+    """Return a valid request body for each coordination operation, by operation name."""
+    bodies: dict[str, Any] = {}
     owner_body = {"owner": "me", "ttl": 10}
     bodies |= {
         "session_open": {"ttl": 10},
@@ -85,6 +70,28 @@ async def test_every_operation_returns_documented_status_and_content_type(site: 
     bodies |= {"latch_count_down": {"count": 1}, "latch_wait": {"count": 1}}
     bodies |= {"vote_propose": {"value": 1, "voters": {"a": 1}}, "vote_cast": {"voter": "a", "choice": "yes"}}
     bodies["election_proclaim"] = {"owner": "me", "fence": 1, "value": 1}
+    return bodies
+
+
+async def test_every_operation_returns_documented_status_and_content_type(site: Site) -> None:
+    _, document = await site.get("/openapi.json")
+    task = site.peer.put(held=True)
+    bodies: dict[str, Any] = {"submit": {"handler": "shop.ship"}, "wait": {"ids": [task], "wait": 0}}
+    bodies |= {"restore": {"checkpoint": 1}, "kv_put": 1, "kv_increment": {"delta": 2}}
+    bodies |= {"namespace_set": {"weight": 2}, "pause": {"kind": "cluster"}}
+    _, join_token = await site.post("/v1/cluster/join-tokens", {})
+    joining_peer = {"peer_secret": "n" * 43, "raft": "127.0.0.1:7109", "http": "127.0.0.1:8109"}
+    bodies |= {"peer_add": {"id": "d"}, "join": {"token": join_token["token"], **joining_peer}}
+    bodies["breaker_reset"] = {"kind": "handler", "name": "x"}
+    worker = {"handler": "shop.ship"}
+    pool = {"mode": "worker_pool", "worker": worker, "open": True}
+    _, group = await site.post("/v1/groups", pool)
+    bodies |= {"group_submit": pool, "group_add": {"tasks": [worker]}, "group_items": {"items": [1]}}
+    bodies |= {"config_put": {"retries": 1}, "rollout_set": {"new": "2"}, "conflict_resolve": {"keep": "cluster"}}
+    await site.http.put("/v1/configs/x", json={})
+    bodies["bulk"] = {"action": "purge", "all": True}
+    bodies["schedule_set"] = {"rule": "30 2 * * *", "task": {"handler": "shop.ship"}}
+    bodies |= coordination_bodies()
     for endpoint in declared_endpoints():
         method, path = endpoint.method, endpoint.path
         operation = document["paths"][path][method.lower()]

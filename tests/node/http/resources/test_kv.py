@@ -232,7 +232,7 @@ async def test_kv_write_with_idempotency_key_applies_once(site: Site) -> None:
     [
         ("ttl=-1", 400, "ttl"),
         ("ttl=nan", 400, "ttl"),
-        ("older=101", 400, "previous"),
+        ("keep_versions=101", 400, "keep_versions"),
         ("session=gone", 404, "session"),
         ("session=01J.7", 400, "session"),
     ],
