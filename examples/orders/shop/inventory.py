@@ -111,7 +111,8 @@ def _move(
     if found == 0:
         raise NoSuchWarehouse(f"order {number}: no warehouse {warehouse!r}")
     row = connection.execute(
-        "INSERT INTO movements (number, step, warehouse, change, previous_id, fence, at_ns) VALUES (?, ?, ?, ?, ?, ?, ?)",
+        "INSERT INTO movements (number, step, warehouse, change, previous_id, fence, at_ns)"
+        " VALUES (?, ?, ?, ?, ?, ?, ?)",
         (number, step, warehouse, change, previous_id, fence, time.monotonic_ns()),
     )
     return f"movement-{row.lastrowid}"

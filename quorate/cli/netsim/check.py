@@ -61,7 +61,7 @@ def check(file: BinaryIO, model: str, budget_s: float, output: str | None) -> in
                   [id, state, fence]), cancel, retry; key is the idempotency key
 
     Exit codes: 0 linearizable, 7 not linearizable, 6 unknown (the budget ran out), 1 invalid input.
-    """
+    """  # noqa: D301  # Click uses a backspace character to mark preformatted text.
     from quorate.netsim.linearizability import MODELS, MalformedHistoryError, SearchBudget, check
     from quorate.netsim.linearizability.parser import read_history
 

@@ -41,7 +41,10 @@ def test_import_resumes_from_latest_or_chosen_checkpoint(client: quorate.Client)
 def test_permissions_are_enforced(tmp_path: Path) -> None:
     cluster = LiveCluster(tmp_path, "a")
     shop, reader = (tokens.create(tmp_path / "tokens.yaml", name) for name in ("shop", "reader"))
-    permissions = "tokens:\n  file: tokens.yaml\nprincipals:\n  shop:\n    namespaces: [shop]\n  reader:\n    permissions: [read]\n"
+    permissions = (
+        "tokens:\n  file: tokens.yaml\n"
+        "principals:\n  shop:\n    namespaces: [shop]\n  reader:\n    permissions: [read]\n"
+    )
     cluster.file.write_text(cluster.file.read_text() + permissions)
     with (
         quorate.Peer(cluster.file, "a", principals.HANDLERS) as peer,
