@@ -19,7 +19,7 @@ from quorate.netsim.world.host import SimHost
 RETRY_DELAY_S = 0.1
 TRANSIENT_REJECTIONS = frozenset(
     {
-        "answered",
+        "acknowledged",
         "session_closing",
         "no_quorum",
         "overloaded",
