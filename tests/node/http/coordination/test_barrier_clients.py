@@ -76,6 +76,20 @@ async def test_double_barrier_synchronizes_entry_and_exit(client: AsyncClient) -
     await asyncio.gather(work("a"), work("b"))
 
 
+async def test_threads_share_a_blocking_double_barrier(site: Site) -> None:
+    inside: list[str] = []
+    with Client(f"127.0.0.1:{site.port}", timeout=5) as blocking:
+        barrier = blocking.barrier("gate", 2, style="double")
+
+        def work(name: str) -> list[str]:
+            with barrier:
+                inside.append(name)
+            return sorted(inside)
+
+        seen = await asyncio.gather(*(asyncio.to_thread(work, name) for name in "ab"))
+    assert seen == [["a", "b"], ["a", "b"]]
+
+
 async def test_error_inside_double_barrier_does_not_block_other_parties(site: Site, client: AsyncClient) -> None:
     async def fail() -> None:
         async with client.barrier("gate", 2, style="double"):
