@@ -237,7 +237,7 @@ def test_paused_schedule_fires_only_after_resume() -> None:
     world.run(60.0)
     assert occurrences(world, leader) == before
     now_ms = world.hosts[leader].clock.wall_ms()
-    resume_ms = next_ms(parse_rule("every 10s"), lambda _: 0, now_ms)
+    resume_ms = next_ms(parse_rule("every 10s"), fixed_offset_zone(0), now_ms)
     assert resume_ms is not None
     propose(world, leader, ResumeSchedule("default", "beat", schedule_at(world, leader).generation, resume_ms))
     world.run(25.0)
