@@ -48,8 +48,11 @@ def send_request(
     )
     with closing(connection):
         connection.connect()
-        verifies = tls is not None and tls.verify_mode is not ssl.CERT_NONE
-        if verifies and not is_peer_certificate(connection.sock.getpeercert() or {}):
+        if (
+            isinstance(connection.sock, ssl.SSLSocket)
+            and connection.sock.context.verify_mode is not ssl.CERT_NONE
+            and not is_peer_certificate(connection.sock.getpeercert() or {})
+        ):
             raise UntrustedCertificateError("the server did not present a peer certificate")
         connection.request(method, path, None if body is None else json.dumps(body), headers or {})
         response = connection.getresponse()

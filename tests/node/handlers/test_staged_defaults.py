@@ -71,7 +71,7 @@ def test_named_config_is_pinned_and_must_exist() -> None:
     assert (task.timeout_ms, task.retry) == (2_000, Retry(1))
     assert task.options is not None
     assert task.options.config == "gentle@9"
-    with pytest.raises(InvalidEffectError, match="task config .* does not exist"):
+    with pytest.raises(InvalidEffectError, match=r"task config .* does not exist"):
         stage_tasks(DefaultsChannel(None, None), "h", config="gentle")
 
 
