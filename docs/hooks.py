@@ -11,7 +11,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from functools import cache
 from pathlib import Path
-from typing import Any, get_args
+from typing import Any, TypeGuard, get_args
 
 import click
 import griffe
@@ -80,6 +80,10 @@ def _command_sections(context: click.Context) -> Iterator[str]:
                 yield from _command_sections(click.Context(child, info_name=name, parent=context))
 
 
+def _is_struct(value: object) -> TypeGuard[type[msgspec.Struct]]:
+    return isinstance(value, msgspec.StructMeta)
+
+
 def _flatten(annotation: object) -> Iterator[object]:
     yield annotation
     for argument in get_args(annotation):
@@ -93,7 +97,7 @@ def _configuration_sections(struct: type[msgspec.Struct], path: str) -> Iterator
         if not path and field.name in ("source", "warnings"):  # The loader sets these; they are not keys of the file.
             continue
         parts = list(_flatten(field.type))
-        nested = [part for part in parts if isinstance(part, msgspec.StructMeta) and part.__name__ != "Address"]
+        nested = [part for part in parts if _is_struct(part) and part.__name__ != "Address"]
         suffix = {"tuple": "[]", "dict": ".NAME"}.get(getattr(field.type, "__name__", ""), "")
         sections += [(part, f"{path}.{field.encode_name}{suffix}".lstrip(".")) for part in nested]
         values = "; ".join(part.description for part in parts if isinstance(part, msgspec.Meta) and part.description)
@@ -111,12 +115,7 @@ def _api_structs() -> dict[str, type[msgspec.Struct]]:
     modules = [
         importlib.import_module(info.name) for info in pkgutil.iter_modules(quorate.api.__path__, "quorate.api.")
     ]
-    return {
-        value.__name__: value
-        for module in modules
-        for value in vars(module).values()
-        if isinstance(value, type) and issubclass(value, msgspec.Struct)
-    }
+    return {value.__name__: value for module in modules for value in vars(module).values() if _is_struct(value)}
 
 
 def _type_sections() -> Iterator[str]:
