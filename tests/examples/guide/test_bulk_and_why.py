@@ -29,6 +29,6 @@ def test_bulk_example(client: quorate.Client) -> None:
 
 def test_why_example_explains_waiting_tasks(client: quorate.Client) -> None:
     held, blocked, ready = why.run(client)
-    assert held.startswith("held (None): It was submitted")
+    assert held.startswith("held (None): The task was submitted")
     assert "The task is waiting for 1 of its 1 dependencies (1 held)" in blocked
     assert ready.startswith("ready (no_suitable_peer): No live peer is suitable: a (region = atlantis).")
