@@ -122,7 +122,7 @@ class ClusterInfo(msgspec.Struct):
         peers: All members.
         versions: Software version of each member.
         skew_ms: This peer's wall clock minus the median of the voters' clocks.
-        stale_s: Seconds since this peer last knew that its state was current.
+        stale_s: Seconds since this peer last knew that its state was current, or None if it never has.
         unreachable: Members that this peer cannot reach.
         quarantined: Why this peer stopped serving, if its state diverged from the majority's.
         live_tasks: Number of unfinished tasks.
@@ -145,7 +145,7 @@ class ClusterInfo(msgspec.Struct):
     peers: Sequence[MemberInfo]
     versions: Mapping[str, str]
     skew_ms: int
-    stale_s: float
+    stale_s: float | None
     unreachable: Sequence[str]
     quarantined: str | None
     incarnation: int

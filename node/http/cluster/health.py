@@ -5,6 +5,7 @@ Invariants:
 - These endpoints report the local view and work without quorum.
 """
 
+import math
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 
@@ -114,7 +115,7 @@ async def get_cluster(service: HttpService, _request: HttpRequest) -> web.Stream
         peers=peers,
         versions={member.id: member.version for member in status.members if member.version},
         skew_ms=status.skew_ms,
-        stale_s=status.stale_s,
+        stale_s=status.stale_s if math.isfinite(status.stale_s) else None,
         unreachable=[member.id for member in status.members if not member.connected],
         quarantined=status.quarantined or None,
         incarnation=status.incarnation,
