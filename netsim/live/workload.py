@@ -15,8 +15,8 @@ import time
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from quorate.netsim.live.checks.evidence import CANCEL, LOOK, SUBMIT, RecordedRequest
-from quorate.netsim.live.cluster.http_client import DONE, REFUSED, UNKNOWN, PeerHttpClient, PeerResponse
+from quorate.netsim.live.checks.evidence import CANCEL, DONE, LOOK, REFUSED, SUBMIT, UNKNOWN, RecordedRequest
+from quorate.netsim.live.cluster.http_client import PeerHttpClient, PeerResponse
 
 DEADLINE_S = 3.0
 MAX_TRIES = 8

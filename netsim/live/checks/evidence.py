@@ -10,8 +10,7 @@ from typing import Any
 import msgspec
 from msgspec import structs
 
-from quorate.netsim.live.cluster.http_client import DONE, REFUSED, UNKNOWN
-
+DONE, REFUSED, UNKNOWN = "done", "refused", "unknown"
 SUBMIT, LOOK, CANCEL = "submit", "get", "cancel"
 PUT = "put"
 """A submission with `accept=local`, which a partitioned peer may store in its outbox."""

@@ -13,14 +13,15 @@ import msgspec
 
 from quorate.netsim.live.checks.evidence import (
     CANCEL,
+    DONE,
     LOOK,
+    REFUSED,
     SUBMIT,
     TERMINAL_STATES,
     Evidence,
     HandlerRun,
     ObservedTask,
 )
-from quorate.netsim.live.cluster.http_client import DONE, REFUSED
 
 MAX_REPORTED_VIOLATIONS = 20
 """Maximum number of violations listed for one check."""

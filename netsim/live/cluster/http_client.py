@@ -13,9 +13,10 @@ from typing import Any, Self
 import aiohttp
 import msgspec
 
+from quorate.netsim.live.checks.evidence import DONE, REFUSED, UNKNOWN
+
 GRACE_S = 2.0
 """Extra time for a peer to report that the request's deadline has passed."""
-DONE, REFUSED, UNKNOWN = "done", "refused", "unknown"
 
 
 class PeerResponse(msgspec.Struct, frozen=True):

@@ -11,8 +11,8 @@ import msgspec
 IslandMode = Literal["waits", "runs", "compensated"]
 """How an order behaves in a minority partition.
 
-`waits` stays in the outbox. `runs` executes, because its charge is idempotent. `compensated` executes and is compensated on
-conflict.
+`waits` stays in the outbox. `runs` executes, because its charge is idempotent. `compensated` executes and is
+undone on conflict.
 """
 
 KEY_PREFIX = "order-"

@@ -21,8 +21,8 @@ from tests.netsim.stock.peer import StockPeer
 
 COMPARED = ("plain", "pipelining", "compaction", "kill-anywhere", "power", "stale-frames", "five")
 FAULTS = {
-    "kill", "kill_at", "kill_twice", "power", "torn_write", "kill_all", "power_all", "rolling_restart", "freeze", "partition",
-    "one_way", "partial", "drop", "stall", "slow_link", "half_open", "stale_frames",
+    "kill", "kill_at", "kill_twice", "power", "torn_write", "kill_all", "power_all", "rolling_restart", "freeze",
+    "partition", "one_way", "partial", "drop", "stall", "slow_link", "half_open", "stale_frames",
 }  # fmt: skip
 DEFINITE_REJECTIONS = {
     FAIL_REASON.QUEUE_FULL,
