@@ -17,6 +17,16 @@ from typing import Any
 class QuorateError(Exception):
     """The base class of all errors that Quorate raises."""
 
+    def __reduce__(self) -> tuple[Any, ...]:
+        # By default, pickle calls the constructor with the message, which fails for subclasses with other parameters.
+        return _restore_error, (type(self), self.args), self.__dict__
+
+
+def _restore_error(kind: type[QuorateError], args: tuple[object, ...]) -> QuorateError:
+    error = kind.__new__(kind)
+    error.args = args
+    return error
+
 
 class RequestRejectedError(QuorateError):
     """The cluster rejected a request, which therefore had no effect.
