@@ -10,6 +10,7 @@ from aiohttp import web
 
 from quorate.api import cluster as api
 from quorate.api.endpoint import JSON, NDJSON, Endpoint
+from quorate.api.outbox import OutboxEntryInfo
 from quorate.api.reconciliation import ReconciliationPhase
 from quorate.api.tasks import AcceptedLineInfo, RejectedLineInfo
 from quorate.api.types import DEFAULT_PAGE_SIZE, MAX_PAGE_SIZE, MAX_WAIT_S, HandlerName, Identifier, ProblemInfo
@@ -226,6 +227,13 @@ def _responses(endpoint: Endpoint[Any]) -> dict[str, Any]:
         str(endpoint.status): success,
         "default": {"description": "Error", "content": {PROBLEM_JSON: _media_type(ProblemInfo)}},
     }
+    if "accept" in endpoint.query:
+        responses["202"] = {
+            "description": "With `accept=local` and no quorum: the tasks are stored only in this peer's outbox",
+            "content": {JSON: _media_type(OutboxEntryInfo)},
+        }
+    if endpoint.may_be_pending:
+        responses["202"] = {**success, "description": "Still waiting; repeat the request to continue waiting"}
     if endpoint.accepts_stream:
         responses["200"] = {
             "description": "One result for each line of an NDJSON request",

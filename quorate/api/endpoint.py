@@ -45,6 +45,7 @@ class Endpoint(Generic[ResponseT]):
         status: Status code of a successful response.
         content_type: Media type of a successful response.
         other_responses: Further types that a successful response or stream can contain.
+        may_be_pending: Whether the operation responds with 202 when the caller has to keep waiting.
         query: Accepted query parameters. The server rejects all others.
         headers: Request headers that the operation supports.
         permission: Permission that the caller needs. None allows every authenticated caller.
@@ -68,6 +69,7 @@ class Endpoint(Generic[ResponseT]):
     status: int = 200
     content_type: str = JSON
     other_responses: tuple[type[msgspec.Struct], ...] = ()
+    may_be_pending: bool = False
     query: tuple[str, ...] = ()
     headers: tuple[str, ...] = TIMEOUT_HEADERS
     public: bool = False

@@ -300,6 +300,7 @@ ACQUIRE: Final[Mapping[PrimitiveKind, Endpoint[GrantInfo]]] = {
         retry=RetrySafety.IDEMPOTENT,
         requests=(spec.request,),
         body_required=True,
+        may_be_pending=True,
         query=("namespace",),
         headers=("Idempotency-Key", *WAIT_HEADERS),
         namespaced=True,

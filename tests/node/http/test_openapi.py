@@ -175,3 +175,17 @@ def _references(value: Any) -> list[str]:
     if isinstance(value, list):
         return [found for inner in value for found in _references(inner)]
     return []
+
+
+@pytest.mark.parametrize(
+    ("path", "schema"),
+    [
+        ("/v1/tasks", "OutboxEntryInfo"),
+        ("/v1/locks/{name}/acquire", "GrantInfo"),
+        ("/v1/latches/{name}/wait", "GenerationInfo"),
+    ],
+)
+async def test_openapi_describes_202_responses(site: Site, path: str, schema: str) -> None:
+    _, document = await site.get("/openapi.json")
+    response = document["paths"][path]["post"]["responses"]["202"]
+    assert list(_references(response)) == [f"#/components/schemas/{schema}"]
