@@ -15,7 +15,7 @@ STATUS_FIELDS = (
 def status(connection: CliConnection) -> None:
     """Show the cluster's health, as seen by the responding peer.
 
-    `level` is the active feature level. `partitions` lists the members that this peer cannot reach.
+    `level` is the active feature level. `unreachable` lists the members that this peer cannot reach.
     """
     with connection.client() as client:
         cluster = to_dict(client.cluster())
