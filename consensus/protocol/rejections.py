@@ -6,6 +6,7 @@ be reworded without changing the replicated state. Codes and argument names are 
 A code has the form `reason` or `reason.variant`. Clients see only the reason.
 """
 
+import re
 from collections.abc import Mapping
 from typing import Final
 
@@ -225,10 +226,42 @@ MESSAGES: Final[Mapping[str, str]] = {
     "window": "operation {number} is {limit} or more ahead of the peer's oldest pending operation; retry later",
 }
 
+_ESCAPE: Final = re.compile(r"\\(?:[\\'nrt]|x[0-9a-f]{2}|u[2f][0-9a-f]{3})")
+"""The escape sequences that `quotes.quoted` produces. Surrogates are excluded because JSON cannot encode them."""
+_ARGUMENT: Final = re.compile(r"""(\w+)=('(?:[^'\\]|\\.)*'|"[^"]*")""")
+_SUMMARY: Final = re.compile(rf"([a-z_.]+)(?: \(((?:{_ARGUMENT.pattern}(?:, )?)+)\))?")
+_SUMMARY_PREFIX: Final = re.compile(r"a staged [a-z]+ was rejected: |the cluster's result was kept: ")
+
 
 def format_rejection(code: str, arguments: Mapping[str, str]) -> str:
     """Return the message for a rejection, or the code itself if this version has no matching message."""
+    # `cause` holds the summary of another rejection. Only one level is expanded, which bounds the recursion.
+    if "cause" in arguments and "cause=" not in arguments["cause"]:
+        arguments = {**arguments, "cause": expand_summary(arguments["cause"])}
     try:
         return MESSAGES[code].format_map(arguments)
     except KeyError:
         return code
+
+
+def expand_summary(summary: str) -> str:
+    """Convert a rejection stored by `quotes.summarize` to `reason: message`, for display.
+
+    Any other text, including a truncated summary or an unknown code, is returned unchanged.
+    """
+    match = _SUMMARY.fullmatch(summary)
+    if match is None:
+        return summary
+    code = match[1]
+    message = format_rejection(code, {name: _unquote(value) for name, value in _ARGUMENT.findall(match[2] or "")})
+    return summary if message == code else f"{code.partition('.')[0]}: {message}"
+
+
+def expand_message(text: str) -> str:
+    """Expand the rejection summary, if any, at the end of a stored error message, reason or conflict detail."""
+    prefix = _SUMMARY_PREFIX.search(text)
+    return text if prefix is None else text[: prefix.end()] + expand_summary(text[prefix.end() :])
+
+
+def _unquote(literal: str) -> str:
+    return _ESCAPE.sub(lambda escape: escape[0].encode().decode("unicode_escape"), literal[1:-1])

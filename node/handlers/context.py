@@ -18,6 +18,7 @@ import structlog
 from quorate.consensus.protocol.commands import RejectCheckpoint, SaveCheckpoint
 from quorate.consensus.protocol.handler_rpc import GetValue
 from quorate.consensus.protocol.ports import Clock
+from quorate.consensus.protocol.rejections import expand_message
 from quorate.errors import QuorateError
 from quorate.node.handlers.barriers import build_barrier_arrival, build_latch_arrival
 from quorate.node.handlers.checkpoints import CheckpointValidator, latest_valid_checkpoint
@@ -154,7 +155,8 @@ class Context:
     @property
     def failure(self) -> TaskError | None:
         """The error that failed the task, inside an `on_failure` handler. Otherwise None."""
-        return self._attempt.failure
+        error = self._attempt.failure
+        return None if error is None else msgspec.structs.replace(error, message=expand_message(error.message))
 
     @property
     def namespace(self) -> str:

@@ -19,6 +19,7 @@ from quorate.api.tasks import (
     TimelineInfo,
 )
 from quorate.consensus.fsm import StateMachine
+from quorate.consensus.protocol.rejections import expand_message
 from quorate.node.http.serialization import NULL, OMITTED, format_hlc, format_optional_hlc, format_optional_time
 from quorate.scheduling.model.group import user_key
 from quorate.scheduling.model.lifecycle import EVENT_DESCRIPTIONS
@@ -32,7 +33,7 @@ _OPTIONAL_FIELDS: Final = (OMITTED,) * len(TaskInfo.__struct_fields__[TaskInfo._
 
 
 def render_error(error: TaskError | None) -> ErrorInfo | None:
-    return None if error is None else ErrorInfo(error.type, error.message, error.code, error.traceback)
+    return None if error is None else ErrorInfo(error.type, expand_message(error.message), error.code, error.traceback)
 
 
 def render_retry(task: Task) -> RetryInfo | None:
@@ -162,7 +163,7 @@ def _decode_timeline(data: bytes, count: int) -> list[TimelineEvent]:
 def split_custom_event(kind: str, detail: str) -> tuple[str, msgspec.Raw | None]:
     """Split a custom event into its name and JSON payload. Other events keep their detail and have no payload."""
     if kind != "event":
-        return detail, None
+        return expand_message(detail), None
     name, _, data = detail.partition(" ")
     return name, msgspec.Raw(data.encode()) if data else None
 
@@ -186,7 +187,7 @@ def render_timeline(task: Task) -> TimelineInfo:
 def current_reason(task: Task, machine: StateMachine) -> str | None:
     """Return the task's stored reason, or the condition that currently blocks a ready task."""
     if task.reason:
-        return task.reason
+        return expand_message(task.reason)
     if task.state is State.READY:
         return machine.blocking_reason(task) or None
     return None

@@ -5,6 +5,7 @@ from collections.abc import Iterator
 from quorate.consensus.fsm.records.schedules import ScheduleRecord
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks.schedules import validate_next
+from quorate.consensus.protocol.rejections import expand_summary
 from quorate.scheduling.model.task import TaskId
 
 
@@ -32,7 +33,7 @@ class ScheduleQueries:
     def problem_of(self, schedule: ScheduleRecord) -> str:
         """Return why a schedule is stalled or its last occurrence created no task, or "" if it is healthy."""
         rejection = None if schedule.problem else validate_next(self._store, schedule)
-        return schedule.problem if rejection is None else f"{rejection.reason}: {rejection.detail}"
+        return expand_summary(schedule.problem) if rejection is None else f"{rejection.reason}: {rejection.detail}"
 
     def next_ms(self) -> int | None:
         """Return the time of the earliest upcoming occurrence of any schedule, or None."""

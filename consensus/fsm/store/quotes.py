@@ -21,6 +21,9 @@ def quoted(name: str) -> str:
 
 
 def summarize(rejection: Refused) -> str:
-    """Format a rejection for storage without its English message, as in `not_found.vote (name='plan')`."""
+    """Format a rejection for storage without its English message, as in `not_found.vote (name='plan')`.
+
+    `rejections.expand_summary` parses this format to restore the message for display.
+    """
     arguments = ", ".join([f"{name}={quoted(value)}" for name, value in rejection.arguments.items()])
     return f"{rejection.code} ({arguments})" if arguments else rejection.code

@@ -24,6 +24,7 @@ from quorate.api.groups import (
 from quorate.consensus.fsm import StateMachine
 from quorate.consensus.fsm.queries.groups import GroupQueries
 from quorate.consensus.fsm.records.groups import GroupMember, GroupRecord
+from quorate.consensus.protocol.rejections import expand_message
 from quorate.node.http.serialization import WireTime, format_hlc, format_time
 from quorate.scheduling.model.group import verdict_of
 from quorate.scheduling.model.hlc import wall_ms_of
@@ -47,7 +48,7 @@ def render_group(group: GroupRecord, machine: StateMachine) -> GroupInfo:
         health=verdict_of(group.phase, group.outcome, incidents),
         phase=group.phase,
         outcome=group.outcome or None,
-        cause=group.cause or None,
+        cause=expand_message(group.cause) or None,
         progress=_progress(group),
         members=group.members,
         counts=counts,
@@ -110,7 +111,7 @@ def _render_intervention(
     if compensation is None or not pending:
         return None
     stuck, *remaining = [SagaStepInfo(step.ref, step.task) for step in pending[: MAX_LISTED_STEPS + 1]]
-    return InterventionInfo(stuck, compensation.task, compensation.error, remaining)
+    return InterventionInfo(stuck, compensation.task, expand_message(compensation.error), remaining)
 
 
 def render_member(member: GroupMember, machine: StateMachine) -> GroupMemberInfo:
@@ -124,7 +125,7 @@ def render_member(member: GroupMember, machine: StateMachine) -> GroupMemberInfo
         state=member.outcome or (str(live.state) if live is not None else "ready"),
         attempt=member.attempt if live is None else live.attempt,
         peer=(member.peer if live is None else live.peer) or None,
-        error=member.error or None,
+        error=expand_message(member.error) or None,
         compensation_state=member.compensation_state or None,
         compensates=member.compensates or None,
     )

@@ -24,6 +24,7 @@ from quorate.api.reconciliation import (
 from quorate.consensus.fsm.queries.reconciliation import ReconciliationQueries
 from quorate.consensus.fsm.records.conflicts import ConflictRecord, ConflictSide, Phase, ReconciliationRecord
 from quorate.consensus.protocol.commands import ResolveConflict
+from quorate.consensus.protocol.rejections import expand_message
 from quorate.node.admission.decode import decode
 from quorate.node.admission.errors import ProblemError, invalid_field
 from quorate.node.http.consistency import prepare_read
@@ -93,7 +94,7 @@ def render_conflict(conflict: ConflictRecord, records: ReconciliationQueries) ->
         on_conflict=conflict.rule,
         phase=conflict.phase,
         outcome=conflict.outcome or None,
-        detail=conflict.detail,
+        detail=expand_message(conflict.detail),
         resolver_task=conflict.awaits if conflict.phase in ("merging", "compensating") else None,
         since=format_hlc(conflict.since),
         settled_at=format_optional_hlc(conflict.settled_stamp),

@@ -15,6 +15,7 @@ from quorate.api.explain import (
     TaskGroupInfo,
 )
 from quorate.consensus.fsm import StateMachine
+from quorate.consensus.protocol.rejections import expand_message
 from quorate.node.http.serialization import format_hlc, format_time
 from quorate.node.http.task_info import current_reason, has_ended, read_timeline, render_recovery
 from quorate.node.http.tasks.explain_ready import explain_ready
@@ -145,7 +146,8 @@ def _explain_failure_handler(task: Task) -> str:
 
 
 def _explain_cancelled(task: Task, _machine: StateMachine, _info: ExplanationInfo) -> Sequence[str]:
-    return ((f"the task was cancelled at {format_hlc(task.ended_stamp)}{(': ' + task.reason if task.reason else '')}"),)
+    reason = f": {expand_message(task.reason)}" if task.reason else ""
+    return (f"the task was cancelled at {format_hlc(task.ended_stamp)}{reason}",)
 
 
 def _explain_time_limits(task: Task, machine: StateMachine) -> Sequence[str]:
@@ -190,7 +192,9 @@ def _render_retry_progress(task: Task) -> RetryProgressInfo | None:
         return None
     error = task.error or TaskError("", "")
     max_retries = task.retry.max if task.retry is not None else 0
-    return RetryProgressInfo(task.failures, task.failures, max_retries, error.type, error.message, snoozes)
+    return RetryProgressInfo(
+        task.failures, task.failures, max_retries, error.type, expand_message(error.message), snoozes
+    )
 
 
 def _render_group(task: Task, machine: StateMachine) -> TaskGroupInfo | None:
@@ -203,7 +207,7 @@ def _render_group(task: Task, machine: StateMachine) -> TaskGroupInfo | None:
 
 
 def _error_suffix(error: TaskError | None) -> str:
-    return f": {error.type}: {error.message}".rstrip(". ") if error is not None else ""
+    return f": {error.type}: {expand_message(error.message)}".rstrip(". ") if error is not None else ""
 
 
 _EXPLAINERS: Final[Mapping[State, Callable[[Task, StateMachine, ExplanationInfo], Sequence[str]]]] = {

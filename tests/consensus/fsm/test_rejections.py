@@ -7,6 +7,7 @@ from string import Formatter
 import pytest
 
 from quorate.consensus import fsm
+from quorate.consensus.fsm.store.quotes import summarize
 from quorate.consensus.protocol import rejections
 from quorate.consensus.protocol.commands import Refused, reject
 from tests.consensus.fsm.traffic.generator import Traffic
@@ -56,3 +57,26 @@ def test_detail_uses_message_table_then_code_or_local_text() -> None:
     assert (rejection.reason, rejection.detail) == ("not_found", "config '{nightly}' does not exist")
     assert reject("not_found.from_newer_version").detail == "not_found.from_newer_version"
     assert Refused("no_quorum", "no leader").detail == "no leader"
+
+
+@pytest.mark.parametrize("value", ["", "plain", "o'clock", "'\", x='1')", "{key} \\n\\", "\n\0\u202e\ufeff Zürich"])
+def test_every_stored_summary_expands_to_its_message(value: str) -> None:
+    for code, message in rejections.MESSAGES.items():
+        rejection = reject(code, **{name: value for _, name, _, _ in Formatter().parse(message) if name})
+        assert rejections.expand_summary(summarize(rejection)) == f"{rejection.reason}: {rejection.detail}"
+
+
+def test_nested_summary_is_expanded() -> None:
+    rejection = reject("impossible.replace", cause=summarize(reject("not_found.config", name="nightly")))
+    stored = f"the cluster's result was kept: {summarize(rejection)}"
+    assert rejections.expand_message(stored).endswith("result: not_found: config 'nightly' does not exist")
+
+
+@pytest.mark.parametrize("tail", ["cycle (cycle='trunc", "cycle (other='1')", "newer_code (a='1')", "quota: is full"])
+def test_unrecognized_summary_is_unchanged(tail: str) -> None:
+    text = f"a staged value was rejected: {tail}"
+    assert rejections.expand_message(text) == text
+
+
+def test_forged_summary_cannot_produce_a_surrogate() -> None:
+    assert rejections.expand_summary(r"cycle (cycle='\ud800')").isascii()

@@ -200,3 +200,13 @@ def test_under_chaos_every_transfer_counts_once(seed: int) -> None:
         cluster.heal()
         assert sum(handle.result(timeout=200) for handle in handles) == 36
         assert cluster.value("balance") == 36
+
+
+def test_rejected_effect_is_explained_in_task_error(cluster: Cluster) -> None:
+    @quorate.task("t.outdated")
+    def outdated() -> None:
+        quorate.current().put("stock", 1, expect=7)
+
+    cluster.register(outdated)
+    with pytest.raises(TaskFailedError, match="key 'stock' in namespace 'default' has version 0, expected 7"):
+        cluster.submit(outdated).result()
