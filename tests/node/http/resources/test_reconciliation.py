@@ -94,7 +94,7 @@ async def test_conflict_list_page_has_byte_limit(open_site: OpenSite) -> None:
     ("path", "field"),
     [
         ("/v1/conflicts?phase=x", "phase"),
-        ("/v1/reconciliations?phase=asked", "phase"),
+        ("/v1/reconciliations?phase=needs_intervention", "phase"),
         ("/v1/conflicts?cursor=x", "cursor"),
         ("/v1/conflicts/x", "number"),
     ],
