@@ -171,8 +171,10 @@ def task(  # noqa: PLR0913 - optional keyword arguments
         A decorator that wraps the function in a `TaskFunction`.
 
     Raises:
+        TypeError: The name is missing, or `retry` is not a `Retry` that lists errors by name.
         ValueError: The name or an option is invalid.
     """
+    _require_type("handler name", name, str, 'a string, as in @quorate.task("shop.charge")')
     if name.startswith(RESERVED_PREFIX):
         raise ValueError(f"handler name {name!r}: the prefix {RESERVED_PREFIX!r} is reserved")
 
@@ -197,12 +199,20 @@ def task(  # noqa: PLR0913 - optional keyword arguments
     return declare
 
 
+def _require_type(field: str, value: object, kind: type, expected: str) -> None:
+    if not isinstance(value, kind):
+        raise TypeError(f"{field}: got {value!r}, expected {expected}")
+
+
 def _freeze_retry(retry: Retry | None) -> Retry | None:
     """Copy lists into tuples, so that the policy cannot change after it is declared."""
     if retry is None:
         return None
+    _require_type("retry", retry, Retry, "a policy such as quorate.Retry(max=3)")
     on: Any = retry.on
     errors = split_errors(on) if isinstance(on, str) else tuple(on)
+    for error in errors:
+        _require_type("retry.on", error, str, 'a class name as a string, such as "ConnectionError"')
     return resolve_retry(Retry(max=retry.max, schedule=tuple(retry.schedule), on=errors, preset=retry.preset))
 
 

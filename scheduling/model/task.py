@@ -59,10 +59,11 @@ class Retry(msgspec.Struct, frozen=True, gc=False, forbid_unknown_fields=True, o
     """A retry policy for attempts that fail with a handler error.
 
     Attributes:
-        max: Maximum number of retries after the first attempt.
+        max: Maximum number of retries after the first attempt. Defaults to the length of `schedule` or to the preset's
+            limit.
         schedule: Seconds to wait before each retry. The last value repeats. If empty, the delay doubles from 1 to 300
             seconds, with jitter.
-        on: Errors to retry, as `Class` or `Class:code`. If empty, all errors are retried.
+        on: Errors to retry, as strings of the form `Class` or `Class:code`. If empty, all errors are retried.
         preset: A predefined schedule, `online` or `on-premises`, to use instead of `schedule`.
     """
 

@@ -110,3 +110,16 @@ def test_generator_function_is_rejected() -> None:
 
     with pytest.raises(ValueError, match="generator"):
         task("a")(lazy)
+
+
+@pytest.mark.parametrize(
+    ("name", "retry", "message"),
+    [
+        (len, None, "handler name: .* expected a string"),  # `@task` without parentheses
+        ("orders.count", 3, "retry: got 3, expected a policy"),
+        ("orders.count", Retry(max=1, on=(OSError,)), "retry.on: .*OSError.* as a string"),  # type: ignore[arg-type]
+    ],
+)
+def test_celery_style_declaration_is_rejected_with_advice(name: Any, retry: Any, message: str) -> None:
+    with pytest.raises(TypeError, match=message):
+        task(name, retry=retry)(lambda: None)
