@@ -116,11 +116,13 @@ class GenerationInfo(msgspec.Struct):
     """The status of one generation of a barrier or latch.
 
     Attributes:
+        name: Name of the barrier or latch.
         generation: Generation number, which increases with each use of the name.
         state: `passed`, or `open` while parties are missing. To keep waiting, repeat the request on any peer with the
             same idempotency key.
         present: Number of parties that have arrived.
         parties: Number of parties required.
+        detail: Human-readable details.
     """
 
     name: str
@@ -135,8 +137,10 @@ class ArrivalInfo(msgspec.Struct):
     """A party that has arrived at a barrier or counted down a latch.
 
     Attributes:
+        party: Name of the party.
         session: Session of the party, if it has one.
         since: Arrival time.
+        principal: Principal that reported the arrival.
         is_lost: Whether its session has ended, so that the others no longer wait for it.
     """
 
@@ -151,10 +155,14 @@ class BarrierInfo(msgspec.Struct):
     """The state of a barrier or latch.
 
     Attributes:
+        namespace: Namespace name.
+        name: Name of the barrier or latch.
         generation: Number of the current generation. Null while idle.
         state: `idle`, `open` (waiting for parties), `leaving` (double barriers only) or `passed`.
         present: Number of parties that have arrived.
         parties: Number of parties required.
+        on_death: What happens if a waiting party dies: `break` or `shrink`.
+        style: Barrier style, such as `once` or `double`.
         ends_in: Seconds until the generation times out or its retention ends.
         arrivals: The first 100 arrivals.
     """
@@ -175,6 +183,7 @@ class BarrierListInfo(msgspec.Struct):
     """A page of the barriers or latches in use, sorted by name. Their `arrivals` lists are empty.
 
     Attributes:
+        items: The barriers or latches on this page.
         cursor: Cursor of the next page. Null on the last page.
     """
 

@@ -10,7 +10,12 @@ from quorate.api.endpoint import Endpoint, RetrySafety
 
 
 class BreakerResetRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Identifies a circuit breaker to close. Its counters are cleared."""
+    """Identifies a circuit breaker to close. Its counters are cleared.
+
+    Attributes:
+        kind: `handler` or `peer`.
+        name: Handler name or peer ID.
+    """
 
     kind: Literal["handler", "peer"]
     name: Annotated[str, Meta(min_length=1, max_length=128, description="a handler name or peer ID")]
@@ -63,13 +68,23 @@ class BreakerInfo(msgspec.Struct):
 
 
 class BreakerListInfo(msgspec.Struct):
-    """The circuit breakers that are not closed or have recent failures."""
+    """The circuit breakers that are not closed or have recent failures.
+
+    Attributes:
+        breakers: The circuit breakers.
+    """
 
     breakers: list[BreakerInfo]
 
 
 class BreakerResetInfo(msgspec.Struct):
-    """The state of a circuit breaker after a reset."""
+    """The state of a circuit breaker after a reset.
+
+    Attributes:
+        kind: `handler` or `peer`.
+        name: Handler name or peer ID.
+        state: State of the breaker.
+    """
 
     kind: str
     name: str

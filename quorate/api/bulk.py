@@ -21,10 +21,19 @@ class TaskFilterRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True,
 
     Attributes:
         namespace: Namespace name.
+        queue: Queue name.
+        state: State of the task.
         handler: Name of the registered handler.
         labels: User-defined labels for filtering.
+        group: Group ID.
+        schedule: Schedule that created the task, as `namespace/name`.
         reason: The task's `reason`, such as `quota`.
         error: Type of the latest error.
+        submitted_before: Only tasks submitted before this time.
+        submitted_after: Only tasks submitted after this time.
+        ended_before: Only tasks that finished before this time.
+        ended_after: Only tasks that finished after this time.
+        ids: Only tasks with these IDs.
     """
 
     namespace: Identifier | None = None
@@ -76,6 +85,8 @@ class BulkResultInfo(msgspec.Struct, omit_defaults=True, rename={"kind": "type"}
     """The result of a bulk action for one task.
 
     Attributes:
+        id: Task ID.
+        status: HTTP status code for this line.
         outcome: `done`, `refused` or `unknown`.
         cursor: Cursor that resumes after this task.
         kind: Problem type if the action did not succeed. The JSON field is named `type`.
@@ -95,6 +106,9 @@ class BulkSummaryInfo(msgspec.Struct):
 
     Attributes:
         matched: Sum of `done`, `refused` and `unknown`.
+        done: Number of tasks to which the action was applied.
+        refused: Number of tasks for which it was rejected.
+        unknown: Number of tasks whose outcome is unknown.
         cursor: Cursor for the remaining tasks. Null if all were processed.
         stopped: Reason for stopping early, such as `limit`, `stopping` or `no_quorum`. Otherwise empty.
     """
@@ -108,13 +122,25 @@ class BulkSummaryInfo(msgspec.Struct):
 
 
 class BulkTrailerInfo(msgspec.Struct):
-    """The last line of a bulk response."""
+    """The last line of a bulk response.
+
+    Attributes:
+        summary: The totals.
+    """
 
     summary: BulkSummaryInfo
 
 
 class TaskSummaryInfo(msgspec.Struct):
-    """A task in the sample that a dry run returns."""
+    """A task in the sample that a dry run returns.
+
+    Attributes:
+        id: Task ID.
+        state: State of the task.
+        handler: Handler name.
+        namespace: Namespace name.
+        queue: Queue name.
+    """
 
     id: str
     state: State
@@ -127,6 +153,7 @@ class BulkPreviewInfo(msgspec.Struct):
     """The result of a dry run.
 
     Attributes:
+        action: The action that would be applied.
         matched: Number of matching tasks, up to `limit`.
         more: Whether more than `limit` tasks match.
         sample: The first few matching tasks.

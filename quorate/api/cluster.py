@@ -67,12 +67,17 @@ class MemberInfo(msgspec.Struct):
     """A cluster member, as seen by the responding peer.
 
     Attributes:
+        id: Peer ID.
         role: `voter`, `learner` or `nonvoter`.
+        voter: Whether the peer counts toward the quorum.
         connected: Whether the responding peer can reach it.
         session: Whether it has a live session.
+        incarnation: Number that increases each time the peer restarts.
         http: Address for clients.
+        region: Region name.
         slots: Number of worker slots.
         running: Number of running attempts.
+        version: Software version.
         raft: Address for peer traffic.
         lag: Replication lag, in log entries.
         state: `serving`, `paused`, `draining`, `drained` or `offline`.
@@ -100,6 +105,7 @@ class RegionInfo(msgspec.Struct):
     """The connectivity and replication lag of a region.
 
     Attributes:
+        region: Region name.
         peers: Number of members in the region.
         connected: Number of them that the responding peer can reach.
         lag: Largest replication lag in log entries, if known.
@@ -119,12 +125,18 @@ class ClusterInfo(msgspec.Struct):
         peer: ID of the responding peer.
         role: Its Raft role.
         leader: ID of the leader, if known.
+        term: Current Raft term.
+        commit_index: Index of the last log entry known to be committed.
+        applied_index: Index of the last log entry that this peer applied.
         peers: All members.
         versions: Software version of each member.
         skew_ms: This peer's wall clock minus the median of the voters' clocks.
         stale_s: Seconds since this peer last knew that its state was current, or None if it never has.
         unreachable: Members that this peer cannot reach.
         quarantined: Why this peer stopped serving, if its state diverged from the majority's.
+        incarnation: Number that increases each time the peer restarts.
+        disk_id: ID of this peer's data directory.
+        state_hash: Hash of the replicated state, used to detect divergence.
         live_tasks: Number of unfinished tasks.
         accepted: Number of tasks accepted since the cluster was created.
         ended: Number of tasks finished since the cluster was created.
@@ -133,6 +145,7 @@ class ClusterInfo(msgspec.Struct):
         island: Members of this peer's minority partition. Empty while it has quorum.
         level: Feature level of the cluster.
         next_level: Highest level that all voters support, or 0 if a voter is disconnected.
+        regions: Connectivity and replication lag by region.
     """
 
     cluster: str
@@ -163,14 +176,25 @@ class ClusterInfo(msgspec.Struct):
 
 
 class MemberChangeInfo(msgspec.Struct):
-    """The role of a peer after a membership change. The role is null if the peer was removed."""
+    """The role of a peer after a membership change. The role is null if the peer was removed.
+
+    Attributes:
+        id: Peer ID.
+        role: Membership role, such as `voter` or `nonvoter`.
+    """
 
     id: str
     role: str | None
 
 
 class PeerAddressInfo(msgspec.Struct):
-    """The HTTP address that a member announced in the given incarnation."""
+    """The HTTP address that a member announced in the given incarnation.
+
+    Attributes:
+        id: Peer ID.
+        http: HTTP address.
+        incarnation: Number that increases each time the peer restarts.
+    """
 
     id: str
     http: str
@@ -181,7 +205,9 @@ class PeerListInfo(msgspec.Struct):
     """The HTTP addresses of the members, for endpoint discovery.
 
     Attributes:
+        cluster: Cluster name.
         peer: ID of the responding peer.
+        incarnation: Number that increases each time the peer restarts.
         ready: Whether the responding peer has quorum. If not, the list may be outdated.
         peers: Members that have announced an HTTP address.
     """
@@ -194,7 +220,12 @@ class PeerListInfo(msgspec.Struct):
 
 
 class LeaderInfo(msgspec.Struct):
-    """The leader and the Raft term after a leadership transfer."""
+    """The leader and the Raft term after a leadership transfer.
+
+    Attributes:
+        leader: ID of the leader.
+        term: Current Raft term.
+    """
 
     leader: str
     term: int
@@ -204,6 +235,7 @@ class DrainInfo(msgspec.Struct):
     """The progress of a drain.
 
     Attributes:
+        id: Peer ID.
         state: `draining`, or `drained` once the peer runs no attempts and is not the leader.
         running: Number of attempts that are still running.
     """
@@ -214,7 +246,11 @@ class DrainInfo(msgspec.Struct):
 
 
 class FeatureLevelInfo(msgspec.Struct):
-    """The feature level of the cluster."""
+    """The feature level of the cluster.
+
+    Attributes:
+        level: The active feature level.
+    """
 
     level: int
 

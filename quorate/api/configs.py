@@ -48,10 +48,20 @@ class ConfigRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_
 
 
 class ConfigInfo(msgspec.Struct):
-    """A task config. Fields not listed below have the same meaning as in `ConfigRequest`.
+    """A task config.
 
     Attributes:
+        name: Config name.
         version: Increases with every change, even if the config is deleted and created again.
+        strategy: Placement strategy.
+        mode: Required group mode. Groups with another mode are rejected.
+        max_parallel: Concurrency limit for each group, or for all standalone tasks that use the config.
+        timeout: Timeout of each attempt, in seconds.
+        retries: Maximum number of retries.
+        failure_tolerance: Percentage of group members that may fail.
+        checkpoint_interval: Seconds between checkpoints.
+        active: If false, submissions that use the config are rejected.
+        changed_at: Time of the last change.
         principal: Principal that made the latest change.
     """
 
@@ -70,7 +80,11 @@ class ConfigInfo(msgspec.Struct):
 
 
 class ConfigListInfo(msgspec.Struct):
-    """All task configs, sorted by name."""
+    """All task configs, sorted by name.
+
+    Attributes:
+        configs: The task configs.
+    """
 
     configs: list[ConfigInfo]
 

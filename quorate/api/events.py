@@ -15,7 +15,15 @@ class TaskEventInfo(msgspec.Struct, omit_defaults=True):
 
     Attributes:
         kind: Event type. Custom events have the type `event`.
+        task: Task ID.
+        namespace: Namespace name.
+        queue: Queue name.
+        handler: Handler name.
         state: State of the task after the event.
+        at: When the event occurred.
+        attempt: Attempt number.
+        fence: Fencing token.
+        peer: Peer ID.
         detail: Additional information, or the name of a custom event.
         data: Payload of a custom event.
         description: Human-readable description of the event type.
@@ -37,7 +45,14 @@ class TaskEventInfo(msgspec.Struct, omit_defaults=True):
 
 
 class PeerSessionEventInfo(msgspec.Struct):
-    """A `session` event: the session of a peer opened, changed or ended."""
+    """A `session` event: the session of a peer opened, changed or ended.
+
+    Attributes:
+        kind: What happened to the session.
+        peer: Peer ID.
+        incarnation: Number that increases each time the peer restarts.
+        at: When the event occurred.
+    """
 
     kind: str
     peer: str
@@ -51,6 +66,9 @@ class PeerFailureEventInfo(msgspec.Struct):
     Attributes:
         kind: `assessed`, `recovered` or `returned`.
         failure: ID of the record in `GET /v1/failures`.
+        peer: Peer ID.
+        incarnation: Number that increases each time the peer restarts.
+        at: When the event occurred.
     """
 
     kind: str
@@ -61,7 +79,17 @@ class PeerFailureEventInfo(msgspec.Struct):
 
 
 class GroupEventInfo(msgspec.Struct):
-    """A `group` event: a group entered a new phase."""
+    """A `group` event: a group entered a new phase.
+
+    Attributes:
+        kind: What happened to the group.
+        group: Group ID.
+        namespace: Namespace name.
+        name: Group name.
+        phase: Lifecycle phase of the group.
+        outcome: Final outcome, once it is known.
+        at: When the event occurred.
+    """
 
     kind: str
     group: str
@@ -78,6 +106,8 @@ class BreakerEventInfo(msgspec.Struct):
     Attributes:
         kind: `opened`, `half_open`, `closed` or `reset`.
         breaker: `handler` or `peer`.
+        name: Handler name or peer ID.
+        at: When the event occurred.
     """
 
     kind: str
@@ -91,7 +121,12 @@ class RolloutEventInfo(msgspec.Struct):
 
     Attributes:
         kind: `started`, `changed`, `promoted`, `rolled_back` or `deleted`.
+        rollout: `handler`, `strategy`, `policy` or `flag`.
+        name: Rollout name.
+        new: The version or value being rolled out.
         principal: Principal that made the change. Null if it was automatic or unauthenticated.
+        detail: Human-readable details.
+        at: When the event occurred.
     """
 
     kind: str
@@ -108,8 +143,11 @@ class OccurrenceEventInfo(msgspec.Struct):
 
     Attributes:
         kind: `skipped` or `missed`.
+        namespace: Namespace name.
+        schedule: Schedule name.
         occurrence: Time of the first such occurrence. Null for a manual run.
         count: Number of occurrences.
+        at: When the event occurred.
     """
 
     kind: str
@@ -121,7 +159,14 @@ class OccurrenceEventInfo(msgspec.Struct):
 
 
 class ClientSessionEventInfo(msgspec.Struct):
-    """A `client_session` event: the session of a client was `opened`, `closed` or `expired`."""
+    """A `client_session` event: the session of a client was `opened`, `closed` or `expired`.
+
+    Attributes:
+        kind: What happened to the session.
+        session: Session ID.
+        label: Label that the client gave the session.
+        at: When the event occurred.
+    """
 
     kind: str
     session: str
@@ -135,8 +180,14 @@ class LockEventInfo(msgspec.Struct):
     Attributes:
         kind: Event type, such as `granted`, `proclaimed`, `released`, `lost`, `deadlock` or `broken`.
         primitive: Type of the primitive.
+        namespace: Namespace name.
+        name: Name of the lock or other primitive.
+        owner: Name of the holder or waiter.
+        session: Session ID.
         fence: Fencing token, or 0 if the owner was still waiting.
         data: Value that the holder published.
+        detail: Human-readable details.
+        at: When the event occurred.
     """
 
     kind: str
@@ -156,8 +207,14 @@ class BarrierEventInfo(msgspec.Struct):
 
     Attributes:
         kind: `passed`, `broken`, `timed_out` or `cleared`. For a vote, `accepted`, `rejected` or `undecided`.
+        primitive: `barrier`, `latch` or `vote`.
+        namespace: Namespace name.
+        name: Name of the barrier, latch or vote.
         generation: Generation number, which increases with each use of the name.
         present: Number of parties that arrived or voted.
+        parties: Number of parties.
+        detail: Human-readable details.
+        at: When the event occurred.
     """
 
     kind: str
@@ -176,8 +233,11 @@ class KeyValueEventInfo(msgspec.Struct):
 
     Attributes:
         kind: `put`, `deleted` or `expired`.
+        namespace: Namespace name.
         name: The key.
+        version: Version of the entry.
         value: The new value. Null if the key was removed or the value exceeds 4 KiB.
+        at: When the event occurred.
     """
 
     kind: str

@@ -16,6 +16,11 @@ class DependencyInfo(msgspec.Struct):
     """An unfinished dependency of a task.
 
     Attributes:
+        id: Task ID.
+        state: State of the task.
+        reason: Why the task is in this state.
+        handler: Handler name.
+        attempt: Attempt number.
         expected_s: Estimated remaining run time, in seconds.
     """
 
@@ -31,6 +36,8 @@ class RunningAttemptInfo(msgspec.Struct):
     """The running attempt of a task.
 
     Attributes:
+        peer: Peer ID.
+        attempt: Attempt number.
         since: Start time.
         elapsed_s: Seconds since the start.
         expected_s: Typical run time of the handler in seconds, if known.
@@ -70,7 +77,14 @@ class RetryProgressInfo(msgspec.Struct):
 
 
 class TaskGroupInfo(msgspec.Struct):
-    """The group that a task belongs to, and the task's stage in it."""
+    """The group that a task belongs to, and the task's stage in it.
+
+    Attributes:
+        id: Group ID.
+        mode: Execution mode of the group.
+        phase: Lifecycle phase of the group.
+        stage: Role of the task in its group, such as `map` or `reduce`.
+    """
 
     id: str
     mode: str
@@ -83,9 +97,13 @@ class QueuePositionInfo(msgspec.Struct):
 
     Attributes:
         ahead: Number of tasks ahead of this one.
+        namespace: Namespace name.
+        queue: Queue name.
+        priority: Priority, from -100 to 100.
         inherited_priority: Priority inherited from dependent tasks.
         priority_offset_s: Offset in seconds, computed from priority, deadline, dependents and failures.
         waiting_s: Seconds since the task became ready.
+        deadline: Time by which the task should finish.
     """
 
     ahead: int
@@ -102,6 +120,7 @@ class PeerEligibilityInfo(msgspec.Struct):
     """Whether one peer can run a task.
 
     Attributes:
+        peer: Peer ID.
         blocked_by: Reason why the peer cannot run the task now. Null if it can.
         missing: Requirements that the peer does not meet.
     """
@@ -143,6 +162,9 @@ class ExplanationInfo(msgspec.Struct):
     """Why a task is in its current state, as text and as structured fields.
 
     Attributes:
+        id: Task ID.
+        state: State of the task.
+        reason: Why the task is in this state.
         explanation: Human-readable explanation. The wording may change between versions.
         waits_for: The first 20 unfinished dependencies.
         until: When a scheduled task becomes ready.
@@ -176,6 +198,8 @@ class RecommendedPeerInfo(msgspec.Struct):
     """A peer that satisfies the requirements of a task.
 
     Attributes:
+        peer: Peer ID.
+        region: Region name.
         score: Overall score from 0 to 1.
         score_components: Capability, performance and availability scores, each from 0 to 1.
         free_slots: Number of idle worker slots.
@@ -193,7 +217,12 @@ class RecommendedPeerInfo(msgspec.Struct):
 
 
 class UnsuitablePeerInfo(msgspec.Struct):
-    """A peer that cannot run a task, with the requirements that it does not meet."""
+    """A peer that cannot run a task, with the requirements that it does not meet.
+
+    Attributes:
+        peer: Peer ID.
+        missing: The requirements that the peer does not meet.
+    """
 
     peer: str
     missing: tuple[str, ...]
@@ -203,8 +232,15 @@ class PlacementInfo(msgspec.Struct):
     """The ranking of peers for a task.
 
     Attributes:
+        id: Task ID.
+        state: State of the task.
+        reason: Why the task is in this state.
+        strategy: Placement strategy.
         recommended: Suitable peers, best first.
         unsuitable: All other peers.
+        requires: Resources that each attempt reserves.
+        where: Placement constraints.
+        prefer: Placement preferences.
         tasks_ahead: Number of tasks ahead in the queue.
         expected_start: Estimated start time, if known.
         expected_run_s: Estimated run time in seconds, if known.

@@ -72,13 +72,21 @@ class GroupRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_o
 
 
 class AddTasksRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Tasks to add atomically to an open group."""
+    """Tasks to add atomically to an open group.
+
+    Attributes:
+        tasks: The tasks to submit.
+    """
 
     tasks: Tasks
 
 
 class AddItemsRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Items to add atomically to the work queue of an open worker pool."""
+    """Items to add atomically to the work queue of an open worker pool.
+
+    Attributes:
+        items: The items to add.
+    """
 
     items: Items
 
@@ -107,7 +115,13 @@ OPTIONAL_FIELDS: Final[Mapping[str, frozenset[str]]] = {
 
 
 class GroupPeerInfo(msgspec.Struct):
-    """The number of group members on one peer, by state."""
+    """The number of group members on one peer, by state.
+
+    Attributes:
+        running: Number of running members.
+        succeeded: Number of successful members.
+        failed: Number of failed members.
+    """
 
     running: int = 0
     succeeded: int = 0
@@ -115,7 +129,12 @@ class GroupPeerInfo(msgspec.Struct):
 
 
 class SagaStepInfo(msgspec.Struct):
-    """The ref and task ID of a saga step."""
+    """The ref and task ID of a saga step.
+
+    Attributes:
+        ref: Name of the task within its group.
+        task: Task ID.
+    """
 
     ref: str
     task: str
@@ -154,17 +173,25 @@ class SagaInfo(msgspec.Struct):
 
 
 class WorkQueueInfo(msgspec.Struct):
-    """The number of total and completed items in a worker pool."""
+    """The number of total and completed items in a worker pool.
+
+    Attributes:
+        items: Total number of items.
+        done: Number of completed items.
+    """
 
     items: int
     done: int
 
 
 class GroupInfo(msgspec.Struct):
-    """The current state of a task group. Fields not listed below have the same meaning as in `GroupRequest`.
+    """The current state of a task group.
 
     Attributes:
         id: Group ID.
+        name: Group name.
+        mode: How the tasks are arranged.
+        namespace: Namespace name.
         health: Overall status, such as `healthy`, `degraded` or `failed`.
         phase: Lifecycle phase, such as `running` or `ended`.
         outcome: Final outcome, once it is known.
@@ -176,6 +203,13 @@ class GroupInfo(msgspec.Struct):
         failovers: Number of attempts that were lost with their peer.
         mean_run_s: Mean run time of successful members, in seconds.
         estimated_end_at: Estimated completion time.
+        max_parallel: Maximum number of members that run concurrently.
+        failure_tolerance: Percentage of members that may fail before the rest are cancelled.
+        open: Whether the group accepts more tasks or items.
+        config: The task config that was applied.
+        labels: User-defined labels for filtering.
+        key: Idempotency key.
+        principal: Principal that submitted the group.
         submitted_at: When the cluster accepted the submission.
         ended_at: Completion time. Null until then.
         saga: Compensation progress, for a saga.
@@ -219,6 +253,7 @@ class GroupListInfo(msgspec.Struct):
     """A page of groups, newest first.
 
     Attributes:
+        groups: The groups on this page.
         cursor: Cursor of the next page. Null on the last page.
     """
 
@@ -234,6 +269,11 @@ class GroupMemberInfo(msgspec.Struct):
         number: Position in submission order.
         ref: Name of the task within the group.
         stage: Role of the task, such as `map` or `reduce`.
+        handler: Handler name.
+        state: State of the task.
+        attempt: Attempt number.
+        peer: Peer that ran the latest attempt.
+        error: The task's error, if it failed.
         compensation_state: For a saga step, whether its compensation is outstanding, complete or manually resolved.
         compensates: For a compensation task, the ID of the step that it undoes.
     """
@@ -255,6 +295,7 @@ class GroupMemberListInfo(msgspec.Struct):
     """A page of group members, in submission order.
 
     Attributes:
+        tasks: The tasks on this page.
         cursor: Cursor of the next page. Null on the last page.
     """
 
@@ -263,7 +304,15 @@ class GroupMemberListInfo(msgspec.Struct):
 
 
 class GraphNodeInfo(msgspec.Struct):
-    """A task in the dependency graph of a group."""
+    """A task in the dependency graph of a group.
+
+    Attributes:
+        id: Task ID.
+        ref: Name of the task within its group.
+        stage: Role of the task in its group, such as `map` or `reduce`.
+        handler: Handler name.
+        state: State of the task.
+    """
 
     id: str
     ref: str
@@ -290,6 +339,9 @@ class GraphInfo(msgspec.Struct):
     """The dependency graph of a group.
 
     Attributes:
+        group: Group ID.
+        nodes: The member tasks.
+        edges: The dependencies between them.
         omitted: Number of members beyond the first 2,000, which the graph does not include.
     """
 

@@ -52,6 +52,9 @@ class NewJoinTokenInfo(msgspec.Struct):
         id: Token ID, used to revoke it.
         token: The secret token. It cannot be retrieved again.
         url: URL that joining peers contact.
+        expires_at: When the token expires.
+        role: Role of the joining peer.
+        uses: Number of peers that can join with the token in total.
         issues_certificates: Whether the peer at that URL can issue certificates.
     """
 
@@ -72,7 +75,11 @@ class JoinTokenInfo(msgspec.Struct):
     """A join token, without its secret.
 
     Attributes:
+        id: Token ID.
+        role: Role of the joining peer.
+        uses: Number of peers that can join with the token in total.
         joined: IDs of the peers that have joined with it.
+        expires_at: When the token expires.
         principal: Principal that created it.
     """
 
@@ -85,7 +92,11 @@ class JoinTokenInfo(msgspec.Struct):
 
 
 class JoinTokenListInfo(msgspec.Struct):
-    """All join tokens, sorted by expiry time."""
+    """All join tokens, sorted by expiry time.
+
+    Attributes:
+        tokens: The join tokens.
+    """
 
     tokens: Sequence[JoinTokenInfo]
 
@@ -105,7 +116,13 @@ class JoinBundleInfo(msgspec.Struct, frozen=True):
 
 
 class JoinInfo(msgspec.Struct):
-    """The ID, role and configuration assigned to a peer that has joined."""
+    """The ID, role and configuration assigned to a peer that has joined.
+
+    Attributes:
+        id: Peer ID.
+        role: Membership role, such as `voter` or `nonvoter`.
+        bundle: The configuration that the peer needs to start.
+    """
 
     id: str
     role: str

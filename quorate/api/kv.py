@@ -24,6 +24,8 @@ class KeyValueInfo(msgspec.Struct):
     """An entry in the key-value store.
 
     Attributes:
+        namespace: Namespace name.
+        key: Key of the entry.
         value: The stored JSON value.
         version: Version of the value, also returned as the ETag.
         at: Time of the latest write.
@@ -41,7 +43,13 @@ class KeyValueInfo(msgspec.Struct):
 
 
 class PreviousVersionInfo(msgspec.Struct):
-    """An earlier value of a key, with its version and the time when it was written."""
+    """An earlier value of a key, with its version and the time when it was written.
+
+    Attributes:
+        value: The earlier value.
+        version: Version of the entry.
+        at: When it was written.
+    """
 
     value: Any
     version: int
@@ -59,7 +67,14 @@ class KeyValueHistoryInfo(KeyValueInfo):
 
 
 class CounterInfo(msgspec.Struct):
-    """The value and version of a counter after an increment."""
+    """The value and version of a counter after an increment.
+
+    Attributes:
+        namespace: Namespace name.
+        key: Key of the entry.
+        value: The new count.
+        version: Version of the entry.
+    """
 
     namespace: str
     key: str
@@ -68,7 +83,13 @@ class CounterInfo(msgspec.Struct):
 
 
 class KeyVersionInfo(msgspec.Struct):
-    """The version of a key after a write."""
+    """The version of a key after a write.
+
+    Attributes:
+        namespace: Namespace name.
+        key: Key of the entry.
+        version: Version of the entry.
+    """
 
     namespace: str
     key: str
@@ -79,6 +100,7 @@ class KeyValueListInfo(msgspec.Struct):
     """A page of entries, sorted by key.
 
     Attributes:
+        values: The entries on this page.
         cursor: Cursor of the next page. Null on the last page.
     """
 

@@ -34,6 +34,7 @@ class RateLimitInfo(msgspec.Struct):
     """Confirms that the permits were acquired.
 
     Attributes:
+        name: Name of the rate limiter.
         waited: Seconds for which the server delayed the response.
     """
 

@@ -131,7 +131,12 @@ class ReleaseRequest(OwnerRequest, frozen=True, forbid_unknown_fields=True, kw_o
 
 
 class ProclaimRequest(OwnerRequest, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """A request to update the value that a leader or member publishes."""
+    """A request to update the value that a leader or member publishes.
+
+    Attributes:
+        fence: Fencing token of the caller's grant.
+        value: The JSON value to publish.
+    """
 
     fence: Fence
     value: msgspec.Raw
@@ -155,8 +160,11 @@ class GrantInfo(msgspec.Struct):
     After a 202, repeat the request on any peer with the same idempotency key to keep the position.
 
     Attributes:
+        name: Name of the lock or other primitive.
         fence: Fencing token. Null while waiting.
         fences: Fencing tokens of all locks acquired together, by name.
+        session: Session ID.
+        owner: Name of the holder or waiter.
         expires_in: Seconds until the grant expires unless its session is renewed.
         ahead: Number of waiters ahead in the queue. Null once granted.
     """
@@ -175,8 +183,12 @@ class HolderInfo(msgspec.Struct):
 
     Attributes:
         session: Session ID, or `<task>.<fence>` for a task attempt.
+        owner: Name of the holder or waiter.
         fence: Fencing token. Null while waiting.
         permits: Number of permits. Null for exclusive access.
+        priority: Priority, from -100 to 100.
+        since: When it acquired the primitive or started waiting.
+        principal: Principal that made the request.
         value: Value that the holder published.
         session_label: Display name of the client.
     """
@@ -193,7 +205,15 @@ class HolderInfo(msgspec.Struct):
 
 
 class BreakInfo(msgspec.Struct):
-    """The most recent forced release: when, by which principal and why, and which grant it revoked."""
+    """The most recent forced release: when, by which principal and why, and which grant it revoked.
+
+    Attributes:
+        at: When the grant was revoked.
+        principal: Principal that forced the release.
+        reason: The reason that the principal gave.
+        owner: Name of the former holder.
+        fence: Fencing token of the revoked grant.
+    """
 
     at: datetime
     principal: str
@@ -206,6 +226,8 @@ class PrimitiveInfo(msgspec.Struct):
     """The state of a lock, semaphore, election, membership or ring.
 
     Attributes:
+        namespace: Namespace name.
+        name: Name of the lock or other primitive.
         holders: Current holders, oldest first.
         waiting: Number of waiters.
         waiters: The first 100 waiters, in queue order.
@@ -233,6 +255,7 @@ class PrimitiveListInfo(msgspec.Struct):
     """A page of the primitives in use, sorted by name. Their `waiters` lists are empty.
 
     Attributes:
+        items: The primitives on this page.
         cursor: Cursor of the next page. Null on the last page.
     """
 
@@ -241,7 +264,11 @@ class PrimitiveListInfo(msgspec.Struct):
 
 
 class RevokedFencesInfo(msgspec.Struct):
-    """The fencing tokens of the revoked grants."""
+    """The fencing tokens of the revoked grants.
+
+    Attributes:
+        fences: One token for each revoked grant.
+    """
 
     fences: list[int]
 

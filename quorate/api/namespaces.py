@@ -45,9 +45,18 @@ class NamespaceRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class NamespaceInfo(msgspec.Struct):
-    """The settings and usage of a namespace. See `NamespaceRequest` for the settings.
+    """The settings and usage of a namespace.
 
     Attributes:
+        name: Namespace name.
+        weight: Fair-share weight relative to other namespaces.
+        live: Maximum number of unfinished tasks.
+        running: Maximum number of concurrent attempts.
+        rate: Maximum submissions per second.
+        burst: Maximum submissions in one burst.
+        closed: Whether to reject new submissions. Existing tasks continue.
+        queues: Fair-share weights of the namespace's queues.
+        retry: Retry policy for tasks whose handler declares none.
         live_now: Current number of unfinished tasks.
         running_now: Current number of running attempts.
     """
@@ -69,6 +78,7 @@ class NamespaceListInfo(msgspec.Struct):
     """A page of the namespaces that have settings or unfinished tasks, sorted by name.
 
     Attributes:
+        namespaces: The namespaces on this page.
         cursor: Cursor of the next page. Null on the last page.
     """
 

@@ -13,7 +13,12 @@ class OfflineResultInfo(msgspec.Struct):
     """The result or error of a task that ran in a minority partition and is not yet reconciled.
 
     Attributes:
+        task: Task ID.
+        peer: Peer that ran the task.
+        attempts: Number of attempts.
         ended_at: Completion time. Null until then.
+        result: Return value of the handler.
+        error: Error raised by the handler.
     """
 
     task: str
@@ -29,6 +34,7 @@ class OutboxEntryInfo(msgspec.Struct):
 
     Attributes:
         number: Entry number, unique on this peer.
+        peer: Peer that stores the entry.
         state: Delivery state. It is `waiting` until the cluster accepts or rejects the entry.
         accepted_at: When the peer stored the entry.
         settled_at: When the cluster accepted or rejected it.
@@ -54,6 +60,7 @@ class OutboxInfo(msgspec.Struct):
 
     Attributes:
         waiting: Total number of entries that are not yet delivered.
+        entries: The entries on this page.
         cursor: Cursor of the next page. Null on the last page.
     """
 

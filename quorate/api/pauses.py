@@ -37,9 +37,11 @@ class PeerPauseRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class PauseInfo(msgspec.Struct):
-    """An active pause. See `PauseRequest` for `kind` and `name`.
+    """An active pause.
 
     Attributes:
+        kind: Type of the target.
+        name: Name of the namespace, handler or peer. `namespace/queue` for a queue, and empty for the cluster.
         reason: Reason given by the operator.
         principal: Principal that requested the pause.
         since: When the pause began.
@@ -53,7 +55,11 @@ class PauseInfo(msgspec.Struct):
 
 
 class PauseListInfo(msgspec.Struct):
-    """All active pauses, sorted by kind and name."""
+    """All active pauses, sorted by kind and name.
+
+    Attributes:
+        pauses: The active pauses.
+    """
 
     pauses: list[PauseInfo]
 

@@ -58,7 +58,17 @@ class PeerRecoveryInfo(msgspec.Struct):
 
 
 class PeerFailureInfo(msgspec.Struct):
-    """A peer failure with its impact, recovery plan and result."""
+    """A peer failure with its impact, recovery plan and result.
+
+    Attributes:
+        id: Failure number.
+        peer: Peer ID.
+        incarnation: Number that increases each time the peer restarts.
+        at: When the failure was detected.
+        assessment: Impact of the failure.
+        plan: The planned recovery.
+        result: Result of the recovery.
+    """
 
     id: int
     peer: str
@@ -70,7 +80,11 @@ class PeerFailureInfo(msgspec.Struct):
 
 
 class PeerFailureListInfo(msgspec.Struct):
-    """Recent peer failures, newest first."""
+    """Recent peer failures, newest first.
+
+    Attributes:
+        failures: The peer failures.
+    """
 
     failures: Sequence[PeerFailureInfo]
 

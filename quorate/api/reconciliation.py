@@ -44,6 +44,8 @@ class ReconciliationInfo(msgspec.Struct):
     """The reconciliation of one peer's offline results after one partition.
 
     Attributes:
+        id: Reconciliation ID.
+        peer: Peer that uploaded the results.
         phase: `uploading`, `open` while conflicts are unresolved, or `settled`.
         partitioned_at: When the peer lost quorum.
         healed_at: When it regained quorum.
@@ -78,6 +80,7 @@ class ReconciliationListInfo(msgspec.Struct):
     """A page of reconciliations, newest first.
 
     Attributes:
+        reconciliations: The reconciliations on this page.
         cursor: Cursor of the next page. Null on the last page.
         pending_uploads: Number of offline results that the responding peer has not uploaded yet.
         upload_error: Why the cluster is rejecting those uploads, if it is.
@@ -93,8 +96,13 @@ class ConflictSideInfo(msgspec.Struct):
     """The state of a task on one side of a conflict.
 
     Attributes:
+        state: State of the task.
+        peer: Peer that ran the task.
+        attempts: Number of attempts.
         started_at: When the latest attempt started.
         ended_at: Completion time. Null until then.
+        result: Return value of the handler.
+        error: Error raised by the handler.
     """
 
     state: str
@@ -110,13 +118,20 @@ class ConflictInfo(msgspec.Struct):
     """A task whose offline result conflicts with its state in the cluster.
 
     Attributes:
+        id: Conflict ID.
+        reconciliation: ID of the reconciliation that found the conflict.
+        task: Task ID.
+        namespace: Namespace name.
+        handler: Handler name.
         cause: State of the task in the cluster, such as `running`, `ended`, `cancelled` or `key_reused`.
         on_conflict: The task's conflict policy.
         phase: `settled`, or what the conflict is waiting for: the cluster's attempt, a merge, a compensation or an
             operator.
         outcome: Which result was kept. Null while the conflict is open.
+        detail: Human-readable details.
         resolver_task: ID of the merge or compensation task in progress.
         since: When the conflict was detected.
+        settled_at: When the conflict was resolved.
         decided_by: Principal that resolved the conflict.
         island: State of the task in the minority partition.
         cluster: State of the task in the majority, if known.
@@ -144,6 +159,7 @@ class ConflictListInfo(msgspec.Struct):
     """A page of conflicts, newest first.
 
     Attributes:
+        conflicts: The conflicts on this page.
         cursor: Cursor of the next page. Null on the last page.
     """
 

@@ -74,6 +74,8 @@ class VariantInfo(msgspec.Struct):
 
     Attributes:
         value: Version or name of the variant.
+        succeeded: Number of successful attempts.
+        failed: Number of failed attempts.
         lost: Number of attempts that were lost with their peer.
         failed_percent: Percentage of attempts that failed or were lost. Null if none has finished.
         mean_run: Mean run time of successful attempts, in seconds.
@@ -91,8 +93,10 @@ class RolloutChangeInfo(msgspec.Struct):
     """An entry in the history of a rollout.
 
     Attributes:
+        at: When the event occurred.
         action: The change, such as `started` or `promoted`.
         principal: Principal that made the change. Null if it was automatic or unauthenticated.
+        detail: Human-readable details.
     """
 
     at: datetime
@@ -102,7 +106,13 @@ class RolloutChangeInfo(msgspec.Struct):
 
 
 class RollbackRuleInfo(msgspec.Struct):
-    """Thresholds for automatic rollback. See `RollbackRuleRequest` for the fields."""
+    """Thresholds for automatic rollback.
+
+    Attributes:
+        percent: Minimum percentage of failed attempts in the window.
+        failures: Minimum number of failed attempts in the window.
+        window: Length of the sliding window, in seconds.
+    """
 
     percent: int
     failures: int
@@ -110,10 +120,18 @@ class RollbackRuleInfo(msgspec.Struct):
 
 
 class RolloutInfo(msgspec.Struct):
-    """The state of a rollout. Fields not listed below have the same meaning as in `RolloutRequest`.
+    """The state of a rollout.
 
     Attributes:
+        name: Rollout name.
+        kind: What is being rolled out.
         state: `in_progress`, `promoted` or `rolled_back`.
+        old: The version or value that the remaining tasks use.
+        new: The version or value being rolled out.
+        percent: Percentage of tasks that get the new variant.
+        namespaces: Namespaces to include. If empty, all are included.
+        peers: Peers to include. If empty, all are included.
+        auto_rollback: Thresholds for automatic rollback. If null, only an operator can roll back.
         variants: Statistics of the old and the new variant, in that order.
         history: Recent changes, oldest first.
         missing_versions: Handler versions that no eligible peer provides. Tasks that need them wait.
@@ -134,7 +152,11 @@ class RolloutInfo(msgspec.Struct):
 
 
 class RolloutListInfo(msgspec.Struct):
-    """All rollouts, sorted by name."""
+    """All rollouts, sorted by name.
+
+    Attributes:
+        rollouts: The rollouts.
+    """
 
     rollouts: list[RolloutInfo]
 

@@ -60,9 +60,22 @@ class TriggerRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class ScheduleInfo(msgspec.Struct):
-    """A schedule and its lifetime counters. See `ScheduleRequest` for the fields of the definition.
+    """A schedule and its lifetime counters.
 
     Attributes:
+        namespace: Namespace name.
+        name: Schedule name.
+        rule: A cron expression (`30 2 * * mon-fri`, `@daily`) or an interval (`every 15m [from <RFC 3339>]`).
+        zone: Time zone in which the rule is evaluated.
+        handler: Handler name.
+        args: Arguments of the handler.
+        queue: Queue name.
+        jitter: Maximum random delay of each task, in seconds.
+        overlap: What to do when the task of an earlier occurrence has not finished.
+        catch_up: Which occurrences still run after being missed by more than a minute.
+        catch_up_window: Maximum age in seconds of a missed occurrence that still runs.
+        deadline_after: Deadline of each task, in seconds after its scheduled time.
+        paused: Whether the schedule is paused.
         next: Time of the next occurrence. Null if the schedule is paused or has no further occurrence.
         last: Time of the latest occurrence.
         last_task: ID of the latest task.
@@ -73,6 +86,7 @@ class ScheduleInfo(msgspec.Struct):
         missed: Number of missed occurrences that were not caught up.
         triggered: Number of manual runs.
         problem: Why the schedule cannot fire, if it cannot.
+        changed_at: Time of the last change.
     """
 
     namespace: str
@@ -102,7 +116,11 @@ class ScheduleInfo(msgspec.Struct):
 
 
 class ScheduleListInfo(msgspec.Struct):
-    """Schedules, sorted by name."""
+    """Schedules, sorted by name.
+
+    Attributes:
+        schedules: The schedules.
+    """
 
     schedules: list[ScheduleInfo]
 
@@ -122,7 +140,14 @@ class OccurrenceInfo(msgspec.Struct):
 
 
 class OccurrenceListInfo(msgspec.Struct):
-    """The upcoming occurrences of a schedule."""
+    """The upcoming occurrences of a schedule.
+
+    Attributes:
+        namespace: Namespace name.
+        name: Schedule name.
+        zone: IANA time zone name.
+        occurrences: The occurrences, earliest first.
+    """
 
     namespace: str
     name: str

@@ -55,6 +55,7 @@ class BatchAcquireRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=Tru
     """Several independent acquisitions for one session.
 
     Attributes:
+        requests: The acquisitions.
         wait: Seconds to keep the response open while any acquisition is waiting.
     """
 
@@ -69,7 +70,9 @@ class SessionInfo(msgspec.Struct):
     """A client session.
 
     Attributes:
+        id: Session ID.
         ttl: Time to live, in seconds.
+        label: Label that the client gave the session.
         expires_in: Seconds until expiry. Count them from the time when the request was sent.
         acquisition_count: Number of primitives that the session holds or waits for.
     """
@@ -85,6 +88,10 @@ class AcquisitionInfo(msgspec.Struct):
     """A lock or other primitive that a session holds or waits for.
 
     Attributes:
+        kind: Type of the primitive, such as `lock` or `semaphore`.
+        namespace: Namespace name.
+        name: Name of the lock or other primitive.
+        owner: Name of the holder or waiter.
         fence: Fencing token. Null while waiting.
         keys: Idempotency keys of the requests that hold it.
     """
@@ -98,7 +105,11 @@ class AcquisitionInfo(msgspec.Struct):
 
 
 class SessionDetailInfo(SessionInfo):
-    """A client session with its oldest 1,000 acquisitions."""
+    """A client session with its oldest 1,000 acquisitions.
+
+    Attributes:
+        acquisitions: What the session holds or waits for.
+    """
 
     acquisitions: list[AcquisitionInfo]
 

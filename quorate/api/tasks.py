@@ -229,7 +229,11 @@ class TaskRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_on
 
 
 class TaskBatchRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Several tasks to submit atomically."""
+    """Several tasks to submit atomically.
+
+    Attributes:
+        tasks: The tasks to submit.
+    """
 
     tasks: Annotated[list[TaskRequest], Meta(min_length=1)]
 
@@ -267,7 +271,11 @@ class CancelRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class CheckpointRestoreRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Selects the checkpoint from which the next attempt resumes."""
+    """Selects the checkpoint from which the next attempt resumes.
+
+    Attributes:
+        checkpoint: Checkpoint number.
+    """
 
     checkpoint: Annotated[int, Meta(ge=1, le=1 << 48, description="a checkpoint number of this task")]
 
@@ -289,7 +297,14 @@ class ErrorInfo(msgspec.Struct):
 
 
 class RetryInfo(msgspec.Struct, omit_defaults=True):
-    """A retry policy with its defaults applied. See `RetryRequest` for the fields."""
+    """A retry policy with its defaults applied.
+
+    Attributes:
+        max: Maximum number of retries.
+        schedule: Seconds to wait before each retry. The last delay repeats.
+        on: Errors to retry. If empty, all errors are retried.
+        preset: A built-in schedule.
+    """
 
     max: int
     schedule: tuple[float, ...]
@@ -298,14 +313,26 @@ class RetryInfo(msgspec.Struct, omit_defaults=True):
 
 
 class HandlerCallInfo(msgspec.Struct):
-    """A handler and its arguments."""
+    """A handler and its arguments.
+
+    Attributes:
+        handler: Handler name.
+        args: Arguments of the handler.
+    """
 
     handler: str
     args: Any
 
 
 class ThrottleInfo(msgspec.Struct, omit_defaults=True):
-    """The throttle of a task. See `ThrottleRequest` for the fields."""
+    """The throttle of a task.
+
+    Attributes:
+        key: Name of the throttle.
+        running: Maximum number of concurrent attempts.
+        starts: Maximum number of attempts that start in any period of `per` seconds.
+        per: Length of the period, in seconds.
+    """
 
     key: str
     running: int | None = None
@@ -320,6 +347,7 @@ class RecoveryPlanInfo(msgspec.Struct):
         failure: Failure type, such as `handler_error` or `peer_lost`.
         action: The chosen action, such as `retry` or `fail`.
         strategy: Recovery strategy that made the decision.
+        attempt: Attempt number.
         impact: Number of unfinished tasks that depend on this one.
         delay: Seconds until the next attempt.
         recovery: Estimated seconds until the task succeeds, or 0 if success is not expected.
@@ -339,13 +367,25 @@ class RecoveryPlanInfo(msgspec.Struct):
 class TaskInfo(msgspec.Struct):
     """The current state of a task.
 
-    Fields not listed below have the same meaning as in `TaskRequest`. The server omits the fields after `principal`
-    when they do not apply to the task.
+    The server omits the fields after `principal` when they do not apply to the task.
 
     Attributes:
         id: Task ID.
         state: Lifecycle state.
         reason: Why the task is in this state, such as `quota` or a cancellation reason.
+        handler: Name of the registered handler.
+        args: Arguments of the handler.
+        namespace: Namespace name.
+        queue: Queue name.
+        priority: Higher priorities run first.
+        key: Idempotency key.
+        after: IDs of the tasks that this task depends on.
+        on_dependency_failure: Whether the task fails or still runs when a dependency fails or is cancelled.
+        not_before: Earliest start time.
+        deadline: Time by which the task should finish.
+        timeout: Timeout of each attempt, in seconds.
+        retry: Retry policy.
+        labels: User-defined labels for filtering.
         attempt: Number of the latest attempt, or 0 before the first.
         fence: Fencing token of the latest attempt.
         peer: Peer that ran the latest attempt.
@@ -356,13 +396,27 @@ class TaskInfo(msgspec.Struct):
         ended_at: Completion time. Null until then.
         principal: Principal that submitted the task.
         phase: `main`, or `failure` once the task has moved on to its failure handler.
+        on_failure: Handler to run after the final failure.
         failure_result: Return value of the failure handler.
         failure_error: Error raised by the failure handler.
         recovery: Recovery decisions for the latest failures, oldest first.
+        requires: Resources that each attempt reserves on its peer. Peers are never overcommitted.
+        where: Placement constraints. The task runs only on peers that satisfy all of them.
+        prefer: Placement preferences. Peers that satisfy more of them rank higher.
+        strategy: Placement strategy.
+        at_deadline: Action at the deadline: do nothing, cancel the task, or escalate it to the highest priority.
+        total_timeout: Seconds allowed from submission to completion, including all attempts and delays.
         schedule: Schedule that created the task, as `namespace/name`.
         occurrence: Scheduled time of the task. Null if it was triggered manually.
+        throttle: Concurrency and rate limits shared with other tasks.
         group: ID of the task's group.
         stage: Role of the task in its group, such as `map` or `reduce`.
+        compensate: Handler that undoes the task, in a saga or after a conflict.
+        on_partition: What happens to a running attempt when its peer loses quorum. This field and the next three
+            default to the handler's settings, then to the queue's.
+        island: Whether a peer that accepted the task in a minority partition (an island) may run it there.
+        on_conflict: How to resolve a conflict between an island's result and the majority's.
+        merge: Handler that combines the two results when `on_conflict` is `merge`.
         config: The task config that was applied, as `name@version`.
         version: Handler version that a rollout selected for the latest attempt.
     """
@@ -423,7 +477,11 @@ class TaskInfo(msgspec.Struct):
 
 
 class TaskBatchInfo(msgspec.Struct):
-    """The tasks of an atomic submission, in request order."""
+    """The tasks of an atomic submission, in request order.
+
+    Attributes:
+        tasks: The accepted tasks.
+    """
 
     tasks: list[TaskInfo]
 
@@ -432,6 +490,7 @@ class TaskListInfo(msgspec.Struct):
     """A page of tasks, newest first.
 
     Attributes:
+        tasks: The tasks on this page.
         cursor: Cursor of the next page. Null on the last page.
     """
 
@@ -444,7 +503,9 @@ class AcceptedLineInfo(msgspec.Struct):
 
     Attributes:
         line: Line number, starting at 1.
+        status: HTTP status code for this line.
         id: Task ID.
+        state: State of the task.
         replayed: Whether the idempotency key matched an existing task.
     """
 
@@ -456,7 +517,17 @@ class AcceptedLineInfo(msgspec.Struct):
 
 
 class RejectedLineInfo(msgspec.Struct, omit_defaults=True, rename={"kind": "type"}):
-    """The response to a rejected line of an NDJSON submission: its number and the fields of `ProblemInfo`."""
+    """The response to a rejected line of an NDJSON submission: its number and the fields of `ProblemInfo`.
+
+    Attributes:
+        line: Line number in the request.
+        status: HTTP status code.
+        kind: URN of the problem type. The JSON field is named `type`.
+        title: Short summary of the problem type.
+        detail: Explanation of this error.
+        outcome: `refused` if the request had no effect, or `unknown` if it may have been applied.
+        field: The offending body field (such as `tasks[3].args`), header or query parameter.
+    """
 
     line: int
     status: int
@@ -468,7 +539,13 @@ class RejectedLineInfo(msgspec.Struct, omit_defaults=True, rename={"kind": "type
 
 
 class MissingTaskInfo(msgspec.Struct):
-    """The line that `POST /v1/tasks/wait` returns for an unknown task ID."""
+    """The line that `POST /v1/tasks/wait` returns for an unknown task ID.
+
+    Attributes:
+        id: Task ID.
+        status: HTTP status code for this line.
+        problem: The error.
+    """
 
     id: str
     status: int
@@ -480,6 +557,9 @@ class TimelineEventInfo(msgspec.Struct, omit_defaults=True):
 
     Attributes:
         kind: Event type. Custom events have the type `event`.
+        at: When the event occurred.
+        attempt: Attempt number.
+        peer: Peer ID.
         detail: Additional information, or the name of a custom event.
         data: Payload of a custom event.
         description: Human-readable description of the event type.
@@ -498,6 +578,7 @@ class TimelineInfo(msgspec.Struct):
     """The timeline of a task.
 
     Attributes:
+        id: Task ID.
         events: Retained events, oldest first.
         dropped: Number of older events that were discarded.
     """
@@ -512,6 +593,10 @@ class CheckpointInfo(msgspec.Struct):
 
     Attributes:
         checkpoint: Checkpoint number.
+        at: When the checkpoint was saved.
+        attempt: Number of the attempt that saved it.
+        fence: Fencing token of that attempt.
+        size_bytes: Size of the saved state.
         valid: Whether the checksum matches and no validator has rejected the checkpoint.
         rejected: The validator's reason for rejecting it.
         selected: Whether an operator selected it for future attempts.
@@ -533,6 +618,8 @@ class CheckpointListInfo(msgspec.Struct):
     """The checkpoints of a task, newest first.
 
     Attributes:
+        id: Task ID.
+        checkpoints: The retained checkpoints.
         resumes_from: Checkpoint from which the next attempt resumes. Null if it starts from scratch.
     """
 

@@ -40,20 +40,34 @@ class ProposalRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, k
 
 
 class BallotRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """The ballot of a voter named in the proposal. Each voter can vote once."""
+    """The ballot of a voter named in the proposal. Each voter can vote once.
+
+    Attributes:
+        voter: Name of the voter.
+        choice: `yes`, `no` or `abstain`.
+    """
 
     voter: Owner
     choice: Choice
 
 
 class VoteInfo(msgspec.Struct):
-    """The state of a vote. Fields not listed below have the same meaning as in `ProposalRequest`.
+    """The state of a vote.
 
     Attributes:
+        namespace: Namespace name.
+        name: Vote name.
         generation: Generation number, which increases with each use of the name.
         state: `open`, `accepted`, `rejected`, or `undecided` if the quorum was not reached.
+        detail: Human-readable details.
+        value: Any JSON value up to 4 KiB.
+        rule: `majority` ignores weights, `weighted` uses them, and `unanimous` fails on any "no".
+        quorum: Number or weight of ballots required.
+        voters: Weight of each voter.
+        veto: Voters whose "no" rejects the proposal.
         ballots: Choice of each voter that has voted.
         ends_in: Seconds until the vote times out or its retention ends.
+        principal: Principal that made the proposal.
     """
 
     namespace: str
@@ -80,6 +94,7 @@ class VoteListInfo(msgspec.Struct):
     """A page of open and recently decided votes, sorted by name.
 
     Attributes:
+        items: The votes on this page.
         cursor: Cursor of the next page. Null on the last page.
     """
 
