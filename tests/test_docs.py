@@ -88,11 +88,12 @@ def test_every_requirement_has_code_test_and_command() -> None:
         assert command.startswith("`"), number
 
 
-def test_state_diagram_matches_transition_table() -> None:
-    diagram = read("docs/concepts/architecture.md").partition("stateDiagram-v2")[2].partition("```")[0]
-    arrows = re.findall(r"^    (\S+) --> (\w+)", diagram, re.MULTILINE)
+def test_documented_transitions_match_state_machine() -> None:
+    section = read("docs/concepts/architecture.md").partition("## Task states")[2].partition("\n## ")[0]
+    rows = re.findall(r"^\| `?(\w+)`? \| (.*) \|$", section, re.MULTILINE)
+    arrows = [(before, after) for before, targets in rows for after in re.findall(r"`(\w+)`", targets)]
     transitions = {
-        (before or "[*]", after)
+        (before or "Submission", after)
         for before, events in TRANSITIONS.items()
         for states in events.values()
         for after in states
