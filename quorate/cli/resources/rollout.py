@@ -78,9 +78,10 @@ def start(
     failures: int | None,
     window: float | None,
 ) -> None:
-    """Start a rollout, or change its percentage.
+    """Start a rollout, or replace its settings.
 
-    By default, NAME is a handler and NEW is its new version.
+    By default, NAME is a handler and NEW is its new version. To change the percentage, repeat the command with all of
+    its options: an omitted --roll-back-at, --namespace or --peer no longer applies.
     """
     fields = RolloutFields(kind=kind, percent=percent, namespaces=namespaces, peers=peers)
     if old is not None:
