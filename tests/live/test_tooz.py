@@ -120,6 +120,19 @@ def test_concurrent_join_prevents_group_deletion(
     assert other.get_members(group).get() == {b"m2"}
 
 
+def test_group_with_long_non_ascii_name(member: QuorateDriver, group: bytes) -> None:
+    name = group + "調整 ".encode() * 20
+    member.create_group(name).get()
+    assert name in member.get_groups().get()
+    member.join_group(name).get()
+    assert len(member.get_members(name).get()) == 1
+    member.leave_group(name).get()
+    member.delete_group(name).get()
+    assert name not in member.get_groups().get()
+    with pytest.raises(ToozError, match="256"):
+        member.create_group(b"a" * 257).get()
+
+
 def test_joining_deleted_group_fails(member: QuorateDriver, other: QuorateDriver, group: bytes) -> None:
     member.create_group(group).get()
     member.delete_group(group).get()

@@ -5,12 +5,16 @@ Every value round-trips, and printable text stays readable.
 
 import json
 from base64 import b64decode, b64encode
+from hashlib import sha256
 from typing import Any
 from urllib.parse import quote, quote_from_bytes, unquote_to_bytes
 
 from tooz import utils
 
 GROUP_KEY_PREFIX = "tooz.group."
+HASHED_KEY_PREFIX = GROUP_KEY_PREFIX + "::"
+"""No escaped name starts like this, because hexadecimal digits follow each of its colons."""
+MAX_KEY_LENGTH = 200
 
 
 def encode_name(name: bytes | str) -> str:
@@ -25,11 +29,30 @@ def decode_name(text: str) -> bytes:
 
 
 def group_to_key(group: str) -> str:
-    """Return the key of a group's entry. Keys cannot contain `%`, so escapes use `:` (`:2F` is a slash)."""
-    return GROUP_KEY_PREFIX + quote(group, safe="").replace("~", "%7E").replace("%", ":")
+    """Return the key of a group's entry.
+
+    Keys cannot contain `%`, so escapes use `:` (`:2F` is a slash). A name that is too long for a key is hashed.
+    """
+    key = GROUP_KEY_PREFIX + quote(group, safe="").replace("~", "%7E").replace("%", ":")
+    return key if len(key) <= MAX_KEY_LENGTH else HASHED_KEY_PREFIX + sha256(group.encode()).hexdigest()
 
 
-def key_to_group(key: str) -> str:
+def has_hashed_key(group: str) -> bool:
+    return group_to_key(group).startswith(HASHED_KEY_PREFIX)
+
+
+def encode_group_state(group: str, state: str) -> str:
+    """Return the value of a group's entry: its state, followed by its name if the key does not contain that."""
+    return f"{state} {group}" if has_hashed_key(group) else state
+
+
+def decode_group_state(value: str) -> str:
+    return value.partition(" ")[0]
+
+
+def decode_group_name(key: str, value: str) -> str:
+    if key.startswith(HASHED_KEY_PREFIX):
+        return value.partition(" ")[2]
     return unquote_to_bytes(key.removeprefix(GROUP_KEY_PREFIX).replace(":", "%")).decode()
 
 

@@ -15,7 +15,14 @@ from quorate.api.kv import KeyValueInfo
 from quorate.api.locks import HolderInfo
 from quorate.client.coordination.grants import Leadership
 from quorate.client.sessions.specs import membership_spec
-from quorate.contrib.tooz.codec import GROUP_KEY_PREFIX, group_to_key, key_to_group
+from quorate.contrib.tooz.codec import (
+    GROUP_KEY_PREFIX,
+    decode_group_name,
+    decode_group_state,
+    encode_group_state,
+    group_to_key,
+    has_hashed_key,
+)
 from quorate.contrib.tooz.heartbeat import HeartbeatClient
 from quorate.errors import ConflictError, LeaseLostError, NotFoundError
 
@@ -32,21 +39,24 @@ class ToozGroups:
         self._joined: dict[str, Leadership] = {}
 
     def create(self, group: str) -> None:
+        if has_hashed_key(group):
+            self._holders(group)  # The cluster rejects a name that is too long for a membership.
         try:
             self._put(group, OPEN, 0)
         except ConflictError:
             raise GroupAlreadyExist(group) from None
 
     def list_names(self) -> list[str]:
-        """Return the names of all groups, sorted."""
+        """Return the names of all groups."""
         entries = self._client.kv.list(GROUP_KEY_PREFIX, namespace=self._namespace)
-        return [key_to_group(value.key) for value in entries]
+        return [decode_group_name(entry.key, entry.value) for entry in entries]
 
     def delete(self, group: str) -> None:
         while True:
             entry = self._get_entry(group)
             with contextlib.suppress(ConflictError):  # retry after a concurrent join or deletion
-                version = entry.version if entry.value == CLOSING else self._put(group, CLOSING, entry.version)
+                is_closing = decode_group_state(entry.value) == CLOSING
+                version = entry.version if is_closing else self._put(group, CLOSING, entry.version)
                 if self._holders(group):
                     self._put(group, OPEN, version)
                     raise GroupNotEmpty(f"Group {group} has members")
@@ -111,13 +121,15 @@ class ToozGroups:
 
     def _abort_deletion(self, group: str) -> None:
         """Reopen a closing group, which forces the deleting process to check for members again."""
-        while (entry := self._get_entry(group)).value == CLOSING:
+        while decode_group_state((entry := self._get_entry(group)).value) == CLOSING:
             with contextlib.suppress(ConflictError):
                 self._put(group, OPEN, entry.version)
                 return
 
     def _put(self, group: str, state: str, expect: int) -> int:
-        return self._client.kv.put(group_to_key(group), state, expect=expect, namespace=self._namespace)
+        return self._client.kv.put(
+            group_to_key(group), encode_group_state(group, state), expect=expect, namespace=self._namespace
+        )
 
     def _holders(self, group: str) -> tuple[HolderInfo, ...]:
         """Return the members in the order in which they joined."""

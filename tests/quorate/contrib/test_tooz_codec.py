@@ -4,18 +4,20 @@ from datetime import UTC, datetime
 
 import msgspec
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 from tooz import ToozError
 from tooz.coordination import get_coordinator
 
 from quorate.contrib.tooz.codec import (
     decode_capabilities,
+    decode_group_name,
+    decode_group_state,
     decode_name,
     encode_capabilities,
+    encode_group_state,
     encode_name,
     group_to_key,
-    key_to_group,
 )
 from quorate.node.handlers.effects import KEY_PATTERN
 
@@ -36,11 +38,16 @@ def test_printable_name_is_not_escaped() -> None:
     assert encode_name(b"nova/conductor") == encode_name("nova/conductor") == "nova/conductor"
 
 
-# A character expands to at most 20, so longer names can exceed the key limit of 200 characters.
-@given(st.text(max_size=9).map(encode_name))
+@given(st.text(max_size=256).map(encode_name))
+@example(encode_name("\U0010ffff" * 15))
+@example("a" * 189)
+@example("a" * 190)
+@example("::")
 def test_group_key_is_valid_and_round_trips(group: str) -> None:
     assert KEY_PATTERN.fullmatch(group_to_key(group))
-    assert key_to_group(group_to_key(group)) == group
+    value = encode_group_state(group, "open")
+    assert decode_group_name(group_to_key(group), value) == group
+    assert decode_group_state(value) == "open"
 
 
 @given(st.dictionaries(st.text(), JSON, max_size=4))
