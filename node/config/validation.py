@@ -193,7 +193,7 @@ def _warn_short_session_ttl(config: ClusterConfig) -> Iterator[ConfigProblem]:
     minimum_s = timeouts.session_renew_s + 2 * timeouts.election_max_ms / 1000
     if timeouts.session_ttl_s <= minimum_s:
         message = f"a TTL of {timeouts.session_ttl_s:g} s may expire during a leader election"
-        fix = "raise it above {minimum_s:g} s (one renewal and two elections) so that healthy peers keep their tasks"
+        fix = f"raise it above {minimum_s:g} s (one renewal and two elections) so that healthy peers keep their tasks"
         yield config.source.problem("timeouts.session_ttl_s", message, fix)
 
 

@@ -68,7 +68,7 @@ class LimiterSpec(NamedTuple):
 def _sort_names(names: Sequence[str]) -> tuple[str, ...]:
     """Sort lock names, because a global acquisition order prevents deadlocks."""
     if not names or not all(names):
-        raise ValueError("name: got {names!r}, expected one or more non-empty names")
+        raise ValueError(f"name: got {names!r}, expected one or more non-empty names")
     return tuple(sorted(set(names)))
 
 

@@ -123,3 +123,8 @@ def test_bearer_token_is_sent_but_absent_from_repr(cluster: FakeCluster) -> None
     _, _, headers = cluster.peers[0].requests[0]
     assert headers["Authorization"] == "Bearer quorate_secret"
     assert "secret" not in shown
+
+
+def test_empty_lock_name_error_shows_the_names(client: Client) -> None:
+    with pytest.raises(ValueError, match=r"got \('a', ''\)"):
+        client.lock("a", "")
