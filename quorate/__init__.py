@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 from quorate.errors import (
     ConflictError,
     ConnectError,
+    InvalidResponseError,
     LeaseLostError,
     NoQuorumError,
     NotFoundError,
@@ -76,6 +77,7 @@ __all__ = [
     "GroupInfo",
     "Handle",
     "HolderInfo",
+    "InvalidResponseError",
     "KeyValueInfo",
     "Leadership",
     "LeaseLostError",

@@ -3,7 +3,7 @@
 A failed request raises one of three errors, which tell the caller whether it took effect:
 
 - `RequestRejectedError`: the cluster rejected it, and it had no effect.
-- `ConnectError`: no peer responded, and it had no effect.
+- `ConnectError`: no peer sent a usable response, and it had no effect.
 - `OutcomeUnknownError`: it may have taken effect. Retrying with the same idempotency key is safe.
 
 The errors of `quorate.context`, `quorate.guards` and `quorate.testing` also derive from `QuorateError`. `Fail`,
@@ -67,11 +67,15 @@ class LeaseLostError(QuorateError):
 
 
 class OutcomeUnknownError(QuorateError):
-    """A write timed out and may or may not have taken effect. Retrying with the same idempotency key is safe."""
+    """A write got no usable response and may have taken effect. Retrying with the same idempotency key is safe."""
 
 
 class ConnectError(QuorateError):
     """No peer was reachable, or no peer responded to a read. The request had no effect."""
+
+
+class InvalidResponseError(ConnectError):
+    """The response to a read could not be decoded. For a write, the client raises `OutcomeUnknownError` instead."""
 
 
 class TaskFailedError(QuorateError):

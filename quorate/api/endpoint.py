@@ -7,6 +7,8 @@ from urllib.parse import quote
 
 import msgspec
 
+from quorate.errors import InvalidResponseError, OutcomeUnknownError, QuorateError
+
 JSON: Final = "application/json"
 NDJSON: Final = "application/x-ndjson"
 TIMEOUT_HEADERS: Final = ("Quorate-Timeout",)
@@ -16,6 +18,7 @@ Permission = Literal["submit", "read", "operate", "admin"]
 """`submit` creates tasks and writes keys, `read` inspects state, `operate` changes existing tasks and resources, and
 `admin` manages the cluster itself."""
 ResponseT = TypeVar("ResponseT")
+T = TypeVar("T")
 
 
 class RetrySafety(Enum):
@@ -84,8 +87,24 @@ class Endpoint(Generic[ResponseT]):
         """Decode a successful response body, or one line of a stream. Unknown fields are ignored.
 
         Raises:
-            msgspec.DecodeError: The body does not match the response type.
+            InvalidResponseError: The body does not match the response type, and the endpoint is read-only.
+            OutcomeUnknownError: The body does not match the response type, and the request may have taken effect.
         """
         if self.response is bytes:
             return cast(ResponseT, body)
-        return msgspec.json.decode(body, type=self.response)
+        return self.decode_as(body, self.response)
+
+    def decode_as(self, body: bytes, response: type[T]) -> T:
+        """Like `decode`, but for another type that this endpoint can return."""
+        try:
+            return msgspec.json.decode(body, type=response)
+        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+            raise self.invalid_response(error) from error
+
+    def invalid_response(self, problem: object) -> QuorateError:
+        """Create the error for a successful response that the client cannot decode."""
+        message = (
+            f"invalid response to {self.method} {self.path}: {problem}; "
+            "check that the endpoint is a Quorate peer of a compatible version"
+        )
+        return InvalidResponseError(message) if self.retry is RetrySafety.READ_ONLY else OutcomeUnknownError(message)

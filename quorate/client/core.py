@@ -10,8 +10,6 @@ from collections.abc import Iterable, Mapping, Sequence
 from concurrent.futures import Future
 from typing import Any
 
-import msgspec
-
 from quorate.api import tasks as tasks_api
 from quorate.api.endpoint import NDJSON
 from quorate.api.tasks import AcceptedLineInfo, RejectedLineInfo, TaskBatchInfo, TaskInfo
@@ -71,7 +69,7 @@ class ClientCore:
             raise ValueError(f"got {count} tasks, expected 1 to {MAX_BATCH_SIZE} per batch; use submit_stream for more")
         body = b'{"tasks":[' + b",".join(prepared.bodies) + b"]}"
         response = await self.transport.send(build_request(tasks_api.SUBMIT, body=body))
-        return [task.id for task in msgspec.json.decode(response.body, type=TaskBatchInfo).tasks]
+        return [task.id for task in tasks_api.SUBMIT.decode_as(response.body, TaskBatchInfo).tasks]
 
     async def submit_stream(self, prepared: PreparedTasks) -> list[str]:
         """Submit any number of tasks in batches. The first rejection is raised; earlier tasks stay accepted."""

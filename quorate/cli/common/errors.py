@@ -128,6 +128,8 @@ def _describe_local_error(error: BaseException) -> ErrorReport | None:
     if isinstance(error, OSError):
         prefix = f"{error.filename}: " if error.filename else ""
         return ErrorReport(f"{prefix}{error.strerror or error}", "Fix the problem and try again.", ExitCode.REJECTED)
-    if type(error).__name__ in ("ConfigError", "CertsError", "TokensError") or isinstance(error, ValueError):
+    if type(error).__name__ in ("ConfigError", "CertsError", "TokensError"):
         return ErrorReport(str(error), "Nothing was changed.", ExitCode.REJECTED)
+    if isinstance(error, ValueError):  # This can happen after a write, so do not claim that nothing was changed.
+        return ErrorReport(str(error), "Fix the problem and try again.", ExitCode.REJECTED)
     return None

@@ -11,13 +11,11 @@ from quorate.cli.common.filters import STREAM_FILTERS
 from quorate.cli.common.help import examples
 from quorate.cli.common.options import with_options
 from quorate.cli.common.output import format_value, to_dict
+from quorate.client.protocol.sse import LAST_EVENT_OF_ENTRY
 from quorate.scheduling.model.task import TERMINAL_STATES
 
 if TYPE_CHECKING:
     from quorate.client.sync import Client
-
-MAX_EVENT_NUMBER = 999_999_999
-"""An event number that sorts after every event of a log entry."""
 
 
 @click.command(epilog=examples("events 01JD2X5Q8ZK4M7N9P3R6T1V0WB", "events --follow --state failed"))
@@ -50,7 +48,7 @@ def _task_events(client: "Client", task: str, *, follow: bool) -> Iterator[dict[
     if not follow or client.task(task).has_ended:
         return
     # The stream starts before the timeline was read, so skip the events that were already printed.
-    for event in client.events(f"{index}.{MAX_EVENT_NUMBER}"):
+    for event in client.events(f"{index}.{LAST_EVENT_OF_ENTRY}"):
         data = event.data
         if (
             data.get("task") == task

@@ -6,10 +6,12 @@ from typing import TypeVar
 
 import msgspec
 
+from quorate.api import events as events_api
 from quorate.api import locks as locks_api
 from quorate.api.events import LockEventInfo
 from quorate.api.locks import HolderInfo
 from quorate.client.protocol.messages import build_request
+from quorate.client.protocol.sse import LAST_EVENT_OF_ENTRY, Event
 from quorate.client.sessions.specs import LockSpec
 from quorate.client.transport.http import HttpTransport
 from quorate.scheduling.model.task import TaskId
@@ -17,9 +19,6 @@ from quorate.scheduling.placement.affinity import affinity
 
 T = TypeVar("T")
 Holders = tuple[HolderInfo, ...]
-
-LAST_EVENT_OF_ENTRY = 999_999_999
-"""An event number beyond all events of one log entry."""
 
 
 def owner_of(key: str, members: Sequence[HolderInfo]) -> HolderInfo | None:
@@ -54,9 +53,16 @@ async def watch_holders(
                 if any(event.kind == "gap" for event in batch):
                     break  # events were missed, so read the current state again
                 for event in batch:
-                    previous, holders = holders, _apply_event(msgspec.convert(event.data, LockEventInfo), holders)
+                    previous, holders = holders, _apply_event(_decode_event(event), holders)
                     if holders != previous:
                         yield [select(holders)]
+
+
+def _decode_event(event: Event) -> LockEventInfo:
+    try:
+        return msgspec.convert(event.data, LockEventInfo)
+    except msgspec.ValidationError as error:
+        raise events_api.STREAM.invalid_response(error) from error
 
 
 def _apply_event(event: LockEventInfo, holders: Holders) -> Holders:

@@ -99,5 +99,5 @@ def build_bulk_request(action: BulkAction, filters: Mapping[str, Any], **argumen
 def decode_bulk_line(line: bytes) -> BulkResultInfo | BulkSummaryInfo:
     """Decode the result for one task, or the summary that ends the response."""
     if line.startswith(b'{"summary"'):
-        return msgspec.json.decode(line, type=BulkTrailerInfo).summary
+        return bulk_api.APPLY.decode_as(line, BulkTrailerInfo).summary
     return bulk_api.APPLY.decode(line)

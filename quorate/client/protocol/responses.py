@@ -1,19 +1,25 @@
 """Interpret task responses: outcomes of finished tasks, and the lines of NDJSON streams."""
 
-from typing import Any
+from contextlib import suppress
+from typing import Any, TypeVar
 
 import msgspec
 
 from quorate.api import tasks as tasks_api
+from quorate.api.endpoint import Endpoint
 from quorate.api.tasks import AcceptedLineInfo, MissingTaskInfo, RejectedLineInfo, TaskInfo
 from quorate.errors import (
     NotFoundError,
+    QuorateError,
     RequestRejectedError,
     TaskCancelledError,
     TaskFailedError,
     make_rejection_error,
 )
 from quorate.scheduling.model.task import State
+
+T = TypeVar("T")
+U = TypeVar("U")
 
 
 def task_error(task: TaskInfo) -> TaskFailedError | TaskCancelledError | None:
@@ -34,19 +40,25 @@ def task_result(task: TaskInfo) -> Any:
 
 def decode_wait_line(line: bytes) -> TaskInfo | NotFoundError:
     """Decode a line of the response to `POST /v1/tasks/wait`."""
-    try:
-        return tasks_api.WAIT.decode(line)
-    except msgspec.ValidationError:
-        missing = msgspec.json.decode(line, type=MissingTaskInfo)
-        return NotFoundError(missing.status, {"task": missing.id, **msgspec.to_builtins(missing.problem)})
+    info = _decode_either(tasks_api.WAIT, line, TaskInfo, MissingTaskInfo)
+    if isinstance(info, MissingTaskInfo):
+        return NotFoundError(info.status, {"task": info.id, **msgspec.to_builtins(info.problem)})
+    return info
 
 
 def decode_submit_line(line: bytes) -> AcceptedLineInfo | RejectedLineInfo:
     """Decode a line of the response to a streamed submission."""
+    return _decode_either(tasks_api.SUBMIT, line, AcceptedLineInfo, RejectedLineInfo)
+
+
+def _decode_either(endpoint: Endpoint[Any], line: bytes, usual: type[T], alternative: type[U]) -> T | U:
+    """Decode a line that has one of two types. If neither matches, raise the error for the usual type."""
     try:
-        return msgspec.json.decode(line, type=AcceptedLineInfo)
-    except msgspec.ValidationError:
-        return msgspec.json.decode(line, type=RejectedLineInfo)
+        return endpoint.decode_as(line, usual)
+    except QuorateError:
+        with suppress(QuorateError):
+            return endpoint.decode_as(line, alternative)
+        raise
 
 
 def line_error(line: RejectedLineInfo, offset: int) -> RequestRejectedError:

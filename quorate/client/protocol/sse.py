@@ -8,6 +8,8 @@ from typing import Any
 import msgspec
 
 MAX_EVENT_BYTES = 16 * 1024 * 1024
+LAST_EVENT_OF_ENTRY = 999_999_999
+"""An event number that sorts after all events of one log entry."""
 
 
 class Event(msgspec.Struct, frozen=True):
@@ -35,7 +37,7 @@ class EventReader:
         """Return the events that `chunk` completes. Raise `ValueError` if an event exceeds `MAX_EVENT_BYTES`."""
         *blocks, self._buffer = (self._buffer + chunk).replace(b"\r\n", b"\n").split(b"\n\n")
         if len(self._buffer) > MAX_EVENT_BYTES:
-            raise ValueError(f"an event exceeds {MAX_EVENT_BYTES} bytes; check that the endpoint is a Quorate peer")
+            raise ValueError(f"an event exceeds {MAX_EVENT_BYTES} bytes")
         return [event for block in blocks if (event := self._parse_event(block)) is not None]
 
     def _parse_event(self, block: bytes) -> Event | None:

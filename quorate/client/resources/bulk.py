@@ -3,9 +3,8 @@
 import asyncio
 import time
 from collections.abc import Mapping
+from dataclasses import replace
 from typing import Any, Unpack
-
-import msgspec
 
 from quorate.api import bulk as bulk_api
 from quorate.api.bulk import BulkAction, BulkPreviewInfo, BulkSummaryInfo
@@ -14,6 +13,8 @@ from quorate.client.core import AsyncResource
 from quorate.client.protocol.bulk import BulkFilters, BulkReport, BulkTally, build_bulk_request, decode_bulk_line
 from quorate.client.protocol.messages import build_request
 from quorate.client.transport.http import CONNECTION_ERRORS, REOPEN_PAUSE_S
+
+_PREVIEW = replace(bulk_api.APPLY, retry=RetrySafety.READ_ONLY)
 
 
 class AsyncBulk(AsyncResource):
@@ -34,8 +35,8 @@ class AsyncBulk(AsyncResource):
             The number of matching tasks, and a sample of them.
         """
         body = build_bulk_request(action, filters, dry_run=True, priority=0 if action == "priority" else None)
-        response = await self._transport.send(build_request(bulk_api.APPLY, body=body, retry=RetrySafety.READ_ONLY))
-        return msgspec.json.decode(response.body, type=BulkPreviewInfo)
+        response = await self._transport.send(build_request(_PREVIEW, body=body))
+        return _PREVIEW.decode_as(response.body, BulkPreviewInfo)
 
     async def cancel(self, message: str = "", /, **filters: Unpack[BulkFilters]) -> BulkReport:
         """Cancel the matching unfinished tasks.

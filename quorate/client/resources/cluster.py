@@ -5,8 +5,6 @@ import time
 from collections.abc import Callable, Sequence
 from typing import Any, Literal
 
-import msgspec
-
 from quorate.api import breakers as breakers_api
 from quorate.api import cluster as cluster_api
 from quorate.api import join_tokens as join_tokens_api
@@ -116,7 +114,7 @@ class AsyncClusterMethods(AsyncResource):
 
     async def openapi(self) -> dict[str, Any]:
         """Return the OpenAPI document of the HTTP API."""
-        return msgspec.json.decode(await self._transport.call(cluster_api.OPENAPI), type=dict[str, Any])
+        return cluster_api.OPENAPI.decode_as(await self._transport.call(cluster_api.OPENAPI), dict[str, Any])
 
 
 class AsyncOperations(AsyncResource):

@@ -101,7 +101,7 @@ class AsyncGroupHandle(AsyncResource):
     async def graph(self) -> str:
         """Return the dependency graph as a Mermaid diagram."""
         response = await self._transport.send(build_request(groups_api.GRAPH, self.id, query={"format": "mermaid"}))
-        return response.body.decode()
+        return response.body.decode(errors="replace")
 
     async def cancel(self, reason: str = "") -> GroupInfo:
         """Cancel the unfinished members. A saga also compensates its completed steps.

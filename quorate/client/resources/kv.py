@@ -34,7 +34,7 @@ class AsyncKeyValues(AsyncResource):
             NotFoundError: The key does not exist.
         """
         request = build_request(kv_api.GET, key, query={"namespace": namespace, "consistency": consistency})
-        return msgspec.json.decode((await self._transport.send(request)).body, type=KeyValueInfo)
+        return kv_api.GET.decode_as((await self._transport.send(request)).body, KeyValueInfo)
 
     async def put(
         self,

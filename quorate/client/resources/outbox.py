@@ -34,7 +34,7 @@ class AsyncOutboxEntries(AsyncResource):
         (body,) = encode_tasks([ensure_key(task)])
         response = await self._transport.send(build_request(tasks_api.SUBMIT, body=body, query={"accept": "local"}))
         if response.status == HTTPStatus.ACCEPTED:
-            return outbox_api.GET.decode(response.body)
+            return tasks_api.SUBMIT.decode_as(response.body, OutboxEntryInfo)
         info = tasks_api.SUBMIT.decode(response.body)
         accepted_at = info.submitted_at or datetime.now(UTC)
         return OutboxEntryInfo(

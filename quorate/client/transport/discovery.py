@@ -12,7 +12,6 @@ import contextlib
 from collections.abc import Awaitable, Callable
 
 import aiohttp
-import msgspec
 
 from quorate.api import cluster as cluster_api
 from quorate.api.cluster import PeerAddressInfo, PeerListInfo
@@ -104,5 +103,5 @@ class EndpointDiscovery:
         try:
             response = await self._send(endpoint, MEMBERS, PEER_TIMEOUT_S)
             return cluster_api.PEERS.decode(response.body) if response.status == 200 else None
-        except (QuorateError, aiohttp.ClientError, TimeoutError, OSError, msgspec.DecodeError, UnicodeDecodeError):
+        except (QuorateError, aiohttp.ClientError, TimeoutError, OSError):
             return None

@@ -10,6 +10,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, 
 from typing import Any, TypeVar, Unpack
 
 import aiohttp
+import msgspec
 from yarl import URL
 
 from quorate.api import events as events_api
@@ -146,6 +147,8 @@ class HttpTransport:
                         yield events
             except CONNECTION_ERRORS:
                 self._pool.mark_failed(str(response.url.origin()))
+            except (msgspec.DecodeError, ValueError) as error:
+                raise events_api.STREAM.invalid_response(error) from error
             finally:
                 response.close()
                 after = reader.last_id
