@@ -365,9 +365,8 @@ class AttemptManager:
             elif isinstance(outcome, Refused) and outcome.reason == "too_large":
                 self._fail_staged(task, fence, outcome)
 
-        stage = StageTasks(
-            lookup.new_tasks, self._replica.machine.index, lookup.found
-        )  # `apply` reports missing tasks.
+        # `apply` reports missing dependencies.
+        stage = StageTasks(lookup.new_tasks, self._replica.machine.index, lookup.found)
         self._finish(task, fence, (stage, *self._operations(task, result)), on_outcome)
 
     def _fail_staged(self, task: TaskId, fence: int, refused: Refused) -> None:

@@ -1,6 +1,6 @@
 """Encode and decode peer messages, operations and log entries.
 
-Invariant: this module encodes everything that is sent or logged. Decoding raises only `MalformedMessageError`.
+Invariant: only this module encodes frames and state machine entries. Decoding raises only `MalformedMessageError`.
 """
 
 from collections.abc import Sequence

@@ -153,7 +153,7 @@ class Forward(msgspec.Struct, frozen=True, array_like=True, tag="f"):
 
 
 class ForwardRejected(msgspec.Struct, frozen=True, array_like=True, tag="nt"):
-    """The recipient did not queue these forwarded operations. `reason` is `not_leader`, `full` or `malformed`."""
+    """The recipient did not queue these forwarded operations. `reason` is `not_leader` or `full`."""
 
     numbers: list[int]
     reason: str

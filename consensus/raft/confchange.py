@@ -3,7 +3,8 @@
 Invariants:
 
 - A change is proposed only after the previous change and an entry of the leader's term are committed (Raft thesis,
-  section 4.1, with the 2015 correction).
+  section 4.1, with the 2015 correction). Otherwise, leaders of different terms could each make one change and
+  end up with majorities that do not overlap.
 - A new voter starts as a learner. It is promoted once it has everything that was committed one election timeout ago
   (section 4.2.1).
 - A voter with a new disk is demoted by one change and promoted by the next.

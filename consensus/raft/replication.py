@@ -42,7 +42,7 @@ class Replication:
         self.probe = 0
         """The number of the latest ReadIndex round, which followers echo."""
         self.learners = False
-        """Whether a non-voting member has replied in this term."""
+        """Whether a learner or nonvoter has replied in this term."""
         self._last_broadcast: tuple[int, int, int] | None = None
         """The (last index, commit index, probe) sent to all connected followers, or None if any is missing it."""
         self._sync_contacts()

@@ -3,6 +3,8 @@
 A rule is a five-field cron expression, which cronsim evaluates, or an interval such as `every 15m` or
 `every 1h30m from 2026-01-01T00:00:00Z`. Intervals are fixed durations and ignore the time zone.
 
+As in Vixie cron, a day matches if either day field matches, unless one of the two fields starts with `*`.
+
 Daylight saving time affects cron expressions as follows:
 
 - An expression with specific hours (`30 2 * * *`) fires once per matching local time. Times that the clock skips fire

@@ -103,7 +103,7 @@ def find_mismatch(signature: Signature, args: Sequence[Any] | Mapping[str, Any])
         return _find_keyword_mismatch(signature, args)
     given = len(args)
     if given > len(signature.positional) and not signature.var_positional:
-        return ArgumentMismatch("", f"got {given}  positional arguments, expected at most {len(signature.positional)}")
+        return ArgumentMismatch("", f"got {given} positional arguments, expected at most {len(signature.positional)}")
     filled = signature.positional[:given]
     missing = [name for name in signature.required if name not in filled]
     return ArgumentMismatch(missing[0], _describe_missing(signature, missing)) if missing else None

@@ -1,6 +1,6 @@
 """The task state transition table.
 
-Invariant: a task changes state only as this table allows. The state diagram in the documentation is generated from it.
+Invariant: a task changes state only as this table allows. A test checks the documented state diagram against it.
 """
 
 from quorate.scheduling.model.task import State
@@ -102,7 +102,7 @@ EVENT_DESCRIPTIONS: dict[str, str] = {
     "reconciled": "an attempt that ran in a minority partition was recorded",
     "succeeded": "the result was committed",
     "retrying": "the attempt failed and will be retried",
-    "snoozed": "the handler asked to be run again later",
+    "snoozed": "the handler postponed the task",
     "failing": "the task failed, and its failure handler runs next",
     "parked": "a recovery strategy held the task for manual intervention",
     "escalated": "the deadline passed, and the task now has the highest priority",

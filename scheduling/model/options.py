@@ -1,8 +1,8 @@
 """Optional task settings (`TaskOptions`) and the runtime state that they need (`TaskRuntime`).
 
-Invariant: options never change after submission, and only the state machine changes the runtime state. A simple task
-has neither, so unused features cost nothing. Both are encoded by field name and can be extended with fields that have
-defaults.
+Invariant: options other than the priority offset never change after submission, and only the state machine changes the
+runtime state. A simple task has neither, so unused features cost nothing. Both are encoded by field name and can be
+extended with fields that have defaults.
 """
 
 from typing import Annotated, Literal
@@ -120,7 +120,7 @@ class TaskOptions(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknow
     group: str = ""
     """ID of the task's group."""
     stage: str = ""
-    """The role in the group: `step`, `item`, `stage`, `map`, `combine`, `reduce`, `worker`, `child` or `compensation`.
+    """The role in the group: `step`, `task`, `stage`, `map`, `combine`, `reduce`, `worker`, `child` or `compensation`.
     """
     ref: str = ""
     """The task's name within its group."""
@@ -142,7 +142,7 @@ class RecoveryPlan(msgspec.Struct, frozen=True, array_like=True, gc=False):
     failure: str
     """The failure type: `handler_error`, `timeout`, `peer_lost`, `resources`, `dependency`, `poison` or `deadline`."""
     action: str
-    """The chosen action: `retry`, `fail`, `hold`, `failure_handler`, `requeue` or `cancel`."""
+    """The chosen action: `retry`, `fail`, `hold`, `failure_handler` or `cancel`."""
     strategy: str
     """Name of the strategy that made the decision."""
     attempt: Count
@@ -162,6 +162,7 @@ class TaskRuntime(msgspec.Struct, omit_defaults=True, gc=False):
     failing: bool = False
     """Whether further attempts run the failure handler."""
     main_failures: Count = 0
+    """Number of failed attempts before the failure handler took over."""
     handled: bytes | None = None
     """The JSON result of the failure handler."""
     handling_error: TaskError | None = None

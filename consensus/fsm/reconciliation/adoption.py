@@ -31,7 +31,7 @@ def outcome_of(offline_result: OfflineResult) -> SetResult | SetError | None:
 
 
 def admit(store: Store, new: NewTask) -> Task:
-    """Accept a task that was submitted and run offline. Its dependencies were already resolved in the partition."""
+    """Accept a task that was submitted and run offline. Such a task has no dependencies."""
     if new.options is not None and (new.options.group or new.options.throttle is not None):
         new = _without_rejected_options(store, new, new.options)
     held = msgspec.structs.replace(new, held=True)  # Keep the task out of the ready queue.

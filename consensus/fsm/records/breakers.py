@@ -29,6 +29,7 @@ class Breaker(msgspec.Struct, array_like=True, gc=False):
     due: Instant = 0
     """Cluster time (ms) at which a closed breaker is deleted or an open one becomes half-open. 0 while half-open."""
     slots: list[WindowBucket] = []
+    """Buckets of the sliding window."""
     probe_fences: list[Count] = []
     """Fencing tokens of the probe attempts that are running."""
     probes_passed: Count = 0

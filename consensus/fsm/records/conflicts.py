@@ -43,8 +43,11 @@ class ReconciliationRecord(msgspec.Struct, array_like=True, gc=False):
     uploaded: Count = 0
     """Number of offline results received."""
     taken: Count = 0
+    """Number of results that were imported as new tasks."""
     joined: Count = 0
+    """Number of results that were adopted by existing tasks."""
     known: Count = 0
+    """Number of results that duplicated a committed outcome."""
     conflicts: Count = 0
     open: Count = 0
     """Number of unresolved conflicts."""

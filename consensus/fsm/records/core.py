@@ -38,7 +38,7 @@ class StateCounters(msgspec.Struct, array_like=True, gc=False):
     idempotency_seq: Count = 0
     """Number of idempotency records created."""
     reconciled: Count = 0
-    """The last number given to a partition episode or conflict."""
+    """The last number given to a partition episode, a conflict or a task ID generated to resolve one."""
     clients_renewed: Ms = 0
     """Cluster time (ms) at which a new leader last renewed all client sessions."""
     failures: Count = 0

@@ -54,8 +54,10 @@ class Store(Tables):
     def __init__(self) -> None:
         super().__init__()
         self.now = StateCounters()
+        """The only record of `counters`: the current log position, times and sequence numbers."""
         self.counters.put("", self.now)
         self.bounds = Limits()
+        """The only record of `limits`."""
         self.limits.put("", self.bounds)
         # Indexes, rebuilt on restore.
         self.by_seq: dict[int, Task] = {}
@@ -99,6 +101,7 @@ class Store(Tables):
         compute the same result."""
         self.events: list[Event] = []
         self.rows: list[Task] = []
+        """The tasks that ended in the current entry, to be written to history."""
         self.newly_purged: list[int] = []
         """The `end_seq` values purged by the current entry."""
         self.stale_priorities: dict[TaskId, None] = {}

@@ -1,4 +1,6 @@
-"""Task state transitions. All other code changes a task's state through these functions.
+"""Task state transitions.
+
+Two special cases are elsewhere: release from quarantine (`poison`) and offline results (`reconciliation.adoption`).
 
 Invariant: each transition is allowed by `scheduling.model.lifecycle`, appends one event to the task's timeline and
 emits one `TaskEvent`.

@@ -55,7 +55,7 @@ class Acquire(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_field
     Several names are acquired in the given order, all or none. `key` is an idempotency key; a new key from the same
     owner acquires the lock reentrantly.
 
-    Result: the request number, and the fencing token or "0" while the request is queued.
+    Result: the request number, followed by one fencing token per name once all of them are granted.
     """
 
     kind: PrimitiveKind
@@ -118,7 +118,10 @@ class Proclaim(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fiel
 
 
 class ForceRelease(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="force_release"):
-    """Revoke a lock on an operator's request and record the reason. A `fence` of 0 revokes all holders."""
+    """Revoke a lock on an operator's request and record the reason.
+
+    A `fence` of 0 revokes up to 100 holders, oldest first. Result: the revoked fencing tokens.
+    """
 
     kind: PrimitiveKind
     namespace: Text

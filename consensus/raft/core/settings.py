@@ -1,4 +1,4 @@
-"""The timers and size limits of Raft."""
+"""The timers and size limits of Raft. Define new replication limits here instead of in the code that uses them."""
 
 import msgspec
 

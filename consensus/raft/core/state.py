@@ -2,7 +2,7 @@
 
 Invariants:
 
-- Only the engine and the log write these values. They are plain attributes because every step reads them many times.
+- Only the `raft` package writes these values. They are plain attributes because every step reads them many times.
 - `commit_index` covers only entries that are both committed and flushed locally.
 """
 
