@@ -185,9 +185,6 @@ def _precompute(
     return PrecomputedRecovery(failure, decision.action, name, decision.delay_ms, recovery_ms)
 
 
-PLAIN = TaskOptions()
-
-
 class PriorityOffsets:
     """Applies a priority policy plugin to the tasks that this peer accepts.
 
@@ -244,7 +241,7 @@ class PriorityOffsets:
         offset_ms = self._offset_for(task, machine, now_ms)
         if offset_ms is None:
             return task
-        return replace(task, options=replace(task.options or PLAIN, priority_offset_ms=offset_ms))
+        return replace(task, options=replace(task.options or DEFAULT_OPTIONS, priority_offset_ms=offset_ms))
 
     def _offset_for(self, task: NewTask, machine: StateMachine, now_ms: int) -> int | None:
         policy = self._policy_for(task, machine)

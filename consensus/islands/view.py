@@ -3,7 +3,6 @@
 Invariant: two peers share an island only if each has recently heard the other. A one-way link does not count.
 """
 
-from collections.abc import Collection
 from typing import NamedTuple
 
 from quorate.consensus.protocol.messages import IslandHeartbeat
@@ -41,7 +40,3 @@ class IslandView:
 
     def _is_mutual(self, heartbeat: IslandHeartbeat) -> bool:
         return heartbeat.without_quorum and self._me in heartbeat.sees
-
-    def remove(self, gone: Collection[PeerId]) -> None:
-        for peer in gone:
-            self.latest.pop(peer, None)

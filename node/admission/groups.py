@@ -22,7 +22,7 @@ from quorate.scheduling.model.group import NewGroup
 from quorate.scheduling.model.options import Constraint
 from quorate.scheduling.model.task import NewTask, TaskId, TaskOptions
 from quorate.scheduling.policy import modes
-from quorate.scheduling.policy.graph import NestingTooDeepError, find_cycle, result_names
+from quorate.scheduling.policy.graph import MAX_DEPTH, NestingTooDeepError, find_cycle, result_names
 from quorate.scheduling.policy.modes import PlannedTask
 
 MAX_ITEM_BYTES: Final = 256 * 1024
@@ -185,7 +185,7 @@ def encode_items(items: Sequence[Any]) -> tuple[bytes, ...]:
     for n, (item, value) in enumerate(zip(items, encoded, strict=True)):
         if len(value) > MAX_ITEM_BYTES:
             raise too_large(f"items[{n}]", f"got {len(value):,} bytes, expected at most {MAX_ITEM_BYTES:,}")
-        check_depth(item, modes.DEPTH_MAX, f"items[{n}]")
+        check_depth(item, MAX_DEPTH, f"items[{n}]")
     return encoded
 
 
@@ -336,12 +336,12 @@ def _resolve_previous(value: Any, previous: str) -> Any:
     """Replace `previous` in `$result` references with the ref of the preceding step."""
     if not isinstance(value, dict | list) or b'"previous"' not in msgspec.json.encode(value):
         return value
-    return _replace_previous(value, previous, modes.DEPTH_MAX)
+    return _replace_previous(value, previous, MAX_DEPTH)
 
 
 def _replace_previous(value: Any, previous: str, depth: int) -> Any:
     if depth == 0:
-        raise NestingTooDeepError(f"the arguments are nested deeper than {modes.DEPTH_MAX} levels")
+        raise NestingTooDeepError(f"the arguments are nested deeper than {MAX_DEPTH} levels")
     if isinstance(value, list):
         return [_replace_previous(item, previous, depth - 1) for item in value]
     if not isinstance(value, dict):

@@ -122,14 +122,3 @@ EVENT_DESCRIPTIONS: dict[str, str] = {
 def is_valid_transition(before: State | None, event: str, after: State) -> bool:
     """Return whether `event` can move a task from `before` to `after`."""
     return after in TRANSITIONS[before].get(event, ())
-
-
-def to_mermaid() -> str:
-    """Render the transition table as a Mermaid state diagram."""
-    lines = ["stateDiagram-v2"]
-    for before, events in TRANSITIONS.items():
-        arrows = [(after, event) for event, states in events.items() for after in states]
-        lines += [f"    {before or '[*]'} --> {after}: {event}" for after, event in arrows]
-        if before is not None and not events:
-            lines.append(f"    {before} --> [*]")
-    return "\n".join(lines) + "\n"

@@ -4,7 +4,7 @@ Invariant: all peers compute the same ranking from the task ID and replicated st
 joins or leaves, only its share of the tasks moves. The ranking is advisory, and the claim decides.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from functools import lru_cache
 from zlib import crc32
 
@@ -37,8 +37,3 @@ def by_affinity(task: TaskId, peers: Iterable[str]) -> tuple[str, ...]:
     """Sort peers by descending affinity for the task."""
     bits = crc32(task.encode()) << 32
     return tuple([peer for _, peer in sorted([(-_mix(bits | _peer_seed(peer)), peer) for peer in peers])])
-
-
-def rank(task: TaskId, free_slots: Mapping[str, int]) -> list[str]:
-    """Sort peers with free slots first, then by descending affinity."""
-    return sorted(free_slots, key=lambda peer: (free_slots[peer] <= 0, -affinity(task, peer), peer))

@@ -72,11 +72,6 @@ def fits(requires: Mapping[str, int], free: Mapping[str, int]) -> bool:
     return all(free.get(name, 0) >= amount for name, amount in requires.items())
 
 
-def shortfall(requires: Mapping[str, int], free: Mapping[str, int]) -> dict[str, int]:
-    """Return the missing amount of each resource, sorted by name."""
-    return {name: requires[name] - free.get(name, 0) for name in sorted(requires) if requires[name] > free.get(name, 0)}
-
-
 def free_resources(total: Mapping[str, int], held: Mapping[str, int]) -> dict[str, int]:
     """Return a peer's unused resources. An amount can be negative after the peer has reduced its capacity."""
     return {name: amount - held.get(name, 0) for name, amount in total.items()}

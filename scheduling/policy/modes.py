@@ -6,8 +6,6 @@ index, and each depends only on members with a lower index.
 
 import msgspec
 
-DEPTH_MAX = 64
-"""Maximum nesting depth of task arguments."""
 MEMBERS_PER_REQUEST_MAX = 10_000
 """Equal to the maximum number of tasks in one request."""
 

@@ -15,7 +15,7 @@ import msgspec
 
 from quorate.consensus.fsm.coordination.wait_queues import drop_session_if_drained, is_alive
 from quorate.consensus.fsm.records.barriers import BarrierArrival, BarrierGeneration, GenerationState
-from quorate.consensus.fsm.records.locks import Address
+from quorate.consensus.fsm.records.locks import MAX_PER_ATTEMPT, Address
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.protocol.commands import Applied, Done, Refused, reject
 from quorate.consensus.protocol.commands.barriers import Arrive, CreateLatch, Depart, ResolveBarrier
@@ -24,7 +24,6 @@ from quorate.scheduling.model.barrier import MAX_BARRIER_TIMEOUT_MS
 
 MAX_GENERATIONS = 200_000
 MAX_ARRIVALS = 1_000_000
-MAX_PER_ATTEMPT = 16
 KEYS_KEPT = 8
 """Number of recent idempotency keys retained per party to recognize delayed retries."""
 

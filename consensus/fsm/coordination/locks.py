@@ -28,7 +28,7 @@ from quorate.consensus.fsm.coordination.wait_queues import (
     remove_ticket,
     set_lock_delay,
 )
-from quorate.consensus.fsm.records.locks import Address, ForcedRelease, LockTicket
+from quorate.consensus.fsm.records.locks import MAX_PER_ATTEMPT, Address, ForcedRelease, LockTicket
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.protocol.commands import Applied, Done, Refused, reject
 from quorate.consensus.protocol.commands.coordination import (
@@ -144,9 +144,9 @@ def _validate(store: Store, command: Acquire) -> Refused | None:
         return reject("malformed.hold_limit", field="names")
     if (
         "." in command.lease
-        and len(store.lock_index.by_lease.get(command.lease, ())) + len(command.names) > sessions.MAX_PER_ATTEMPT
+        and len(store.lock_index.by_lease.get(command.lease, ())) + len(command.names) > MAX_PER_ATTEMPT
     ):
-        return reject("too_many_held", field="names", limit=sessions.MAX_PER_ATTEMPT)
+        return reject("too_many_held", field="names", limit=MAX_PER_ATTEMPT)
     if len(records) + len(command.names) > MAX_PRIMITIVES or len(store.tickets.records) >= MAX_TICKETS:
         return reject("too_many_locks", locks=MAX_PRIMITIVES, tickets=MAX_TICKETS)
     if store.live_bytes + len(command.data) * len(command.names) > store.bounds.live_bytes:

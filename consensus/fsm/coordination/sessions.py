@@ -18,8 +18,6 @@ from quorate.consensus.protocol.events import ClientSessionEvent
 from quorate.scheduling.model.task import Task
 
 MAX_CLIENT_SESSIONS = 100_000
-MAX_PER_ATTEMPT = 16
-"""Maximum number of tickets per attempt, because one entry must release all of them."""
 
 DONE = Done()
 

@@ -14,12 +14,14 @@ import msgspec
 from quorate.consensus.fsm.records.sorted_index import UniqueSortedIndex
 from quorate.scheduling.model.task import Count, HlcTimestamp, Instant, Ms, Task, attempt_owner_id
 
+MAX_PER_ATTEMPT = 16
+"""Maximum number of tickets and barrier arrivals per attempt, because one entry must release all of them."""
+
 Address = tuple[str, str, str]
 """The (kind, namespace, name) that identifies a lock, barrier or other primitive."""
 Party = tuple[str, str]
 """The (lease, owner name) that identifies a holder or waiter. A lease is a client session or a running attempt."""
 TicketKey = tuple[str, str, str, str, str, str]
-T = TypeVar("T")
 K = TypeVar("K", bound=Hashable)
 SessionState = Literal["live", "closed", "expired"]
 

@@ -27,8 +27,6 @@ class Roster:
         self.others = tuple(peer for peer in sorted(config.voters) if peer != self.me)
         """The other voters."""
         self.majority = majority_of(config.voters)
-        self.followers = tuple(peer for peer in sorted(config.members) if peer != self.me)
-        """All other members, including those that do not vote."""
 
     def adopt(self, config: RaftConfig) -> None:
         self._load(config)

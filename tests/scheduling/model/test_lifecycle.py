@@ -1,6 +1,6 @@
 """Tests for the task state transition table."""
 
-from quorate.scheduling.model.lifecycle import EVENT_DESCRIPTIONS, TRANSITIONS, is_valid_transition, to_mermaid
+from quorate.scheduling.model.lifecycle import EVENT_DESCRIPTIONS, TRANSITIONS, is_valid_transition
 from quorate.scheduling.model.task import TERMINAL_STATES, State
 
 
@@ -30,10 +30,3 @@ def test_only_ready_or_reconciled_tasks_start_running() -> None:
     }
     granted = {state for state, event in before if state is not State.RUNNING and event != "reconciled"}
     assert granted == {State.READY}
-
-
-def test_diagram_contains_every_transition() -> None:
-    arrows = [line for line in to_mermaid().splitlines() if ": " in line]
-    assert len(arrows) == sum(len(states) for events in TRANSITIONS.values() for states in events.values())
-    assert "    ready --> running: running" in arrows
-    assert "    [*] --> ready: submitted" in arrows

@@ -11,7 +11,6 @@ from quorate.scheduling.placement.resources import (
     fits,
     free_resources,
     parse_amount,
-    shortfall,
     to_units,
 )
 
@@ -57,5 +56,4 @@ def test_requirements_fit_only_without_shortfall(
         name: Fraction(amount) - (total.get(name, 0) - held.get(name, 0) if name in total else 0)
         for name, amount in requires.items()
     }
-    assert shortfall(requires, free) == {name: lack for name, lack in sorted(lacking.items()) if lack > 0}
     assert fits(requires, free) is not any(lack > 0 for lack in lacking.values())
