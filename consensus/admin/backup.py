@@ -40,7 +40,7 @@ def verify_backup(file: backup_format.Readable) -> BackupContents:
         InvalidBackupError: The backup is incomplete or corrupt.
     """
     header: backup_format.BackupHeader | None = None
-    parser, restore, ends = SnapshotParser(), SnapshotRestore(), []
+    parser, restore, end_seqs = SnapshotParser(), SnapshotRestore(), []
     try:
         for part in backup_format.read(file):
             if isinstance(part, backup_format.BackupHeader):
@@ -49,13 +49,13 @@ def verify_backup(file: backup_format.Readable) -> BackupContents:
                 for chunk in parser.feed(part.data):
                     restore.feed(chunk)
             else:
-                ends += [row.end_seq for row in part.rows]
+                end_seqs += [row.end_seq for row in part.rows]
         snapshot, machine = parser.finish(), restore.finish()
-    except (InvalidSnapshotError, CorruptStateError) as bad:
-        raise backup_format.InvalidBackupError(f"the embedded snapshot is invalid: {bad}") from bad
+    except (InvalidSnapshotError, CorruptStateError) as error:
+        raise backup_format.InvalidBackupError(f"the embedded snapshot is invalid: {error}") from error
     if header is None:
         raise backup_format.InvalidBackupError("the backup has no header")
-    return BackupContents(header, snapshot, machine, sum(end <= machine.end_seq for end in ends))
+    return BackupContents(header, snapshot, machine, sum(end <= machine.end_seq for end in end_seqs))
 
 
 MAX_OPEN_BACKUPS = 4

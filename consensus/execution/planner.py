@@ -97,7 +97,7 @@ class CapacityLedger:
         pending: Collection[Mapping[str, int]],
     ) -> None:
         self._sessions = machine.sessions
-        self._offered = handlers
+        self._handlers = handlers
         self.free_slots = {peer: session.slots - session.running for peer, session in machine.sessions.items()}
         self.free_slots[me] = free
         self.held = {peer: dict(machine.held_by(peer)) for peer in machine.sessions}
@@ -113,7 +113,7 @@ class CapacityLedger:
 
     def eligible_peers(self, handler: str, requires: Mapping[str, int], peers: Collection[PeerId]) -> list[PeerId]:
         """Return the peers that have the handler, a free slot and the required resources."""
-        free_slots, handlers = self.free_slots, self._offered
+        free_slots, handlers = self.free_slots, self._handlers
         eligible = [peer for peer in peers if free_slots[peer] > 0 and handler in handlers[peer]]
         return [peer for peer in eligible if self._has_free(peer, requires)] if requires else eligible
 

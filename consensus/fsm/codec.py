@@ -18,7 +18,7 @@ class DecodedEntry(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_
 
     elapsed: Ms
     stamp: HlcTimestamp
-    fresh: bool
+    first_of_term: bool
     ops: list[Op]
 
 
@@ -49,11 +49,11 @@ def _read_valid_ops(entry: bytes) -> DecodedEntry | None:
     if not is_shallow(entry):
         return None
     try:
-        loose = _decode_entry(entry)
+        envelope = _decode_entry(entry)
     except _DECODE_ERRORS:
         return None
     return DecodedEntry(
-        loose.elapsed, loose.stamp, loose.first_of_term, list(chain.from_iterable(map(_read_op, loose.ops)))
+        envelope.elapsed, envelope.stamp, envelope.first_of_term, list(chain.from_iterable(map(_read_op, envelope.ops)))
     )
 
 

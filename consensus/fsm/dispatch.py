@@ -48,7 +48,7 @@ MALFORMED = reject("malformed")
 """Omits the decoder's error message, which would become replicated state and can differ between versions."""
 
 
-def configure(store: Store, command: SetLimits) -> Applied:
+def set_limits(store: Store, command: SetLimits) -> Applied:
     store.limits.put("", command.limits)
     store.bounds = command.limits
     return Done()
@@ -84,7 +84,7 @@ APPLY: dict[type, Callable[[Store, Any], Applied]] = {
     OpenSession: leases.open_session,
     RenewSession: leases.renew,
     CloseSession: leases.close,
-    SetLimits: configure,
+    SetLimits: set_limits,
     RaiseLevel: raise_level,
     IdempotentCommand: _apply_idempotent,
     **schedules.APPLY,

@@ -14,7 +14,7 @@ from quorate.consensus.fsm.coordination.limiters import expire_one as expire_one
 from quorate.consensus.fsm.coordination.limiters import next_expiry as next_limiter_expiry
 from quorate.consensus.fsm.coordination.locks import end_one_lock_delay, expire_one_break
 from quorate.consensus.fsm.coordination.locks import time_out_one as time_out_one_ticket
-from quorate.consensus.fsm.coordination.sessions import expire_one as expire_client
+from quorate.consensus.fsm.coordination.sessions import expire_one as expire_one_client_session
 from quorate.consensus.fsm.coordination.sessions import remove_one_orphan
 from quorate.consensus.fsm.coordination.votes import expire_one as expire_one_vote
 from quorate.consensus.fsm.coordination.wait_queues import grant_one
@@ -27,7 +27,7 @@ from quorate.consensus.fsm.reconciliation.episodes import expire_one as expire_o
 from quorate.consensus.fsm.reconciliation.episodes import next_expiry as next_episode_expiry
 from quorate.consensus.fsm.records.sort_keys import SEQ_BITS
 from quorate.consensus.fsm.resources.breakers import advance_one_breaker
-from quorate.consensus.fsm.resources.kv import expire_one as expire_value
+from quorate.consensus.fsm.resources.kv import expire_one as expire_one_value
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.store.timers import due_seq
 from quorate.consensus.fsm.tasks.checkpoint_retention import expire_one_checkpoint
@@ -178,15 +178,15 @@ JOBS: tuple[HousekeepingJob, ...] = (
     HousekeepingJob("schedule_index.releasable.head", _due_now, release_one),
     HousekeepingJob("group_index.due.head", _due_now, advance_one),
     HousekeepingJob("conflict_index.due.head", _due_now, advance_one_conflict),
-    HousekeepingJob("lock_index.expiring.head", _due_from_tuple, expire_client),
+    HousekeepingJob("lock_index.expiring.head", _due_from_tuple, expire_one_client_session),
     HousekeepingJob("lock_index.orphans.head", _due_now, remove_one_orphan),
     HousekeepingJob("lock_index.timeouts.head", _due_from_tuple, time_out_one_ticket),
     HousekeepingJob("barrier_index.timers.head", _due_from_tuple, expire_one_barrier),
     HousekeepingJob("vote_index.timers.head", _due_from_tuple, expire_one_vote),
     HousekeepingJob("lock_index.lock_delays.head", _due_from_tuple, end_one_lock_delay),
     HousekeepingJob("lock_index.grantable.head", _due_now, grant_one),
-    HousekeepingJob("value_index.expiring.head", _due_from_tuple, expire_value),
-    HousekeepingJob("value_index.orphans.head", _due_now, expire_value),
+    HousekeepingJob("value_index.expiring.head", _due_from_tuple, expire_one_value),
+    HousekeepingJob("value_index.orphans.head", _due_now, expire_one_value),
     HousekeepingJob("throttle_index.timers.head", _due_from_tuple, _wake_one),
     HousekeepingJob("timers.retries.head", _due_from_packed, _retry_one),
     HousekeepingJob("timers.starts.head", _due_by_wall_clock, _start_one),

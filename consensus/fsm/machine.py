@@ -109,7 +109,7 @@ class StateMachine:
         batch = read_entry(entry)
         if batch is not None:
             now.elapsed, now.stamp = max(now.elapsed, batch.elapsed), max(now.stamp, batch.stamp)
-            if batch.fresh:
+            if batch.first_of_term:
                 leases.renew_all(store)
             self._apply_all(batch.ops, results)
         self._housekeeper.run()

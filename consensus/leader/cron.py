@@ -17,7 +17,7 @@ from quorate.consensus.leader.leader import Leader
 from quorate.consensus.protocol.commands import FireSchedule, Outcome, Refused
 from quorate.consensus.replica.replica import Replica
 from quorate.scheduling.cron.calendar import ScheduleRule, jitter_ms, parse_rule
-from quorate.scheduling.cron.calendar import next_ms as following_ms
+from quorate.scheduling.cron.calendar import next_ms as next_occurrence_ms
 from quorate.scheduling.cron.schedule import decide
 
 MAX_IN_FLIGHT = 100
@@ -123,7 +123,7 @@ class CronScheduler:
 
         Missed occurrences are caught up as after any outage.
         """
-        for schedule in self._replica.machine.schedules.stuck():
+        for schedule in self._replica.machine.schedules.stalled():
             next_ms = self._next_after_last(schedule)
             if next_ms is None or schedule.address in self._in_flight or len(self._in_flight) >= MAX_IN_FLIGHT:
                 continue
@@ -139,7 +139,9 @@ class CronScheduler:
     def _next_after_last(self, schedule: ScheduleRecord) -> int | None:
         zone = self._replica.ports.zones(schedule.spec.zone)
         try:
-            return None if zone is None else following_ms(_parse_cached(schedule.spec.rule), zone, schedule.last_ms)
+            return (
+                None if zone is None else next_occurrence_ms(_parse_cached(schedule.spec.rule), zone, schedule.last_ms)
+            )
         except ValueError:
             return None
 

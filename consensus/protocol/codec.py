@@ -52,5 +52,5 @@ def decode_op(data: bytes | msgspec.Raw) -> Op:
         raise MalformedMessageError(f"operation: {error}") from None
 
 
-def encode_entry(elapsed: int, stamp: int, fresh: bool, ops: Sequence[bytes]) -> bytes:
-    return _encoder.encode(LogEntry(elapsed, stamp, fresh, [msgspec.Raw(op) for op in ops]))
+def encode_entry(elapsed: int, stamp: int, first_of_term: bool, ops: Sequence[bytes]) -> bytes:
+    return _encoder.encode(LogEntry(elapsed, stamp, first_of_term, [msgspec.Raw(op) for op in ops]))

@@ -38,7 +38,7 @@ class ValueReply(msgspec.Struct, frozen=True, array_like=True, tag="found"):
     version: Count
 
 
-class AwaitGrant(msgspec.Struct, frozen=True, array_like=True, tag="turn"):
+class AwaitGrant(msgspec.Struct, frozen=True, array_like=True, tag="await_grant"):
     """Long-poll for a lock request.
 
     The result is the fencing tokens once all locks are granted, or empty after `GRANT_POLL_S`. A rejection says why the

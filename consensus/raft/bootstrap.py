@@ -11,8 +11,7 @@ Invariants:
 
 import hashlib
 
-from quorate.consensus.protocol.members import initial_config as founding_config
-from quorate.consensus.protocol.members import majority_of
+from quorate.consensus.protocol.members import initial_config, majority_of
 from quorate.consensus.protocol.messages import BootstrapStatus, Hello
 from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.raft.core.context import RaftContext
@@ -35,7 +34,7 @@ class Bootstrap:
         self._announce_at = float("-inf")
         identity = core.voters.identity
         self._disks: dict[PeerId, str] = {identity.peer: identity.disk}
-        self._claims: dict[PeerId, dict[PeerId, str]] = {}
+        self._reported_disks: dict[PeerId, dict[PeerId, str]] = {}
         self.abandoned_by: PeerId = ""
         """A voter that has since forced a new cluster, which means that this cluster was abandoned."""
 
@@ -55,7 +54,7 @@ class Bootstrap:
         if message.disk == self._voters.disk_of(sender):
             self._record_status(sender, message.bootstrap_id, message.disk, message.disks)
 
-    def _record_status(self, peer: PeerId, bootstrap_id: str, disk: str, claimed: dict[PeerId, str]) -> str | None:
+    def _record_status(self, peer: PeerId, bootstrap_id: str, disk: str, reported: dict[PeerId, str]) -> str | None:
         own = self._voters.identity.bootstrap_id
         if own:
             if bootstrap_id and bootstrap_id != own:
@@ -69,9 +68,9 @@ class Bootstrap:
                 self._send_status(peer)
             return None
         if bootstrap_id:
-            self._join(bootstrap_id, claimed)
+            self._join(bootstrap_id, reported)
             return None
-        self._claims[peer] = claimed
+        self._reported_disks[peer] = reported
         if self._disks.get(peer) != disk:
             self._disks[peer] = disk
             self._announce_at = float("-inf")
@@ -89,7 +88,7 @@ class Bootstrap:
         """Discard what a disconnected peer reported, because it may return with another disk."""
         if not self.done and peer in self._disks:
             del self._disks[peer]
-            self._claims.pop(peer, None)
+            self._reported_disks.pop(peer, None)
             self._announce_at = float("-inf")
 
     def step(self, now: float) -> None:
@@ -100,7 +99,7 @@ class Bootstrap:
             for peer in self._others:
                 self._send_status(peer)
         listed = set(self._listed)
-        agreed = all(self._claims.get(peer) == self._disks for peer in self._others)
+        agreed = all(self._reported_disks.get(peer) == self._disks for peer in self._others)
         if self._disks.keys() == listed and agreed:
             self._bootstrap_with(dict(self._disks))
             return
@@ -116,7 +115,7 @@ class Bootstrap:
 
     def _join(self, bootstrap_id: str, disks: dict[PeerId, str]) -> None:
         self._failpoints.hit("bootstrap.join")
-        config = founding_config(disks)
+        config = initial_config(disks)
         self._log.bootstrap(config)
         self._voters.update(bootstrap_id=bootstrap_id, disks=disks, role=role_in(config, self._voters.identity))
         for peer in self._others:

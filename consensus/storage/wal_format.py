@@ -172,10 +172,10 @@ _HEADER_PREFIX = struct.Struct("<8sIIQ")
 
 def encode_header(header: SegmentHeader) -> bytes:
     payload = _encoder.encode(header)
-    room = SECTOR - _HEADER_PREFIX.size
-    if len(payload) > room:
+    capacity = SECTOR - _HEADER_PREFIX.size
+    if len(payload) > capacity:
         raise ValueError(f"the cluster and peer names are too long for a WAL segment header: {header.cluster!r}")
-    filled = payload.ljust(room, b"\xa5")
+    filled = payload.ljust(capacity, b"\xa5")
     check = _file_check(len(payload), header.segment, filled)
     return _HEADER_PREFIX.pack(MAGIC, len(payload), check, header.segment) + filled
 

@@ -162,19 +162,19 @@ class _WalReplay:
         self._bounds = {after.header.previous: after.header.previous_end for after in chain[1:]}
 
     def run(self) -> RecoveredLog:
-        end, dropped, kept = 0, 0, 0
+        end, dropped, valid_segments = 0, 0, 0
         for ordinal, file in enumerate(self._chain):
             self._check_continues(file)
             later = self._chain[ordinal + 1 :]
             self._proven = max(self._proven, file.header.mark)
             bound = later[0].header.previous_end if later else len(file.data)
             end, complete = self._replay(file, bound)
-            kept = ordinal + 1
+            valid_segments = ordinal + 1
             if not complete:
                 self._check_never_flushed(file, end, later)
                 dropped = len(file.data[end:].rstrip(b"\0")) + sum(len(torn.data.rstrip(b"\0")) for torn in later)
                 break
-        chain = self._chain[:kept]
+        chain = self._chain[:valid_segments]
         self._check_file_size(chain[-1])
         segments = tuple(Segment(file.number, file.header.last_index) for file in chain)
         keep = {file.name for file in chain}

@@ -38,7 +38,9 @@ def downgrade_entry(entry: bytes, newest: int) -> bytes:
     ops = [
         op if _is_known(op.command, newest) else msgspec.structs.replace(op, command=UNDECODABLE) for op in decoded.ops
     ]
-    return _encode(LogEntry(decoded.elapsed, decoded.stamp, decoded.fresh, [msgspec.Raw(_encode(op)) for op in ops]))
+    return _encode(
+        LogEntry(decoded.elapsed, decoded.stamp, decoded.first_of_term, [msgspec.Raw(_encode(op)) for op in ops])
+    )
 
 
 def _is_known(data: bytes, newest: int) -> bool:

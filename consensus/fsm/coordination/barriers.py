@@ -24,7 +24,7 @@ from quorate.scheduling.model.barrier import MAX_BARRIER_TIMEOUT_MS
 
 MAX_GENERATIONS = 200_000
 MAX_ARRIVALS = 1_000_000
-KEYS_KEPT = 8
+MAX_RECENT_KEYS = 8
 """Number of recent idempotency keys retained per party to recognize delayed retries."""
 
 
@@ -137,7 +137,7 @@ def _rejoin(store: Store, generation: BarrierGeneration, known: BarrierArrival, 
     """Transfer an existing arrival to a restarted party with the same name."""
     store.arrivals.touch(known.number)
     _detach_from_lease(store, known)
-    known.lease, known.keys = command.lease, [*known.keys, command.key][-KEYS_KEPT:]
+    known.lease, known.keys = command.lease, [*known.keys, command.key][-MAX_RECENT_KEYS:]
     _attach_to_lease(store, known)
     if known.is_lost:
         known.is_lost = False
@@ -150,7 +150,7 @@ def _add_arrival(
 ) -> None:
     """Add an arrival to a generation, replacing the party's previous arrival if it has one."""
     if known is not None:
-        arrival.keys = [*known.keys, *arrival.keys][-KEYS_KEPT:]
+        arrival.keys = [*known.keys, *arrival.keys][-MAX_RECENT_KEYS:]
         _drop_arrival(store, known)
     store.now.tickets += 1
     arrival.number, arrival.generation, arrival.since = store.now.tickets, generation.number, store.now.stamp
@@ -275,10 +275,10 @@ def remove_party(store: Store, arrival: BarrierArrival, reason: str = "lost its 
     if generation.state == "open" and not generation.entry_generation and generation.on_death == "shrink":
         _shrink(store, generation, arrival)
         return
-    is_missed = generation.state == "open" and not generation.entry_generation
+    was_waiting = generation.state == "open" and not generation.entry_generation
     is_inside = current is not None and current.entry_generation == generation.number
     _drop_arrival(store, arrival)
-    if current is None or not (is_missed or is_inside):
+    if current is None or not (was_waiting or is_inside):
         return
     if current.on_death == "break":
         _end(store, current, "broken", f"{arrival.party} {reason}")
@@ -371,7 +371,7 @@ def _current(store: Store, address: Address) -> BarrierGeneration | None:
     return None if number is None else store.generations.records[number]
 
 
-def expect(store: Store, command: CreateLatch) -> Applied:
+def create_latch(store: Store, command: CreateLatch) -> Applied:
     current = _current(store, ("latch", command.namespace, command.name))
     if current is None:
         rejection = _check_capacity(store)
@@ -386,6 +386,6 @@ def expect(store: Store, command: CreateLatch) -> Applied:
 APPLY: dict[type, Callable[[Store, Any], Applied]] = {
     Arrive: arrive,
     Depart: depart,
-    CreateLatch: expect,
+    CreateLatch: create_latch,
     ResolveBarrier: force_end,
 }

@@ -47,6 +47,8 @@ MAX_TICKETS = 1_000_000
 MAX_WAITING = 100_000
 """Maximum number of waiters for one lock."""
 MAX_REENTRANCY = 100
+MAX_REVOKED = 100
+"""Maximum number of holders that one forced release revokes."""
 BREAK_RETENTION_MS = 7 * 24 * 3600 * 1000
 
 DONE = Done()
@@ -263,8 +265,8 @@ def force_release(store: Store, command: ForceRelease) -> Applied:
         if not command.fence:
             return reject("not_held.lock", field="name", kind=command.kind, name=command.name)
         return reject("not_held.fence", field="fence", kind=command.kind, name=command.name, fence=command.fence)
-    fences = [str(ticket.fence) for ticket in holders[:MAX_REENTRANCY]]
-    for ticket in holders[:MAX_REENTRANCY]:
+    fences = [str(ticket.fence) for ticket in holders[:MAX_REVOKED]]
+    for ticket in holders[:MAX_REVOKED]:
         if ticket.number in store.tickets.records:
             until = store.now.elapsed + BREAK_RETENTION_MS
             broken = ForcedRelease(
@@ -284,8 +286,8 @@ def _held_ticket(store: Store, command: Release | Proclaim) -> LockTicket | Refu
 
 
 def _find_ticket(store: Store, command: Acquire | Withdraw, name: str, key: str) -> LockTicket | None:
-    slot = (*_address(command, name), command.lease, command.owner, key if command.kind == "semaphore" else "")
-    number = store.lock_index.by_identity.get(slot)
+    identity = (*_address(command, name), command.lease, command.owner, key if command.kind == "semaphore" else "")
+    number = store.lock_index.by_identity.get(identity)
     return None if number is None else store.tickets.records[number]
 
 
@@ -330,9 +332,9 @@ def expire_one_break(store: Store) -> bool:
 
 
 APPLY: dict[type, Callable[[Store, Any], Applied]] = {
-    OpenClientSession: sessions.begin,
+    OpenClientSession: sessions.open_session,
     RenewClientSessions: sessions.keep_alive,
-    CloseClientSession: sessions.end,
+    CloseClientSession: sessions.close_session,
     Acquire: acquire,
     Release: release,
     Withdraw: withdraw,

@@ -22,7 +22,7 @@ MAX_CLIENT_SESSIONS = 100_000
 DONE = Done()
 
 
-def begin(store: Store, command: OpenClientSession) -> Applied:
+def open_session(store: Store, command: OpenClientSession) -> Applied:
     session = store.client_sessions.records.get(command.id)
     if session is not None and session.state != "live":
         return reject("session_closing", session=command.id, state=session.state)
@@ -63,7 +63,7 @@ def _set_expiry(store: Store, session: ClientSession, until: int) -> None:
     store.lock_index.add_session(session)
 
 
-def end(store: Store, command: CloseClientSession) -> Applied:
+def close_session(store: Store, command: CloseClientSession) -> Applied:
     """Close a session. Closing an unknown session succeeds."""
     session = store.client_sessions.records.get(command.id)
     if command.only_idle and store.lease_in_use(command.id):

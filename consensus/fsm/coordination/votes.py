@@ -19,7 +19,7 @@ from quorate.scheduling.policy.votes import VoteDecision, decide_vote, default_q
 MAX_VOTES = 10_000
 
 
-def propose(store: Store, command: OpenVote) -> Applied:
+def open_vote(store: Store, command: OpenVote) -> Applied:
     now = store.now
     until = now.elapsed + command.timeout_ms
     vote = VoteRecord(
@@ -130,4 +130,4 @@ def _not_found(name: str) -> Refused:
     return reject("not_found.vote", field="name", name=name)
 
 
-APPLY: dict[type, Callable[[Store, Any], Applied]] = {OpenVote: propose, CastVote: cast, CloseVote: close}
+APPLY: dict[type, Callable[[Store, Any], Applied]] = {OpenVote: open_vote, CastVote: cast, CloseVote: close}

@@ -265,10 +265,10 @@ def describe_deadlock(store: Store, party: Party, address: Address, taken: Seque
 
 def _wait_at(store: Store, address: Address) -> WaitEdge[Party]:
     holders = [ticket.party for ticket in holders_of(store, address, SEARCH_LIMIT)]
-    any_frees = address[0] == "semaphore"
-    if any_frees and len(holders) == SEARCH_LIMIT:
+    any_release_suffices = address[0] == "semaphore"
+    if any_release_suffices and len(holders) == SEARCH_LIMIT:
         holders = []  # Too many holders to search. Assume that one of them will release.
-    return WaitEdge(f"{address[0]} {quoted(address[2])}", holders, any_frees)
+    return WaitEdge(f"{address[0]} {quoted(address[2])}", holders, any_release_suffices)
 
 
 def propagate_priority(store: Store, ticket: LockTicket) -> None:

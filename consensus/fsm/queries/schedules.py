@@ -40,7 +40,7 @@ class ScheduleQueries:
         due = self._store.schedule_index.due
         return due[0][0] if due else None
 
-    def stuck(self) -> list[ScheduleRecord]:
+    def stalled(self) -> list[ScheduleRecord]:
         """Return the schedules whose next occurrence could not be computed, sorted by name."""
         records = self._store.schedules.records
         return [records[address] for address in sorted(self._store.schedule_index.stopped) if records[address].problem]

@@ -76,12 +76,12 @@ def _validate(store: Store, command: SetRollout, known: RolloutRecord | None) ->
     return None
 
 
-def settle(store: Store, command: FinishRollout) -> Applied:
+def finish_rollout(store: Store, command: FinishRollout) -> Applied:
     rollout = store.rollouts.records.get(command.name)
     if rollout is None:
         return _not_found(command.name)
     if rollout.state != command.state:
-        _settle(store, rollout, command.state, command.principal, command.reason)
+        _finish(store, rollout, command.state, command.principal, command.reason)
     return DONE
 
 
@@ -96,7 +96,7 @@ def drop(store: Store, command: DeleteRollout) -> Applied:
 
 APPLY: dict[type, Callable[[Store, Any], Applied]] = {
     SetRollout: set_rollout,
-    FinishRollout: settle,
+    FinishRollout: finish_rollout,
     DeleteRollout: drop,
 }
 
@@ -160,10 +160,10 @@ def _roll_back_if_failing(store: Store, rollout: RolloutRecord) -> None:
     )
     is_worse = not old.failed or new.failed * sum(old) > old.failed * sum(new)
     if should_trip(rule, new) and is_worse:
-        _settle(store, rollout, "rolled_back", "", f"{new.failed} of {sum(new)} attempts with {rollout.new} failed")
+        _finish(store, rollout, "rolled_back", "", f"{new.failed} of {sum(new)} attempts with {rollout.new} failed")
 
 
-def _settle(
+def _finish(
     store: Store, rollout: RolloutRecord, state: Literal["promoted", "rolled_back"], principal: str, reason: str
 ) -> None:
     store.rollouts.touch(rollout.name)
@@ -191,12 +191,12 @@ def _emit(store: Store, rollout: RolloutRecord, action: str, principal: str, det
 
 
 def _describe(command: SetRollout) -> str:
-    words = [f"{command.new} for {command.share / 100:g} %"]
+    parts = [f"{command.new} for {command.share / 100:g} %"]
     if command.namespaces:
-        words.append(f"of {', '.join(command.namespaces)}")
+        parts.append(f"of {', '.join(command.namespaces)}")
     if command.peers:
-        words.append(f"on {', '.join(command.peers)}")
-    return " ".join(words)
+        parts.append(f"on {', '.join(command.peers)}")
+    return " ".join(parts)
 
 
 def _not_found(name: str) -> Refused:

@@ -55,35 +55,35 @@ class FairScheduler(Generic[C]):
         self._idle: SortedIndex[tuple[int, str]] = SortedIndex()
         """(virtual time, name) of each idle member whose virtual time is ahead of the clock."""
 
-    def add(self, child: C) -> None:
+    def add(self, member: C) -> None:
         """Activate a member that now has ready tasks."""
-        recorded = self._recorded(child.name) if self._idle.head else 0
+        recorded = self._recorded(member.name) if self._idle.head else 0
         if recorded:
-            self._idle.remove((recorded, child.name))
-        child.virtual_time = max(recorded, self.clock)
-        if child.virtual_time != recorded:
-            self._record(child.name, child.virtual_time)
-        self.members[child.name] = child
+            self._idle.remove((recorded, member.name))
+        member.virtual_time = max(recorded, self.clock)
+        if member.virtual_time != recorded:
+            self._record(member.name, member.virtual_time)
+        self.members[member.name] = member
         if len(self.members) == 2:
             self._index_members()
         elif self._active.head:
-            self._active.add((child.virtual_time, child.name))
+            self._active.add((member.virtual_time, member.name))
 
     def _index_members(self) -> None:
         for member in self.members.values():
             self._active.add((member.virtual_time, member.name))
 
-    def remove(self, child: C) -> None:
+    def remove(self, member: C) -> None:
         """Deactivate a member that has no more ready tasks."""
-        del self.members[child.name]
+        del self.members[member.name]
         if self._active.head:
-            self._active.remove((child.virtual_time, child.name))
+            self._active.remove((member.virtual_time, member.name))
             if len(self.members) == 1:
                 self._active = SortedIndex()
-        if child.virtual_time > self.clock:
-            self._idle.add((child.virtual_time, child.name))
-        elif child.virtual_time:
-            self._shares.drop(self._key(child.name))
+        if member.virtual_time > self.clock:
+            self._idle.add((member.virtual_time, member.name))
+        elif member.virtual_time:
+            self._shares.drop(self._key(member.name))
         if not self.members and (self.clock or self._idle.head):
             self._reset_idle()
 
@@ -99,15 +99,15 @@ class FairScheduler(Generic[C]):
         self._idle.remove(first)
         self._shares.drop(self._key(first[1]))
 
-    def charge(self, child: C, weight: int) -> None:
+    def charge(self, member: C, weight: int) -> None:
         """Advance a member's virtual time by one grant."""
         if len(self.members) < 2:
             return
-        start = max(child.virtual_time, self.clock - MAX_LAG)
-        self._active.remove((child.virtual_time, child.name))
-        child.virtual_time = start + SCALE // weight
-        self._active.add((child.virtual_time, child.name))
-        self._record(child.name, child.virtual_time)
+        start = max(member.virtual_time, self.clock - MAX_LAG)
+        self._active.remove((member.virtual_time, member.name))
+        member.virtual_time = start + SCALE // weight
+        self._active.add((member.virtual_time, member.name))
+        self._record(member.name, member.virtual_time)
         if start > self.clock:
             self.clock = start
             self._put(self._clock_key(), start)

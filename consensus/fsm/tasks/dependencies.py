@@ -67,11 +67,11 @@ def fails_dependent(task: Task, ended: Tombstone) -> bool:
 
 def fail_dependent(store: Store, task: Task, ended: Tombstone) -> None:
     """Fail a task with an error that names the unsuccessful dependency."""
-    message = f"dependency {ended.id} {_ENDINGS[ended.state]}"
+    message = f"dependency {ended.id} {_OUTCOME_TEXT[ended.state]}"
     fail_task(store, task, TaskError("DependencyFailed", message), f"dependency_failed: {ended.id}", "dependency")
 
 
-_ENDINGS = {State.FAILED: "has failed", State.CANCELLED: "was cancelled"}
+_OUTCOME_TEXT = {State.FAILED: "has failed", State.CANCELLED: "was cancelled"}
 
 
 def retract_notifications(store: Store, ended: Tombstone) -> None:

@@ -132,11 +132,13 @@ def _count_step(store: Store, group: GroupRecord, member: GroupMember, task: Tas
         store.group_index.add_uncompensated(member)
     if task.state is not SUCCEEDED and group.phase == "running":
         group.phase = "compensating"
-        group.cause = f"step {member.ref} {_ENDS[member.outcome]}" + (f": {member.error}" if member.error else "")
+        group.cause = f"step {member.ref} {_OUTCOME_TEXT[member.outcome]}" + (
+            f": {member.error}" if member.error else ""
+        )
         emit(store, group, "compensating")
 
 
-_ENDS = {"failed": "has failed", "cancelled": "was cancelled"}
+_OUTCOME_TEXT = {"failed": "has failed", "cancelled": "was cancelled"}
 
 
 def may_have_effects(task: Task) -> bool:

@@ -37,7 +37,7 @@ MAX_SCHEDULES = 10_000
 MAX_LIVE = 100
 """Maximum number of live tasks per schedule. This bounds the work of the `replace` overlap policy."""
 MAX_WAITING = 100
-KEYS_KEPT = 32
+MAX_RECENT_KEYS = 32
 DONE = Done()
 REPLACED = "replaced by the next occurrence"
 NO_TASK = TaskId("")
@@ -147,7 +147,7 @@ def trigger(store: Store, command: TriggerSchedule) -> Applied:
     store.schedules.touch(schedule.address)
     schedule.triggered += 1
     if command.key:
-        schedule.triggers = [*schedule.triggers[1 - KEYS_KEPT :], TriggerRecord(command.key, task)]
+        schedule.triggers = [*schedule.triggers[1 - MAX_RECENT_KEYS :], TriggerRecord(command.key, task)]
     return Done([task])
 
 

@@ -195,7 +195,7 @@ def apply_submission(store: Store, plan: SubmissionPlan) -> None:
         propagate_urgency(store, waiting, first)
     # Fail tasks last, because ending one can delete a tombstone that another new task needs.
     for task, failed_dependency in failing:
-        _fail_at_once(store, task, failed_dependency)
+        _fail_immediately(store, task, failed_dependency)
 
 
 def restore_tombstone(store: Store, found: FinishedDependency) -> None:
@@ -257,7 +257,7 @@ def _begin(store: Store, task: Task, held: bool, kind: str) -> Tombstone | None:
     return failed_dependency
 
 
-def _fail_at_once(store: Store, task: Task, failed_dependency: Tombstone) -> None:
+def _fail_immediately(store: Store, task: Task, failed_dependency: Tombstone) -> None:
     """Fail a new task because of a dependency. If a strategy holds it instead, it no longer waits for that one."""
     store.tasks.touch(task.id)
     task.pending_dependencies -= 1
@@ -337,7 +337,7 @@ def _readmit(store: Store, command: RetryTask, task: Task, tombstone: Tombstone 
     revive_task(store, task, tombstone)
     failed_dependency = _begin(store, task, False, "retried")
     if failed_dependency is not None:
-        _fail_at_once(store, task, failed_dependency)
+        _fail_immediately(store, task, failed_dependency)
     return Done([task.id])
 
 

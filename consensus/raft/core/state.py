@@ -31,7 +31,6 @@ class RaftCounters(msgspec.Struct):
     stale_epochs: int = 0
     corrections: int = 0
     snapshots_taken: int = 0
-    snapshots_sent: int = 0
     snapshots_installed: int = 0
     transfers_broken: int = 0
     proposed: int = 0

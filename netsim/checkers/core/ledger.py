@@ -90,7 +90,7 @@ REGULAR = b"\x00"
 class _RawEntry(msgspec.Struct, frozen=True, array_like=True):
     elapsed: int
     stamp: int
-    fresh: bool
+    first_of_term: bool
     ops: list[Op]
 
 
@@ -204,7 +204,7 @@ class Ledger:
             before, after = (self._elapsed, self._stamp), (entry.elapsed, entry.stamp)
             raise Violation(self.name, f"entry {index} goes back in time from {before} to {after}")
         self._elapsed, self._stamp = entry.elapsed, entry.stamp
-        if entry.fresh:
+        if entry.first_of_term:
             self._renewed = entry.elapsed
 
     def _takes_effect(self, op: Op) -> bool:

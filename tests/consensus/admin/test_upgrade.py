@@ -118,7 +118,7 @@ def test_rejection_names_the_voter_that_blocks_the_upgrade() -> None:
 
 
 @pytest.mark.parametrize(
-    ("ours", "theirs", "level", "words"),
+    ("ours", "theirs", "level", "message"),
     [
         (
             (1, 3),
@@ -136,9 +136,9 @@ def test_rejection_names_the_voter_that_blocks_the_upgrade() -> None:
     ],
 )
 def test_incompatible_version_is_rejected_with_advice(
-    ours: tuple[int, int], theirs: tuple[int, int], level: int, words: str
+    ours: tuple[int, int], theirs: tuple[int, int], level: int, message: str
 ) -> None:
-    assert words in (FakeLeader(min(level, ours[1]), ours).connect("b", theirs, level) or "")
+    assert message in (FakeLeader(min(level, ours[1]), ours).connect("b", theirs, level) or "")
     assert FakeLeader(1, (1, 2)).connect("b", (1, 1), 1) is None
 
 

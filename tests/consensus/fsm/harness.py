@@ -64,10 +64,10 @@ class LogHarness:
         number = self.numbers[peer, incarnation] = self.numbers.get((peer, incarnation), 0) + 1
         return msgspec.Raw(encode(Op(peer, incarnation, number, number, encode(command))))
 
-    def entry(self, ops: list[msgspec.Raw], fresh: bool = False) -> ApplyResult:
+    def entry(self, ops: list[msgspec.Raw], first_of_term: bool = False) -> ApplyResult:
         self.elapsed += 1
         self.wall_ms += 1
-        return self.raw(encode(LogEntry(self.elapsed, self.wall_ms << 16, fresh, ops)))
+        return self.raw(encode(LogEntry(self.elapsed, self.wall_ms << 16, first_of_term, ops)))
 
     def raw(self, entry: bytes) -> ApplyResult:
         self.entries.append(entry)
@@ -114,8 +114,8 @@ class LogHarness:
 
     def claim(self, number: int, peer: str = "a", incarnation: int = 1) -> int:
         """Claim a task and return its fencing token."""
-        wanted = ((id_of(number), self.task(number).attempt),)
-        (fence,) = self.done(Claim(peer, incarnation, wanted), peer, incarnation)
+        claims = ((id_of(number), self.task(number).attempt),)
+        (fence,) = self.done(Claim(peer, incarnation, claims), peer, incarnation)
         assert fence, f"task {number} was not granted: {self.task(number)}"
         return int(fence)
 
@@ -123,8 +123,8 @@ class LogHarness:
         self.done(Finish(id_of(number), self.task(number).fence, (SetResult(result),)))
 
     def fail(self, number: int, retry_ms: int | None = None) -> None:
-        ending = SetError(TaskError("Broken", "it broke"), retry_ms)
-        self.done(Finish(id_of(number), self.task(number).fence, (ending,)))
+        outcome = SetError(TaskError("Broken", "it broke"), retry_ms)
+        self.done(Finish(id_of(number), self.task(number).fence, (outcome,)))
 
     def run(self, number: int) -> None:
         """Claim a task and finish it successfully."""

@@ -234,7 +234,7 @@ class ModelComparison(RuleBasedStateMachine):
     @rule()
     def change_leader(self) -> None:
         self.log.elapsed += 10_000
-        change = self.log.entry([], fresh=True)
+        change = self.log.entry([], first_of_term=True)
         self.history.update({row.id: row for row in change.ended})
         self.model.elapsed, self.model.wall_ms = self.log.elapsed, self.log.wall_ms
         for peer in self.model.sessions:

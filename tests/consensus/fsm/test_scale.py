@@ -49,8 +49,8 @@ def create_attempts(log: LogHarness, count: int) -> None:
     peers = open_many(log, count)
     log.submit(*[new(number, timeout_ms=1) for number in range(1, count)])
     for nth, peer in enumerate(peers):
-        wanted = tuple((id_of(number), 0) for number in range(1 + nth * 900, min(count, 1 + (nth + 1) * 900)))
-        log.done(Claim(peer, 1, wanted), peer)
+        claims = tuple((id_of(number), 0) for number in range(1 + nth * 900, min(count, 1 + (nth + 1) * 900)))
+        log.done(Claim(peer, 1, claims), peer)
 
 
 def create_retries(log: LogHarness, count: int) -> None:

@@ -52,8 +52,8 @@ def test_unset_new_fields_are_omitted_at_older_level() -> None:
     older = encode(plain, 1)
     assert b"idempotent" not in older
     assert msgspec.msgpack.decode(older, type=Command) == plain
-    terms = TaskOptions(on_failure=HandlerCall("g", b"{}"), requires={"cpu": 5})
-    tasks = Submit((NewTask(TaskId("0" * 26), "h", b"{}", labels={"b": "1"}, options=terms),), 7)
+    options = TaskOptions(on_failure=HandlerCall("g", b"{}"), requires={"cpu": 5})
+    tasks = Submit((NewTask(TaskId("0" * 26), "h", b"{}", labels={"b": "1"}, options=options),), 7)
     assert msgspec.msgpack.decode(encode(tasks, 1), type=Command) == tasks
 
 

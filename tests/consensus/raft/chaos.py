@@ -74,10 +74,10 @@ class LabChaos:
 
     def _one_way(self, peer: PeerId) -> None:
         """Drop a peer's inbound or outbound messages while its connections stay open."""
-        deaf = self.world.rng.random() < 0.5
+        inbound = self.world.rng.random() < 0.5
         for other in self.world.ids:
             if other != peer:
-                self.world.blocked.add((other, peer) if deaf else (peer, other))
+                self.world.blocked.add((other, peer) if inbound else (peer, other))
         self.world.after(self.world.rng.uniform(0.3, 3.0), self.world.heal)
 
     def _slow_disk(self, peer: PeerId) -> None:
@@ -155,10 +155,10 @@ class LabChaos:
         world.wait_for_leader(60.0)
         self._number += 1
         last = b"last %d" % self._number
-        world.until(lambda: world.propose(last), 30.0, "a leader that takes an entry")
+        world.until(lambda: world.propose(last), 30.0, "a leader accepts an entry")
         world.until(
             lambda: all(node.toy.items and node.toy.items[-1][2] == last for node in world.up()),
             60.0,
-            f"all have applied it: {[(node.peer, node.r.role, node.r.applied_index) for node in world.up()]}",
+            f"all peers apply the entry: {[(node.peer, node.r.role, node.r.applied_index) for node in world.up()]}",
         )
         world.check_all()

@@ -11,7 +11,7 @@ def test_continuous_completions_do_not_starve_large_submission() -> None:
         assert batch.add_reserved(QueuedOp("b", number, b"completion"))
         if large in batch.take():
             return
-    raise AssertionError("the submission was never taken")
+    raise AssertionError("the submission never reached an entry")
 
 
 def test_entry_includes_submission_despite_many_completions() -> None:

@@ -10,10 +10,10 @@ def events(count: int) -> list[Event]:
     return [SessionEvent("renewed", "a", 1, number) for number in range(count)]
 
 
-@pytest.mark.parametrize("kept", [1, 7, 10])
+@pytest.mark.parametrize("capacity", [1, 7, 10])
 @pytest.mark.parametrize("sizes", [(3, 4), (12,), (5, 12), (1, 1, 1, 20, 2), (10, 11)])
-def test_resumed_stream_is_complete_or_reports_gap(kept: int, sizes: tuple[int, ...]) -> None:
-    reactor = Reactor(kept)
+def test_resumed_stream_is_complete_or_reports_gap(capacity: int, sizes: tuple[int, ...]) -> None:
+    reactor = Reactor(capacity)
     positions: list[tuple[int, int]] = []
     for index, size in enumerate(sizes, start=1):
         reactor.publish(index, events(size))
@@ -26,7 +26,7 @@ def test_resumed_stream_is_complete_or_reports_gap(kept: int, sizes: tuple[int, 
         delivered = [(indexed.at, indexed.n) for indexed in received]
         assert subscription.gap == (delivered != positions[offset + 1 :])
         complete += not subscription.gap
-    assert complete == min(kept + 1, len(positions))
+    assert complete == min(capacity + 1, len(positions))
 
 
 def test_resuming_on_lagging_replica_delivers_no_duplicates() -> None:

@@ -268,7 +268,7 @@ def test_empty_directory_gives_empty_log() -> None:
     st.lists(
         st.one_of(
             st.tuples(st.just("append"), st.binary(max_size=1_500)),
-            st.tuples(st.just("cut"), st.integers(0, 30)),
+            st.tuples(st.just("truncate"), st.integers(0, 30)),
             st.tuples(st.just("promise"), st.integers(1, 9)),
             st.tuples(st.just("flush"), st.none()),
             st.tuples(st.just("restart"), st.none()),
@@ -282,7 +282,7 @@ def test_random_operations_match_list_model(history: list[tuple[str, object]]) -
         if kind == "append" and isinstance(value, bytes):
             log.append((value, log[-1][1] + 1, term))
             fixture.wal.append(*log[-1][1:], value)
-        elif kind == "cut" and isinstance(value, int) and log[-1][1] - value > 1:
+        elif kind == "truncate" and isinstance(value, int) and log[-1][1] - value > 1:
             del log[-value - 1 :]
             fixture.wal.truncate(log[-1][1] + 1, log[-1][2])
         elif kind == "promise" and isinstance(value, int):

@@ -12,8 +12,8 @@ RANDOMNESS = st.integers(0, (1 << 80) - 1)
 
 
 @given(WALL, RANDOMNESS)
-def test_id_is_valid_and_preserves_its_timestamp(wall_ms: int, chance: int) -> None:
-    task = ulid.make(wall_ms, chance)
+def test_id_is_valid_and_preserves_its_timestamp(wall_ms: int, randomness: int) -> None:
+    task = ulid.make(wall_ms, randomness)
     assert ulid.is_task_id(task)
     assert ulid.wall_ms_of(task) == wall_ms
 
@@ -42,7 +42,7 @@ def test_malformed_id_is_rejected(text: str) -> None:
         ulid.wall_ms_of(TaskId(text))
 
 
-@pytest.mark.parametrize(("wall_ms", "chance"), [(-1, 0), (1 << 48, 0), (0, -1), (0, 1 << 80)])
-def test_out_of_range_components_are_rejected(wall_ms: int, chance: int) -> None:
+@pytest.mark.parametrize(("wall_ms", "randomness"), [(-1, 0), (1 << 48, 0), (0, -1), (0, 1 << 80)])
+def test_out_of_range_components_are_rejected(wall_ms: int, randomness: int) -> None:
     with pytest.raises(ValueError, match="48 and 80 bits"):
-        ulid.make(wall_ms, chance)
+        ulid.make(wall_ms, randomness)

@@ -39,7 +39,7 @@ def test_new_leader_renews_all_client_sessions(log: LogHarness) -> None:
     begin(log, "a", "b")
     acquire(log, "a", "door")
     log.elapsed += TTL_MS - 1
-    log.entry([], fresh=True)
+    log.entry([], first_of_term=True)
     log.wait(TTL_MS - 2)
     assert held(log, "door") == ["a"]
     check_invariants(log.machine)
@@ -51,7 +51,7 @@ def test_new_leader_renews_all_client_sessions(log: LogHarness) -> None:
 def test_renewal_by_new_leader_survives_snapshot(log: LogHarness) -> None:
     begin(log, "a")
     log.elapsed += TTL_MS - 1
-    log.entry([], fresh=True)
+    log.entry([], first_of_term=True)
     machine = copy_of(log.machine)
     (session,) = machine.coordination.sessions.values()
     assert machine.coordination.expires_at(session) == machine.elapsed + TTL_MS
@@ -59,15 +59,15 @@ def test_renewal_by_new_leader_survives_snapshot(log: LogHarness) -> None:
 
 def test_leader_change_cost_is_independent_of_session_count(log: LogHarness) -> None:
     begin(log, "a")
-    alone = count_calls(lambda: log.entry([], fresh=True))
+    alone = count_calls(lambda: log.entry([], first_of_term=True))
     begin(log, *[f"s{number}" for number in range(MANY)])
-    assert count_calls(lambda: log.entry([], fresh=True)) <= alone + 2
+    assert count_calls(lambda: log.entry([], first_of_term=True)) <= alone + 2
 
 
 def test_many_sessions_expire_in_batches_after_leader_change(log: LogHarness) -> None:
     begin(log, *[f"s{number}" for number in range(1_500)])
     log.elapsed += TTL_MS - 1_600
-    log.entry([], fresh=True)
+    log.entry([], first_of_term=True)
     log.wait(1_599)
     assert not log.changes[-1].events
     assert len(log.machine.coordination.sessions) == 1_500

@@ -18,7 +18,7 @@ def five() -> LogHarness:
 
 def test_select_applies_filters_in_both_orders() -> None:
     machine = five().machine
-    for wanted, numbers in (
+    for task_filter, numbers in (
         (TaskFilter(), [1, 2, 3, 4, 5]),
         (TaskFilter(queue="slow"), [1, 5]),
         (TaskFilter(state=State.HELD), [2]),
@@ -26,8 +26,8 @@ def test_select_applies_filters_in_both_orders() -> None:
         (TaskFilter(namespace="n"), [4]),
         (TaskFilter(namespace="n", queue="slow"), []),
     ):
-        assert [task.id for task in machine.select(wanted, 0, 10).tasks] == [id_of(number) for number in numbers]
-        newest = machine.select_newest(wanted, 1 << 40, 10).tasks
+        assert [task.id for task in machine.select(task_filter, 0, 10).tasks] == [id_of(number) for number in numbers]
+        newest = machine.select_newest(task_filter, 1 << 40, 10).tasks
         assert [task.id for task in newest] == [id_of(number) for number in reversed(numbers)]
 
 

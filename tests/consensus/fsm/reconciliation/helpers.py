@@ -34,8 +34,8 @@ def offline_result(
     )
 
 
-def episode(peer: str = "b", cut: int = 10) -> PartitionEpisode:
-    return PartitionEpisode(peer, START_MS + cut, START_MS + 1_000, (peer,))
+def episode(peer: str = "b", offset_ms: int = 10) -> PartitionEpisode:
+    return PartitionEpisode(peer, START_MS + offset_ms, START_MS + 1_000, (peer,))
 
 
 def upload(

@@ -69,10 +69,10 @@ def resolution_task(log: LogHarness) -> Task:
     return log.machine.tasks[only_conflict(log).awaits]
 
 
-def finish(log: LogHarness, task: TaskId, ending: SetResult | SetError) -> None:
+def finish(log: LogHarness, task: TaskId, outcome: SetResult | SetError) -> None:
     log.done(OpenSession("a", 1, 5_000, PeerDescriptor("", 10, ("h", "compensate", "merge"))), "a")
     (fence,) = log.done(Claim("a", 1, ((task, log.machine.tasks[task].attempt),)), "a")
-    log.done(Finish(task, int(fence), (ending,)))
+    log.done(Finish(task, int(fence), (outcome,)))
     check_invariants(log.machine)
 
 
@@ -153,7 +153,9 @@ def test_merge_reruns_if_cluster_result_changed() -> None:
     log = with_task(options, "succeeded")
     for number in (2, 3):
         new_task = outbox_task(number, key="k1", options=options)
-        assert upload(log, offline_result(new_task, SetResult(b"%d" % number)), of=episode(cut=number)) == ["conflict"]
+        assert upload(log, offline_result(new_task, SetResult(b"%d" % number)), of=episode(offset_ms=number)) == [
+            "conflict"
+        ]
     second, first = log.machine.reconciliation.conflicts()
     finish(log, first.awaits, SetResult(b'"cluster+2"'))
     finish(log, second.awaits, SetResult(b'"cluster+3"'))
@@ -298,7 +300,9 @@ def test_second_conflict_is_resolvable_after_tombstone_expires(rule: str) -> Non
     log = with_task(options, "succeeded")
     for number in (2, 3):
         new_task = outbox_task(number, key="k1", options=options)
-        assert upload(log, offline_result(new_task, SetResult(b"%d" % number)), of=episode(cut=number)) == ["conflict"]
+        assert upload(log, offline_result(new_task, SetResult(b"%d" % number)), of=episode(offset_ms=number)) == [
+            "conflict"
+        ]
     second, first = log.machine.reconciliation.conflicts()
     for conflict in (first, second):
         if rule == "ask":

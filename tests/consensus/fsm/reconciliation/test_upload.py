@@ -136,7 +136,7 @@ def test_duplicate_results_are_detected_across_episodes() -> None:
     log = partitioned()
     results = offline_result(outbox_task(2)), offline_result(1, fence=1)
     assert upload(log, *results) == ["imported", "adopted"]
-    assert upload(log, *results, of=episode(cut=11)) == ["duplicate", "duplicate"]
+    assert upload(log, *results, of=episode(offset_ms=11)) == ["duplicate", "duplicate"]
     assert len(log.machine.tombstones) == 2
 
 
@@ -269,8 +269,8 @@ def test_settled_conflicts_and_episodes_expire_by_age_and_count(
     monkeypatch.setattr(conflicts, "CONFLICTS_MAX", 2)
     monkeypatch.setattr(episodes, "MAX_EPISODES", 2)
     log = LogHarness()
-    for cut in range(4):
-        upload(log, offline_result(cut + 1, fence=1), of=episode(cut=cut))
+    for offset_ms in range(4):
+        upload(log, offline_result(offset_ms + 1, fence=1), of=episode(offset_ms=offset_ms))
     assert [conflict.task for conflict in log.machine.reconciliation.conflicts()] == [id_of(4), id_of(3)]
     assert len(log.machine.reconciliation.episodes()) == 2
     check_invariants(log.machine)

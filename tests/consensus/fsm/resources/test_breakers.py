@@ -218,7 +218,9 @@ class NaivePeers:
     def is_at_fault(self, now: int, peer: str) -> bool:
         """Return whether the peer exceeds the failure threshold while the other peers stay below half of it."""
         slot_ms = RULE.window_ms // WINDOW_BUCKETS
-        recent = [(at, good) for moment, at, good in self.ends if moment // slot_ms > now // slot_ms - WINDOW_BUCKETS]
+        recent = [
+            (at, good) for ended_ms, at, good in self.ends if ended_ms // slot_ms > now // slot_ms - WINDOW_BUCKETS
+        ]
         own = [good for at, good in recent if at == peer]
         others = [good for at, good in recent if at != peer]
         return (

@@ -17,8 +17,8 @@ def create_token(log: LogHarness, name: str = "monday", uses: int = 1, for_ms: i
     return log.done(CreateJoinToken(name, secret(name), uses, for_ms, "nonvoter", "client/admin"))
 
 
-def join_command(joiner: str, peer: str, name: str = "monday", word: str = "") -> Join:
-    return Join(name, secret(word or name), secret(joiner), peer)
+def join_command(joiner: str, peer: str, name: str = "monday", password: str = "") -> Join:
+    return Join(name, secret(password or name), secret(joiner), peer)
 
 
 def test_token_enforces_use_limit() -> None:
@@ -51,7 +51,7 @@ def test_expired_token_is_rejected() -> None:
 def test_wrong_secret_and_revoked_token_are_rejected() -> None:
     log = LogHarness()
     create_token(log, uses=2)
-    log.rejected(join_command("first", "d", word="guessed"), "unknown_join_token", "token")
+    log.rejected(join_command("first", "d", password="guessed"), "unknown_join_token", "token")
     log.rejected(join_command("first", "d", name="tuesday"), "unknown_join_token", "token")
     log.done(join_command("first", "d"))
     log.done(RevokeJoinToken("monday"))

@@ -38,16 +38,16 @@ def test_effective_priority_is_maximum_over_live_dependents(steps: list[Any]) ->
         own[number], after[number] = number, [number - 1] if number > 1 else []
         log.submit(new(number, after=after[number], priority=number, run_after_failure=True))
     for number, (action, *args) in enumerate(steps, 5):
-        living = [*own]
+        live = [*own]
         if action == "submit":
-            own[number], after[number] = args[1], [living[-1 - n] for n in args[0] if n < len(living)]
+            own[number], after[number] = args[1], [live[-1 - n] for n in args[0] if n < len(live)]
             log.submit(new(number, after=after[number], priority=args[1], run_after_failure=True))
-        elif args[0] < len(living) and action == "priority":
-            own[living[-1 - args[0]]] = args[1]
-            log.done(SetPriority(id_of(living[-1 - args[0]]), args[1]))
-        elif args[0] < len(living):
-            del own[living[-1 - args[0]]]
-            log.done(Cancel(id_of(living[-1 - args[0]]), ""))
+        elif args[0] < len(live) and action == "priority":
+            own[live[-1 - args[0]]] = args[1]
+            log.done(SetPriority(id_of(live[-1 - args[0]]), args[1]))
+        elif args[0] < len(live):
+            del own[live[-1 - args[0]]]
+            log.done(Cancel(id_of(live[-1 - args[0]]), ""))
         assert {n: effective_priority(log.task(n)) for n in own} == {n: expected_priority(n, own, after) for n in own}
     check_invariants(log.machine)
 

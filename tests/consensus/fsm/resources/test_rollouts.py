@@ -39,8 +39,8 @@ def rollout(percent: float, **overrides: Any) -> SetRollout:
 
 def claim_version(log: LogHarness, number: int, peer: str) -> str:
     """Claim a task and return its handler version, or "" if the claim is denied."""
-    wanted = ((id_of(number), log.task(number).attempt),)
-    (fence,) = log.done(Claim(peer, 1, wanted), peer)
+    claims = ((id_of(number), log.task(number).attempt),)
+    (fence,) = log.done(Claim(peer, 1, claims), peer)
     runtime = log.task(number).runtime
     return runtime.version if fence and runtime is not None else ""
 
@@ -92,14 +92,14 @@ def test_task_is_granted_only_to_peer_with_its_version() -> None:
     assert for_a.isdisjoint(for_b)
     assert len(for_a | for_b) == 200
     assert 2 <= len(for_b) <= 25
-    mine = next(number for number in range(1, 201) if id_of(number) in for_b)
-    assert claim_version(log, mine, "a") == ""
-    explanation = log.machine.explain(log.task(mine))
+    only_on_b = next(number for number in range(1, 201) if id_of(number) in for_b)
+    assert claim_version(log, only_on_b, "a") == ""
+    explanation = log.machine.explain(log.task(only_on_b))
     assert [(entry.peer, entry.blocking_reason, entry.missing) for entry in explanation.peers] == [
         ("a", "no_suitable_peer", ("version 2 of h: the peer has 1",)),
         ("b", "", ()),
     ]
-    assert claim_version(log, mine, "b") == "2"
+    assert claim_version(log, only_on_b, "b") == "2"
 
 
 def test_task_with_unavailable_version_waits_until_rollback() -> None:

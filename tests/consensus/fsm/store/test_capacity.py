@@ -112,8 +112,8 @@ class Traffic:
         self.granted = 0
         self.totals: dict[str, dict[str, int]] = {peer: {} for peer in PEERS}
         self.incarnations = dict.fromkeys(PEERS, 1)
-        often = [self.submit] * 2 + [self.claim] * 5 + [self.finish] * 3
-        self.steps = [*often, self.leave, self.describe, self.renew, self.die]
+        frequent = [self.submit] * 2 + [self.claim] * 5 + [self.finish] * 3
+        self.steps = [*frequent, self.leave, self.describe, self.renew, self.die]
 
     def step(self) -> None:
         self.rng.choice(self.steps)(self.rng.choice(PEERS))
@@ -126,8 +126,8 @@ class Traffic:
     def claim(self, peer: str) -> None:
         ready = self.log.machine.ready_head(("h",), 5)
         before = dict(self.log.machine.held_by(peer))
-        wanted = tuple([(task.id, task.attempt) for task in ready])
-        self.log.do(Claim(peer, self.incarnations[peer], wanted), peer, self.incarnations[peer])
+        claims = tuple([(task.id, task.attempt) for task in ready])
+        self.log.do(Claim(peer, self.incarnations[peer], claims), peer, self.incarnations[peer])
         after = self.log.machine.held_by(peer)
         for name, amount in after.items():
             assert amount == before.get(name, 0) or amount <= self.totals[peer].get(name, 0)

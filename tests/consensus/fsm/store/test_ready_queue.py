@@ -149,8 +149,8 @@ def test_new_tenant_waits_at_most_one_grant_per_other_tenant() -> None:
         log.submit(*[new(number, namespace="flood") for number in range(first, first + 1_000)])
     log.submit(*[new(number, namespace="other") for number in range(5_001, 5_101)])
     for _ in range(40):
-        wanted = tuple((task, 0) for task in head(log.machine, 5))
-        log.done(Claim("a", 1, wanted), "a")
+        claims = tuple((task, 0) for task in head(log.machine, 5))
+        log.done(Claim("a", 1, claims), "a")
     log.submit(new(9_999, namespace="small"))
     assert id_of(9_999) in head(log.machine, 3)
 

@@ -22,11 +22,11 @@ def gid(number: int = 1) -> TaskId:
 
 
 def member(
-    number: int, group: int = 1, undo: Compensation | None = None, stage: str = "task", **overrides: Any
+    number: int, group: int = 1, compensation: Compensation | None = None, stage: str = "task", **overrides: Any
 ) -> NewTask:
     after_any = tuple(id_of(other) for other in overrides.pop("after_any", ()))
     task = new(number, **overrides)
-    options = TaskOptions(group=gid(group), stage=stage, ref=f"r{number}", compensate=undo, after_any=after_any)
+    options = TaskOptions(group=gid(group), stage=stage, ref=f"r{number}", compensate=compensation, after_any=after_any)
     return msgspec.structs.replace(task, options=options)
 
 
@@ -40,8 +40,8 @@ def saga(log: LogHarness, steps: int, retries: int = 0) -> GroupRecord:
     """Submit a saga of sequential steps, each with a compensation that receives the step's result."""
     tasks = []
     for n in range(1, steps + 1):
-        undo = Compensation("h", b'{"compensate":%d}' % n, (id_of(n),), retries)
-        tasks.append(member(n, undo=undo, stage="step", after=(n - 1,) if n > 1 else ()))
+        compensation = Compensation("h", b'{"compensate":%d}' % n, (id_of(n),), retries)
+        tasks.append(member(n, compensation=compensation, stage="step", after=(n - 1,) if n > 1 else ()))
     return submit(log, tasks, "saga")
 
 
@@ -60,8 +60,8 @@ def running_compensation(log: LogHarness, group: GroupRecord) -> GroupMember:
 def run(log: LogHarness, task: TaskId, error: str = "") -> None:
     record = log.machine.tasks[task]
     log.done(Claim("a", 1, ((task, record.attempt),)), "a")
-    ending = SetError(TaskError(error, "no"), None) if error else SetResult(b'{"of":"%s"}' % task.encode())
-    log.done(Finish(task, log.machine.tasks[task].fence, (ending,)))
+    outcome = SetError(TaskError(error, "no"), None) if error else SetResult(b'{"of":"%s"}' % task.encode())
+    log.done(Finish(task, log.machine.tasks[task].fence, (outcome,)))
 
 
 def kinds(log: LogHarness) -> list[str]:

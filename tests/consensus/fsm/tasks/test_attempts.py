@@ -56,18 +56,18 @@ def test_claim_decides_each_task_independently() -> None:
     log = LogHarness()
     log.open()
     log.submit(new(1), new(2, held=True), new(3))
-    wanted = tuple((id_of(number), 0) for number in (1, 2, 9, 3, 1))
-    assert log.done(Claim("a", 1, wanted)) == ["1", "", "", "2", ""]
+    claims = tuple((id_of(number), 0) for number in (1, 2, 9, 3, 1))
+    assert log.done(Claim("a", 1, claims)) == ["1", "", "", "2", ""]
 
 
 def test_claim_respects_peer_slots() -> None:
     log = LogHarness()
     log.open(slots=2)
     log.submit(new(1), new(2), new(3))
-    wanted = tuple((id_of(number), 0) for number in (1, 2, 3))
-    assert log.done(Claim("a", 1, wanted)) == ["1", "2", ""]
+    claims = tuple((id_of(number), 0) for number in (1, 2, 3))
+    assert log.done(Claim("a", 1, claims)) == ["1", "2", ""]
     log.succeed(1)
-    assert log.done(Claim("a", 1, wanted)) == ["", "", "3"]
+    assert log.done(Claim("a", 1, claims)) == ["", "", "3"]
     check_invariants(log.machine)
 
 

@@ -156,11 +156,11 @@ def test_successful_task_keeps_only_final_checkpoint() -> None:
     check_invariants(log.machine)
 
 
-@pytest.mark.parametrize("how", ["succeed", "cancel"])
-def test_success_and_cancellation_delete_interim_checkpoints(how: str) -> None:
+@pytest.mark.parametrize("method", ["succeed", "cancel"])
+def test_success_and_cancellation_delete_interim_checkpoints(method: str) -> None:
     log = running()
     save(log, 1)
-    getattr(log, how)(1)
+    getattr(log, method)(1)
     assert log.machine.kv.checkpoints(id_of(1)) is None
     check_invariants(log.machine)
 

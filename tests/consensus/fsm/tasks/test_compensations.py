@@ -12,7 +12,7 @@ from tests.consensus.fsm.tasks.group_helpers import member, ready_log, run, subm
 def test_step_is_compensated_if_any_attempt_timed_out() -> None:
     for error, compensated in (("Broken", 0), ("TimeoutError", 1)):
         log = ready_log()
-        tasks = [member(1, undo=Compensation("h", b"{}", (id_of(1),), 0), stage="step", retry=Retry(max=1))]
+        tasks = [member(1, compensation=Compensation("h", b"{}", (id_of(1),), 0), stage="step", retry=Retry(max=1))]
         group = submit(log, tasks, "saga")
         log.claim(1)
         log.done(Finish(id_of(1), log.task(1).fence, (SetError(TaskError(error, "no"), 10),)))
@@ -29,7 +29,7 @@ def test_compensation_inherits_priority_and_labels() -> None:
     """If the step has no labels, the compensation uses those of the group."""
     for own, expected in (({"vip": "yes"}, {"vip": "yes"}), (None, {"day": "1"})):
         log = ready_log()
-        step = member(1, undo=Compensation("h", b"{}", (id_of(1),), 0), stage="step", priority=7, labels=own)
+        step = member(1, compensation=Compensation("h", b"{}", (id_of(1),), 0), stage="step", priority=7, labels=own)
         group = submit(log, [step], "saga", open=True, labels={"day": "1"})
         run(log, id_of(1))
         log.done(CancelGroup(group.id))

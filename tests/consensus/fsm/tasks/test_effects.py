@@ -145,10 +145,10 @@ def test_stale_lookup_rejects_finish_command() -> None:
     log.rejected(staged, "stale_lookup")
 
 
-@pytest.mark.parametrize("ending", [SetError(TaskError("Broken", "it broke"), None), Requeue("full")])
-def test_effects_require_successful_outcome(ending: FinishOp) -> None:
+@pytest.mark.parametrize("outcome", [SetError(TaskError("Broken", "it broke"), None), Requeue("full")])
+def test_effects_require_successful_outcome(outcome: FinishOp) -> None:
     log = started()
-    log.rejected(Finish(id_of(1), log.task(1).fence, (GOOD[1], ending)), "malformed", "ops")
+    log.rejected(Finish(id_of(1), log.task(1).fence, (GOOD[1], outcome)), "malformed", "ops")
 
 
 def test_stale_fence_commits_no_effects() -> None:

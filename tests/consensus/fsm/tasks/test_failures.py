@@ -31,8 +31,8 @@ def plan(action: str, delay_ms: int = 0) -> PlannedRecovery:
     return PlannedRecovery("handler_error", action, "own", delay_ms)  # type: ignore[arg-type]
 
 
-def finish(log: LogHarness, number: int, ending: OutcomeOp) -> None:
-    log.done(Finish(id_of(number), log.task(number).fence, (ending,)))
+def finish(log: LogHarness, number: int, outcome: OutcomeOp) -> None:
+    log.done(Finish(id_of(number), log.task(number).fence, (outcome,)))
 
 
 def record(log: LogHarness, number: int) -> Task:
@@ -52,24 +52,24 @@ def begun(**overrides: object) -> LogHarness:
     return log
 
 
-ENDINGS = st.sampled_from(
+OUTCOMES = st.sampled_from(
     ("succeed", "fail", "retry", "hold", "failure_handler", "default policy", "snooze", "requeue")
 )
 
 
-@given(endings=st.lists(ENDINGS, max_size=12), has_handler=st.booleans())
-def test_failure_handling_matches_reference_model(endings: list[str], *, has_handler: bool) -> None:
+@given(outcomes=st.lists(OUTCOMES, max_size=12), has_handler=st.booleans())
+def test_failure_handling_matches_reference_model(outcomes: list[str], *, has_handler: bool) -> None:
     log = begun(options=HANDLED if has_handler else None, retry=Retry(max=1, schedule=(0,)))
     phase, failures, fences = "main", 0, [0]
-    for generated in endings:
-        ending = generated
+    for generated in outcomes:
+        outcome = generated
         task = log.task(1)
         assert task.current_handler == ("g" if phase == "failure" else "h")
         fences.append(log.claim(1))
         assert fences[-1] > fences[-2]
-        if ending in ("fail", "retry", "hold", "failure_handler"):
-            finish(log, 1, SetError(BROKEN, None, plan(ending)))
-        elif ending == "default policy":
+        if outcome in ("fail", "retry", "hold", "failure_handler"):
+            finish(log, 1, SetError(BROKEN, None, plan(outcome)))
+        elif outcome == "default policy":
             finish(log, 1, SetError(BROKEN, 0))
         else:
             others: dict[str, OutcomeOp] = {
@@ -77,25 +77,25 @@ def test_failure_handling_matches_reference_model(endings: list[str], *, has_han
                 "snooze": SnoozeAttempt(0),
                 "requeue": Requeue("full"),
             }
-            finish(log, 1, others[ending])
-        failures += ending not in ("succeed", "snooze", "requeue")
-        if ending == "default policy":
-            ending = "retry" if phase == "failure" or failures <= 1 else "failure_handler"
-        if ending == "hold":
+            finish(log, 1, others[outcome])
+        failures += outcome not in ("succeed", "snooze", "requeue")
+        if outcome == "default policy":
+            outcome = "retry" if phase == "failure" or failures <= 1 else "failure_handler"
+        if outcome == "hold":
             assert (log.state(1), log.task(1).reason) == ("held", "needs_intervention")
             log.done(MakeReady(id_of(1)))
             failures = 0
-        is_last = ending == "failure_handler" and (phase, has_handler) != ("main", True)
-        if is_last or ending in {"succeed", "fail"}:
-            expected = "succeeded" if (ending, phase) == ("succeed", "main") else "failed"
+        is_last = outcome == "failure_handler" and (phase, has_handler) != ("main", True)
+        if is_last or outcome in {"succeed", "fail"}:
+            expected = "succeeded" if (outcome, phase) == ("succeed", "main") else "failed"
             assert log.state(1) == expected
             ended = record(log, 1)
             if phase == "failure":
                 assert ended.error == BROKEN
                 assert ended.runtime is not None
-                assert ended.runtime.handled == (b"7" if ending == "succeed" else None)
+                assert ended.runtime.handled == (b"7" if outcome == "succeed" else None)
             break
-        if ending == "failure_handler":
+        if outcome == "failure_handler":
             phase, failures = "failure", 0
         log.wait(1)
         assert log.state(1) == "ready"

@@ -38,10 +38,10 @@ def test_group_counts_stay_consistent_and_sagas_finish(
     log = ready_log()
     last, groups = 0, 0
     for _ in range(data.draw(st.integers(5, 40))):
-        act = data.draw(st.sampled_from("GSsccffffxrkwpad"))
+        action = data.draw(st.sampled_from("GSsccffffxrkwpad"))
         known = [gid(n) for n in range(1, groups + 1)] or [gid()]
         chosen = data.draw(st.sampled_from(known))
-        if act in "GS":
+        if action in "GS":
             groups += 1
             size = data.draw(st.integers(1, 4))
             numbers = range(last + 1, last + 1 + size)
@@ -49,34 +49,34 @@ def test_group_counts_stay_consistent_and_sagas_finish(
             compensations = [
                 Compensation("h", b"{}", (id_of(n),), 0) if data.draw(st.booleans()) else None for n in numbers
             ]
-            chained = act == "S" or data.draw(st.booleans())
+            chained = action == "S" or data.draw(st.booleans())
             tasks = [
                 member(n, groups, compensation, after=(n - 1,) if chained and n > numbers[0] else (), retry=Retry(1))
                 for n, compensation in zip(numbers, compensations, strict=True)
             ]
             group = NewGroup(
                 gid(groups),
-                "saga" if act == "S" else "parallel",
+                "saga" if action == "S" else "parallel",
                 tolerance_percent=data.draw(st.sampled_from((0, 50, 100))),
                 open=data.draw(st.booleans()),
             )
             log.do(SubmitGroup(group, tuple(tasks), log.machine.index))
-        elif act == "s":
+        elif action == "s":
             last += 1
             task = member(last, data.draw(st.integers(1, max(1, groups))), stage="added")
             log.do(Submit((task,), log.machine.index))
-        elif act == "x":
+        elif action == "x":
             log.do(CancelGroup(chosen, "enough"))
-        elif act == "d":
+        elif action == "d":
             log.do(Cancel(id_of(data.draw(st.integers(1, max(1, last))))))
-        elif act == "k":
+        elif action == "k":
             log.do(CloseGroup(chosen))
-        elif act == "p":
+        elif action == "p":
             log.do(ResumeSaga(chosen, data.draw(st.booleans())))
-        elif act in "ra":
+        elif action in "ra":
             retries = tuple(RetryTask(task) for task in log.machine.groups.unsuccessful(chosen, 9))
-            log.do(RetryGroup(chosen, retries) if act == "r" or not retries else retries[0])
-        elif act == "w":
+            log.do(RetryGroup(chosen, retries) if action == "r" or not retries else retries[0])
+        elif action == "w":
             log.wait(data.draw(st.sampled_from((1, 1_000, 20_000, 100_000))))
             log.open(slots=100)
         else:

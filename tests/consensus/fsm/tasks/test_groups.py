@@ -274,7 +274,7 @@ def test_cancelled_saga_compensates_running_step() -> None:
 
 def test_step_cancelled_between_retries_is_not_compensated() -> None:
     log = ready_log()
-    tasks = [member(1, undo=Compensation("h", b"{}", (id_of(1),), 0), stage="step", retry=Retry(max=3))]
+    tasks = [member(1, compensation=Compensation("h", b"{}", (id_of(1),), 0), stage="step", retry=Retry(max=3))]
     group = submit(log, tasks, "saga")
     log.claim(1)
     log.fail(1, retry_ms=60_000)
@@ -405,8 +405,8 @@ def test_member_throttle_is_rejected_with_max_parallel() -> None:
 def test_max_parallel_limits_running_members() -> None:
     log = ready_log()
     submit(log, [member(n) for n in range(1, 6)], max_parallel=2)
-    wanted = tuple((id_of(n), 0) for n in range(1, 6))
-    outcome = log.do(Claim("a", 1, wanted), "a")
+    claims = tuple((id_of(n), 0) for n in range(1, 6))
+    outcome = log.do(Claim("a", 1, claims), "a")
     assert isinstance(outcome, Done)
     assert sum(fence != "" for fence in outcome.value) == 2
     running = log.machine.running_on("a")

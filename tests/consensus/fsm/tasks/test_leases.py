@@ -70,7 +70,7 @@ def test_expired_session_requeues_tasks_at_original_position() -> None:
 def test_new_leader_renews_all_peer_sessions() -> None:
     log = three()
     log.elapsed += TTL_MS * 3
-    log.entry([], fresh=True)
+    log.entry([], first_of_term=True)
     assert len(log.machine.sessions) == 3
     log.wait(TTL_MS - 2)
     assert len(log.machine.sessions) == 3
@@ -155,7 +155,7 @@ def test_correlated_failures_detected_separately_are_not_counted() -> None:
 def test_full_cluster_restart_is_not_counted() -> None:
     log = three()
     for incarnation in range(2, 20):
-        log.entry([], fresh=True)
+        log.entry([], first_of_term=True)
         for number, peer in enumerate(PEERS, start=1):
             log.open(peer, incarnation)
             assert log.state(number) == "ready"
@@ -208,8 +208,8 @@ def test_session_expiry_fits_in_one_entry(slots: int) -> None:
     log.open("b", slots=slots)
     log.submit(*[new(number) for number in range(1, 2 * slots + 1)])
     for peer, first in (("a", 1), ("b", slots + 1)):
-        wanted = tuple((id_of(number), 0) for number in range(first, first + slots))
-        assert "" not in log.done(Claim(peer, 1, wanted), peer)
+        claims = tuple((id_of(number), 0) for number in range(first, first + slots))
+        assert "" not in log.done(Claim(peer, 1, claims), peer)
     log.wait(TTL_MS)
     while log.machine.due(log.elapsed, log.wall_ms):
         assert len(log.changes[-1].events) <= slots + 2, "one event per attempt, plus session and failure"

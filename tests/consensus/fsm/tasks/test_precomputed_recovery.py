@@ -83,7 +83,7 @@ def test_held_task_runs_after_release(failure: str) -> None:
     assert log.state(1) == "ready"
     if failure == "deadline":
         log.wait(TOTAL_MS)
-        assert log.state(1) == "held", "the new time has run out as well"
+        assert log.state(1) == "held", "the restarted total timeout must expire too"
         log.done(MakeReady(id_of(1)))
     log.run(1)
     assert log.state(1) == "succeeded"

@@ -40,7 +40,7 @@ class ScheduleDriver:
 
     def __init__(self, overlap: Overlap = "allow") -> None:
         self.log = LogHarness()
-        self.minted = 0
+        self.last_number = 0
         self.log.done(self.set_command(overlap, START_MS + EVERY_MS))
 
     def set_command(self, overlap: Overlap, next_ms: int, rule: str = "every 1s") -> SetSchedule:
@@ -53,8 +53,8 @@ class ScheduleDriver:
         return self.fire()
 
     def new_id(self) -> TaskId:
-        self.minted += 1
-        return id_of(self.minted)
+        self.last_number += 1
+        return id_of(self.last_number)
 
     @property
     def schedule(self) -> ScheduleRecord:
@@ -267,10 +267,10 @@ def test_overlap_policies_match_reference_model(overlap: Overlap, choices: list[
     for choice in choices:
         if choice < 5:
             driver.fire_next()
-            model.occur(driver.minted)
+            model.occur(driver.last_number)
         elif choice < 6:
             driver.log.do(driver.trigger(forced=True))
-            model.occur(driver.minted, forced=True)
+            model.occur(driver.last_number, forced=True)
         elif model.live:
             number = model.live[choice % len(model.live)]
             driver.log.done(Cancel(id_of(number)))
@@ -333,7 +333,7 @@ def test_scheduled_task_uses_current_config() -> None:
         assert log.machine.schedules.problem_of(driver.schedule) == ""
         log.wait(max(0, driver.schedule.next_ms - log.wall_ms))
         log.done(driver.fire())
-        task = log.task(driver.minted)
+        task = log.task(driver.last_number)
         assert (task.timeout_ms, task.retry, task.options and task.options.config) == (timeout_ms, None, f"c@{version}")
     assert driver.schedule.next_ms > next_ms
     check_invariants(log.machine)

@@ -168,8 +168,8 @@ def test_evicted_pool_is_purged_completely() -> None:
     assert 0 < log.machine.live_bytes < 4_000
     check_groups(log.machine)
     assert log.machine.next_due()[0] == 0
-    tried = log.do(RetryGroup(group.id, (RetryTask(id_of(1)),)))
-    assert isinstance(tried, Refused)
-    assert tried.reason == "not_found"
+    outcome = log.do(RetryGroup(group.id, (RetryTask(id_of(1)),)))
+    assert isinstance(outcome, Refused)
+    assert outcome.reason == "not_found"
     assert log.machine.groups.get(group.id) is None
     assert not log.machine._store.items.records

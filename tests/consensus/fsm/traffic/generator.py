@@ -73,7 +73,7 @@ class Traffic:
             ops.append(log.op(reconcile_command(self.island_rng, log.machine, self.last), "healed"))
         if self.rollout_rng.random() < 0.1:
             ops.append(log.op(rollout_command(self.rollout_rng, log.machine), "operator"))
-        log.entry(ops, fresh=rng.random() < 0.03)
+        log.entry(ops, first_of_term=rng.random() < 0.03)
 
     def command(self, peer: str) -> Command:
         incarnation = self.incarnations[peer]
@@ -188,9 +188,9 @@ class Traffic:
     def claim(self, peer: str, incarnation: int) -> Command:
         if peer not in self.log.machine.sessions and self.rng.random() < 0.5:
             return open_capable_session(peer, incarnation)
-        return Claim(peer, incarnation, self.wanted(peer))
+        return Claim(peer, incarnation, self.claims(peer))
 
-    def wanted(self, peer: str) -> tuple[tuple[TaskId, int], ...]:
+    def claims(self, peer: str) -> tuple[tuple[TaskId, int], ...]:
         """Choose tasks to claim, occasionally including ones for which the peer is not eligible."""
         machine = self.log.machine
         session = machine.sessions.get(peer)
@@ -208,7 +208,7 @@ class Traffic:
         if not running:
             return Finish(id_of(1), 1, (SetResult(b"1"),))
         task = rng.choice(running)
-        ending = rng.choice(
+        outcome = rng.choice(
             (
                 (SetResult(b'{"n":1}'),),
                 (SetResult(b'{"n":1}'),),
@@ -221,7 +221,7 @@ class Traffic:
                 (*staged_effects(rng, self.log.machine), SetResult(b"3")),
             )
         )
-        return Finish(task.id, task.fence - (rng.random() < 0.1), ending)
+        return Finish(task.id, task.fence - (rng.random() < 0.1), outcome)
 
     def running(self) -> list[Task]:
         held = [task for peer in PEERS for task in self.log.machine.running_on(peer)]

@@ -44,8 +44,8 @@ def group_command(
             return _submit(rng, machine, tasks())
         case "a":
             return Submit(_joining(rng, machine, group, tasks()), machine.index)
-        case "x" | "l" as act:
-            return CancelGroup(group, "enough") if act == "x" else CloseGroup(group)
+        case "x" | "l" as action:
+            return CancelGroup(group, "enough") if action == "x" else CloseGroup(group)
         case "r":
             return RetryGroup(group, tuple(RetryTask(task) for task in machine.groups.unsuccessful(group, 5)))
         case "p":

@@ -71,7 +71,7 @@ async def test_conflict_shows_both_results_and_can_be_resolved(site: Site) -> No
 
 async def test_conflict_list_is_paginated_and_filtered(site: Site) -> None:
     for partition in range(3):
-        site.peer.heal(episode(cut=partition), offline_result(9, fence=1))
+        site.peer.heal(episode(offset_ms=partition), offline_result(9, fence=1))
     _, first = await site.get("/v1/conflicts?limit=2")
     _, rest = await site.get(f"/v1/conflicts?limit=2&cursor={first['cursor']}")
     assert [len(page["conflicts"]) for page in (first, rest)] == [2, 1]
@@ -84,7 +84,7 @@ async def test_conflict_list_is_paginated_and_filtered(site: Site) -> None:
 async def test_conflict_list_page_has_byte_limit(open_site: OpenSite) -> None:
     site = await open_site(HttpSettings(limits=HttpLimits(page_bytes=1_000)))
     for partition in range(3):
-        site.peer.heal(episode(cut=partition), offline_result(9, SetResult(b'"%s"' % (b"x" * 900)), fence=1))
+        site.peer.heal(episode(offset_ms=partition), offline_result(9, SetResult(b'"%s"' % (b"x" * 900)), fence=1))
     _, first = await site.get("/v1/conflicts")
     assert len(first["conflicts"]) == 1
     assert (await site.get(f"/v1/conflicts?cursor={first['cursor']}"))[1]["conflicts"] != first["conflicts"]
