@@ -414,7 +414,7 @@ def warnings_of(directory: Path, text: str) -> list[ConfigProblem]:
         (VALID + "insecure: true\n", 15, "insecure", "has full access", "set up `tls`"),
         (VALID + "drills: {allowed: true}\n", 15, "drills.allowed", "may freeze peers", "when drills are over"),
         (VALID + "builtin_shell: true\n", 15, "builtin_shell", "may run any command", "remove the line"),
-        (VALID + "timeouts: {session_ttl_s: 3}\n", 15, "timeouts.session_ttl_s", "may expire", "raise it"),
+        (VALID + "timeouts: {session_ttl_s: 3}\n", 15, "timeouts.session_ttl_s", "may expire", "above 3.4 s"),
         (VALID + "timeouts: {election_max_ms: 700}\n", 15, "timeouts.election_max_ms", "close to", "raise it to 1200"),
     ],
 )

@@ -275,7 +275,7 @@ async def test_active_locks_are_listed(client: AsyncClient) -> None:
     async with client.lock("a", "b"):
         assert [item.name async for item in client.locks()] == ["a", "b"]
         assert [item.name async for item in client.locks("b")] == ["b"]
-    with pytest.raises(ValueError, match="name"):
+    with pytest.raises(ValueError, match=r"name: got \(\)"):
         client.lock()
 
 
