@@ -109,20 +109,30 @@ class HttpConnection(web.RequestHandler):
 
     def handle_error(
         self,
-        request: BaseRequest,  # noqa: ARG002  # aiohttp's signature
+        request: BaseRequest,
         status: int = 500,
         exc: BaseException | None = None,
         message: str | None = None,
     ) -> web.StreamResponse:
-        """Respond to a request that aiohttp could not parse. Errors from handlers never reach this method."""
+        """Respond to a request that aiohttp could not parse, or whose handler raised `ConnectionError`."""
         if isinstance(exc, LineTooLong):
             problem = _head_too_large(self._limits)
         else:
             first_line = (message or "not HTTP").strip().partition("\n")[0].rstrip(":")
             problem = ProblemError(status, "bad_request", f"malformed HTTP request: {first_line}")
-        response = self._responses.problem(problem)
+        response = self.problem_response(request, problem)
         response.force_close()
         return response
+
+    def problem_response(self, request: BaseRequest, problem: ProblemError) -> web.Response:
+        """Build the response to a failed request, and close the connection if another response has already started.
+
+        A second response would be written into the body of the first, and the client would wait for the rest of that
+        body. On a closed connection, aiohttp discards it and the client sees a truncated stream.
+        """
+        if request.writer.output_size:
+            self.force_close()
+        return self._responses.problem(problem)
 
     def check_head(self, raw_headers: tuple[tuple[bytes, bytes], ...]) -> None:
         """Enforce the header size limit on headers that arrived in a single read."""

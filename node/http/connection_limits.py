@@ -61,7 +61,8 @@ class ConnectionLimiter:
             oldest = next(iter(self._pending), None) or next(iter(self._idle), None)
             if oldest is None:
                 self.rejected += 1
-                raise TOO_MANY_CONNECTIONS
+                # The instance is shared, so its traceback would otherwise grow with every rejection.
+                raise TOO_MANY_CONNECTIONS.with_traceback(None)
             self._evict(oldest, TOO_MANY_CONNECTIONS)
         slot = ConnectionSlot(group, now, _ignore_close)
         self._pending[slot] = None

@@ -2,7 +2,8 @@
 
 Invariants:
 - Every request gets a response or a closed connection.
-- An unexpected exception is logged and returned as 500. It never stops the peer.
+- An unexpected exception is logged and returned as 500, or closes the connection if the response has already started.
+  It never stops the peer.
 - Request bodies are never logged.
 """
 
@@ -145,12 +146,12 @@ class HttpServer:
             name = route.endpoint.name
             response = await self._dispatch(route, raw, path_param, query, started)
         except ProblemError as problem:
-            response = self._service.responses.problem(problem)
+            response = connection.problem_response(raw, problem)
         except (asyncio.CancelledError, ConnectionError):
             raise
         except Exception:  # A bug in one handler must not stop the peer.
             log.exception("http.internal_error", operation=name)
-            response = self._service.responses.problem(INTERNAL_ERROR)
+            response = connection.problem_response(raw, INTERNAL_ERROR)
         self._request_metrics.observe(name, response.status, self._loop.time() - started)
         self._limiter.mark_idle(connection.slot)
         return response

@@ -39,12 +39,6 @@ TOKEN: Final = re.compile(r"quorate_join_([a-z0-9]{6,31})\.([A-Za-z0-9_-]{43})(?
 """Matches a token's ID, its secret, and the optional fingerprint of the cluster's CA certificates."""
 ID_ALPHABET: Final = "abcdefghjkmnpqrstuvwxyz23456789"
 """Omits characters that are easily confused."""
-INVALID_JOIN_TOKEN: Final = ProblemError(
-    403,
-    "unknown_join_token",
-    "invalid join token; create a new one with `quorate member join-token create`",
-    field="token",
-)
 
 
 @route(api.CREATE)
@@ -113,7 +107,7 @@ async def join(service: HttpService, request: HttpRequest) -> web.StreamResponse
     body = decode(await request.json_body(), JoinRequest)
     issuer, peer_hash = _require_issuer(service), _hash_secret(body.peer_secret)
     if not TOKEN.fullmatch(body.token):
-        raise INVALID_JOIN_TOKEN
+        raise _invalid_token()
     await service.gateway.read_index(request.timeout_s())
     name, secret = _verify_token(service, body.token)
     requested_id = body.id or "peer-" + "".join(secrets.choice(ID_ALPHABET) for _ in range(5))
@@ -156,8 +150,13 @@ def _verify_token(service: HttpService, token: str) -> tuple[str, bytes]:
     found = TOKEN.fullmatch(token)
     record: JoinTokenRecord | None = service.peer.machine.join_tokens.get(found[1]) if found else None
     if found is None or record is None or not hmac.compare_digest(record.secret, _hash_secret(found[2])):
-        raise INVALID_JOIN_TOKEN
+        raise _invalid_token()
     return record.name, record.secret
+
+
+def _invalid_token() -> ProblemError:
+    detail = "invalid join token; create a new one with `quorate member join-token create`"
+    return ProblemError(403, "unknown_join_token", detail, field="token")
 
 
 def _hash_secret(secret: str) -> bytes:

@@ -1,16 +1,18 @@
 """Slow, unauthenticated or excessive connections must not affect other clients."""
 
 import asyncio
+import gc
 import json
 from hashlib import sha256
 
 import pytest
 from structlog.testing import capture_logs
 
-from quorate.node.admission.errors import ProblemError
+from quorate.node.admission.errors import ProblemError, no_quorum
 from quorate.node.http import HttpLimits, HttpSettings
 from quorate.node.http.authentication import parse_host
 from quorate.node.http.connection_limits import ConnectionLimiter, address_group
+from quorate.node.http.request import HttpRequest
 from tests.node.http.conftest import OpenSite, Site
 from tests.polling import eventually_async
 
@@ -321,6 +323,37 @@ async def test_internal_error_returns_500_and_server_keeps_running(site: Site, m
     assert "boom" not in json.dumps(data)
     monkeypatch.undo()
     assert (await site.get("/v1/tasks/01J00000000000000000000000"))[0] == 404
+
+
+@pytest.mark.parametrize("error", [RuntimeError("boom"), ConnectionError("boom"), no_quorum()], ids=repr)
+async def test_error_after_response_has_started_closes_connection(
+    site: Site, monkeypatch: pytest.MonkeyPatch, error: Exception
+) -> None:
+    def broken(*_args: object) -> None:
+        raise error
+
+    task = site.peer.put()
+    monkeypatch.setattr("quorate.node.http.tasks.bulk._BulkStream._stop_reason", broken)
+    body = b'{"action": "cancel", "all": true}'
+    head = b"POST /v1/tasks/bulk HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\n"
+    reader, writer = await asyncio.open_connection("127.0.0.1", site.port)
+    try:
+        writer.write(head + b"Content-Length: %d\r\n\r\n" % len(body) + body)
+        response = await asyncio.wait_for(reader.read(), 5)
+    finally:
+        writer.close()
+    assert task.encode() in response, "lines written before the error must arrive"
+    assert response.count(b"HTTP/1.1") == 1
+    assert not response.endswith(b"0\r\n\r\n"), "a truncated stream must not look complete"
+    assert (await site.get("/v1/cluster"))[0] == 200
+
+
+async def test_rejected_join_requests_are_not_retained(site: Site) -> None:
+    body = {"token": "invalid", "peer_secret": "s" * 43, "raft": "127.0.0.1:1", "http": "127.0.0.1:2"}
+    for _ in range(20):
+        assert (await site.post("/v1/cluster/join", body))[0] == 403
+    gc.collect()
+    assert sum(type(item) is HttpRequest and item.raw.path == "/v1/cluster/join" for item in gc.get_objects()) <= 1
 
 
 async def _is(condition: bool) -> bool:
