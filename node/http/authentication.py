@@ -5,7 +5,6 @@ Invariants:
 - A browser can send requests only from pages that this peer served.
 """
 
-import hashlib
 from ipaddress import ip_address
 from typing import Any, Final, Protocol
 
@@ -14,6 +13,7 @@ from multidict import CIMultiDictProxy
 from quorate.node.admission.errors import ProblemError
 from quorate.node.http.ports import CertificatePrincipal
 from quorate.node.http.settings import HttpSettings
+from quorate.node.security.tokens import hash_token
 
 ANONYMOUS: Final = "anonymous"
 _MAX_CACHED_HOSTS: Final = 256
@@ -88,7 +88,7 @@ class Authenticator:
     def _verify_token(self, authorization: str) -> str:
         scheme, _, token = authorization.partition(" ")
         # Looking up the hash keeps the response time from revealing anything about valid tokens.
-        digest = hashlib.sha256(token.strip().encode("utf-8", "surrogateescape")).hexdigest()
+        digest = hash_token(token.strip())
         name = self._settings.tokens.get(digest) if scheme.lower() == "bearer" else None
         if name is None:
             raise _unauthenticated("invalid token; send a token of this cluster as `Authorization: Bearer <token>`")

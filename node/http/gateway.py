@@ -244,9 +244,9 @@ class ShutdownSignal:
 class WaiterPool:
     """Waits for tasks and coordination primitives, and limits the total number of waiters."""
 
-    def __init__(self, peer: Peer, limit: int, stopping: ShutdownSignal, loop: asyncio.AbstractEventLoop) -> None:
+    def __init__(self, peer: Peer, limit: int, shutdown: ShutdownSignal, loop: asyncio.AbstractEventLoop) -> None:
         self._peer = peer
-        self._shutdown = stopping
+        self._shutdown = shutdown
         self._limit = limit
         self._loop = loop
         self.waiting = 0
@@ -312,9 +312,9 @@ class GroupWaiters:
     response but cannot make it wrong.
     """
 
-    def __init__(self, peer: Peer, stopping: ShutdownSignal, loop: asyncio.AbstractEventLoop) -> None:
+    def __init__(self, peer: Peer, shutdown: ShutdownSignal, loop: asyncio.AbstractEventLoop) -> None:
         self._peer = peer
-        self._shutdown = stopping
+        self._shutdown = shutdown
         self._loop = loop
         self._waiting: dict[TaskId, list[asyncio.Future[None]]] = {}
         self._count = 0
@@ -334,9 +334,9 @@ class GroupWaiters:
         ended: asyncio.Future[None] = self._loop.create_future()
         self._waiting.setdefault(group, []).append(ended)
         self._count += 1
-        timer = self._loop.call_later(wait_s, _wake_waiter, ended)
+        timer = self._loop.call_later(wait_s, _resolve, ended, None)
         try:
-            with self._shutdown.subscribe(lambda: _wake_waiter(ended)):
+            with self._shutdown.subscribe(lambda: _resolve(ended, None)):
                 await ended
         finally:
             timer.cancel()
@@ -352,9 +352,4 @@ class GroupWaiters:
         for _, _, event in events:
             if isinstance(event, GroupEvent) and event.phase in _WAKE_PHASES:
                 for ended in self._waiting.get(event.group, ()):
-                    _wake_waiter(ended)
-
-
-def _wake_waiter(ended: "asyncio.Future[None]") -> None:
-    if not ended.done():
-        ended.set_result(None)
+                    _resolve(ended, None)

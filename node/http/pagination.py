@@ -4,7 +4,7 @@ import binascii
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 
 from quorate.api.types import DEFAULT_PAGE_SIZE, MAX_NAME_LENGTH, MAX_PAGE_SIZE
-from quorate.node.admission.errors import invalid_field
+from quorate.node.admission.errors import ProblemError, invalid_field
 
 
 def parse_limit(text: str | None) -> int:
@@ -13,6 +13,12 @@ def parse_limit(text: str | None) -> int:
     if not (text.isascii() and text.isdigit() and len(text) <= 6 and 1 <= int(text) <= MAX_PAGE_SIZE):
         raise invalid_field("limit", f"got {text[:20]!r}, expected an integer from 1 to {MAX_PAGE_SIZE}")
     return int(text)
+
+
+def invalid_cursor() -> ProblemError:
+    return invalid_field(
+        "cursor", "invalid cursor; use the cursor from the previous page, or omit it for the first page"
+    )
 
 
 def encode_name_cursor(name: str) -> str:
@@ -27,7 +33,5 @@ def decode_name_cursor(cursor: str | None) -> str:
     except (binascii.Error, ValueError):
         name = ""
     if not 0 < len(name) <= MAX_NAME_LENGTH or encode_name_cursor(name) != cursor:
-        raise invalid_field(
-            "cursor", "invalid cursor; use the cursor from the previous page, or omit it for the first page"
-        )
+        raise invalid_cursor()
     return name

@@ -12,7 +12,7 @@ from aiohttp import web
 from aiohttp.web_request import BaseRequest
 
 from quorate.api.endpoint import Permission
-from quorate.api.types import MAX_WAIT_S, PATTERN_END
+from quorate.api.types import MAX_WAIT_S, PATTERN_END, Identifier
 from quorate.consensus.protocol.commands import Command, IdempotentCommand
 from quorate.node.admission.errors import ProblemError, invalid_field, too_large
 from quorate.node.http.connection import HttpConnection
@@ -273,6 +273,21 @@ class HttpRequest:
             raise ProblemError(
                 400, "bad_request", "the request body has invalid chunked encoding or a wrong Content-Length"
             ) from None
+
+
+def parse_namespace(request: HttpRequest) -> str:
+    """Return the `namespace` query parameter or its default, after checking the caller's access to it."""
+    namespace = request.query.get("namespace", "default")
+    check_namespace_name(namespace)
+    request.authorize(namespace)
+    return namespace
+
+
+def check_namespace_name(name: str, field: str = "namespace") -> None:
+    try:
+        msgspec.convert(name, Identifier)
+    except msgspec.ValidationError:
+        raise invalid_field(field, f"{name[:100]!r} is not a valid namespace name") from None
 
 
 def parse_seconds(text: str, field: str, minimum: float, maximum: float) -> float:

@@ -1,6 +1,7 @@
 """The dependencies and state that all request handlers share."""
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import dataclass
 
 import msgspec
@@ -10,7 +11,7 @@ from prometheus_client import CollectorRegistry
 from quorate.consensus.peer import Peer
 from quorate.consensus.status import ReadinessCheck
 from quorate.node.admission.defaults import TaskDefaults
-from quorate.node.admission.errors import no_such_task
+from quorate.node.admission.errors import ProblemError, no_such_task
 from quorate.node.http.gateway import GroupWaiters, PeerGateway, ShutdownSignal, WaiterPool
 from quorate.node.http.ports import HistoryList
 from quorate.node.http.request import HttpRequest
@@ -63,6 +64,27 @@ class HttpService:
         if found is None:
             raise no_such_task(task)
         return found
+
+    def require_member(self, peer_id: str, field: str) -> str:
+        """Return `peer_id` if it is a cluster member, or raise `ProblemError` (404)."""
+        members = sorted(member.id for member in self.peer.status().members)
+        if peer_id not in members:
+            detail = f"peer {peer_id[:64]!r} not found; the members are {', '.join(members)}"
+            raise ProblemError(404, "not_found", detail, field=field)
+        return peer_id
+
+    @contextmanager
+    def reserve_task_stream(self) -> Iterator[None]:
+        """Count a streaming submission or bulk action, or raise `ProblemError` (429) if too many are open."""
+        limit = self.settings.limits.ndjson_streams
+        if self.ndjson_streams >= limit:
+            detail = f"this peer has reached its limit of {limit} task streams; retry shortly"
+            raise ProblemError(429, "too_many", detail, retry_after_s=1)
+        self.ndjson_streams += 1
+        try:
+            yield
+        finally:
+            self.ndjson_streams -= 1
 
     def encode_task(self, task: Task) -> bytes:
         return encode(render_task(task, self.peer.machine))

@@ -6,7 +6,6 @@ Invariants:
 """
 
 import hashlib
-import hmac
 import os
 import secrets
 import time
@@ -75,15 +74,6 @@ class ReloadableTokens(Mapping[str, str]):
         self._checked_at = monotonic()
         self._file_version = _stat_file(file)
         self._tokens = load(file)
-
-    def name_of(self, token: str) -> str | None:
-        """Return the token's name, or None if it is unknown. The comparison takes constant time."""
-        digest = hash_token(token)
-        found: str | None = None
-        for known, name in self._current().items():
-            if hmac.compare_digest(known, digest):
-                found = name
-        return found
 
     def __getitem__(self, digest: str) -> str:
         return self._current()[digest]

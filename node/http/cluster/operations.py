@@ -17,7 +17,6 @@ from quorate.api.cluster import (
 )
 from quorate.consensus.protocol.commands import Pause
 from quorate.node.admission.decode import decode
-from quorate.node.admission.errors import ProblemError
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route
 from quorate.node.http.serialization import encode
@@ -28,7 +27,7 @@ from quorate.node.http.service import HttpService
 async def transfer_leadership(service: HttpService, request: HttpRequest) -> web.StreamResponse:
     body = decode(await request.optional_json_body(), LeaderTransferRequest)
     if body.to is not None:
-        _require_member(service, body.to, "to")
+        service.require_member(body.to, "to")
     leader, index = await service.gateway.transfer_leadership(body.to or "", request.timeout_s())
     return service.responses.json(encode(LeaderInfo(leader, service.peer.status().term)), index=index)
 
@@ -43,17 +42,8 @@ async def raise_feature_level(service: HttpService, request: HttpRequest) -> web
 @route(api.DRAIN)
 async def drain_peer(service: HttpService, request: HttpRequest) -> web.StreamResponse:
     body = decode(await request.optional_json_body(), DrainRequest)
-    name = _require_member(service, request.path_param, "id")
+    name = service.require_member(request.path_param, "id")
     drain = Pause("peer", name, body.reason, request.principal, round(body.grace_period * 1000))
     index = await service.gateway.propose(drain, request.timeout_s())
     member = next(member for member in service.peer.status().members if member.id == name)
     return service.responses.json(encode(DrainInfo(name, member.state, member.running)), index=index)
-
-
-def _require_member(service: HttpService, name: str, field: str) -> str:
-    members = sorted(member.id for member in service.peer.status().members)
-    if name not in members:
-        raise ProblemError(
-            404, "not_found", f"peer {name[:64]!r} not found; the members are {', '.join(members)}", field=field
-        )
-    return name

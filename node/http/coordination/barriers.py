@@ -29,9 +29,9 @@ from quorate.consensus.protocol.commands import Arrive, Command, CreateLatch, De
 from quorate.node.admission.decode import decode
 from quorate.node.admission.errors import ProblemError, problem_from_outcome
 from quorate.node.http.consistency import prepare_read
-from quorate.node.http.coordination.owners import authorize_session, parse_address, parse_namespace
+from quorate.node.http.coordination.owners import authorize_session, parse_address
 from quorate.node.http.pagination import decode_name_cursor, encode_name_cursor, parse_limit
-from quorate.node.http.request import HttpRequest
+from quorate.node.http.request import HttpRequest, parse_namespace
 from quorate.node.http.route import route, route_kinds
 from quorate.node.http.serialization import encode, format_hlc
 from quorate.node.http.service import HttpService

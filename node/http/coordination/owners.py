@@ -12,13 +12,12 @@ from urllib.parse import unquote_to_bytes
 import msgspec
 
 from quorate.api.locks import OwnerRequest
-from quorate.api.types import Identifier, PrimitiveName, SessionId
+from quorate.api.types import PrimitiveName, SessionId
 from quorate.consensus.fsm.records.locks import Address
 from quorate.node.admission.errors import ProblemError, invalid_field
-from quorate.node.http.request import HttpRequest
+from quorate.node.http.request import HttpRequest, parse_namespace
 from quorate.node.http.service import HttpService
 
-DEFAULT_NAMESPACE: Final = "default"
 NO_KEY: Final = " "
 
 
@@ -33,16 +32,6 @@ class ResolvedOwner(NamedTuple):
 def parse_address(request: HttpRequest, kind: str) -> Address:
     """Return the kind, namespace and name of the primitive, after checking access to the namespace."""
     return kind, parse_namespace(request), parse_name(request)
-
-
-def parse_namespace(request: HttpRequest) -> str:
-    namespace = request.query.get("namespace", DEFAULT_NAMESPACE)
-    try:
-        msgspec.convert(namespace, Identifier)
-    except msgspec.ValidationError:
-        raise invalid_field("namespace", f"{namespace[:100]!r} is not a valid namespace name") from None
-    request.authorize(namespace)
-    return namespace
 
 
 def parse_name(request: HttpRequest) -> str:

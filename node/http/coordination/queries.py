@@ -12,9 +12,9 @@ from quorate.consensus.fsm.queries.coordination import CoordinationQueries
 from quorate.consensus.fsm.records.locks import Address, LockTicket
 from quorate.consensus.protocol.commands.coordination import MEMBERS_MAX, UNLIMITED
 from quorate.node.http.consistency import prepare_read
-from quorate.node.http.coordination.owners import parse_address, parse_namespace
+from quorate.node.http.coordination.owners import parse_address
 from quorate.node.http.pagination import decode_name_cursor, encode_name_cursor, parse_limit
-from quorate.node.http.request import HttpRequest
+from quorate.node.http.request import HttpRequest, parse_namespace
 from quorate.node.http.route import route_kinds
 from quorate.node.http.serialization import encode, format_hlc
 from quorate.node.http.service import HttpService

@@ -18,9 +18,9 @@ from quorate.node.admission.decode import decode
 from quorate.node.admission.errors import ProblemError, invalid_field, problem_from_outcome
 from quorate.node.admission.locks import encode_value
 from quorate.node.http.consistency import prepare_read
-from quorate.node.http.coordination.owners import parse_address, parse_namespace
+from quorate.node.http.coordination.owners import parse_address
 from quorate.node.http.pagination import decode_name_cursor, encode_name_cursor, parse_limit
-from quorate.node.http.request import HttpRequest, parse_seconds
+from quorate.node.http.request import HttpRequest, parse_namespace, parse_seconds
 from quorate.node.http.route import route
 from quorate.node.http.serialization import encode
 from quorate.node.http.service import HttpService

@@ -9,7 +9,7 @@ from aiohttp import web
 from quorate.api import groups as api
 from quorate.api.groups import AddItemsRequest, AddTasksRequest, GroupListInfo, GroupMemberListInfo, GroupRequest
 from quorate.api.tasks import CancelRequest, TaskRequest
-from quorate.api.types import MAX_WAIT_S, EmptyRequest, Identifier
+from quorate.api.types import MAX_WAIT_S, EmptyRequest
 from quorate.consensus.fsm.records.groups import GroupRecord
 from quorate.consensus.protocol.commands import AddItems, CancelGroup, CloseGroup, Command, ResumeSaga
 from quorate.node.admission import groups
@@ -20,8 +20,8 @@ from quorate.node.admission.errors import ProblemError, invalid_field
 from quorate.node.admission.groups import encode_items
 from quorate.node.admission.tasks import admit_batch
 from quorate.node.http.consistency import prepare_read
-from quorate.node.http.pagination import parse_limit
-from quorate.node.http.request import HttpRequest, make_idempotent, parse_seconds
+from quorate.node.http.pagination import invalid_cursor, parse_limit
+from quorate.node.http.request import HttpRequest, check_namespace_name, make_idempotent, parse_seconds
 from quorate.node.http.resources.group_info import (
     MAX_GRAPH_NODES,
     render_graph,
@@ -87,7 +87,7 @@ async def add_tasks(service: HttpService, request: HttpRequest) -> web.StreamRes
             raise invalid_field(
                 f"tasks[{n}].key", "a group member cannot have its own key; use the Idempotency-Key header"
             )
-    index = await service.gateway.read_index(timeout_s)
+    await service.gateway.read_index(timeout_s)
     group = _find(service, request)
     for n, task in enumerate(body.tasks):
         if task.throttle is not None and group.max_parallel:
@@ -134,7 +134,7 @@ async def list_groups(service: HttpService, request: HttpRequest) -> web.StreamR
     query = request.query
     namespace = query.get("namespace")
     if namespace is not None:
-        _check_namespace(namespace)
+        check_namespace_name(namespace)
     request.authorize(namespace)
     limit, below = parse_limit(query.get("limit")), _parse_cursor(query.get("cursor"), FIRST_PAGE)
     index, headers = await prepare_read(service, request, query.get("consistency"))
@@ -279,18 +279,9 @@ def _no_such_group(group: str) -> ProblemError:
     return ProblemError(404, "not_found", detail, field="id")
 
 
-def _check_namespace(namespace: str) -> None:
-    try:
-        msgspec.convert(namespace, Identifier)
-    except msgspec.ValidationError:
-        raise invalid_field("namespace", f"{namespace[:100]!r} is not a valid namespace name") from None
-
-
 def _parse_cursor(text: str | None, default: int) -> int:
     if text is None:
         return default
     if not (text.isascii() and text.isdigit() and len(text) <= 15):
-        raise invalid_field(
-            "cursor", "invalid cursor; use the cursor from the previous page, or omit it for the first page"
-        )
+        raise invalid_cursor()
     return int(text)

@@ -4,9 +4,7 @@ Invariant: the ETag of an entry is its version, and a version is never reused fo
 write conditional on version 7, and `If-None-Match: *` on the key being absent. Other forms are rejected.
 """
 
-import binascii
 import re
-from base64 import urlsafe_b64decode, urlsafe_b64encode
 from typing import Any, Final
 
 import msgspec
@@ -22,7 +20,6 @@ from quorate.api.kv import (
     KeyVersionInfo,
     PreviousVersionInfo,
 )
-from quorate.api.types import Identifier
 from quorate.consensus.fsm.records.kv import KvRecord
 from quorate.consensus.protocol.commands import ChangeValue, Done
 from quorate.node.admission.decode import MAX_DEPTH, check_depth, decode
@@ -30,14 +27,13 @@ from quorate.node.admission.errors import ProblemError, invalid_field, problem_f
 from quorate.node.handlers.effects import KEY_DESCRIPTION, KEY_PATTERN
 from quorate.node.http.consistency import prepare_read
 from quorate.node.http.coordination.owners import resolve_session
-from quorate.node.http.pagination import parse_limit
-from quorate.node.http.request import HttpRequest, make_idempotent, parse_seconds
+from quorate.node.http.pagination import decode_name_cursor, encode_name_cursor, invalid_cursor, parse_limit
+from quorate.node.http.request import HttpRequest, make_idempotent, parse_namespace, parse_seconds
 from quorate.node.http.route import route
 from quorate.node.http.serialization import encode, format_hlc
 from quorate.node.http.service import HttpService
 from quorate.scheduling.model.effects import PREVIOUS_VERSIONS_MAX, DeleteValue, IncrementValue, PutValue
 
-DEFAULT_NAMESPACE: Final = "default"
 MAX_TTL_S: Final = 10 * 365 * 24 * 3600
 _ETAG: Final = re.compile(r'"?([1-9]\d{0,14})"?', re.ASCII)
 _PREFIX: Final = re.compile(r"[A-Za-z0-9_.:-]{0,200}", re.ASCII)
@@ -46,7 +42,7 @@ _PREFIX: Final = re.compile(r"[A-Za-z0-9_.:-]{0,200}", re.ASCII)
 @route(api.GET)
 async def get_value(service: HttpService, request: HttpRequest) -> web.StreamResponse:
     query = request.query
-    namespace, key, with_previous = _parse_namespace(request), _parse_key(request), "previous" in query
+    namespace, key, with_previous = parse_namespace(request), _parse_key(request), "previous" in query
     index, headers = await prepare_read(service, request, query.get("consistency"))
     found = service.peer.machine.kv.value(namespace, key)
     if found is None:
@@ -65,21 +61,21 @@ async def get_value(service: HttpService, request: HttpRequest) -> web.StreamRes
 @route(api.LIST)
 async def list_values(service: HttpService, request: HttpRequest) -> web.StreamResponse:
     query = request.query
-    namespace, prefix = _parse_namespace(request), query.get("prefix", "")
+    namespace, prefix = parse_namespace(request), query.get("prefix", "")
     if not _PREFIX.fullmatch(prefix):
         raise invalid_field("prefix", f"invalid prefix {prefix[:100]!r}; a key consists of {KEY_DESCRIPTION}")
     limit, after = parse_limit(query.get("limit")), _decode_cursor(query.get("cursor"))
     index, headers = await prepare_read(service, request, query.get("consistency"))
     found = service.peer.machine.kv.values(namespace, prefix, after, limit + 1)
     page = _render_page(service, found[:limit])
-    cursor = _encode_cursor(found[len(page) - 1].key) if len(found) > len(page) else None
+    cursor = encode_name_cursor(found[len(page) - 1].key) if len(found) > len(page) else None
     return service.responses.json(encode(KeyValueListInfo(page, cursor)), index=index, headers=headers)
 
 
 @route(api.PUT)
 async def put_value(service: HttpService, request: HttpRequest) -> web.StreamResponse:
     query = request.query
-    namespace, key, expect = _parse_namespace(request), _parse_key(request), expected_version(request)
+    namespace, key, expect = parse_namespace(request), _parse_key(request), expected_version(request)
     ttl_ms = round(parse_seconds(query.get("ttl", "0"), "ttl", 0, MAX_TTL_S) * 1_000)
     keep_versions = _parse_integer(query.get("keep_versions", "0"), "keep_versions", PREVIOUS_VERSIONS_MAX)
     value = _normalize_value(await request.json_body(), service.peer.machine.limits.kv_value_bytes)
@@ -93,7 +89,7 @@ async def put_value(service: HttpService, request: HttpRequest) -> web.StreamRes
 @route(api.DELETE)
 async def delete_value(service: HttpService, request: HttpRequest) -> web.StreamResponse:
     """Delete a key. This also succeeds if the key does not exist."""
-    namespace, key = _parse_namespace(request), _parse_key(request)
+    namespace, key = parse_namespace(request), _parse_key(request)
     await _propose_change(service, request, DeleteValue(namespace, key, expected_version(request)))
     return service.responses.json(b"", status=204, index=service.peer.machine.index)
 
@@ -101,7 +97,7 @@ async def delete_value(service: HttpService, request: HttpRequest) -> web.Stream
 @route(api.INCREMENT)
 async def increment(service: HttpService, request: HttpRequest) -> web.StreamResponse:
     """Increment a counter, at most once per idempotency key."""
-    namespace, key = _parse_namespace(request), _parse_key(request)
+    namespace, key = parse_namespace(request), _parse_key(request)
     body = decode(await request.json_body(), IncrementRequest)
     version, number = await _propose_change(service, request, IncrementValue(namespace, key, body.delta))
     info = encode(CounterInfo(namespace, key, int(number), int(version)))
@@ -126,16 +122,6 @@ def _parse_integer(text: str, field: str, maximum: int) -> int:
     if not (text.isascii() and text.isdigit() and len(text) <= len(str(maximum)) and int(text) <= maximum):
         raise invalid_field(field, f"got {text[:20]!r}, expected an integer from 0 to {maximum}")
     return int(text)
-
-
-def _parse_namespace(request: HttpRequest) -> str:
-    namespace = request.query.get("namespace", DEFAULT_NAMESPACE)
-    try:
-        msgspec.convert(namespace, Identifier)
-    except msgspec.ValidationError:
-        raise invalid_field("namespace", f"{namespace[:100]!r} is not a valid namespace name") from None
-    request.authorize(namespace)
-    return namespace
 
 
 def _parse_key(request: HttpRequest) -> str:
@@ -199,19 +185,8 @@ def _render_entry(value: KvRecord) -> KeyValueInfo:
     )
 
 
-def _encode_cursor(key: str) -> str:
-    return urlsafe_b64encode(key.encode()).rstrip(b"=").decode()
-
-
 def _decode_cursor(cursor: str | None) -> str:
-    if cursor is None:
-        return ""
-    try:
-        key = urlsafe_b64decode(cursor.encode("ascii") + b"=" * (-len(cursor) % 4)).decode("ascii")
-    except (binascii.Error, ValueError):
-        key = ""
-    if not KEY_PATTERN.fullmatch(key) or _encode_cursor(key) != cursor:
-        raise invalid_field(
-            "cursor", "invalid cursor; use the cursor from the previous page, or omit it for the first page"
-        )
+    key = decode_name_cursor(cursor)
+    if key and not KEY_PATTERN.fullmatch(key):
+        raise invalid_cursor()
     return key

@@ -9,7 +9,6 @@ from aiohttp import web
 from quorate.api import namespaces as api
 from quorate.api.namespaces import NamespaceInfo, NamespaceListInfo, NamespaceRequest
 from quorate.api.tasks import RetryInfo
-from quorate.api.types import Identifier
 from quorate.consensus.fsm import StateMachine
 from quorate.consensus.fsm.records.namespaces import NamespaceRecord
 from quorate.consensus.protocol.commands import SetNamespace
@@ -18,7 +17,7 @@ from quorate.node.admission.defaults import build_retry
 from quorate.node.admission.errors import invalid_field
 from quorate.node.http.consistency import prepare_read
 from quorate.node.http.pagination import parse_limit
-from quorate.node.http.request import HttpRequest
+from quorate.node.http.request import HttpRequest, check_namespace_name
 from quorate.node.http.route import route
 from quorate.node.http.serialization import encode
 from quorate.node.http.service import HttpService
@@ -76,10 +75,8 @@ async def delete_namespace(service: HttpService, request: HttpRequest) -> web.St
 
 
 def _parse_name(request: HttpRequest) -> str:
-    try:
-        name: str = msgspec.convert(request.path_param, Identifier)
-    except msgspec.ValidationError:
-        raise invalid_field("name", f"{request.path_param[:100]!r} is not a valid namespace name") from None
+    name = request.path_param
+    check_namespace_name(name, "name")
     request.authorize(name, "name")
     return name
 

@@ -4,7 +4,7 @@ A pause prevents new attempts and lets running ones continue. Ending a pause tha
 request can be retried.
 """
 
-from typing import Final
+from typing import Final, get_args
 
 import msgspec
 from aiohttp import web
@@ -14,13 +14,14 @@ from quorate.api.pauses import PauseInfo, PauseListInfo, PauseRequest, PauseScop
 from quorate.api.types import HandlerName, Identifier
 from quorate.consensus.protocol.commands import Done, Pause, Resume
 from quorate.node.admission.decode import decode
-from quorate.node.admission.errors import ProblemError, invalid_field, problem_from_outcome
+from quorate.node.admission.errors import invalid_field, problem_from_outcome
 from quorate.node.http.consistency import prepare_read
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route
 from quorate.node.http.serialization import encode, format_hlc
 from quorate.node.http.service import HttpService
 
+KINDS: Final = get_args(PauseScope)
 _NAME_TYPES: Final = {"namespace": Identifier, "queue": Identifier, "handler": HandlerName}
 
 
@@ -85,9 +86,6 @@ async def _resume(service: HttpService, request: HttpRequest, kind: PauseScope, 
     return service.responses.json(b"", status=204, index=service.peer.machine.index)
 
 
-KINDS: Final = ("cluster", "namespace", "queue", "handler", "peer")
-
-
 def _validate_target(
     service: HttpService, request: HttpRequest, kind: PauseScope, name: str, field: str = "name"
 ) -> str:
@@ -99,12 +97,7 @@ def _validate_target(
         return ""
     if kind == "peer":
         request.authorize(None)
-        members = sorted(member.id for member in service.peer.status().members)
-        if name not in members:
-            raise ProblemError(
-                404, "not_found", f"peer {name[:64]!r} not found; the members are {', '.join(members)}", field=field
-            )
-        return name
+        return service.require_member(name, field)
     namespace, slash, queue = name.partition("/") if kind == "queue" else (name, "", "")
     if kind == "queue" and not slash:
         raise invalid_field(field, f"got {name[:100]!r}, expected namespace/queue, e.g. default/{name[:40] or 'slow'}")

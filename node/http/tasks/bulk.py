@@ -189,20 +189,12 @@ async def post_bulk(service: HttpService, request: HttpRequest) -> web.StreamRes
     body = decode(await request.json_body(), BulkRequest)
     action = ACTIONS[body.action]
     task_filter = _validate_request(body, action)
-    limit = service.settings.limits.ndjson_streams
-    if service.ndjson_streams >= limit:
-        raise ProblemError(
-            429, "too_many", f"this peer has reached its limit of {limit} task streams; retry shortly", retry_after_s=1
-        )
-    service.ndjson_streams += 1
-    try:
+    with service.reserve_task_stream():
         index, _ = await prepare_read(service, request, None)
         position = parse_cursor(body, service.peer.machine.last_seq)
         if body.dry_run:
             return service.responses.json(encode(await _preview(service, body, task_filter, position)), index=index)
         return await _BulkStream(service, request, body, task_filter, position).run(index)
-    finally:
-        service.ndjson_streams -= 1
 
 
 def _validate_request(body: BulkRequest, action: BulkScope) -> TaskFilter:

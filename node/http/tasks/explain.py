@@ -80,12 +80,8 @@ def _explain_blocked(task: Task, machine: StateMachine, info: ExplanationInfo) -
     return summary, f"the first is {first.id} ({first.handler}); run `quorate task why {first.id}` for details"
 
 
-def _explain_ready(task: Task, machine: StateMachine, info: ExplanationInfo) -> Sequence[str]:
-    return explain_ready(task, machine, info)
-
-
 def _explain_running(task: Task, machine: StateMachine, info: ExplanationInfo) -> Sequence[str]:
-    ran_ms = max(0, wall_ms_of(machine.stamp) - wall_ms_of(task.started_stamp))
+    elapsed_ms = max(0, wall_ms_of(machine.stamp) - wall_ms_of(task.started_stamp))
     expected_ms = machine.expected_ms(task.current_handler)
     left_ms = max(0, task.due_ms - machine.limits.attempt_grace_ms - machine.elapsed) if task.due_ms else None
     checkpoints = machine.kv.checkpoints(task.id)
@@ -94,7 +90,7 @@ def _explain_running(task: Task, machine: StateMachine, info: ExplanationInfo) -
         task.peer,
         task.attempt,
         format_hlc(task.started_stamp),
-        ran_ms / 1000,
+        elapsed_ms / 1000,
         expected_ms / 1000 if expected_ms else None,
         None if left_ms is None else left_ms / 1000,
         None if checkpoints is None or not checkpoints.last else checkpoints.last,
@@ -214,7 +210,7 @@ _EXPLAINERS: Final[Mapping[State, Callable[[Task, StateMachine, ExplanationInfo]
     State.HELD: _explain_held,
     State.SCHEDULED: _explain_scheduled,
     State.BLOCKED: _explain_blocked,
-    State.READY: _explain_ready,
+    State.READY: explain_ready,
     State.RUNNING: _explain_running,
     State.SUCCEEDED: _explain_succeeded,
     State.FAILED: _explain_failed,

@@ -50,17 +50,9 @@ async def post_stream(service: HttpService, request: HttpRequest, context: Submi
             ("a streaming submission does not support `Prefer: wait`; pass the returned IDs to POST /v1/tasks/wait"),
         )
     timeout_s, key = request.timeout_s(), request.idempotency_key()
-    limit = service.settings.limits.ndjson_streams
-    if service.ndjson_streams >= limit:
-        raise ProblemError(
-            429, "too_many", f"this peer has reached its limit of {limit} task streams; retry shortly", retry_after_s=1
-        )
-    service.ndjson_streams += 1
-    try:
+    with service.reserve_task_stream():
         await request.send_continue()
         return await _SubmitStream(service, request, context, key, timeout_s).run()
-    finally:
-        service.ndjson_streams -= 1
 
 
 class _SubmitStream:

@@ -18,9 +18,8 @@ from quorate.api import tasks as api
 from quorate.consensus.fsm import LAST_SEQ, SeqRange, TaskFilter
 from quorate.consensus.protocol.events import TaskEvent
 from quorate.consensus.replica.reactor import IndexedEvent
-from quorate.node.admission.errors import invalid_field
 from quorate.node.http.consistency import prepare_read
-from quorate.node.http.pagination import parse_limit
+from quorate.node.http.pagination import invalid_cursor, parse_limit
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route
 from quorate.node.http.serialization import encode
@@ -137,8 +136,5 @@ def decode_cursor(cursor: str | None) -> int:
     except (binascii.Error, ValueError):
         data = b""
     if len(data) != 8 or encode_cursor(int.from_bytes(data)) != cursor:
-        raise invalid_field(
-            "cursor",
-            "invalid cursor; use the cursor from the previous page, or omit it for the first page",
-        )
+        raise invalid_cursor()
     return int.from_bytes(data)
