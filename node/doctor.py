@@ -54,18 +54,18 @@ def diagnose(path: Path | str, peer_id: str | None = None) -> list[Diagnostic]:
 
 def check(config: ClusterConfig, peer_id: str | None = None) -> list[Diagnostic]:
     """Run all checks for one peer or, by default, for all peers with loopback addresses."""
-    findings = [_from_problem("warning", warning) for warning in config.warnings]
-    findings += [_check_python(), _check_pysyncobj(), _check_open_files(config)]
-    findings += [_check_module(config, name) for name in config.modules]
-    findings += _check_plugins(config)
+    diagnostics = [_from_problem("warning", warning) for warning in config.warnings]
+    diagnostics += [_check_python(), _check_pysyncobj(), _check_open_files(config)]
+    diagnostics += [_check_module(config, name) for name in config.modules]
+    diagnostics += _check_plugins(config)
     if peer_id is not None and peer_id not in {peer.id for peer in config.peers}:
         problems, _ = files.check_files(config, peer_id)
-        return [*findings, *(_from_problem("problem", problem) for problem in problems)]
+        return [*diagnostics, *(_from_problem("problem", problem) for problem in problems)]
     for peer in _local_peers(config, peer_id):
-        findings += _check_files(config, peer)
-        findings += _check_disk(config, peer)
-    findings += _check_other_peers(config, peer_id)
-    return findings
+        diagnostics += _check_files(config, peer)
+        diagnostics += _check_disk(config, peer)
+    diagnostics += _check_other_peers(config, peer_id)
+    return diagnostics
 
 
 def _local_peers(config: ClusterConfig, peer_id: str | None) -> list[PeerConfig]:
@@ -90,8 +90,8 @@ def _check_pysyncobj() -> Diagnostic:
     try:
         pysyncobj_adapter.audited_code()
     except pysyncobj_adapter.UnauditedEngineError as error:
-        subject, _, fix = str(error).partition("; ")
-        return Diagnostic("problem", "pysyncobj", subject, fix)
+        detail, _, fix = str(error).partition("; ")
+        return Diagnostic("problem", "pysyncobj", detail, fix)
     return Diagnostic("ok", "pysyncobj", "0.3.17, checksum matches the audited release")
 
 

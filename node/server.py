@@ -32,16 +32,16 @@ from quorate.node.handlers.builtin import builtin_handlers
 from quorate.node.handlers.registry import HandlerRegistry
 from quorate.node.history import SqliteHistory
 from quorate.node.http import HttpServer, create_server
-from quorate.node.http.ports import HistoryFloor
+from quorate.node.http.ports import RetentionFloor
 from quorate.node.security.tls import ReloadableTls, principal_of
 from quorate.node.security.tokens import ReloadableTokens
 from quorate.node.settings import (
     http_settings,
+    peer_descriptor,
     peer_settings,
     resolve_placement,
     resolve_policy,
     resolve_recoveries,
-    session_info,
     staging_settings,
     transport_settings,
 )
@@ -157,7 +157,7 @@ class Node:
         on_loaded()
         self.driver = EventLoopDriver(loop, self.peer, self._on_step_error)
         self._cleanups.append(self.driver.stop)
-        self.peer.describe(self._session_info())
+        self.peer.describe(self._peer_descriptor())
         self._update_slots()
         await self._wait_for_durable_incarnation()
         await self.transport.start()
@@ -219,7 +219,7 @@ class Node:
         tokens = ReloadableTokens(config.tokens.file) if config.tokens is not None else {}
 
         async def history_list(
-            task_filter: TaskFilter, window: SeqRange, limit: int, floor: HistoryFloor
+            task_filter: TaskFilter, window: SeqRange, limit: int, floor: RetentionFloor
         ) -> Sequence[Task]:
             return await asyncio.to_thread(self.history.list_ended, task_filter, window, limit, floor)
 
@@ -265,9 +265,9 @@ class Node:
             if self._failure.done():
                 raise self._failure.result()
 
-    def _session_info(self) -> PeerDescriptor:
+    def _peer_descriptor(self) -> PeerDescriptor:
         strategies = self.settings.placement.plugins
-        return session_info(self.config, self.me.id, self.host, self.registry, self.pool.threads_max, strategies)
+        return peer_descriptor(self.config, self.me.id, self.host, self.registry, self.pool.threads_max, strategies)
 
     # --- Input callbacks ---
 

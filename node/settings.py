@@ -110,7 +110,7 @@ def resolve_placement(config: ClusterConfig, plugins: Mapping[str, Strategy]) ->
     raise ConfigError([config.source.problem("placement.strategy", message, fix)])
 
 
-def session_info(
+def peer_descriptor(
     config: ClusterConfig,
     peer_id: str,
     host: HostResources,

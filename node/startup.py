@@ -74,8 +74,8 @@ class StartupReporter:
     def _phase(self, progress: CatchUpProgress, now: float) -> str:
         if progress.isolated_s is None and progress.snapshot_progress is None:
             return "waiting"
-        alone_s = 0.0 if progress.isolated_s is None else progress.isolated_s
-        return "island" if min(alone_s, now - self._started_at) >= ISLAND_AFTER_S else "catching_up"
+        isolated_s = 0.0 if progress.isolated_s is None else progress.isolated_s
+        return "island" if min(isolated_s, now - self._started_at) >= ISLAND_AFTER_S else "catching_up"
 
     @property
     def check(self) -> ReadinessCheck:

@@ -55,8 +55,8 @@ class JoinBundleIssuer:
     def issues_certificates(self) -> bool:
         return self._certs is not None and certs.has_ca_key(self._certs)
 
-    def issue(self, peer: str, raft: str, http: str, request: str, members: Iterable[MemberStatus]) -> JoinBundleInfo:
-        """Build a join bundle. `request` is a certificate signing request, or "". Raises JoinRejectedError."""
+    def issue(self, peer: str, raft: str, http: str, csr: str, members: Iterable[MemberStatus]) -> JoinBundleInfo:
+        """Build a join bundle. `csr` is a certificate signing request, or "". Raises JoinRejectedError."""
         new_peer = PeerConfig(peer, parse_address(raft), parse_address(http), Path("data") / peer)
         config = replace(
             self._config,
@@ -72,7 +72,7 @@ class JoinBundleIssuer:
         if problems:
             raise JoinRejectedError("raft", "; ".join(f"{problem.message}: {problem.fix}" for problem in problems))
         tokens = {} if self._config.tokens is None else tokens_file.load(self._config.tokens.file)
-        return JoinBundleInfo(dump_config(config), self._issue_certificate(new_peer, request), tokens)
+        return JoinBundleInfo(dump_config(config), self._issue_certificate(new_peer, csr), tokens)
 
     def _existing_peers(self, members: Iterable[MemberStatus], new_peer: str) -> Iterable[PeerConfig]:
         """Yield entries for the current members, which may differ from this peer's cluster file."""
@@ -87,8 +87,8 @@ class JoinBundleIssuer:
                     member.id, parse_address(raft), parse_address(http), Path("data") / member.id, region=region
                 )
 
-    def _issue_certificate(self, new_peer: PeerConfig, request: str) -> str:
-        if self._certs is None or not request:
+    def _issue_certificate(self, new_peer: PeerConfig, csr: str) -> str:
+        if self._certs is None or not csr:
             return ""
         if not self.issues_certificates:
             raise JoinRejectedError(
@@ -100,7 +100,7 @@ class JoinBundleIssuer:
             )
         addresses = (new_peer.raft, new_peer.http)
         try:
-            return certs.issue(self._config.cluster, self._certs, new_peer.id, addresses, request.encode()).decode()
+            return certs.issue(self._config.cluster, self._certs, new_peer.id, addresses, csr.encode()).decode()
         except certs.CertsError as error:
             raise JoinRejectedError("csr", str(error)) from error
 

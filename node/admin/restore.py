@@ -17,7 +17,7 @@ from quorate.consensus.admin.backup import BackupContents, verify_backup
 from quorate.consensus.raft.core.identity import DiskIdentity, read_identity
 from quorate.consensus.storage import backup_format
 from quorate.node.config import ClusterConfig
-from quorate.node.disk.offline import open_offline
+from quorate.node.disk.offline import OfflineDirectory, open_offline
 from quorate.node.history.database import FILE_NAME, open_for_writing
 from quorate.node.history.writer import HistoryBatch, HistoryWriter
 from quorate.scheduling.model.task import Task
@@ -40,21 +40,19 @@ class LastLogEntry(msgspec.Struct, frozen=True):
 def read_last_entry(config: ClusterConfig, peer_id: str) -> LastLogEntry:
     """Read the last log position of a stopped peer. Raises RestoreError, DirectoryInUseError or a storage error."""
     with open_offline(config.peer(peer_id).data) as directory:
-        return LastLogEntry(
-            *admin_restore.last_entry(directory, _require_identity(directory.names(), directory, config, peer_id))
-        )
+        return LastLogEntry(*admin_restore.last_entry(directory, _require_identity(directory, config, peer_id)))
 
 
 def recover(config: ClusterConfig, peer_id: str) -> None:
     """Force a new cluster with this peer as its only voter. Raises the same errors as `read_last_entry`."""
     with open_offline(config.peer(peer_id).data) as directory:
-        identity = _require_identity(directory.names(), directory, config, peer_id)
+        identity = _require_identity(directory, config, peer_id)
         for batch in admin_restore.force_new_cluster(directory, identity, secrets.token_hex(16)):
             directory.execute(batch)
 
 
-def _require_identity(names: list[str], directory: object, config: ClusterConfig, peer_id: str) -> DiskIdentity:
-    identity = read_identity(directory, config.cluster, peer_id) if names else None  # type: ignore[arg-type]  # An OfflineDirectory.
+def _require_identity(directory: OfflineDirectory, config: ClusterConfig, peer_id: str) -> DiskIdentity:
+    identity = read_identity(directory, config.cluster, peer_id) if directory.names() else None
     if identity is None or not identity.bootstrap_id:
         raise RestoreError(f"{config.peer(peer_id).data} contains no cluster data; run recovery on a former member")
     return identity

@@ -104,14 +104,14 @@ def _describe_malformed(body: bytes, error: str) -> str:
     return f"the body is not JSON: {error.removeprefix('JSON is malformed: ')}"
 
 
-_ERROR_LOCATION: Final = re.compile(r"^(?P<what>.*?)(?: - at (?:`key` in )?`\$?(?P<path>[^`]*)`)?$", re.DOTALL)
+_ERROR_LOCATION: Final = re.compile(r"^(?P<detail>.*?)(?: - at (?:`key` in )?`\$?(?P<path>[^`]*)`)?$", re.DOTALL)
 _UNKNOWN_FIELD: Final = re.compile(r"^Object contains unknown field `(?P<name>.*)`$", re.DOTALL)
 _MISSING_FIELD: Final = re.compile(r"^Object missing required field `(?P<name>.*)`$", re.DOTALL)
 
 
 def _validation_problem(message: str, request_type: type[msgspec.Struct]) -> ProblemError:
     found = _ERROR_LOCATION.match(message)
-    detail = found["what"] if found else message
+    detail = found["detail"] if found else message
     path = ((found["path"] if found else "") or "").removeprefix(".")
     unknown = _UNKNOWN_FIELD.match(detail)
     if unknown:

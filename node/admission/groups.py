@@ -40,7 +40,7 @@ def apply_group_config(request: GroupRequest, record: TaskConfigRecord) -> Group
     if config.mode is not None and config.mode != request.mode:
         raise invalid_field(
             "config",
-            (f"task config {record.name!r} requires group mode {config.mode}, but this group has mode {request.mode}"),
+            f"task config {record.name!r} requires group mode {config.mode}, but this group has mode {request.mode}",
         )
     changes: dict[str, object] = {}
     if request.max_parallel is None and config.max_parallel:

@@ -47,6 +47,15 @@ from quorate.scheduling.policy.graph import find_cycle, result_names
 OptionFields = dict[str, Any]
 """Keyword arguments for `TaskOptions`."""
 
+RESULT: Final = "$result"
+RESULT_BYTES: Final = RESULT.encode()
+MAX_PATH: Final = 512
+YIELD_EVERY: Final = 200
+"""Number of tasks to build before yielding to the event loop."""
+_encode: Final = msgspec.json.Encoder().encode
+_canonical: Final = msgspec.json.Encoder(order="sorted").encode
+_EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
+
 
 def _collect_options(request: TaskRequest, region: str) -> OptionFields:
     """Collect the placement, throttle and time options. `region` is that of the accepting peer."""
@@ -97,17 +106,6 @@ _OPTION_BUILDERS: Final[tuple[Callable[[TaskRequest, str, OptionFields], None], 
     _add_throttle,
     _add_time_limits,
 )
-
-
-RESULT: Final = "$result"
-RESULT_BYTES: Final = RESULT.encode()
-MAX_PATH: Final = 512
-YIELD_EVERY: Final = 200
-"""Number of tasks to build before yielding to the event loop."""
-
-_encode: Final = msgspec.json.Encoder().encode
-_canonical: Final = msgspec.json.Encoder(order="sorted").encode
-_EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 class SubmissionContext(msgspec.Struct, frozen=True):
@@ -387,7 +385,7 @@ def _encode_args(args: Any, field: str, after: frozenset[str], refs: Mapping[str
     resolved = _encode(_resolve_result_refs(args, field, after, refs))
     if len(resolved) > limit_bytes:
         raise too_large(
-            field, (f"got {len(resolved):,} bytes after replacing refs with task IDs, expected at most {limit_bytes:,}")
+            field, f"got {len(resolved):,} bytes after replacing refs with task IDs, expected at most {limit_bytes:,}"
         )
     return resolved
 

@@ -49,7 +49,7 @@ class _Iocb(ctypes.Structure):
         ("offset", ctypes.c_int64),
         ("reserved", ctypes.c_uint64),
         ("flags", ctypes.c_uint32),
-        ("bell", ctypes.c_uint32),
+        ("resfd", ctypes.c_uint32),
     )
 
 
@@ -76,7 +76,7 @@ class AioFsync:
         self._context = ctypes.c_ulong(0)
         self._call(calls.setup, ctypes.c_long(1), ctypes.byref(self._context))
         self.eventfd = os.eventfd(0, os.EFD_CLOEXEC | os.EFD_NONBLOCK)
-        self._request = _Iocb(opcode=_FDSYNC, flags=_NOTIFY_EVENTFD, bell=self.eventfd)
+        self._request = _Iocb(opcode=_FDSYNC, flags=_NOTIFY_EVENTFD, resfd=self.eventfd)
         self._requests = (ctypes.POINTER(_Iocb) * 1)(ctypes.pointer(self._request))
         self._events = (_IoEvent * 1)()
 

@@ -168,9 +168,11 @@ class DirectoryDisk:
 
     def _start_flush(self) -> None:
         first = self._pending[0]
-        small = self._kernel is not None and first.appends_to != "" and self._writer.can_write_inline(first.appends_to)
-        self._in_flight = self._take_mergeable(MAX_LOOP_WRITE_BYTES if small else MAX_MERGED_BYTES)
-        if not small or sum(batch.size_bytes for batch in self._in_flight) > MAX_LOOP_WRITE_BYTES:
+        write_inline = (
+            self._kernel is not None and first.appends_to != "" and self._writer.can_write_inline(first.appends_to)
+        )
+        self._in_flight = self._take_mergeable(MAX_LOOP_WRITE_BYTES if write_inline else MAX_MERGED_BYTES)
+        if not write_inline or sum(batch.size_bytes for batch in self._in_flight) > MAX_LOOP_WRITE_BYTES:
             self._work.put(self._in_flight)
             return
         try:

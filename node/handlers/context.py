@@ -30,7 +30,7 @@ from quorate.node.handlers.effects import (
     check_identifier,
     check_key,
 )
-from quorate.node.handlers.locks import AttemptLock, HeldLock, LockOptions, SemaphoreOptions, build_acquire
+from quorate.node.handlers.locks import AttemptLock, HeldLock, LockOptions, SemaphoreOptions, build_attempt_acquire
 from quorate.node.handlers.rpc import NullChannel, OperationTimeoutError, RpcChannel, expect_success, expect_value
 from quorate.node.handlers.signals import CancellationSignal, Deadline, SignalNotifier
 from quorate.node.handlers.work_queue import iter_work_items
@@ -325,7 +325,7 @@ class Context:
     ) -> AttemptLock:
         check_identifier("namespace", namespace := scope or self.namespace)
         self._effect_buffer().check_permission("submit", namespace)
-        return AttemptLock(self, build_acquire(kind, names, namespace, self._attempt, options))
+        return AttemptLock(self, build_attempt_acquire(kind, names, namespace, self._attempt, options))
 
     def release(self, held: HeldLock) -> None:
         """Stage the release of a lock, so that the result commits only if the lock is still held.

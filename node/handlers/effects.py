@@ -32,6 +32,20 @@ from quorate.scheduling.model.effects import (
 from quorate.scheduling.model.islands import IslandRule
 from quorate.scheduling.model.task import Attempt, NewTask, Retry, TaskId
 
+STAGED_MAX = 10_000
+"""Maximum number of effects per attempt, equal to the default batch limit of an HTTP request."""
+STAGED_MAX_BYTES = 4 * 1024 * 1024
+"""Maximum encoded size of an attempt's effects, equal to the default size limit of an HTTP request."""
+EVENTS_MAX = 16
+"""Maximum custom events per attempt, a quarter of a timeline's capacity."""
+EVENT_MAX_BYTES = 1_024
+KEY_PATTERN = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.:-]{0,199}", re.ASCII)
+KEY_DESCRIPTION = "1 to 200 letters, digits, `_`, `.`, `:` and `-`, beginning with a letter, digit or `_`"
+IDENTIFIER_PATTERN = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}", re.ASCII)
+IDENTIFIER_DESCRIPTION = "1 to 63 letters, digits, `.`, `_` and `-`, beginning with a letter or digit"
+NO_DEFAULTS = DefaultsReply(None, None, None)
+"""Fallback for when the peer does not respond. Such a peer cannot commit the staged task either."""
+
 
 class StagedHandle:
     """A reference to a staged task, which is created when the submitting attempt succeeds.
@@ -63,20 +77,6 @@ class StagedHandle:
         return f"<staged task {self.id}>"
 
 
-STAGED_MAX = 10_000
-"""Maximum number of effects per attempt, equal to the default batch limit of an HTTP request."""
-STAGED_MAX_BYTES = 4 * 1024 * 1024
-"""Maximum encoded size of an attempt's effects, equal to the default size limit of an HTTP request."""
-EVENTS_MAX = 16
-"""Maximum custom events per attempt, a quarter of a timeline's capacity."""
-EVENT_MAX_BYTES = 1_024
-
-KEY_PATTERN = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.:-]{0,199}", re.ASCII)
-KEY_DESCRIPTION = "1 to 200 letters, digits, `_`, `.`, `:` and `-`, beginning with a letter, digit or `_`"
-IDENTIFIER_PATTERN = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}", re.ASCII)
-IDENTIFIER_DESCRIPTION = "1 to 63 letters, digits, `.`, `_` and `-`, beginning with a letter or digit"
-
-
 class StagingSettings(msgspec.Struct, frozen=True):
     """The limits and defaults from the cluster file that apply to staged effects."""
 
@@ -93,8 +93,6 @@ class StagingSettings(msgspec.Struct, frozen=True):
 
 
 DEFAULT_STAGING = StagingSettings()
-NO_DEFAULTS = DefaultsReply(None, None, None)
-"""Fallback for when the peer does not respond. Such a peer cannot commit the staged task either."""
 
 
 class InvalidEffectError(QuorateError, ValueError):

@@ -20,7 +20,7 @@ from quorate.node.handlers.rpc import OperationFailedError, OperationTimeoutErro
 from quorate.node.handlers.signals import CancellationSignal
 from quorate.scheduling.model.effects import StagedRelease
 from quorate.scheduling.model.limits import PrimitiveKind
-from quorate.scheduling.model.task import Attempt as Granted
+from quorate.scheduling.model.task import Attempt
 
 UNLIMITED_WAIT_S = 365 * 24 * 3600
 _request_numbers = itertools.count(1)
@@ -197,8 +197,8 @@ class AttemptLock:
                 raise
 
 
-def build_acquire(
-    kind: PrimitiveKind, names: tuple[str, ...], namespace: str, attempt: Granted, options: Mapping[str, Any]
+def build_attempt_acquire(
+    kind: PrimitiveKind, names: tuple[str, ...], namespace: str, attempt: Attempt, options: Mapping[str, Any]
 ) -> Acquire:
     """Validate lock options like an HTTP request and build the command. Raises InvalidEffectError."""
     # Imported lazily to keep child process startup fast.

@@ -72,7 +72,7 @@ class HandlerRegistry:
         found = list(_find_handlers(_import_module(module)))
         if not found:
             raise HandlerModuleError(
-                module, ("no handlers found; decorate a function with `@quorate.task(...)` or remove it from `modules`")
+                module, "no handlers found; decorate a function with `@quorate.task(...)` or remove it from `modules`"
             )
         for declared in found:
             self.add(declared)
@@ -127,7 +127,7 @@ def _module_error(module: str, error: BaseException) -> HandlerModuleError:
     if isinstance(error, ModuleNotFoundError) and error.name is not None and f"{module}.".startswith(f"{error.name}."):
         return HandlerModuleError(
             module,
-            (f"no module {error.name!r} on the import path; put it next to the cluster file or add it to PYTHONPATH"),
+            f"no module {error.name!r} on the import path; put it next to the cluster file or add it to PYTHONPATH",
         )
     if isinstance(error, SyntaxError):
         return HandlerModuleError(module, problem, error.filename or "", error.lineno or 0)

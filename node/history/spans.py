@@ -22,13 +22,13 @@ class Spans:
         if not self._spans or first > self._spans[-1][1] + 1:
             self._spans.append((first, last))
             return
-        kept: list[tuple[int, int]] = []
+        disjoint: list[tuple[int, int]] = []
         for span in self._spans:
             if span[1] + 1 < first or span[0] > last + 1:
-                kept.append(span)
+                disjoint.append(span)
             else:
                 first, last = min(first, span[0]), max(last, span[1])
-        self._spans = sorted([*kept, (first, last)])
+        self._spans = sorted([*disjoint, (first, last)])
 
     def add_all(self, spans: Sequence[tuple[int, int]]) -> None:
         """Add several ranges in one pass."""
@@ -58,16 +58,16 @@ def merge_spans(sets: Sequence[Spans]) -> Spans:
 def chunk_spans(spans: Sequence[tuple[int, int]], size: int) -> Iterator[list[tuple[int, int]]]:
     """Split ranges into chunks that each cover at most `size` integers."""
     chunk: list[tuple[int, int]] = []
-    left = size
+    remaining = size
     for first, end in spans:
         start = first
         while start <= end:
-            last = min(end, start + left - 1)
+            last = min(end, start + remaining - 1)
             chunk.append((start, last))
-            left -= last - start + 1
+            remaining -= last - start + 1
             start = last + 1
-            if not left:
+            if not remaining:
                 yield chunk
-                chunk, left = [], size
+                chunk, remaining = [], size
     if chunk:
         yield chunk

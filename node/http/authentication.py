@@ -39,14 +39,14 @@ class Authenticator:
             raise ProblemError(
                 403,
                 "cross_origin",
-                ("cross-origin browser requests are not allowed; use an API client or a page served by this peer"),
+                "cross-origin browser requests are not allowed; use an API client or a page served by this peer",
                 field="Origin",
             )
         if headers.get("Sec-Fetch-Site", "none") not in ("none", "same-origin"):
             raise ProblemError(
                 403,
                 "cross_origin",
-                ("cross-origin browser requests are not allowed; use an API client or a page served by this peer"),
+                "cross-origin browser requests are not allowed; use an API client or a page served by this peer",
                 field="Sec-Fetch-Site",
             )
 
@@ -56,7 +56,7 @@ class Authenticator:
             raise ProblemError(
                 400,
                 "bad_request",
-                (f"invalid Host header {host[:100]!r}; expected a host name or IP address with an optional port"),
+                f"invalid Host header {host[:100]!r}; expected a host name or IP address with an optional port",
                 field="Host",
             )
         if not (_is_address(name) or name == "localhost" or name in self._settings.host_names):

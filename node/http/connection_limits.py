@@ -99,7 +99,7 @@ class ConnectionLimiter:
 
     def sweep(self, now: float) -> None:
         """Close the connections that have missed their deadline. The server calls this periodically."""
-        pending = _find_expired(((v, v.since) for v in self._pending), now - self._limits.pre_auth_s)
+        pending = _find_expired(((slot, slot.since) for slot in self._pending), now - self._limits.pre_auth_s)
         readers = _find_expired(self._reading.items(), now - self._limits.head_s)
         for slot in (*pending, *readers):
             self.timed_out += 1

@@ -27,6 +27,10 @@ T = TypeVar("T")
 
 GRACE_S: Final = 1.0
 
+_TIMED_OUT: Final[tuple[Outcome, int]] = (Unknown("this peer did not process the request before the timeout"), 0)
+MAX_GROUP_WAITERS = 10_000
+_WAKE_PHASES = frozenset({"ended", "parked"})
+
 
 class PeerGateway:
     """Awaitable access to the peer's proposals and linearizable reads.
@@ -209,9 +213,6 @@ class PeerGateway:
             timer.cancel()
 
 
-_TIMED_OUT: Final[tuple[Outcome, int]] = (Unknown("this peer did not process the request before the timeout"), 0)
-
-
 def _resolve(future: asyncio.Future[T], value: T) -> None:
     if not future.done():
         future.set_result(value)
@@ -299,10 +300,6 @@ class WaiterPool:
             finally:
                 timer.cancel()
                 unsubscribe()
-
-
-MAX_GROUP_WAITERS = 10_000
-_WAKE_PHASES = frozenset({"ended", "parked"})
 
 
 class GroupWaiters:

@@ -10,12 +10,12 @@ from quorate.consensus.fsm import SeqRange, TaskFilter
 from quorate.scheduling.model.task import Task
 
 Wake = Callable[[], None]
-HistoryFloor = tuple[int, int]
-"""The retention boundary of history, as an end sequence number and a wall-clock time in milliseconds."""
+RetentionFloor = tuple[int, int]
+"""The retention floor of history, as an end sequence number and a wall-clock time in milliseconds."""
 
 
-HistoryList = Callable[[TaskFilter, SeqRange, int, HistoryFloor], Awaitable[Sequence[Task]]]
-"""Queries finished tasks, given a filter, a window, a limit and the retention boundary."""
+HistoryList = Callable[[TaskFilter, SeqRange, int, RetentionFloor], Awaitable[Sequence[Task]]]
+"""Queries finished tasks, given a filter, a window, a limit and the retention floor."""
 
 
 CertificatePrincipal = Callable[[Mapping[str, object]], str | None]

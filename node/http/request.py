@@ -120,7 +120,7 @@ class HttpRequest:
             if name not in allowed:
                 raise invalid_field(
                     name[:100],
-                    (f"unknown query parameter {name[:100]!r}; supported parameters: {', '.join(allowed) or 'none'}"),
+                    f"unknown query parameter {name[:100]!r}; supported parameters: {', '.join(allowed) or 'none'}",
                 )
             if name in found:
                 raise invalid_field(name, "duplicate query parameter; send it only once")

@@ -31,6 +31,10 @@ from quorate.scheduling.placement.resources import to_units
 _OPTIONAL_FIELDS: Final = (OMITTED,) * len(TaskInfo.__struct_fields__[TaskInfo.__struct_fields__.index("phase") :])
 """Initial values of the fields that the response contains only if they apply to the task."""
 
+MAX_TIMELINE_EVENTS: Final = 64
+"""Number of events that `Task.timeline` retains."""
+_timeline_decoder: Final = msgspec.msgpack.Decoder(list[TimelineEvent])
+
 
 def render_error(error: TaskError | None) -> ErrorInfo | None:
     return None if error is None else ErrorInfo(error.type, expand_message(error.message), error.code, error.traceback)
@@ -148,11 +152,6 @@ def _add_island_options(info: TaskInfo, island: IslandOptions) -> None:
 def read_timeline(task: Task) -> list[TimelineEvent]:
     """Return the retained timeline events of a task, oldest first."""
     return _decode_timeline(task.timeline, min(task.event_count, MAX_TIMELINE_EVENTS)) if task.event_count else []
-
-
-MAX_TIMELINE_EVENTS: Final = 64
-"""Number of events that `Task.timeline` retains."""
-_timeline_decoder: Final = msgspec.msgpack.Decoder(list[TimelineEvent])
 
 
 def _decode_timeline(data: bytes, count: int) -> list[TimelineEvent]:

@@ -72,7 +72,7 @@ def _cpu_count() -> int:
 def _cpu_quota(root: Path) -> float | None:
     """Return the cgroup's CPU quota in cores, or None if it is unlimited."""
     fields = _read_text(root / "sys/fs/cgroup/cpu.max").split()
-    if len(fields) == 2 and all(word.isdigit() for word in fields):
+    if len(fields) == 2 and all(field.isdigit() for field in fields):
         return max(0.1, int(fields[0]) / int(fields[1]))
     quota = _read_int(root / "sys/fs/cgroup/cpu/cpu.cfs_quota_us")
     period = _read_int(root / "sys/fs/cgroup/cpu/cpu.cfs_period_us")

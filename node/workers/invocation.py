@@ -10,8 +10,7 @@ from typing import Any
 
 import msgspec
 
-from quorate.node.handlers import context as handlers_context
-from quorate.node.handlers.context import Context
+from quorate.node.handlers.context import Context, reset_current, set_current
 from quorate.node.workers import arguments
 from quorate.node.workers.errors import exception_class_names, sanitize, to_task_error
 from quorate.scheduling.model.handler import BadArguments, Handler
@@ -29,7 +28,7 @@ ENCODER = msgspec.json.Encoder()
 def invoke_handler(handler: Handler, attempt: Attempt, context: Context, result_max_bytes: int) -> AttemptOutcome:
     """Run a handler and return the outcome. An exception after a stop request does not count as a failure."""
     context.definition = handler
-    token = handlers_context.set_current(context)
+    token = set_current(context)
     try:
         argument_error = _prepare_arguments(handler, attempt, context)
         if argument_error is not None:
@@ -42,7 +41,7 @@ def invoke_handler(handler: Handler, attempt: Attempt, context: Context, result_
             return Returned(context.stop_reason)
         return _outcome_from_exception(exception, context.elapsed_ms)
     finally:
-        handlers_context.reset_current(token)
+        reset_current(token)
     if isinstance(result, TaskError):
         return Failed(result, context.elapsed_ms)
     return Succeeded(result, context.staged, context.elapsed_ms, context.effects)

@@ -29,7 +29,7 @@ MAX_ABANDONED_THREADS = 8
 """The pool rejects work while more threads than this are stuck in timed-out handlers."""
 KILL_AFTER_S = 1.0
 """Grace period between asking a child process to stop and killing it."""
-STOP_NOTICE_S = 1.0
+CANCEL_LEAD_S = 1.0
 """Handlers are cancelled this long before the shutdown grace period ends, capped at a fifth of that period."""
 HANDLER_MEAN_WEIGHT = 1 / 8
 NO_SAMPLES = MovingMean(HANDLER_MEAN_WEIGHT)
@@ -225,11 +225,11 @@ class WorkerPool:
         """
         self._stopping = True
         self._return_queued((self._threads, self._processes), "draining")
-        notice_s = min(STOP_NOTICE_S, grace_s / 5)
-        if not await self._wait_until_idle(grace_s - notice_s):
+        cancel_lead_s = min(CANCEL_LEAD_S, grace_s / 5)
+        if not await self._wait_until_idle(grace_s - cancel_lead_s):
             for job in list(self._jobs.values()):
                 job.context.cancelled.set("draining")
-            await self._wait_until_idle(notice_s)
+            await self._wait_until_idle(cancel_lead_s)
         for job in list(self._jobs.values()):
             self._kill(job)
             self._report_early(job, Returned("draining"))

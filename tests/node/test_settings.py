@@ -20,10 +20,10 @@ from quorate.node.config import (
 from quorate.node.handlers.registry import HandlerRegistry
 from quorate.node.settings import (
     http_settings,
+    peer_descriptor,
     peer_settings,
     resolve_placement,
     resolve_policy,
-    session_info,
     staging_settings,
     transport_settings,
 )
@@ -79,7 +79,9 @@ def by_name(_request: PlacementRequest, candidates: Sequence[Candidate], _weight
 def test_configured_resources_override_detected_ones() -> None:
     peer = structs.replace(PEER, resources={"cpu": 1.5, "licences": 3.0}, labels={"zone": "1"}, cost=2.5)
     config = structs.replace(CONFIG, peers=(peer,))
-    info = session_info(config, "a", HostResources(cpus=8.0, memory_bytes=2**30), HandlerRegistry(()), 4, ("by-name",))
+    info = peer_descriptor(
+        config, "a", HostResources(cpus=8.0, memory_bytes=2**30), HandlerRegistry(()), 4, ("by-name",)
+    )
     assert info.resources == {"cpu": 1_500, "memory": 2**30 * 1_000, "licences": 3_000}
     assert (info.labels, info.cost, info.strategies) == ({"zone": "1"}, 2_500, ("by-name",))
 

@@ -103,9 +103,16 @@ def _queue_rows(machine: StateMachine) -> Iterable[Sequence[str]]:
 
 
 def _task_row(task: Task, machine: StateMachine) -> Sequence[str]:
-    ran_s = max(0, wall_ms_of(machine.stamp) - wall_ms_of(task.started_stamp)) / 1000
+    elapsed_s = max(0, wall_ms_of(machine.stamp) - wall_ms_of(task.started_stamp)) / 1000
     attempt = f"{task.attempt} (retry)" if task.attempt > 1 else str(task.attempt)
-    return task.id, escape(task.current_handler), escape(task.namespace), escape(task.peer), attempt, f"{ran_s:.1f} s"
+    return (
+        task.id,
+        escape(task.current_handler),
+        escape(task.namespace),
+        escape(task.peer),
+        attempt,
+        f"{elapsed_s:.1f} s",
+    )
 
 
 def _render_table(columns: Iterable[str], rows: Iterable[Sequence[str]]) -> str:

@@ -31,6 +31,10 @@ from quorate.node.http.tasks.filters import parse_filter
 
 RECONNECT_MS: Final = 1_000
 
+HEARTBEAT_S: Final = 15.0
+WRITE_BYTES: Final = 256 * 1024
+_EVENT_ID: Final = re.compile(r"(\d{1,19})\.(\d{1,9})", re.ASCII)
+
 
 class StreamFormat(NamedTuple):
     """The framing of an event stream. `frame` takes the event's ID (empty for a gap), name and JSON body."""
@@ -57,11 +61,6 @@ NDJSON_FORMAT: Final = StreamFormat(NDJSON, b"", b"\n", _ndjson_frame)
 def negotiate_format(request: HttpRequest) -> StreamFormat:
     """Choose NDJSON if the `Accept` header requests it, and server-sent events otherwise."""
     return NDJSON_FORMAT if NDJSON in request.raw.headers.get("Accept", "") else SSE_FORMAT
-
-
-HEARTBEAT_S: Final = 15.0
-WRITE_BYTES: Final = 256 * 1024
-_EVENT_ID: Final = re.compile(r"(\d{1,19})\.(\d{1,9})", re.ASCII)
 
 
 class WatchTarget(NamedTuple):

@@ -140,7 +140,7 @@ def _require_issuer(service: HttpService) -> JoinBundleIssuer:
         raise ProblemError(
             409,
             "join_disabled",
-            ("this peer cannot admit new members because it was started without a cluster file; use another peer"),
+            "this peer cannot admit new members because it was started without a cluster file; use another peer",
         )
     return issuer
 

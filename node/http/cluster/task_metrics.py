@@ -16,6 +16,16 @@ from quorate.consensus.replica.reactor import IndexedEvent
 
 OUTCOMES: Final = ("fired", "triggered", "skipped", "missed")
 
+BUCKETS_S: Final = (0.01, 0.1, 1.0, 10.0, 60.0, 600.0, 3600.0)
+MAX_SERIES: Final = 200
+MAX_ERROR_TYPES: Final = 50
+OTHER: Final = "other"
+_OTHERS: Final = (OTHER, OTHER, OTHER)
+_LABELS: Final = ("namespace", "queue", "handler")
+FAILURE_EVENTS: Final = frozenset({"retrying", "failed", "failing", "parked"})
+ATTEMPT_END_EVENTS: Final = FAILURE_EVENTS | {"succeeded", "snoozed", "cancelled", "handed_back"}
+Series = tuple[str, str, str]
+
 
 class OccurrenceMetrics(Collector):
     """Counts schedule occurrences by outcome.
@@ -47,19 +57,6 @@ class OccurrenceMetrics(Collector):
     def describe(self) -> list[Metric]:
         """Return no descriptions, so that registration does not trigger a collection."""
         return []
-
-
-BUCKETS_S: Final = (0.01, 0.1, 1.0, 10.0, 60.0, 600.0, 3600.0)
-MAX_SERIES: Final = 200
-MAX_ERROR_TYPES: Final = 50
-OTHER: Final = "other"
-_OTHERS: Final = (OTHER, OTHER, OTHER)
-_LABELS: Final = ("namespace", "queue", "handler")
-
-FAILURE_EVENTS: Final = frozenset({"retrying", "failed", "failing", "parked"})
-ATTEMPT_END_EVENTS: Final = FAILURE_EVENTS | {"succeeded", "snoozed", "cancelled", "handed_back"}
-
-Series = tuple[str, str, str]
 
 
 class Histogram:

@@ -69,9 +69,9 @@ async def _propose_acquire(
         return await service.gateway.try_propose(command, timeout_s)
     if body.ttl is None:
         raise invalid_field("ttl", "`ttl` (in seconds) is required when no `session` is given")
-    begin = OpenClientSession(owner.session, round(body.ttl * 1000), owner.name, request.principal)
+    open_session = OpenClientSession(owner.session, round(body.ttl * 1000), owner.name, request.principal)
     opened, outcome = await asyncio.gather(
-        service.gateway.try_propose(begin, timeout_s), service.gateway.try_propose(command, timeout_s)
+        service.gateway.try_propose(open_session, timeout_s), service.gateway.try_propose(command, timeout_s)
     )
     if not isinstance(opened, Done):
         return opened

@@ -19,6 +19,7 @@ from quorate.node.http.request import HttpRequest, parse_namespace
 from quorate.node.http.service import HttpService
 
 NO_KEY: Final = " "
+"""The key of an acquisition without an `Idempotency-Key` header. No valid header has this value."""
 
 
 class ResolvedOwner(NamedTuple):

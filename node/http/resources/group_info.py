@@ -32,6 +32,14 @@ from quorate.scheduling.model.task import State
 
 MAX_LISTED_STEPS: Final = 100
 
+MAX_GRAPH_NODES: Final = 2_000
+_STYLES: Final = {
+    "succeeded": "fill:#c8e6c9",
+    "failed": "fill:#ffcdd2",
+    "cancelled": "fill:#e0e0e0",
+    "running": "fill:#bbdefb",
+}
+
 
 def render_group(group: GroupRecord, machine: StateMachine) -> GroupInfo:
     groups = machine.groups
@@ -131,9 +139,6 @@ def render_member(member: GroupMember, machine: StateMachine) -> GroupMemberInfo
     )
 
 
-MAX_GRAPH_NODES: Final = 2_000
-
-
 def render_graph(
     group: str, members: Sequence[GroupMember], infos: Sequence[GroupMemberInfo], omitted: int
 ) -> GraphInfo:
@@ -170,11 +175,3 @@ def render_mermaid(graph: GraphInfo) -> str:
 
 def _escape(text: str) -> str:
     return text.replace("&", "&amp;").replace('"', "&quot;").replace("<", "&lt;").replace(">", "&gt;")
-
-
-_STYLES: Final = {
-    "succeeded": "fill:#c8e6c9",
-    "failed": "fill:#ffcdd2",
-    "cancelled": "fill:#e0e0e0",
-    "running": "fill:#bbdefb",
-}

@@ -14,8 +14,7 @@ from quorate.consensus.fsm.records.groups import GroupRecord
 from quorate.consensus.protocol.commands import AddItems, CancelGroup, CloseGroup, Command, ResumeSaga
 from quorate.node.admission import groups
 from quorate.node.admission.decode import decode
-from quorate.node.admission.defaults import find_active_config
-from quorate.node.admission.defaults import require_config as configuration_of
+from quorate.node.admission.defaults import find_active_config, require_config
 from quorate.node.admission.errors import ProblemError, invalid_field
 from quorate.node.admission.groups import encode_items
 from quorate.node.admission.tasks import admit_batch
@@ -49,14 +48,14 @@ async def post_group(service: HttpService, request: HttpRequest) -> web.StreamRe
     if header_key and body.key and body.key != header_key:
         raise invalid_field(
             "key",
-            (f"the key {body.key!r} differs from the Idempotency-Key header {header_key!r}; send only one of them"),
+            f"the key {body.key!r} differs from the Idempotency-Key header {header_key!r}; send only one of them",
         )
     request.authorize(body.namespace)
     key = groups.build_key(body, header_key or body.key or "")
     await refresh_configs(service, (body.config,), timeout_s)
     config = None
     if body.config is not None:
-        config = configuration_of(body.config, service.peer.machine.configs)
+        config = require_config(body.config, service.peer.machine.configs)
         body = groups.apply_group_config(body, config)
     layout = groups.plan_group(body)
     tasks = await groups.expand_tasks(body, layout)
@@ -101,12 +100,11 @@ async def add_tasks(service: HttpService, request: HttpRequest) -> web.StreamRes
         msgspec.structs.replace(task, namespace=group.namespace, config=task.config or config) for task in body.tasks
     ]
     await check_handlers(service, tasks, [f"tasks[{n}]." for n in range(len(tasks))], timeout_s)
-    submission = await admit_batch(
+    admitted = await admit_batch(
         tasks, request.idempotency_key(), submission_context(service, request), service.peer.new_id
     )
     members = [
-        _attach_to_group(task, task_request, group.id)
-        for task, task_request in zip(submission, body.tasks, strict=True)
+        _attach_to_group(task, task_request, group.id) for task, task_request in zip(admitted, body.tasks, strict=True)
     ]
     _, index = await service.gateway.submit(members, timeout_s)
     return _respond(service, request, _find(service, request), index, status=201)

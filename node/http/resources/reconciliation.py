@@ -36,6 +36,10 @@ from quorate.node.http.service import HttpService
 from quorate.node.http.task_info import render_error
 from quorate.scheduling.model.hlc import wall_ms_of
 
+R = TypeVar("R", ConflictRecord, ReconciliationRecord)
+YIELD_EVERY: Final = 1_000
+"""Number of records to scan before yielding to the event loop."""
+
 
 def _current_phase(record: ReconciliationRecord) -> ReconciliationPhase:
     if not record.uploaded_stamp:
@@ -114,12 +118,6 @@ def _render_side(side: ConflictSide) -> ConflictSideInfo:
         result=msgspec.Raw(side.result or b"null"),
         error=render_error(side.error),
     )
-
-
-R = TypeVar("R", ConflictRecord, ReconciliationRecord)
-
-YIELD_EVERY: Final = 1_000
-"""Number of records to scan before yielding to the event loop."""
 
 
 @route(api.LIST)
@@ -247,7 +245,7 @@ def _parse_integer(field: str, text: str) -> int:
 
 
 def _number_from_path(request: HttpRequest) -> int:
-    return _parse_integer("number", request.task_id)
+    return _parse_integer("number", request.path_param)
 
 
 def _not_found(resource: str, number: int) -> ProblemError:

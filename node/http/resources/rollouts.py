@@ -116,7 +116,7 @@ def _resolve_variants(service: HttpService, body: RolloutRequest, existing: Roll
     if body.new is None:
         raise invalid_field(
             "new",
-            (f"`new` is required; set it to the {'version' if body.kind == 'handler' else body.kind} to roll out"),
+            f"`new` is required; set it to the {'version' if body.kind == 'handler' else body.kind} to roll out",
         )
     if body.kind == "strategy":
         _check_strategy(service, body.new)
@@ -124,15 +124,15 @@ def _resolve_variants(service: HttpService, body: RolloutRequest, existing: Roll
         return body.old, body.new
     if existing is None:
         return FIRST_VERSION if body.kind == "handler" else "", body.new
-    is_new_in_force = existing.state == "promoted" and existing.new != body.new
-    return existing.new if is_new_in_force else existing.old, body.new
+    replaces_promoted = existing.state == "promoted" and existing.new != body.new
+    return existing.new if replaces_promoted else existing.old, body.new
 
 
 def _check_strategy(service: HttpService, name: str) -> None:
-    existing = set(service.settings.placement.names)
-    existing.update(*[session.info.strategies for session in service.peer.machine.sessions.values()])
-    if name not in existing:
-        raise invalid_field("new", f"got {name!r}, expected one of {', '.join(sorted(existing))}")
+    known = set(service.settings.placement.names)
+    known.update(*[session.info.strategies for session in service.peer.machine.sessions.values()])
+    if name not in known:
+        raise invalid_field("new", f"got {name!r}, expected one of {', '.join(sorted(known))}")
 
 
 def _build_rollback_rule(body: RollbackRuleRequest | None) -> BreakerRule | None:

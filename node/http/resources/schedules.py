@@ -48,6 +48,11 @@ from quorate.scheduling.cron.schedule import MAX_CATCH_UP, ScheduleSpec, fits_wi
 from quorate.scheduling.model.configs import ConfigOverride
 from quorate.scheduling.model.task import NewTask, TaskId
 
+MAX_OCCURRENCES: Final = 1_000
+FORBIDDEN_TEMPLATE_FIELDS: Final = ("key", "ref", "after", "not_before", "deadline", "compensate")
+PLACEHOLDER_DEADLINE: Final = datetime(2000, 1, 1, tzinfo=UTC)
+"""Lets a template with `at_deadline` pass validation. Each occurrence computes the real deadline."""
+
 
 def render_schedule(schedule: ScheduleRecord, schedules: ScheduleQueries) -> ScheduleInfo:
     spec = schedule.spec
@@ -97,12 +102,6 @@ def render_occurrences(
 
 def _format_local_time(at_ms: int, zone: tzinfo) -> WireTime:
     return datetime.fromtimestamp(at_ms // 1000, zone).isoformat()
-
-
-MAX_OCCURRENCES: Final = 1_000
-FORBIDDEN_TEMPLATE_FIELDS: Final = ("key", "ref", "after", "not_before", "deadline", "compensate")
-PLACEHOLDER_DEADLINE: Final = datetime(2000, 1, 1, tzinfo=UTC)
-"""Lets a template with `at_deadline` pass validation. Each occurrence computes the real deadline."""
 
 
 @route(api.LIST)

@@ -44,6 +44,18 @@ MAX_LOOKUPS: Final = 3
 STALE_LOOKUP: Final = "stale_lookup"
 ALL_STATES: Final = frozenset(State)
 
+ActionResult = ProblemError | None
+"""The result for one task. None means success."""
+_PURGE_MESSAGES: Final = {
+    "not_ended": "task {} has not ended; cancel it first",
+    "needed": "cannot purge task {}: an unfinished task depends on it",
+    "changed": "task {} was retried during the purge; repeat the request",
+    "not_found": "task {} is no longer in history",
+}
+_CURSOR_BYTES: Final = 17
+BATCH_SIZE: Final = 200
+SAMPLE_SIZE: Final = 10
+
 
 class BulkScope(msgspec.Struct, frozen=True):
     """The task states to which an action applies, and the order in which tasks are processed.
@@ -67,9 +79,6 @@ ACTIONS: Final[Mapping[str, BulkScope]] = {
     "priority": BulkScope(ALL_STATES - TERMINAL_STATES, "newest"),
     "purge": BulkScope(frozenset(TERMINAL_STATES), "newest"),
 }
-
-ActionResult = ProblemError | None
-"""The result for one task. None means success."""
 
 
 class BulkExecutor:
@@ -137,17 +146,6 @@ def _purge_problem(task: Task, reason: str) -> ActionResult:
     return ProblemError(404 if reason == "not_found" else 409, reason, _PURGE_MESSAGES[reason].format(task.id))
 
 
-_PURGE_MESSAGES: Final = {
-    "not_ended": "task {} has not ended; cancel it first",
-    "needed": "cannot purge task {}: an unfinished task depends on it",
-    "changed": "task {} was retried during the purge; repeat the request",
-    "not_found": "task {} is no longer in history",
-}
-
-
-_CURSOR_BYTES: Final = 17
-
-
 class BulkCursor(msgspec.Struct, frozen=True):
     """The range of sequence numbers still to process. Its far end is fixed, which excludes later submissions."""
 
@@ -180,10 +178,6 @@ def parse_cursor(body: BulkRequest, last_seq: int) -> BulkCursor:
     )
 
 
-BATCH_SIZE: Final = 200
-SAMPLE_SIZE: Final = 10
-
-
 @route(api.APPLY)
 async def post_bulk(service: HttpService, request: HttpRequest) -> web.StreamResponse:
     body = decode(await request.json_body(), BulkRequest)
@@ -212,7 +206,7 @@ def _validate_request(body: BulkRequest, action: BulkScope) -> TaskFilter:
         states = ", ".join(state for state in action.states)
         raise invalid_field(
             "filter.state",
-            (f"got {body.filter.state}, but the action {body.action} applies only to tasks in these states: {states}"),
+            f"got {body.filter.state}, but the action {body.action} applies only to tasks in these states: {states}",
         )
     return build_filter(body.filter)
 

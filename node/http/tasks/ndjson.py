@@ -47,7 +47,7 @@ async def post_stream(service: HttpService, request: HttpRequest, context: Submi
     if request.preferred_wait_s():
         raise invalid_field(
             "Prefer",
-            ("a streaming submission does not support `Prefer: wait`; pass the returned IDs to POST /v1/tasks/wait"),
+            "a streaming submission does not support `Prefer: wait`; pass the returned IDs to POST /v1/tasks/wait",
         )
     timeout_s, key = request.timeout_s(), request.idempotency_key()
     with service.reserve_task_stream():
