@@ -88,9 +88,7 @@ def probe_clock(config: ClusterConfig, peer: PeerConfig, credentials: ProbeCrede
         raise ProbeError(f"not checked: {credentials.error}", "run `quorate certs create FILE`")
     sent_at_ms = time.time() * 1000
     try:
-        response = send_request(
-            peer.http, credentials.http, "GET", "/v1/cluster?consistency=stale", timeout_s=TIMEOUT_S
-        )
+        response = send_request(peer.http, credentials.http, "GET", "/v1/cluster", timeout_s=TIMEOUT_S)
     except (OSError, http.client.HTTPException, UntrustedCertificateError) as failure:
         raise ProbeError(f"request failed: {failure}", "start the peer, or check its address and firewall") from failure
     half_rtt_ms = (time.time() * 1000 - sent_at_ms) / 2

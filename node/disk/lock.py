@@ -8,6 +8,8 @@ import fcntl
 import os
 from pathlib import Path
 
+from quorate.errors import QuorateError
+
 LOCK_NAME = "lock"
 
 _held: set[int] = set()
@@ -23,7 +25,7 @@ def _close_in_child() -> None:
 os.register_at_fork(after_in_child=_close_in_child)
 
 
-class DirectoryInUseError(Exception):
+class DirectoryInUseError(QuorateError):
     """Another process has locked the data directory."""
 
 

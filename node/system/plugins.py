@@ -14,6 +14,7 @@ from collections.abc import Iterable
 from importlib.metadata import EntryPoint, entry_points
 from typing import Any, Final, NamedTuple
 
+from quorate.errors import QuorateError
 from quorate.scheduling.model.handler import signature_of
 from quorate.scheduling.placement.strategies import BUILT_IN
 
@@ -23,7 +24,7 @@ MAX_PLUGINS: Final = 100
 """Limit per entry point group, because plugin names are replicated with the peer's session."""
 
 
-class PluginError(Exception):
+class PluginError(QuorateError):
     """A plugin is invalid. The message names its package and suggests a fix."""
 
 

@@ -40,7 +40,7 @@ async def get_snapshot(service: HttpService, request: HttpRequest) -> web.Stream
 
 
 async def _send(service: HttpService, request: HttpRequest, backup: BackupStream) -> web.StreamResponse:
-    name = f"{backup.header.cluster}-{backup.header.index}.saved"
+    name = f"{backup.header.cluster}-{backup.header.index}.backup"
     response = web.StreamResponse(
         headers={
             **service.responses.common_headers,

@@ -203,7 +203,7 @@ def _validate_request(body: BulkRequest, action: BulkScope) -> TaskFilter:
     if body.reason and body.action != "cancel":
         raise invalid_field("reason", "the field `reason` is allowed only for the action `cancel`")
     if body.filter.state is not None and body.filter.state not in action.states:
-        states = ", ".join(state for state in action.states)
+        states = ", ".join(sorted(action.states))
         raise invalid_field(
             "filter.state",
             f"got {body.filter.state}, but the action {body.action} applies only to tasks in these states: {states}",
