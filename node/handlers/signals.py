@@ -2,7 +2,7 @@
 
 Invariants:
 - Remaining time is measured with the monotonic clock. The wall clock is read once, when the deadline is created.
-- The event-loop thread sets a signal at most once and never clears it. Setting it does not block, and any thread can
+- A signal is set at most once, by the runtime, and is never cleared. Setting it does not block, and any thread can
   read it.
 """
 

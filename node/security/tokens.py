@@ -1,4 +1,4 @@
-"""Create and verify bearer tokens for the HTTP API.
+"""Create, hash and reload bearer tokens for the HTTP API.
 
 Invariants:
 - The token file stores only SHA-256 hashes. Tokens have 256 random bits, so an unsalted hash is sufficient.

@@ -316,7 +316,7 @@ class WorkerPool:
     # --- Timeouts ---
 
     def _schedule_timeout_check(self, at: float) -> None:
-        """Move the shared timer forward if necessary. With equal timeouts, a new attempt never reschedules it."""
+        """Make the shared timer fire no later than `at`. With equal timeouts, a new attempt never reschedules it."""
         if at >= self._timeout_at:
             return
         if self._timeout_timer is not None:

@@ -24,7 +24,7 @@ class TaskFilterRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True,
         queue: Queue name.
         state: State of the task.
         handler: Name of the registered handler.
-        labels: User-defined labels for filtering.
+        labels: Labels that the task must have.
         group: Group ID.
         schedule: Schedule that created the task, as `namespace/name`.
         reason: The task's `reason`, such as `quota`.

@@ -15,8 +15,8 @@ TIMEOUT_HEADERS: Final = ("Quorate-Timeout",)
 WAIT_HEADERS: Final = (*TIMEOUT_HEADERS, "Prefer")
 
 Permission = Literal["submit", "read", "operate", "admin"]
-"""`submit` creates tasks and writes keys, `read` inspects state, `operate` changes existing tasks and resources, and
-`admin` manages the cluster itself."""
+"""`submit` creates tasks and writes keys, `read` inspects state, `operate` changes existing tasks, resources and
+cluster members, and `admin` manages namespaces, join tokens and backups."""
 ResponseT = TypeVar("ResponseT")
 T = TypeVar("T")
 

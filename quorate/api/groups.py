@@ -211,7 +211,7 @@ class GroupInfo(msgspec.Struct):
         key: Idempotency key.
         principal: Principal that submitted the group.
         submitted_at: When the cluster accepted the submission.
-        ended_at: Completion time. Null until then.
+        ended_at: When the group finished. Null while it is unfinished.
         saga: Compensation progress, for a saga.
         work_queue: Item counts, for a worker pool.
     """

@@ -16,7 +16,7 @@ class OfflineResultInfo(msgspec.Struct):
         task: Task ID.
         peer: Peer that ran the task.
         attempts: Number of attempts.
-        ended_at: Completion time. Null until then.
+        ended_at: When the task finished.
         result: Return value of the handler.
         error: Error raised by the handler.
     """

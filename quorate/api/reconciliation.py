@@ -100,7 +100,7 @@ class ConflictSideInfo(msgspec.Struct):
         peer: Peer that ran the task.
         attempts: Number of attempts.
         started_at: When the latest attempt started.
-        ended_at: Completion time. Null until then.
+        ended_at: When the task finished. Null while it is unfinished.
         result: Return value of the handler.
         error: Error raised by the handler.
     """

@@ -393,7 +393,7 @@ class TaskInfo(msgspec.Struct):
         error: The most recent error.
         submitted_at: When the cluster accepted the submission.
         started_at: When the latest attempt started.
-        ended_at: Completion time. Null until then.
+        ended_at: When the task finished. Null while it is unfinished.
         principal: Principal that submitted the task.
         phase: `main`, or `failure` once the task has moved on to its failure handler.
         on_failure: Handler to run after the final failure.
