@@ -7,6 +7,7 @@ import pytest
 from quorate.node.handlers.context import Context
 from quorate.node.handlers.effects import StagingSettings
 from quorate.node.handlers.registry import HandlerRegistry
+from quorate.node.workers import invocation
 from quorate.node.workers.invocation import invoke_handler
 from quorate.scheduling.model.task import AttemptOutcome, Failed, Returned, Succeeded
 from tests.node.workers import handlers
@@ -75,7 +76,7 @@ def test_exception_becomes_task_error_with_user_traceback(
     error = outcome.error
     assert (error.type, error.message, error.code) == ("GatewayDown", "the gateway is down", "E42")
     assert "handlers.py" in error.traceback
-    assert "perform.py" not in error.traceback
+    assert invocation.__file__ not in error.traceback
 
 
 def test_system_exit_fails_attempt(registry: HandlerRegistry) -> None:
