@@ -75,7 +75,7 @@ CONNECTION_RESET = (431, {"outcome": "refused", "status": 431})
 
 
 @pytest.fixture(scope="module", autouse=True)
-def log_unmoved(module_cluster: LiveCluster) -> Iterator[None]:
+def log_unchanged(module_cluster: LiveCluster) -> Iterator[None]:
     """Check after the module's tests that no request created a task."""
     yield
     for peer in module_cluster.ids:

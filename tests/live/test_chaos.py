@@ -46,7 +46,7 @@ def peer_pids(directory: Path) -> list[int]:
 @pytest.mark.slow  # 16 s of faults, plus startup and recovery.
 @pytest.mark.timeout(300)
 def test_guarantees_hold_under_kills_freezes_partitions_and_disk_loss(tmp_path: Path) -> None:
-    artifacts, html = tmp_path / "kept", tmp_path / "run.html"
+    artifacts, html = tmp_path / "artifacts", tmp_path / "run.html"
     options = ["--seconds", "16", "--seed", SEED, "--rate", "30", "-o", "json"]
     result = run_live(tmp_path, *options, "--keep", str(artifacts), "--html", str(html))
     assert result.returncode == 0, f"{result.stdout}\n{result.stderr}"

@@ -169,7 +169,7 @@ def test_wiped_peer_catches_up_and_frozen_peer_does_not_block_others(cluster: Li
         assert_other_peers_serve(cluster, without=frozen)
     finally:
         cluster.signal(frozen, signal.SIGCONT)
-    eventually(lambda: cluster.is_ready(frozen), 30.0, "the thawed peer is ready again")
+    eventually(lambda: cluster.is_ready(frozen), 30.0, "the resumed peer is ready again")
 
 
 def test_diverged_peer_is_quarantined_and_recovers_after_wipe(tmp_path: Path) -> None:

@@ -66,7 +66,9 @@ def test_mixed_version_cluster_runs_tasks_and_upgrades(release: Path, cluster: L
     cluster.start("c")
     cluster.wait_until_ready()
     newest = max(levels[1] for peer in cluster.view("a")["peers"] if (levels := peer["levels"]))
-    eventually(lambda: cluster.view("c")["level"] == newest, 30.0, "the level rises when all have the new version")
+    eventually(
+        lambda: cluster.view("c")["level"] == newest, 30.0, "the feature level rises once all peers are upgraded"
+    )
     _assert_all_peers_run_tasks(cluster)
 
 

@@ -167,7 +167,7 @@ def test_config_error_reports_line_and_suggestion(single_peer: LiveCluster) -> N
 
 
 def test_uncreatable_data_directory_is_reported(single_peer: LiveCluster) -> None:
-    (single_peer.directory / "data").write_text("a file stands in the way")
+    (single_peer.directory / "data").write_text("not a directory")
     assert "data/a" in startup_error(single_peer)
 
 

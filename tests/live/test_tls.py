@@ -159,7 +159,7 @@ def test_certificate_rotation_needs_no_restart_or_election(secured: TlsCluster) 
     before, view = serial(secured, "a"), secured.view("a")
     rotated = quorate(secured, "certs", "rotate", str(secured.file))
     assert rotated.returncode == 0, rotated.stderr
-    eventually(lambda: serial(secured, "a") != before, 20.0, "a shows its new certificate")
+    eventually(lambda: serial(secured, "a") != before, 20.0, "peer a presents its new certificate")
     assert secured.wait_for_task("c", secured.submit("a", "builtin.noop"))["state"] == "succeeded"
     after = secured.view("a")
     assert (after["leader"], after["term"]) == (view["leader"], view["term"])
@@ -210,7 +210,7 @@ def test_joining_peer_receives_certificate_valid_until_removal(secured: TlsClust
     rejected = quorate(secured, *wrong_fingerprint)
     assert (rejected.returncode, "The token was not sent" in rejected.stderr) == (1, True), rejected.stderr
 
-    join_directory = secured.directory / "newcomer"
+    join_directory = secured.directory / "joining"
     joined = quorate(secured, *arguments, "--dir", str(join_directory), "--no-start")
     assert joined.returncode == 0, joined.stderr
     peer = joined.stderr.split()[3].rstrip(".")

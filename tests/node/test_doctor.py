@@ -102,7 +102,9 @@ def test_example_config_has_no_problems(tmp_path: Path) -> None:
     assert [finding for finding in findings if finding.level == "problem"] == []
     for subject in ("cluster file", "Python", "pysyncobj", "open-file limit", "files of peer b", "flush latency of"):
         assert any(finding.subject.startswith(subject) for finding in findings), subject
-    assert sorted(item.name for item in tmp_path.iterdir()) == ["cluster.yaml"], "the doctor leaves nothing behind"
+    assert sorted(item.name for item in tmp_path.iterdir()) == ["cluster.yaml"], (
+        "the checks must not leave files behind"
+    )
 
 
 def test_plugins_are_listed_and_validated(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -10,7 +10,7 @@ from quorate.node.admission.defaults import TaskDefaults, apply_defaults
 from quorate.scheduling.model.declaration import Declaration
 from quorate.scheduling.model.task import Retry
 
-OWN, OF_HANDLER, OF_NAMESPACE, OF_CLUSTER = ({"max": n, "on": f"E{n}:{n}"} for n in (1, 2, 3, 4))
+TASK_RETRY, HANDLER_RETRY, NAMESPACE_RETRY, CLUSTER_RETRY = ({"max": n, "on": f"E{n}:{n}"} for n in (1, 2, 3, 4))
 RULES = [Retry(max=n, on=(f"E{n}:{n}",)) for n in (2, 3, 4)]
 
 
@@ -21,10 +21,10 @@ def task_request(**fields: Any) -> TaskRequest:
 @pytest.mark.parametrize(
     ("own", "handler", "namespace", "cluster", "expected"),
     [
-        (OWN, OF_HANDLER, OF_NAMESPACE, OF_CLUSTER, 1),
-        (None, OF_HANDLER, OF_NAMESPACE, OF_CLUSTER, 2),
-        (None, None, OF_NAMESPACE, OF_CLUSTER, 3),
-        (None, None, None, OF_CLUSTER, 4),
+        (TASK_RETRY, HANDLER_RETRY, NAMESPACE_RETRY, CLUSTER_RETRY, 1),
+        (None, HANDLER_RETRY, NAMESPACE_RETRY, CLUSTER_RETRY, 2),
+        (None, None, NAMESPACE_RETRY, CLUSTER_RETRY, 3),
+        (None, None, None, CLUSTER_RETRY, 4),
         (None, None, None, None, None),
     ],
 )

@@ -11,8 +11,8 @@ from tests.live.processes import LiveCluster
 PACKAGE = """
 from quorate.node.disk.directory import open_disk
 
-def elsewhere(folder, loop, on_flushed, on_failed):
-    return open_disk(folder / "own", loop, on_flushed, on_failed)
+def elsewhere(directory, loop, on_flushed, on_failed):
+    return open_disk(directory / "own", loop, on_flushed, on_failed)
 """
 
 

@@ -151,9 +151,9 @@ def manual_flush() -> ManualFlush:
 
 @pytest.fixture
 async def manual(tmp_path: Path, manual_flush: ManualFlush) -> AsyncIterator[DiskHarness]:
-    """Provide a disk with an open file named `journal` and manually completed flushes."""
+    """Provide a disk with an open file named `wal` and manually completed flushes."""
     instance = DiskHarness(tmp_path, RecordingFileSystem(), manual_flush)
-    await instance.run(Create("journal", 1000))
+    await instance.run(Create("wal", 1000))
     instance.files.calls.clear()
     yield instance
     instance.disk.close()
@@ -173,17 +173,17 @@ async def test_flushed_operations_are_visible_to_reads(harness: DiskHarness) -> 
 
 @requires_rwf_dsync
 async def test_contiguous_append_uses_one_system_call(threaded: DiskHarness) -> None:
-    await threaded.run(Create("journal", 1000))
+    await threaded.run(Create("wal", 1000))
     threaded.files.calls.clear()
-    await threaded.run(Write("journal", 0, b"abc"), Write("journal", 3, b"def"), Sync("journal"))
+    await threaded.run(Write("wal", 0, b"abc"), Write("wal", 3, b"def"), Sync("wal"))
     assert threaded.files.calls == ["pwritev"]
-    assert threaded.disk.read_at("journal", 0, 6) == b"abcdef"
+    assert threaded.disk.read_at("wal", 0, 6) == b"abcdef"
 
 
 async def test_scattered_writes_share_one_flush(threaded: DiskHarness) -> None:
-    await threaded.run(Create("journal", 1000))
+    await threaded.run(Create("wal", 1000))
     threaded.files.calls.clear()
-    await threaded.run(Write("journal", 500, b"abc"), Write("journal", 0, b"def"))
+    await threaded.run(Write("wal", 500, b"abc"), Write("wal", 0, b"def"))
     assert threaded.files.calls == ["pwrite", "pwrite", "fdatasync"]
 
 
@@ -193,24 +193,24 @@ async def test_rename_syncs_data_before_and_directory_after(harness: DiskHarness
 
 
 async def test_pending_appends_are_merged_and_reported_in_order(threaded: DiskHarness) -> None:
-    await threaded.run(Create("journal", 1000))
+    await threaded.run(Create("wal", 1000))
     threaded.files.calls.clear()
     threaded.files.gate.clear()
     for n in range(50):
-        threaded.disk.submit(2 + n, [Write("journal", n * 3, b"%03d" % n), Sync("journal")])
+        threaded.disk.submit(2 + n, [Write("wal", n * 3, b"%03d" % n), Sync("wal")])
     threaded.files.gate.set()
     await wait_until(lambda: len(threaded.tickets) == 51)
     assert threaded.tickets == list(range(1, 52))
     assert threaded.files.calls.count(FLUSHED_APPEND[-1]) in (1, 2)
-    assert threaded.disk.read_at("journal", 0, 150) == b"".join(b"%03d" % n for n in range(50))
+    assert threaded.disk.read_at("wal", 0, 150) == b"".join(b"%03d" % n for n in range(50))
 
 
 async def test_batches_for_different_files_are_not_merged(threaded: DiskHarness) -> None:
-    await threaded.run(Create("journal", 100), Create("vote", 100))
+    await threaded.run(Create("wal", 100), Create("vote", 100))
     threaded.files.calls.clear()
     threaded.files.gate.clear()
     for n in range(3):
-        threaded.disk.submit(2 + 2 * n, [Write("journal", n, b"j")])
+        threaded.disk.submit(2 + 2 * n, [Write("wal", n, b"j")])
         threaded.disk.submit(3 + 2 * n, [Write("vote", n, b"v")])
     threaded.files.gate.set()
     await wait_until(lambda: len(threaded.tickets) == 7)
@@ -251,21 +251,21 @@ async def test_first_error_is_reported_once_and_stops_all_writes(
 
 
 async def test_failed_flush_is_not_retried(threaded: DiskHarness) -> None:
-    await threaded.run(Create("journal", 100))
+    await threaded.run(Create("wal", 100))
     threaded.files.calls.clear()
     threaded.files.faults[FLUSHED_APPEND[-1]] = errno.EIO
-    await threaded.run(Write("journal", 0, b"1"))
+    await threaded.run(Write("wal", 0, b"1"))
     assert threaded.files.calls == FLUSHED_APPEND
     assert threaded.tickets == [1]
 
 
 @requires_rwf_dsync
 async def test_falls_back_to_fdatasync_without_rwf_dsync(threaded: DiskHarness) -> None:
-    await threaded.run(Create("journal", 100))
+    await threaded.run(Create("wal", 100))
     threaded.files.calls.clear()
     threaded.files.faults["pwritev"] = errno.EOPNOTSUPP
-    await threaded.run(Write("journal", 0, b"1"))
-    await threaded.run(Write("journal", 1, b"2"))
+    await threaded.run(Write("wal", 0, b"1"))
+    await threaded.run(Write("wal", 1, b"2"))
     assert threaded.files.calls == ["pwritev", "pwrite", "fdatasync", "pwrite", "fdatasync"]
     assert not threaded.failures
 
@@ -291,14 +291,14 @@ async def test_invalid_file_names_are_rejected(harness: DiskHarness, name: str) 
 
 async def test_close_executes_pending_batches(tmp_path: Path) -> None:
     harness = DiskHarness(tmp_path, RecordingFileSystem(), AioFsync.open())
-    await harness.run(Create("journal", 100))
+    await harness.run(Create("wal", 100))
     for n in range(20):
-        harness.disk.submit(2 + 2 * n, [Write("journal", n, b"x")])
+        harness.disk.submit(2 + 2 * n, [Write("wal", n, b"x")])
         harness.disk.submit(3 + 2 * n, [Write(f"f{n}", 0, b"x")])
     harness.disk.close()
     harness.disk.close()
     assert sum(name.startswith("f") for name in os.listdir(tmp_path)) == 20
-    assert harness.disk.read_at("journal", 0, 21) == b"x" * 20 + b"\0"
+    assert harness.disk.read_at("wal", 0, 21) == b"x" * 20 + b"\0"
 
 
 async def test_free_bytes_matches_file_system(harness: DiskHarness, tmp_path: Path) -> None:
@@ -335,11 +335,11 @@ def test_forked_child_does_not_retain_directory_lock(tmp_path: Path) -> None:
 
 
 async def test_small_append_is_reported_after_async_flush(manual: DiskHarness, manual_flush: ManualFlush) -> None:
-    manual.disk.submit(2, [Write("journal", 0, b"abc"), Sync("journal")])
+    manual.disk.submit(2, [Write("wal", 0, b"abc"), Sync("wal")])
     assert manual.files.calls == ["pwrite"]
     assert len(manual_flush.started) == 1
-    manual.disk.submit(3, [Write("journal", 3, b"d")])
-    manual.disk.submit(4, [Write("journal", 4, b"e")])
+    manual.disk.submit(3, [Write("wal", 3, b"d")])
+    manual.disk.submit(4, [Write("wal", 4, b"e")])
     assert manual.files.calls == ["pwrite"]
     assert manual.tickets == [1]
     manual_flush.complete(0)
@@ -351,25 +351,25 @@ async def test_small_append_is_reported_after_async_flush(manual: DiskHarness, m
 
 
 async def test_async_flush_error_fails_the_disk(manual: DiskHarness, manual_flush: ManualFlush) -> None:
-    manual.disk.submit(2, [Write("journal", 0, b"abc")])
-    manual.disk.submit(3, [Write("journal", 3, b"def")])
+    manual.disk.submit(2, [Write("wal", 0, b"abc")])
+    manual.disk.submit(3, [Write("wal", 3, b"def")])
     manual_flush.complete(errno.EIO)
     await wait_until(lambda: manual.failures)
-    manual.disk.submit(4, [Write("journal", 6, b"ghi")])
+    manual.disk.submit(4, [Write("wal", 6, b"ghi")])
     assert (manual.tickets, len(manual.failures), manual.files.calls) == ([1], 1, ["pwrite"])
     assert "flushing failed" in str(manual.failures[0])
-    assert "journal" in str(manual.failures[0])
+    assert "wal" in str(manual.failures[0])
 
 
 async def test_thread_flushes_when_async_submit_fails(manual: DiskHarness, manual_flush: ManualFlush) -> None:
     manual_flush.refuses = True
-    await manual.run(Write("journal", 0, b"abc"))
+    await manual.run(Write("wal", 0, b"abc"))
     assert manual.files.calls == ["pwrite", *FLUSHED_APPEND]
-    assert manual.disk.read_at("journal", 0, 3) == b"abc"
+    assert manual.disk.read_at("wal", 0, 3) == b"abc"
 
 
 async def test_large_writes_and_new_files_use_flusher_thread(manual: DiskHarness, manual_flush: ManualFlush) -> None:
-    await manual.run(Write("journal", 0, bytes(directory.MAX_LOOP_WRITE_BYTES + 1)))
+    await manual.run(Write("wal", 0, bytes(directory.MAX_LOOP_WRITE_BYTES + 1)))
     await manual.run(Write("new", 0, b"1"))
     assert manual_flush.started == []
     manual.disk.submit(4, [Write("new", 1, b"2")])
@@ -384,11 +384,11 @@ async def test_busy_event_loop_does_not_delay_flushes(tmp_path: Path) -> None:
     tickets: list[int] = []
     failures: list[OSError] = []
     disk = open_disk(tmp_path, asyncio.get_running_loop(), tickets.extend, failures.append)
-    disk.submit(1, [Create("journal", 100_000)])
+    disk.submit(1, [Create("wal", 100_000)])
     await wait_until(lambda: tickets == [1])
     started = time.monotonic()
     for ticket in range(2, 52):
-        disk.submit(ticket, [Write("journal", ticket, b"x")])
+        disk.submit(ticket, [Write("wal", ticket, b"x")])
         while tickets[-1] != ticket:
             spin_until = time.perf_counter() + 0.0002
             while time.perf_counter() < spin_until:

@@ -5,7 +5,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-WRITE_A_LOT = """
+LARGE_WRITE_SCRIPT = """
 import sys
 from hashlib import sha256
 from pathlib import Path
@@ -31,6 +31,8 @@ def test_history_writes_no_temporary_files(tmp_path: Path) -> None:
     # Creating any file in the directory, even briefly, changes this timestamp.
     os.utime(temporary, ns=(0, 0))
     environment = {**os.environ, "TMPDIR": str(temporary), "SQLITE_TMPDIR": str(temporary)}
-    subprocess.run([sys.executable, "-c", WRITE_A_LOT, str(data / "history.sqlite")], env=environment, check=True)
+    subprocess.run(
+        [sys.executable, "-c", LARGE_WRITE_SCRIPT, str(data / "history.sqlite")], env=environment, check=True
+    )
     assert (data / "history.sqlite").stat().st_size > 0
     assert temporary.stat().st_mtime_ns == 0

@@ -228,9 +228,9 @@ class FakePeer:
     id = ME
     cluster = "test"
 
-    def __init__(self, *, events_kept: int = 1_000) -> None:
+    def __init__(self, *, retained_events: int = 1_000) -> None:
         self.machine = LogHarness().machine
-        self.reactor = Reactor(events_kept)
+        self.reactor = Reactor(retained_events)
         self.history: dict[TaskId, Task] = {}
         self.submitted: list[tuple[NewTask, ...]] = []
         self.called: list[Command] = []
@@ -364,7 +364,7 @@ class FakePeer:
         )
 
     async def list_history(
-        self, wanted: TaskFilter, window: SeqRange, limit: int, floor: tuple[int, int]
+        self, task_filter: TaskFilter, window: SeqRange, limit: int, floor: tuple[int, int]
     ) -> list[Task]:
         await asyncio.sleep(0)
         rows = [
@@ -372,8 +372,8 @@ class FakePeer:
             for row in self.history.values()
             if window.above < row.seq < window.below
             and row.end_seq > floor[0]
-            and wanted.matches(row)
-            and wanted.reason in (None, row.reason)
+            and task_filter.matches(row)
+            and task_filter.reason in (None, row.reason)
             and not self.machine.is_purged(row.end_seq)
         ]
         return sorted(rows, key=lambda row: row.seq, reverse=window.order == "newest")[:limit]
@@ -390,7 +390,7 @@ class FakePeer:
         self._apply(Finish(task, self.start(task), (SetResult(result),)))
 
     def fail(self, task: TaskId) -> None:
-        error = TaskError("GatewayDown", "no answer", "503", "line 1")
+        error = TaskError("GatewayDown", "no response", "503", "line 1")
         self._apply(Finish(task, self.start(task), (SetError(error, None),)))
 
     def fail_running(self, task: TaskId, kind: str) -> None:

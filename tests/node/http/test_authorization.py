@@ -53,7 +53,7 @@ async def test_any_authenticated_principal_can_list_peer_addresses(open_site: Op
     )
     assert (await request_as(site, "shop", "GET", "/v1/cluster/peers"))[0] == 200
     assert (await request_as(site, "shop", "GET", "/v1/cluster"))[0] == 403
-    assert (await request_as(site, "nobody", "GET", "/v1/cluster/peers"))[0] == 401
+    assert (await request_as(site, "missing", "GET", "/v1/cluster/peers"))[0] == 401
 
 
 @pytest.mark.parametrize(

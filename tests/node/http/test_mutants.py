@@ -54,7 +54,7 @@ def accept_any_depth(patch: Patch) -> None:
     patch.setattr("quorate.node.admission.tasks.check_depth", lambda *_: None)
 
 
-def answer_500_for_bad_input(patch: Patch) -> None:
+def return_500_for_bad_input(patch: Patch) -> None:
     wrong_value = decode._validation_problem
 
     def as_server_error(message: str, kind: Any) -> errors.ProblemError:
@@ -151,7 +151,7 @@ MUTANTS = [
     Mutant("9", drop_unknown_fields, bad("an unknown field")),
     Mutant("9", omit_field_name, bad("an unknown field")),
     Mutant("9", accept_any_depth, bad("args too deep")),
-    Mutant("9", answer_500_for_bad_input, bad("a true priority")),
+    Mutant("9", return_500_for_bad_input, bad("a true priority")),
 ]
 
 

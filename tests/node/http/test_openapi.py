@@ -43,10 +43,18 @@ async def test_every_schema_reference_resolves(site: Site) -> None:
     assert {name.removeprefix("#/components/schemas/") for name in references} <= set(schemas)
 
 
-NOTHING_THERE = {"restore", "kv_get", "peer_pause", "peer_resume", "breaker_reset", "session", "session_renew"}
-NOTHING_THERE |= {"barrier_release", "latch_release", "peer_remove", "peer_drain"}
-NOTHING_THERE |= {"outbox_entry", "outbox_delete", "join_token_revoke", "authorities"}
-NOTHING_THERE |= {"reconciliation", "conflict", "conflict_resolve"}
+MISSING_RESOURCE_OPERATIONS = {
+    "restore",
+    "kv_get",
+    "peer_pause",
+    "peer_resume",
+    "breaker_reset",
+    "session",
+    "session_renew",
+}
+MISSING_RESOURCE_OPERATIONS |= {"barrier_release", "latch_release", "peer_remove", "peer_drain"}
+MISSING_RESOURCE_OPERATIONS |= {"outbox_entry", "outbox_delete", "join_token_revoke", "authorities"}
+MISSING_RESOURCE_OPERATIONS |= {"reconciliation", "conflict", "conflict_resolve"}
 
 
 def coordination_bodies() -> dict[str, Any]:
@@ -107,7 +115,7 @@ async def test_every_operation_returns_documented_status_and_content_type(site: 
                 assert response.status == 409, "there is no failure to retry or resolve"
             elif operation["operationId"].endswith(("_break", "_proclaim")):
                 assert response.status == 409, "it was released just before"
-            elif operation["operationId"] in NOTHING_THERE:
+            elif operation["operationId"] in MISSING_RESOURCE_OPERATIONS:
                 assert response.status == 404, "the resource does not exist"
             elif operation["operationId"] == "resume":
                 assert response.status == 400, "the request names no pause"

@@ -61,13 +61,13 @@ async def test_slowly_sent_bytes_do_not_extend_deadline(open_site: OpenSite) -> 
     site = await open_site(SLOW)
     reader, writer = await asyncio.open_connection("127.0.0.1", site.port)
 
-    async def dripped_until_closed() -> bool:
+    async def send_byte_and_check_closed() -> bool:
         writer.write(b"x")
         return len(site.server._limiter) == 0
 
     writer.write(HEAD + b"X-Drip: ")
     await eventually_async(lambda: _is(len(site.server._limiter) == 1), 2.0)
-    await eventually_async(dripped_until_closed, 3.0, "the connection is closed in spite of the bytes that still come")
+    await eventually_async(send_byte_and_check_closed, 3.0, "the connection closes although bytes keep arriving")
     assert site.server._limiter.timed_out == 1
     writer.close()
     del reader
@@ -268,14 +268,14 @@ async def test_audit_log_records_principal_but_no_payload(open_site: OpenSite) -
     with capture_logs() as lines:
         _, data = await site.post("/v1/tasks", {"handler": "shop.ship", "args": {"card": "4711"}}, **alice)
         assert (await site.post(f"/v1/tasks/{data['id']}/cancel", {"reason": "card 4711"}, **alice))[0] == 200
-        assert (await site.post("/v1/tasks/nobody/cancel", {}, **alice))[0] == 404
+        assert (await site.post("/v1/tasks/missing/cancel", {}, **alice))[0] == 404
         assert (await site.get(f"/v1/tasks/{data['id']}", **alice))[0] == 200
     seen = [
         (line["operation"], line["principal"], line["target"], line["status"])
         for line in lines
         if line["event"] == "audit"
     ]
-    assert seen == [("cancel", "alice", data["id"], 200), ("cancel", "alice", "nobody", 404)]
+    assert seen == [("cancel", "alice", data["id"], 200), ("cancel", "alice", "missing", 404)]
     assert "4711" not in str(lines)
     assert "secret" not in str(lines)
 

@@ -128,7 +128,7 @@ async def test_client_disconnect_cancels_waiting_request_cleanly(place: TlsServe
     async def is_idle() -> bool:
         return len(asyncio.all_tasks()) <= before
 
-    await eventually_async(working, 5.0, "the request is worked on")
+    await eventually_async(working, 5.0, "the request is in progress")
     writer.close()
     await eventually_async(is_idle, 5.0, "nothing is worked on")
     assert raised == []

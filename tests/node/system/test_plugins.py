@@ -75,7 +75,7 @@ def test_invalid_plugin_is_rejected(points: list[EntryPoint], message: str) -> N
 @pytest.fixture
 def installed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Install a fake distribution that registers a placement strategy."""
-    (tmp_path / "shop_placement.py").write_text("def nearest(wanted, candidates, weights):\n    return []\n")
+    (tmp_path / "shop_placement.py").write_text("def nearest(request, candidates, weights):\n    return []\n")
     info = tmp_path / "shop_placement-1.0.dist-info"
     info.mkdir()
     (info / "METADATA").write_text("Metadata-Version: 2.1\nName: shop-placement\nVersion: 1.0\n")

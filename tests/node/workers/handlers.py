@@ -56,7 +56,7 @@ def large(size: int) -> str:
 
 
 @task("t.object")
-def give_object() -> object:
+def return_object() -> object:
     return object()
 
 
@@ -110,8 +110,8 @@ def stage_bare_isolated() -> str:
     return current().submit("t.declared_elsewhere").id
 
 
-@task("t.keep_isolated", isolation="process")
-def keep_isolated() -> list[Any]:
+@task("t.effects_isolated", isolation="process")
+def effects_isolated() -> list[Any]:
     """Exercise reads, checkpoints and staged effects from a child process."""
     context = current()
     before, (value, version) = context.restored, context.get("k")

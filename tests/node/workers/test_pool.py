@@ -279,7 +279,9 @@ async def test_pool_prefetches_only_short_tasks() -> None:
         gate = close_gate("long")
         harness.start("t.gate", {"name": "long"})
         harness.start("t.add", {"a": 1})
-        await harness.wait_until(lambda: harness.pool.prefetch == 0, "the stall is noticed before anything ended")
+        await harness.wait_until(
+            lambda: harness.pool.prefetch == 0, "the stall must be detected before any attempt finishes"
+        )
         gate.set()
 
 

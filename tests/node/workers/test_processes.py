@@ -34,7 +34,7 @@ async def test_isolated_handler_has_context_and_reuses_child() -> None:
         assert facts["results"] == {parent: [1]}
         assert 0 < facts["remaining"] <= 60
         again = value_of(await harness.run("t.facts_isolated"))
-        assert again["pid"] == facts["pid"], "the child is kept for the next attempt"
+        assert again["pid"] == facts["pid"], "the child must be reused for the next attempt"
 
 
 async def test_isolated_handler_sees_schedule_occurrence() -> None:
@@ -65,7 +65,7 @@ async def test_isolated_handler_calls_peer_through_parent() -> None:
         harness.pool.channel.listener = listen
         state = b'{"far":0}'
         attempt = harness.start(
-            "t.keep_isolated", checkpoints=(SavedCheckpoint(2, 1, 1, 0, state, checksum_of(state)),)
+            "t.effects_isolated", checkpoints=(SavedCheckpoint(2, 1, 1, 0, state, checksum_of(state)),)
         )
         outcome = await harness.outcome(attempt)
         assert value_of(outcome) == [{"far": 0}, 41, 7, 3, "stale_fence"]

@@ -14,7 +14,7 @@ from quorate.node.security import certs
 from quorate.node.security.tokens import create
 from tests.node.http.conftest import OpenSite, Site
 
-INVITATIONS = "/v1/cluster/join-tokens"
+JOIN_TOKENS = "/v1/cluster/join-tokens"
 SECRET = "n" * 43
 
 
@@ -43,7 +43,7 @@ def request(token: str, joiner_secret: str = SECRET, **overrides: Any) -> dict[s
 
 
 async def create_join_token(site: Site, **payload: Any) -> str:
-    status, data = await site.post(INVITATIONS, payload)
+    status, data = await site.post(JOIN_TOKENS, payload)
     assert (status, data["url"], data["issues_certificates"]) == (201, "https://127.0.0.1:8101", True)
     return str(data["token"])
 
@@ -71,7 +71,7 @@ async def test_repeated_join_returns_same_peer_id(site: Site) -> None:
     assert data[0]["id"] == data[1]["id"]
     status, problem = await site.post("/v1/cluster/join", request(token, joiner_secret="m" * 43))
     assert (status, problem["type"]) == (403, "urn:quorate:problem:join_token_exhausted")
-    _, listed = await site.get(INVITATIONS)
+    _, listed = await site.get(JOIN_TOKENS)
     assert listed["tokens"][0]["joined"] == [data[0]["id"]]
 
 
@@ -112,7 +112,7 @@ async def test_revoked_join_token_is_rejected(site: Site) -> None:
     token = await create_join_token(site)
     name = token.removeprefix("quorate_join_").partition(".")[0]
     for expected in (204, 404):
-        async with site.http.delete(f"{INVITATIONS}/{name}") as response:
+        async with site.http.delete(f"{JOIN_TOKENS}/{name}") as response:
             assert response.status == expected
     assert (await site.post("/v1/cluster/join", request(token)))[0] == 403
 

@@ -43,7 +43,7 @@ async def test_retried_arrival_counts_once_and_gets_same_result(site: Site) -> N
     assert (status, response["state"], response["present"]) == (202, "open", 1)
     _, passed = await post(site, "barriers/gate/arrive", party="b", parties=2)
     assert await site.post("/v1/barriers/gate/arrive", body, **headers) == (200, passed)
-    assert (await site.get("/v1/barriers/gate"))[1]["state"] == "idle", "the next round has not begun"
+    assert (await site.get("/v1/barriers/gate"))[1]["state"] == "idle", "the next generation must not have started"
 
 
 async def test_barrier_timeout_fails_all_parties(site: Site) -> None:

@@ -83,7 +83,7 @@ async def test_invalid_item_does_not_fail_rest_of_batch(site: Site) -> None:
         ("d", 400),
         ("a", 200),
     ]
-    assert await acquire_batch(site, "nobody", lock_request("gate", "a")) == [("a", 404)]
+    assert await acquire_batch(site, "missing", lock_request("gate", "a")) == [("a", 404)]
     status, problem = await site.post(
         f"/v1/sessions/{session}/acquire", {"requests": [lock_request("x", "a"), lock_request("y", "a")]}
     )

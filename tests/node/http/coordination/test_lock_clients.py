@@ -301,7 +301,7 @@ def test_owner_of_reassigns_only_keys_of_removed_member() -> None:
     after = {key: owner_of(key, members[:2]) for key in before}
     assert all(after[key] == before[key] for key in before if before[key] != members[2])
     shares = [list(before.values()).count(member) for member in members]
-    assert min(shares) > 60, "each has about a third"
+    assert min(shares) > 60, "each member must own about a third of the keys"
     assert owner_of("k", []) is None
 
 
@@ -319,7 +319,7 @@ async def test_limiter_allows_burst_then_enforces_rate(client: AsyncClient, othe
     started = session.boottime_s()
     for _ in range(4):
         await gateway.acquire()
-    assert session.boottime_s() - started >= 0.08, "two at once, two at twenty a second"
+    assert session.boottime_s() - started >= 0.08, "expected a burst of two, then 20 permits per second"
     with pytest.raises(ConflictError, match="has no permits available for"):
         await other.limiter("gateway", 20, burst=2).acquire(2, wait=0)
 

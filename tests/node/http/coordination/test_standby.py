@@ -61,13 +61,13 @@ async def test_standby_takes_over_when_active_instance_finishes(client: AsyncCli
         await may_end.wait()
         return by
 
-    async def one_works_and_two_wait() -> bool:
+    async def has_one_active_and_two_standbys() -> bool:
         info = await election_info(client)
         return (len(info.holders), info.waiting, len(worked)) == (1, 2, 1)
 
     async with asyncio.TaskGroup() as group:
         candidates = [group.create_task(serve(name)) for name in "abc"]
-        await eventually_async(one_works_and_two_wait, 10)
+        await eventually_async(has_one_active_and_two_standbys, 10)
         may_end.set()
     assert [candidate.result() for candidate in candidates] == ["a", "b", "c"]
     assert worked == sorted(set(worked))

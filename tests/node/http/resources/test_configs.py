@@ -97,7 +97,7 @@ async def test_task_added_to_group_uses_current_group_config(site: Site) -> None
 
 async def test_inactive_or_unknown_config_is_rejected(site: Site) -> None:
     await put(site, "off", {"active": False})
-    for name in ("off", "nobody"):
+    for name in ("off", "missing"):
         status, data = await site.post("/v1/tasks", {"handler": "builtin.noop", "config": name})
         assert (status, data["field"]) == (400, "config")
         assert name in data["detail"]

@@ -67,7 +67,7 @@ async def test_estimated_end_uses_mean_run_time_and_parallelism(site: Site) -> N
     assert data["mean_run_s"] == pytest.approx(2, abs=0.01)
     now_s = (site.peer.machine.stamp >> 16) / 1000
     left_s = datetime.fromisoformat(data["estimated_end_at"]).timestamp() - now_s
-    assert left_s == pytest.approx(3 * 2, abs=0.01), "five are left, two run at once"
+    assert left_s == pytest.approx(3 * 2, abs=0.01), "five tasks remain, and two run concurrently"
 
 
 async def test_wait_returns_when_group_ends(site: Site) -> None:
@@ -170,7 +170,7 @@ async def test_saga_with_failed_compensation_waits_for_intervention(site: Site) 
     assert data["saga"]["intervention"] == {
         "step": {"ref": "ship", "task": ship["id"]},
         "compensation": compensation["id"],
-        "error": "GatewayDown: no answer",
+        "error": "GatewayDown: no response",
         "remaining": [{"ref": "charge", "task": charge["id"]}],
     }
     status, data = await site.post(f"{path}/retry", {})

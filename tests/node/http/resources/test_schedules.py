@@ -91,7 +91,7 @@ async def test_schedule_pause_resume_trigger_and_delete(site: Site) -> None:
         ({"task": {"handler": "shop.charge", "deadline": "2036-01-01T00:00:00Z"}}, "task.deadline"),
         ({"task": {"handler": "shop.charge", "after": ["a"]}}, "task.after"),
         ({"task": {"handler": "shop.charge", "namespace": "other"}}, "task.namespace"),
-        ({"task": {"handler": "nobody.has.this"}}, "task.handler"),
+        ({"task": {"handler": "shop.missing"}}, "task.handler"),
         ({"task": {"handler": "shop.charge", "at_deadline": "cancel"}, "deadline_after": 0}, "task.at_deadline"),
         ({"surprise": 1}, "surprise"),
     ],

@@ -58,10 +58,10 @@ async def test_explains_task_that_needs_intervention(site: Site) -> None:
     task = site.peer.put()
     record = site.peer.machine.tasks[task]
     record.state, record.reason = record.state.HELD, "needs_intervention"
-    record.error = TaskError("Refund", "the bank said no")
+    record.error = TaskError("Refund", "declined by the bank")
     data = await explain(site, task)
     assert "needs operator intervention" in data["explanation"]
-    assert "Refund: the bank said no" in data["explanation"]
+    assert "Refund: declined by the bank" in data["explanation"]
 
 
 # --- scheduled and blocked --------------------------------------------------------------------------------------------
@@ -76,12 +76,12 @@ async def test_explains_not_before_time(site: Site) -> None:
 
 async def test_explains_pending_retry_with_last_error(site: Site) -> None:
     task = site.peer.put(retry=Retry(max=3))
-    error = TaskError("GatewayDown", "no answer")
+    error = TaskError("GatewayDown", "no response")
     site.peer._apply(Finish(task, site.peer.start(task), (SetError(error, 60_000),)))
     data = await explain(site, task)
     assert data["retry"]["number"] == 1
     assert (data["retry"]["max"], data["retry"]["error"]) == (3, "GatewayDown")
-    assert "Attempt 1 failed: GatewayDown: no answer." in data["explanation"]
+    assert "Attempt 1 failed: GatewayDown: no response." in data["explanation"]
     assert "Retry 1 of 3 starts in 60.0 s." in data["explanation"]
     assert data["until"] == data["expected_start"]
 
@@ -268,7 +268,7 @@ async def test_explains_finished_tasks(site: Site) -> None:
     assert f"Attempt 1 succeeded on peer {ME} at" in (await explain(site, done))["explanation"]
     data = await explain(site, failed)
     assert "failed permanently at" in data["explanation"]
-    assert "GatewayDown: no answer" in data["explanation"]
+    assert "GatewayDown: no response" in data["explanation"]
     assert data["plan"]["action"] == "fail"
     assert f"/v1/tasks/{failed}/retry" in data["explanation"]
     assert "was cancelled at" in (await explain(site, cancelled))["explanation"]

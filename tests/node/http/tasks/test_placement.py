@@ -80,7 +80,7 @@ async def test_only_geographic_strategy_records_origin_region(open_site: OpenSit
         ({"where": "eu"}, "where"),
         ({"prefer": {"peer": 7}}, "prefer.peer"),
         ({"strategy": "Best"}, "strategy"),
-        ({"strategy": "nobody-has-it"}, "strategy"),
+        ({"strategy": "missing-strategy"}, "strategy"),
     ],
 )
 async def test_invalid_placement_option_is_rejected_before_the_log(

@@ -153,12 +153,12 @@ class Busy(FakePeer):
     failed: TaskId | None = None
 
     async def list_history(
-        self, wanted: TaskFilter, window: SeqRange, limit: int, floor: tuple[int, int]
+        self, task_filter: TaskFilter, window: SeqRange, limit: int, floor: tuple[int, int]
     ) -> list[Task]:
         if self.failed is not None:
             self.retry(self.failed, 0, lambda _outcome, _index: None)
             self.failed = None
-        return await super().list_history(wanted, window, limit, floor)
+        return await super().list_history(task_filter, window, limit, floor)
 
 
 async def test_task_retried_during_listing_is_included(open_site: OpenSite) -> None:

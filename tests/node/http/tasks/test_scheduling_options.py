@@ -158,7 +158,7 @@ async def test_peer_pause_and_resume(site: Site) -> None:
     async with site.http.post("/v1/peers/a/resume") as response:
         assert response.status == 204
     assert (await site.get("/v1/pauses"))[1] == {"pauses": []}
-    assert (await site.post("/v1/peers/nobody/pause", {}))[0] == 404
+    assert (await site.post("/v1/peers/missing/pause", {}))[0] == 404
 
 
 @pytest.mark.parametrize(

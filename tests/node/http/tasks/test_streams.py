@@ -32,7 +32,7 @@ async def test_ndjson_returns_one_result_per_line_in_order(site: Site) -> None:
         site,
         {"handler": "shop.charge"},
         b"{not json",
-        {"handler": "shop.nobody"},
+        {"handler": "shop.missing"},
         b"",
         {"handler": "shop.ship", "priority": 1000},
         {"handler": "shop.ship"},
@@ -83,7 +83,7 @@ async def test_ndjson_catches_up_before_rejecting_unknown_config(site: Site, mon
 
     monkeypatch.setattr(site.peer, "read", catch_up_then_read)
     _, lines = await _stream(
-        site, {"handler": "shop.ship", "config": "new"}, {"handler": "shop.ship", "config": "nobody's"}
+        site, {"handler": "shop.ship", "config": "new"}, {"handler": "shop.ship", "config": "in'valid"}
     )
     assert [(line["status"], line.get("field")) for line in lines] == [(201, None), (400, "config")]
     assert site.peer.machine.tasks[lines[0]["id"]].retry == Retry(max=2)
@@ -210,7 +210,7 @@ async def test_event_stream_is_ordered_and_resumable(site: Site) -> None:
 
 
 async def test_resuming_before_retained_events_reports_gap(open_site: OpenSite) -> None:
-    site = await open_site(peer=FakePeer(events_kept=3))
+    site = await open_site(peer=FakePeer(retained_events=3))
     for _ in range(10):
         site.peer.put()
     async with site.http.get("/v1/events", headers={"Last-Event-ID": "1.0"}) as response:

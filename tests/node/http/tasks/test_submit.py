@@ -193,7 +193,7 @@ async def test_prefer_wait_waits_for_whole_batch(site: Site) -> None:
     assert [task["state"] for task in data["tasks"]] == ["succeeded", "failed"]
     assert data["tasks"][1]["error"] == {
         "type": "GatewayDown",
-        "message": "no answer",
+        "message": "no response",
         "code": "503",
         "traceback": "line 1",
     }
