@@ -111,7 +111,7 @@ class _TrialRunner:
     """Runs trials on the disk batches of one recording."""
 
     def __init__(self, recorder: DiskRecorder, report: CrashReport, seed: int) -> None:
-        self._recording = recorder
+        self._recorder = recorder
         self._report = report
         self._seed = seed
         self._batches = recorder.recorded_batches()
@@ -151,12 +151,12 @@ class _TrialRunner:
         self._report.with_unflushed_records += number > 0
 
     def _verify_recovery(self, peer: PeerId, batch: RecordedBatch, files: dict[str, bytes]) -> int:
-        settings = self._recording.world.settings_of(peer)
+        settings = self._recorder.world.settings_of(peer)
         recovered = recover_state(files, settings)
         number = count_surviving_records(recovered, batch.log, batch.unacked_records, batch.directory.durable())
         if number is None:
             raise Violation(CHECK, f"{peer} lost flushed data; recovery found {_describe(recovered)}")
-        verify_startup(files, settings, recovered, self._recording.hashes)
+        verify_startup(files, settings, recovered, self._recorder.hashes)
         return number
 
     # --- corruption
@@ -177,7 +177,7 @@ class _TrialRunner:
         if not any(files.values()):
             files = _files_after_clean_stop(batch)
         corrupted = corrupt(files, rng)
-        settings = self._recording.world.settings_of(peer)
+        settings = self._recorder.world.settings_of(peer)
         before = recover_state(files, settings)
         try:
             after = recover_state(corrupted.files, settings)
@@ -187,7 +187,7 @@ class _TrialRunner:
             return
         if after == before:
             counts.harmless += 1
-            verify_startup(corrupted.files, settings, after, self._recording.hashes)
+            verify_startup(corrupted.files, settings, after, self._recorder.hashes)
         elif after.has_same_log(before):
             if after.snapshot == before.snapshot:
                 counts.harmless += 1  # Only entries covered by the snapshot were lost, as in compaction.
@@ -195,7 +195,7 @@ class _TrialRunner:
                 counts.recovered += 1
             else:
                 raise Violation(CHECK, f"{corrupted.description}: the peer recovered without a warning")
-            verify_startup(corrupted.files, settings, after, self._recording.hashes)
+            verify_startup(corrupted.files, settings, after, self._recorder.hashes)
         else:
             self._check_missing_records(corrupted, batch, after, counts)
 
@@ -219,7 +219,7 @@ class _TrialRunner:
         self._restart_with_corruption(rng, self._report.truncations, truncate)
 
     def _restart_with_corruption(self, rng: SeededEntropy, counts: CorruptionCounts, corrupt: _Corruptor) -> None:
-        recorder = self._recording
+        recorder = self._recorder
         peer = recorder.world.ids[rng.below(len(recorder.world.ids))]
         corrupted = corrupt(recorder.flushed_files(peer), rng)
         recorder.restart_with_files(peer, corrupted.files)

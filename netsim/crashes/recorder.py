@@ -154,7 +154,7 @@ class DiskRecorder:
 
     def wait_for_catch_up(self, peer: PeerId) -> None:
         """Wait until `peer` is a voter and has applied every committed entry. Raises `Violation` on timeout."""
-        goal = max((m.peer.raft.commit_index for m in self.world.live() if m.peer is not None), default=0) + 1
+        goal = max((host.peer.raft.commit_index for host in self.world.live() if host.peer is not None), default=0) + 1
 
         def has_caught_up() -> bool:
             running = self.world.running(peer)

@@ -191,17 +191,17 @@ def verify_startup(
     if recovered.incarnation and recovery.incarnation != recovered.incarnation + 1:
         raise Violation(
             CHECK,
-            (f"incarnation went from {recovered.incarnation} to {recovery.incarnation}; expected an increase of 1"),
+            f"incarnation went from {recovered.incarnation} to {recovery.incarnation}; expected an increase of 1",
         )
     directory = CrashDirectory.from_files(dict(files))
     ops = disk.submitted
     after_rename = next(position + 1 for position, op in enumerate(ops) if isinstance(op, Rename))
     for part in (ops[:after_rename], ops[after_rename:]):  # Also check a kill right after the first rename.
         directory.execute(part)
-        again = _recover_again(directory, settings)
-        if again.incarnation != recovery.incarnation:
-            raise Violation(CHECK, f"wrote incarnation {recovery.incarnation}, but read back {again.incarnation}")
-        if recovered.incarnation and not recovered.log_reset and not again.has_same_log(recovered):
+        reopened = _recover_again(directory, settings)
+        if reopened.incarnation != recovery.incarnation:
+            raise Violation(CHECK, f"wrote incarnation {recovery.incarnation}, but read back {reopened.incarnation}")
+        if recovered.incarnation and not recovered.log_reset and not reopened.has_same_log(recovered):
             raise Violation(CHECK, "the peer's startup writes changed the recovered log")
 
 

@@ -41,7 +41,7 @@ class _BacktrackFrame(NamedTuple):
     """The data needed to undo one placement."""
 
     operation: int
-    lane: int
+    call_list: int
     state: ModelState
     bits: int
     deadline: int

@@ -1,7 +1,7 @@
 """Sequential model of task submission, with one object per idempotency key.
 
 - `submit` takes a proposed task ID or null. It always returns the ID from the key's first submission (guarantee 6).
-- `look` reads the task and returns null, `[id, state]` or `[id, state, fence]`. The state "" means not found. A
+- `get` reads the task and returns null, `[id, state]` or `[id, state, fence]`. The state "" means not found. A
   finished task stays finished unless it is retried, and its fencing token never decreases.
 - `cancel` takes the ID or null, and succeeds on a live or cancelled task.
 - `retry` takes the ID or null, and makes a failed task live again.
@@ -17,7 +17,7 @@ from quorate.netsim.linearizability import validators
 from quorate.netsim.linearizability.model import IMPOSSIBLE, ModelState, OperationSignature, SequentialModel
 from quorate.netsim.linearizability.operation import UNKNOWN, HistoryOperation, Value, format_value
 
-SUBMIT, LOOK, CANCEL, RETRY = "submit", "get", "cancel", "retry"
+SUBMIT, GET, CANCEL, RETRY = "submit", "get", "cancel", "retry"
 ALIVE = "alive"
 SUCCEEDED, FAILED, CANCELLED = "succeeded", "failed", "cancelled"
 TERMINAL_STATES = frozenset((SUCCEEDED, FAILED, CANCELLED))
@@ -39,7 +39,7 @@ class SubmissionModelState(NamedTuple):
 def step(state: SubmissionModelState | None, operation: HistoryOperation) -> ModelState:
     if operation.f == SUBMIT:
         return _submit(state, operation)
-    if operation.f == LOOK:
+    if operation.f == GET:
         return _read(state, operation.result)
     if state is None or not _is_same(state, operation.argument):
         return IMPOSSIBLE
@@ -80,7 +80,7 @@ def _is_same(state: SubmissionModelState, task: Value) -> bool:
 
 
 def prune(operations: Sequence[HistoryOperation]) -> list[HistoryOperation]:
-    return [operation for operation in operations if not (operation.is_open and operation.f == LOOK)]
+    return [operation for operation in operations if not (operation.is_open and operation.f == GET)]
 
 
 def removal_set(chosen: Collection[int], operations: Sequence[HistoryOperation]) -> set[int]:
@@ -92,14 +92,14 @@ def removal_set(chosen: Collection[int], operations: Sequence[HistoryOperation])
     names = {operation.f for operation in operations if operation.call in chosen}
     if SUBMIT in names:
         return {operation.call for operation in operations}
-    removed = {operation.call for operation in operations if operation.f == LOOK and operation.call in chosen}
+    removed = {operation.call for operation in operations if operation.f == GET and operation.call in chosen}
     if CANCEL in names:
         removed |= {operation.call for operation in operations if operation.f == CANCEL or _saw_cancelled(operation)}
     return removed
 
 
 def _saw_cancelled(operation: HistoryOperation) -> bool:
-    return operation.f == LOOK and isinstance(operation.result, tuple) and operation.result[1] == CANCELLED
+    return operation.f == GET and isinstance(operation.result, tuple) and operation.result[1] == CANCELLED
 
 
 def _task_id(value: Value) -> str | None:
@@ -133,7 +133,7 @@ SUBMISSIONS = SequentialModel(
     step=step,
     signatures={
         SUBMIT: OperationSignature(argument=_task_id_or_null, result=_task_id),
-        LOOK: OperationSignature(argument=validators.null, result=_read_result),
+        GET: OperationSignature(argument=validators.null, result=_read_result),
         CANCEL: OperationSignature(argument=_task_id_or_null, result=validators.anything),
         RETRY: OperationSignature(argument=_task_id_or_null, result=validators.anything),
     },

@@ -61,8 +61,8 @@ def _decide_with_open_dequeues(
         return False
     if any(dequeue.call > due[enqueue.argument] for enqueue, dequeue in zip(missing, unknown, strict=False)):
         return False
-    longest = sorted(remaining, key=lambda enqueue: enqueue.ret)
-    for guess in (missing, longest):
+    oldest_first = sorted(remaining, key=lambda enqueue: enqueue.ret)
+    for guess in (missing, oldest_first):
         assumed = {enqueue.argument: dequeue for enqueue, dequeue in zip(guess, unknown, strict=False)}
         if _is_consistent(enqueues, dequeued | assumed, empty_dequeues):
             return True
@@ -94,13 +94,13 @@ def _is_consistent(
 
 def _is_fifo(enqueues: Sequence[HistoryOperation], dequeued: dict[Value, HistoryOperation]) -> bool:
     by_return = sorted(enqueues, key=lambda operation: operation.ret)
-    n, last_take = 0, -1
+    n, last_dequeue_call = 0, -1
     for enqueue in sorted(enqueues, key=lambda operation: operation.call):
         while n < len(by_return) and by_return[n].ret < enqueue.call:
-            last_take = max(last_take, _dequeue_call(by_return[n], dequeued))
+            last_dequeue_call = max(last_dequeue_call, _dequeue_call(by_return[n], dequeued))
             n += 1
         dequeue = dequeued.get(enqueue.argument)
-        if dequeue is not None and last_take > dequeue.ret:
+        if dequeue is not None and last_dequeue_call > dequeue.ret:
             return False
     return True
 

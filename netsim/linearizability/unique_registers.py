@@ -64,16 +64,16 @@ def _has_order(steps: Sequence[RegisterAccess], writers: Mapping[Value, HistoryO
         elif successors.setdefault(observed, written) != written:
             return False
     spans: list[_Span] = []
-    values_met = 0
+    values_reached = 0
     for root in roots:
         chain = list(_chain(root, successors))
-        values_met += len(chain)
+        values_reached += len(chain)
         span = _span([group for value in chain for group in ([writers.get(value)], readers.get(value, []))])
         if span is None:
             return False
         spans.append(span)
     # Values that are unreachable from any root form a cycle of CAS operations.
-    is_complete = values_met == len(writers) + 1
+    is_complete = values_reached == len(writers) + 1
     return is_complete and _initial_chain_is_first(spans) and _spans_are_orderable(spans[1:])
 
 

@@ -25,7 +25,7 @@ from quorate.netsim.live.plan import FAMILIES, NETWORK_FAMILIES, FaultSkipped
 from quorate.netsim.live.run_log import FaultFields, RunLog
 from quorate.netsim.scenario.scenario import Fault
 
-EXIT_REFUSED = 1
+EXIT_STARTUP_ERROR = 1
 EXIT_FATAL = 70
 """EX_SOFTWARE, the exit code of a peer after a fatal disk error."""
 READY_TIMEOUT_S = 15.0
@@ -123,7 +123,7 @@ class LiveFaultInjector:
         self._down.discard(peer)
         self._run_log.record_event("start", peer)
 
-    # --- processes ---------------------------------------------------------------------------------------------------
+    # --- processes
 
     async def _kill(self, fault: Fault) -> None:
         targets = self._resolve(fault.on, ())
@@ -150,12 +150,12 @@ class LiveFaultInjector:
         self._run_log.record_event("thaw", peer)
         self._run_log.record_fault_end(fault_fields)
 
-    # --- links -------------------------------------------------------------------------------------------------------
+    # --- links
 
     async def _partition(self, fault: Fault) -> None:
-        refused = fault.amount == "reset" and self._cluster.network.can_reset
+        resets = fault.amount == "reset" and self._cluster.network.can_reset
         rule, mode = (
-            (ResetConnections(), "connections reset") if refused else (HoldTraffic(), "traffic blocked silently")
+            (ResetConnections(), "connections reset") if resets else (HoldTraffic(), "traffic blocked silently")
         )
         side, other_side = self._sides(fault)
         message = f"partition {self._format_partition(side, other_side)} for {fault.for_s:.1f} s, {mode}"
@@ -208,7 +208,7 @@ class LiveFaultInjector:
         self._active_rules = self._active_rules[len(applied) :]  # Network faults never overlap.
         self._run_log.record_fault_end(fault_fields)
 
-    # --- disks -------------------------------------------------------------------------------------------------------
+    # --- disks
 
     async def _disk_full(self, fault: Fault) -> None:
         (peer, *_) = await self._targets_when_healthy(fault)
@@ -231,7 +231,7 @@ class LiveFaultInjector:
                     f"exited with code {code} on a full disk, expected {EXIT_FATAL}: {self._cluster.log_tail(peer)}"
                 )
                 self._run_log.record_incident(Incident(self._run_log.now(), peer, "peers_stay_up", message))
-            self._run_log.record_event("kill", peer, why="disk full")
+            self._run_log.record_event("kill", peer, reason="disk full")
             self._start(peer)
         self._limited.discard(peer)
         self._run_log.record_fault_end(fault_fields)
@@ -264,7 +264,7 @@ class LiveFaultInjector:
         try:
             self._cluster.start(peer)
             code = await self._wait_for_exit(peer, STARTUP_FAILURE_TIMEOUT_S)
-            if code != EXIT_REFUSED or flipped.path.name not in self._cluster.log_tail(peer):
+            if code != EXIT_STARTUP_ERROR or flipped.path.name not in self._cluster.log_tail(peer):
                 message = f"did not report the corruption in {where} (exit code {code}): {self._cluster.log_tail(peer)}"
                 self._run_log.record_incident(
                     Incident(self._run_log.now(), peer, "corruption_prevents_startup", message)
@@ -334,7 +334,7 @@ class LiveFaultInjector:
     def _format_partition(self, side: Sequence[str], other_side: Sequence[str]) -> str:
         """Describe the sides of a partition. A peer that is listed on both sides is isolated from both."""
         both = [peer for peer in side if peer in other_side]
-        sides = [[peer for peer in side if peer not in both] for side in (side, other_side)]
+        sides = [[peer for peer in group if peer not in both] for group in (side, other_side)]
         return " | ".join(self._format_peers(part) for part in (*sides, *([peer] for peer in both)) if part)
 
     def _format_peers(self, peers: Sequence[str]) -> str:

@@ -144,7 +144,7 @@ def _slow_link(rng: random.Random, peers: tuple[str, ...], at: float) -> Fault:
     return Fault(at=at, do="slow_link", on=on, to=("others",), for_s=_seconds(rng, 1.0, 4.0), amount=delay_s)
 
 
-def _narrow(rng: random.Random, peers: tuple[str, ...], at: float) -> Fault:
+def _limit_bandwidth(rng: random.Random, peers: tuple[str, ...], at: float) -> Fault:
     bytes_per_s = float(rng.choice([2_000, 8_000, 32_000]))
     on = _sample_peers(rng, peers, 1)
     return Fault(at=at, do="narrow", on=on, to=("others",), for_s=_seconds(rng, 1.0, 4.0), amount=bytes_per_s)
@@ -177,7 +177,7 @@ _GENERATORS: dict[str, FaultGenerator] = {
     "one_way": _one_way,
     "partial": _partial,
     "slow_link": _slow_link,
-    "narrow": _narrow,
+    "narrow": _limit_bandwidth,
     "drop": _drop,
     "disk_full": _disk_fault("disk_full", 3.0),
     "wipe": _disk_fault("wipe", 2.0),

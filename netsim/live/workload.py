@@ -15,7 +15,7 @@ import time
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from quorate.netsim.live.checks.evidence import CANCEL, DONE, LOOK, REFUSED, SUBMIT, UNKNOWN, RecordedRequest
+from quorate.netsim.live.checks.evidence import CANCEL, DONE, GET, REFUSED, SUBMIT, UNKNOWN, RecordedRequest
 from quorate.netsim.live.cluster.http_client import PeerHttpClient, PeerResponse
 
 DEADLINE_S = 3.0
@@ -23,7 +23,7 @@ MAX_TRIES = 8
 RETRY_DELAY_S = (0.05, 0.4)
 """Range of the delay before a retry."""
 GIVE_UP_PROBABILITY = 0.3
-OPERATION_WEIGHTS = ((SUBMIT, 0.6), (LOOK, 0.3), (CANCEL, 0.1))
+OPERATION_WEIGHTS = ((SUBMIT, 0.6), (GET, 0.3), (CANCEL, 0.1))
 
 TaskFactory = Callable[[random.Random, str], Mapping[str, Any]]
 """Builds a task request, without its `key` field, from a random generator and the key."""
@@ -68,9 +68,8 @@ class TaskWorkload:
             if action == SUBMIT or not self._acknowledged:
                 process = await self._submit(process, rng, f"{self._prefix}{number}-{count}")
             else:
-                key, task = self._acknowledged[
-                    -1 - int(len(self._acknowledged) * rng.random() ** 3)
-                ]  # Favour recent tasks.
+                # Favour recent tasks.
+                key, task = self._acknowledged[-1 - int(len(self._acknowledged) * rng.random() ** 3)]
                 request = await self._request(process, rng, action, key, task, None)
                 process = self._next_process(process, request)
 

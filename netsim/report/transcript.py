@@ -126,9 +126,9 @@ def _list_requests(events: Sequence[TraceEvent], formatter: EventFormatter) -> I
             yield _TranscriptLine(event.at, request)
             yield _TranscriptLine(response.at, formatter.describe(response))
             continue
-        took_s = response.at - event.at
-        late = f" after {took_s:.3f} s" if took_s > SLOW_RESPONSE_S else ""
-        yield _TranscriptLine(event.at, f"{request} → {formatter.describe_outcome(response.fields)}{late}")
+        latency_s = response.at - event.at
+        latency_text = f" after {latency_s:.3f} s" if latency_s > SLOW_RESPONSE_S else ""
+        yield _TranscriptLine(event.at, f"{request} → {formatter.describe_outcome(response.fields)}{latency_text}")
 
 
 def _summarize_requests(events: Sequence[TraceEvent], requests: Sequence[TraceEvent]) -> Iterator[_TranscriptLine]:

@@ -27,27 +27,29 @@ def combine_profiles(base: Profile, parents: Sequence[Profile]) -> Profile:
     The combined run is longer, so that sessions and tombstones expire while faults are active. Its rates are lower, so
     that it takes about as much real time as a parent.
     """
-    last_first = parents[::-1]
+    reversed_parents = parents[::-1]
     rate_scale = {parent.name: min(1.0, parent.seconds / base.seconds) for parent in parents}
     return replace(
         parents[0],
         name=base.name,
         seconds=base.seconds,
         rate=base.rate,
-        faults={kind: weight for parent in last_first for kind, weight in parent.faults.items()},
+        faults={kind: weight for parent in reversed_parents for kind, weight in parent.faults.items()},
         always=tuple(kind for parent in parents for kind in parent.always),
         controls={
-            kind: rate * rate_scale[parent.name] for parent in last_first for kind, rate in parent.controls.items()
+            kind: rate * rate_scale[parent.name]
+            for parent in reversed_parents
+            for kind, rate in parent.controls.items()
         },
         option_share=max(parent.option_share for parent in parents),
         peers=max(parent.peers for parent in parents),
-        conditions=_merge_conditions(last_first),
+        conditions=_merge_conditions(reversed_parents),
     )
 
 
-def _merge_conditions(last_first: Sequence[Profile]) -> Conditions:
+def _merge_conditions(reversed_parents: Sequence[Profile]) -> Conditions:
     defaults = asdict(Conditions())
-    settings = (pair for parent in last_first for pair in asdict(parent.conditions).items())
+    settings = (pair for parent in reversed_parents for pair in asdict(parent.conditions).items())
     conditions = Conditions(**{name: value for name, value in settings if value != defaults[name]})
     if not conditions.regions:
         return conditions

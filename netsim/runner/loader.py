@@ -64,8 +64,8 @@ class ScenarioError(ValueError):
 
     def __init__(self, file: str, line: int, field: str, message: str, hint: str) -> None:
         where = f"{file}, line {line}" if line else file
-        what = f"{field}: {message}" if field else message
-        super().__init__(f"{where}: {what}. {hint[:1].upper()}{hint[1:]}.")
+        problem = f"{field}: {message}" if field else message
+        super().__init__(f"{where}: {problem}. {hint[:1].upper()}{hint[1:]}.")
         self.line = line
         self.field = field
 
@@ -83,13 +83,13 @@ def load_scenario(path: Path) -> Scenario:
 def parse_scenario(text: str, name: str = "scenario") -> Scenario:
     """Parse a scenario. Raises `ScenarioError`, whose message uses `name` as the file name."""
     try:
-        plain, lines = parse(text, example="`seed: 1`")
+        document, lines = parse(text, example="`seed: 1`")
     except StrictYamlError as error:
         raise ScenarioError(name, *error.problems[0]) from error
     try:
-        scenario = msgspec.convert(plain, Scenario)
+        scenario = msgspec.convert(document, Scenario)
     except msgspec.ValidationError as error:
-        problem = _to_problem(str(error), plain)
+        problem = _to_problem(str(error), document)
     else:
         found = next(find_problems(scenario), None)
         if found is None:
@@ -98,14 +98,14 @@ def parse_scenario(text: str, name: str = "scenario") -> Scenario:
     raise ScenarioError(name, find_line(lines, problem.field), *problem)
 
 
-def _to_problem(error: str, plain: Any) -> ScenarioProblem:
+def _to_problem(error: str, document: Any) -> ScenarioProblem:
     """Convert a msgspec validation message to a problem with a field path and a hint."""
     matched = _ERROR_PATH.match(error)
     assert matched is not None
     message, path = matched[1], matched[2] or ""
     if unknown := _UNKNOWN.match(message):
         key = f"{path}.{unknown[1]}" if path else unknown[1]
-        return ScenarioProblem(key, "unknown field", f"valid fields: {join_names(_fields(plain, path))}")
+        return ScenarioProblem(key, "unknown field", f"valid fields: {join_names(_fields(document, path))}")
     expected = _EXPECTED.search(message)
     hint = TYPE_HINTS.get(expected[1], "correct the value") if expected is not None else "correct the value"
     if path.endswith(".type"):
@@ -114,22 +114,22 @@ def _to_problem(error: str, plain: Any) -> ScenarioProblem:
     return ScenarioProblem(path, message[:1].lower() + message[1:], hint)
 
 
-def _fields(plain: Any, path: str) -> tuple[str, ...]:
+def _fields(document: Any, path: str) -> tuple[str, ...]:
     """Return the valid field names of the mapping at `path`."""
     name = ""
     for index, key in _STEP.findall(path):
-        plain = plain[int(index) if index else key]
+        document = document[int(index) if index else key]
         name = key or name
-    struct = _TAGGED.get(plain.get("type")) or _STRUCT_BY_KEY[name]
+    struct = _TAGGED.get(document.get("type")) or _STRUCT_BY_KEY[name]
     return struct.__struct_fields__
 
 
 def dump_scenario(scenario: Scenario, notes: tuple[str, ...] = ()) -> str:
     """Format a scenario as YAML with one line per fault and operation. `notes` become comments at the top."""
-    plain = {name: value for name, value in msgspec.to_builtins(scenario).items() if value != {}}
-    plain = plain or {"seed": scenario.seed}
+    document = {name: value for name, value in msgspec.to_builtins(scenario).items() if value != {}}
+    document = document or {"seed": scenario.seed}
     out = [f"# {_one_line(note)}" for note in notes]
-    for name, value in plain.items():
+    for name, value in document.items():
         if isinstance(value, list | tuple):
             out.append(f"{name}:")
             out += [f"  - {dump_inline(item)}" for item in value]

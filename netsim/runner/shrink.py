@@ -71,7 +71,7 @@ class _ShrinkSearch:
         """Try a candidate with its own seed and with a few neighboring seeds."""
         if candidate == self.best:
             return False
-        others = (replace(candidate, seed=self._seed + more) for more in range(SEEDS_TRIED))
+        others = (replace(candidate, seed=self._seed + offset) for offset in range(SEEDS_TRIED))
         return self.try_candidate(candidate) or any(self.try_candidate(other) for other in others)
 
     def descend(self, candidates: Candidates) -> None:
@@ -92,8 +92,8 @@ class _ShrinkSearch:
             size = -(-len(items) // pieces)
             for start in range(0, len(items), size):
                 kept = items[:start] + items[start + size :]
-                take = self.try_with_seeds if pieces <= COARSE_PIECES else self.try_candidate
-                if take(build(kept)):
+                try_reduction = self.try_with_seeds if pieces <= COARSE_PIECES else self.try_candidate
+                if try_reduction(build(kept)):
                     items, pieces = kept, max(pieces - 1, 2)
                     break
             else:

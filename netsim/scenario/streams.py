@@ -3,6 +3,8 @@
 A stream is normally seeded with the name of the thing that uses it. Regression tests and mutants depend on what
 specific seeds generate, so these tables decouple the seed from the name. Users never see the labels. Do not change
 them, and add an entry whenever you rename something that seeds a stream.
+
+An operation's key is also part of its stream label, so renaming a key that a generator produces changes the run.
 """
 
 PROFILE_STREAMS = {

@@ -153,7 +153,7 @@ class SimClients:
         """Pass an operation to the specialized client that implements it."""
         do = operation.do
         if do == "subscribe":
-            self._slow.follow(operation, rng)
+            self._slow.subscribe(operation, rng)
         elif do in COORDINATION_OPERATIONS:
             self._coordination.start(operation, rng)
         elif do in OUTBOX_OPERATIONS:

@@ -90,7 +90,6 @@ class ControlClient:
         self._kv_requests = 0
         self._used = self._done = False
         """Whether any operation was sent, and whether cleanup has finished."""
-        self.open = 0
         self.waiting_for: set[str] = set()
         """Keys of the groups that must be accepted before the run ends."""
 
@@ -129,13 +128,13 @@ class ControlClient:
         peer: Peer,
         command: Command,
         deadline: float,
-        then: Callable[[Outcome, int], None],
+        on_outcome: Callable[[Outcome, int], None],
     ) -> None:
-        def answered(outcome: Outcome, index: int) -> None:
+        def on_response(outcome: Outcome, index: int) -> None:
             self._record.add_response(request, outcome, index)
-            then(outcome, index)
+            on_outcome(outcome, index)
 
-        peer.propose(command, deadline, answered)
+        peer.propose(command, deadline, on_response)
 
     # --- Commands
 
@@ -184,14 +183,14 @@ class ControlClient:
         params = operation.params if isinstance(operation.params, GroupParams) else GroupParams()
         group, tasks, items = build_group(params, operation.key, peer.new_id)
 
-        def answered(outcome: Outcome, index: int) -> None:
+        def on_response(outcome: Outcome, index: int) -> None:
             self._record.add_response(request, outcome, index)
             if isinstance(outcome, Done):
                 self._groups[operation.key] = TaskId(outcome.value[0])
             else:
                 self._resend_later(operation, tries, rng)
 
-        peer.intake.groups.submit(group, tasks, items, deadline, answered)
+        peer.intake.groups.submit(group, tasks, items, deadline, on_response)
         self._world.after(self._deadline_s + 2.0, self._resend_later, operation, tries, rng)
 
     def _retry_group(self, operation: Operation, request: ObservedRequest, peer: Peer, deadline: float) -> None:
@@ -217,21 +216,21 @@ class ControlClient:
         client_key = (operation.via, key)
         known = self._known.get(client_key, (0, None))
 
-        def note(kind: str, f: str, value: HistoryValue) -> None:
+        def record_history(kind: str, f: str, value: HistoryValue) -> None:
             self._record.kv_history.append(ClientHistoryEntry(process, kind, f, key, value, self._world.now))  # type: ignore[arg-type]  # callers pass valid literals
 
         if operation.do == "kv_get":
-            note("invoke", "read", None)
+            record_history("invoke", "read", None)
 
             def read(index: int | None) -> None:
                 self._record.add_response(request, None, 0)
                 if index is None:
-                    note("fail", "read", None)
+                    record_history("fail", "read", None)
                     return
                 found = peer.machine.kv.value(KV_NAMESPACE, key)
                 content = None if found is None else int(found.value)
                 self._known[client_key] = (0 if found is None else found.version, content)
-                note("ok", "read", content)
+                record_history("ok", "read", content)
 
             peer.read(deadline, read)
             return
@@ -241,14 +240,14 @@ class ControlClient:
         change: DeleteValue | PutValue = DeleteValue(KV_NAMESPACE, key, expect)
         if params.value is not None:
             change = PutValue(KV_NAMESPACE, key, b"%d" % params.value, expect)
-        note("invoke", f, argument)
+        record_history("invoke", f, argument)
 
         def changed(outcome: Outcome, _index: int) -> None:
             if isinstance(outcome, Done):
                 self._known[client_key] = (int(outcome.value[0] or 0), params.value)
-                note("ok", f, argument)
+                record_history("ok", f, argument)
             else:
-                note("fail" if isinstance(outcome, Refused) else "info", f, argument)
+                record_history("fail" if isinstance(outcome, Refused) else "info", f, argument)
 
         self._call(request, peer, ChangeValue(change), deadline, changed)
 
@@ -264,12 +263,12 @@ class ControlClient:
         self._record.purge_requested.add(task)
         self._record.purged_keys.add(operation.key)
 
-        def answered(outcome: Outcome, index: int) -> None:
+        def on_response(outcome: Outcome, index: int) -> None:
             if isinstance(outcome, Done) and outcome.value == [""]:
                 self._record.purged[task] = ObservedPurge(index, len(self._record.requests), len(self._record.history))
                 self._resubmit(operation.key)
 
-        self._call(request, peer, PurgeTasks(((task, found.end_seq),), peer.machine.index), deadline, answered)
+        self._call(request, peer, PurgeTasks(((task, found.end_seq),), peer.machine.index), deadline, on_response)
 
     # --- Cleanup
 
@@ -298,7 +297,7 @@ class ControlClient:
             else ""
         )
 
-    def _clean_up(self, schedules_at: float, quiet: int) -> None:
+    def _clean_up(self, schedules_at: float, clean_checks: int) -> None:
         leader = self._world.leader()
         commands: list[Command] = []
         if leader is not None:
@@ -306,12 +305,12 @@ class ControlClient:
             for command in commands:
                 leader.propose(command, leader.now() + self._deadline_s, _ignore_reply)
             self._world.wake(leader.id)
-        is_over = leader is not None and not commands and self._world.now >= schedules_at
+        is_clean = leader is not None and not commands and self._world.now >= schedules_at
         # A late request may still commit, so wait until nothing has changed for a full request deadline.
-        quiet = quiet + 1 if is_over else 0
-        self._done = quiet * CLEANUP_INTERVAL_S > self._deadline_s
+        clean_checks = clean_checks + 1 if is_clean else 0
+        self._done = clean_checks * CLEANUP_INTERVAL_S > self._deadline_s
         if not self._done:
-            self._world.after(CLEANUP_INTERVAL_S, self._clean_up, schedules_at, quiet)
+            self._world.after(CLEANUP_INTERVAL_S, self._clean_up, schedules_at, clean_checks)
 
     @staticmethod
     def _cleanup_commands(leader: Peer, *, schedules: bool) -> list[Command]:

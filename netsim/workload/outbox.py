@@ -62,10 +62,10 @@ class SimOutboxClient:
         request = self._record.add_request(host.id, host.boot_id, operation.do, operation.key, deadline)
         self._world.trace.record(self._world.now, "control", host.id, do=operation.do, key=operation.key)
 
-        def answered(outcome: Outcome, index: int) -> None:
+        def on_response(outcome: Outcome, index: int) -> None:
             self._record.add_response(request, outcome, index)
             if isinstance(outcome, Done):
                 self._record.outbox_receipts.append(OutboxReceipt(host.id, disk, int(outcome.value[0]), operation.key))
 
-        peer.islands.outbox.accept([task], answered)
+        peer.islands.outbox.accept([task], on_response)
         self._world.wake(host.id)

@@ -46,7 +46,7 @@ class SlowClients:
         """True until the workload stops."""
         self.waiting = 0
 
-    def follow(self, operation: Operation, rng: SeededEntropy) -> None:
+    def subscribe(self, operation: Operation, rng: SeededEntropy) -> None:
         stream = ObservedStream()
         self.record.streams.append(stream)
         SlowSubscriber(self, stream, operation.via, rng).resume()
@@ -118,11 +118,11 @@ class SlowSubscriber:
     def _read(self) -> None:
         waiting = len(self._buffer)
         for _ in range(min(waiting, self._batch_size) if self._clients.is_slow else waiting):
-            stamped = self._buffer.popleft()
-            if stamped is None:
+            indexed = self._buffer.popleft()
+            if indexed is None:
                 self._stream.add_gap()
             else:
-                self._stream.add_event(stamped.at, stamped.n, summarize_event(stamped.event))
+                self._stream.add_event(indexed.at, indexed.n, summarize_event(indexed.event))
 
     def _should_disconnect(self) -> bool:
         return self._clients.is_slow and self._rng.with_probability(DISCONNECT_PROBABILITY)

@@ -308,10 +308,8 @@ class SimNetwork:
             if other != peer:
                 for source, target in ((peer, other), (other, peer)):
                     self.drop(source, target)
-                    stale, self.links[source, target].stale_connections = (
-                        self.links[source, target].stale_connections,
-                        [],
-                    )
+                    link = self.links[source, target]
+                    stale, link.stale_connections = link.stale_connections, []
                     for connection in stale:
                         connection.delivers = False
 

@@ -16,7 +16,7 @@ from quorate.consensus.replica.settings import PeerSettings
 UNDECODABLE = msgspec.msgpack.encode(None)
 
 _encode = msgspec.msgpack.Encoder().encode
-_plain = msgspec.msgpack.Decoder().decode
+_decode = msgspec.msgpack.Decoder().decode
 
 
 def create_peer(settings: PeerSettings, ports: Ports, *, bootstrap: bool) -> Peer:
@@ -48,6 +48,6 @@ def _is_known(data: bytes, newest: int) -> bool:
     if command is None:
         return False
     try:
-        return bool(_plain(levels.encode(command, newest)) == _plain(data))
+        return bool(_decode(levels.encode(command, newest)) == _decode(data))
     except levels.FeatureLevelError:
         return False

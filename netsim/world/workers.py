@@ -214,7 +214,7 @@ class SimWorkers:
         if (attempt.task, attempt.fence) not in self.running:
             return
 
-        def answered(response: RpcResponse) -> None:
+        def on_response(response: RpcResponse) -> None:
             if not isinstance(response, Done):
                 if isinstance(response, Unknown) or (
                     isinstance(response, Refused) and response.reason in TRANSIENT_REJECTIONS
@@ -231,7 +231,7 @@ class SimWorkers:
             else:
                 self._schedule(QUEUE_POLL_S, self._take, attempt, behavior, 0)
 
-        self._observer.call_peer(TakeItem(attempt.task, attempt.fence, done), answered)
+        self._observer.call_peer(TakeItem(attempt.task, attempt.fence, done), on_response)
 
     def _finish(self, attempt: Attempt, label: str, outcome: AttemptOutcome) -> None:
         if self.running.pop((attempt.task, attempt.fence), None) is not None:

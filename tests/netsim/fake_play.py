@@ -14,8 +14,8 @@ def play(scenario: Scenario, *, trace: Trace | None = None) -> RunOutcome:
     violation = None
     killed = any(fault.do == "kill" for fault in scenario.faults)
     if killed and any(operation.do == "submit" for operation in scenario.operations):
-        violation = Violation("kept", "a peer was killed", 1.0)
-        recorder.record(1.0, "violation", check="kept", text="a peer was killed")
+        violation = Violation("fake_check", "a peer was killed", 1.0)
+        recorder.record(1.0, "violation", check="fake_check", text="a peer was killed")
     report = RunReport(
         name=scenario.name,
         seed=scenario.seed,
@@ -27,6 +27,6 @@ def play(scenario: Scenario, *, trace: Trace | None = None) -> RunOutcome:
         stale_writes=0,
         faults={fault.do: 1 for fault in scenario.faults},
         failpoints={"flush.done": 3},
-        checks={"kept": 10},
+        checks={"fake_check": 10},
     )
     return RunOutcome(report, violation)

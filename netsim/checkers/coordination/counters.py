@@ -26,7 +26,7 @@ class IdempotentIncrements:
             if len(numbers) > 1:
                 raise Violation(
                     self.name,
-                    (f"increment {increment.key} of counter {increment.counter} returned different values: {numbers}"),
+                    f"increment {increment.key} of counter {increment.counter} returned different values: {numbers}",
                 )
             returned.setdefault(increment.counter, []).extend(numbers)
         for counter, numbers in returned.items():

@@ -46,12 +46,12 @@ class FencedWrites:
 
     def _check(self, write: FencedWrite) -> None:
         grant, last = self._grant_numbers.get((write.address, write.request), 0), self._last.get(write.address, 0)
-        what = f"the resource protected by {write.address[0]} {write.address[2]!r}"
+        resource = f"the resource protected by {write.address[0]} {write.address[2]!r}"
         if write.accepted and grant < last:
-            raise Violation(self.name, f"a write with the stale fence {write.fence} was accepted by {what}")
+            raise Violation(self.name, f"a write with the stale fence {write.fence} was accepted by {resource}")
         if not write.accepted and grant > last:
             raise Violation(
-                self.name, f"{what} rejected the current holder, because its fence {write.fence} is too low"
+                self.name, f"{resource} rejected the current holder, because its fence {write.fence} is too low"
             )
         if write.accepted:
             self._last[write.address] = grant

@@ -83,7 +83,7 @@ class AtomicAcquire:
             if len(fences) != len(acquisition.names) or not all(fences):
                 raise Violation(
                     self.name,
-                    (f"{acquisition.session} acquired {acquisition}, but its fences are incomplete: {fences}"),
+                    f"{acquisition.session} acquired {acquisition}, but its fences are incomplete: {fences}",
                 )
 
     def end(self) -> None:
@@ -109,15 +109,15 @@ class OneElected:
                 if leader is not None and leader.number == event.number:
                     del self._leaders[address]
                 continue
-            what = f"{event.primitive} {event.name!r}"
+            primitive = f"{event.primitive} {event.name!r}"
             if leader is not None:
                 raise Violation(
-                    self.name, f"entry {index} grants {what} to {event.lease} while {leader.lease} holds it"
+                    self.name, f"entry {index} grants {primitive} to {event.lease} while {leader.lease} holds it"
                 )
             if event.fence <= self._fences.get(address, 0):
                 raise Violation(
                     self.name,
-                    (f"entry {index} grants {what} to {event.lease} with fence {event.fence}, which did not increase"),
+                    f"entry {index} grants {primitive} to {event.lease} with non-increasing fence {event.fence}",
                 )
             self._leaders[address], self._fences[address] = event, event.fence
 

@@ -34,9 +34,11 @@ class KvLinearizable:
             history.record(entry.process, entry.type, entry.f, value, entry.key)
         verdict = check(history.operations(), CAS_REGISTER, SearchBudget())
         if verdict.result != "linearizable":
-            part = (
+            counterexample = (
                 "; ".join(str(operation) for operation in verdict.counterexample.operations)
                 if verdict.counterexample
                 else ""
             )
-            raise Violation(self.name, f"the client history of key {verdict.key!r} is {verdict.result}: {part}")
+            raise Violation(
+                self.name, f"the client history of key {verdict.key!r} is {verdict.result}: {counterexample}"
+            )

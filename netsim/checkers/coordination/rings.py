@@ -15,17 +15,17 @@ from quorate.netsim.world.host import SimHost
 
 
 class _TokenGrant(NamedTuple):
-    """One grant of the token. `after` is the priority of the previous holder."""
+    """One grant of the token. `previous_priority` is the priority of the previous holder."""
 
     at: int
     number: int
     priority: int
-    after: int
+    previous_priority: int
 
     def comes_after(self, number: int, priority: int) -> bool:
         """Return whether the given waiter should have received the token before this grant."""
-        mine, other = ((value >= self.after, -value) for value in (self.priority, priority))
-        return (*other, number) < (*mine, self.number)
+        own_rank, other_rank = ((value >= self.previous_priority, -value) for value in (self.priority, priority))
+        return (*other_rank, number) < (*own_rank, self.number)
 
 
 class TokenRotation:
@@ -36,13 +36,13 @@ class TokenRotation:
         self._event_log = event_log
         self._acquisitions = record.acquisitions
         self._grants: dict[PrimitiveKey, list[_TokenGrant]] = {}
-        self._known: set[int] = set()
+        self._dequeued: set[int] = set()
         """Waiters that have left the queue."""
 
     def step(self, host: SimHost) -> None:  # noqa: ARG002 - the check is cluster-wide
         for index, _, event in self._event_log.new:
-            if isinstance(event, LockEvent) and event.primitive == "ring" and event.number not in self._known:
-                self._known.add(event.number)
+            if isinstance(event, LockEvent) and event.primitive == "ring" and event.number not in self._dequeued:
+                self._dequeued.add(event.number)
                 self._on_first_event(index, event)
 
     def _on_first_event(self, index: int, event: LockEvent) -> None:
@@ -56,8 +56,8 @@ class TokenRotation:
                 text = f"entry {grant.at} skipped {event.lease}, which waited for {acquisition} until entry {index}"
                 raise Violation(self.name, text)
         if event.kind == "granted":
-            after = grants[-1].priority if grants else 0
-            grants.append(_TokenGrant(index, event.number, acquisition.priority, after))
+            previous_priority = grants[-1].priority if grants else 0
+            grants.append(_TokenGrant(index, event.number, acquisition.priority, previous_priority))
 
     def end(self) -> None:
         """Do nothing. This checker needs no final check."""

@@ -36,11 +36,11 @@ class LossReportedOnce:
             self._ended.add(event.session)
 
     def _on_holder_event(self, index: int, event: LockEvent) -> None:
-        what = f"{event.primitive} {event.name!r} of {event.lease}"
+        ticket = f"{event.primitive} {event.name!r} of {event.lease}"
         if event.kind == "granted":
             self._held[event.number] = event
         elif event.number in self._released:
-            raise Violation(self.name, f"entry {index} reports the release of {what} a second time ({event.kind})")
+            raise Violation(self.name, f"entry {index} reports the release of {ticket} a second time ({event.kind})")
         else:
             self._released.add(event.number)
             self._held.pop(event.number, None)

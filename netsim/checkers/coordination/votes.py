@@ -41,8 +41,8 @@ class _VoteModel:
     def possible_outcomes(self) -> set[str]:
         """Return every outcome that the remaining voters could produce."""
         missing = [voter.name for voter in self.proposal.voters if voter.name not in self.cast]
-        ends = product(CHOICES, repeat=len(missing))
-        return {self.outcome(self.cast | dict(zip(missing, end, strict=True))) for end in ends}
+        combinations = product(CHOICES, repeat=len(missing))
+        return {self.outcome(self.cast | dict(zip(missing, choices, strict=True))) for choices in combinations}
 
 
 class VoteOutcome(LedgerChecker):
@@ -67,8 +67,8 @@ class VoteOutcome(LedgerChecker):
 
     def _check(self, entry: LedgerEntry, event: BarrierEvent, vote: _VoteModel) -> None:
         vote.decided = event.kind
-        by_time = entry.elapsed >= vote.expires_at_ms and event.kind == vote.outcome(vote.cast)
-        if vote.possible_outcomes() != {event.kind} and not by_time:
+        decided_by_timeout = entry.elapsed >= vote.expires_at_ms and event.kind == vote.outcome(vote.cast)
+        if vote.possible_outcomes() != {event.kind} and not decided_by_timeout:
             text = (
                 f"entry {entry.at} decides vote {event.name!r} as {event.kind}, which does not follow from "
                 f"the ballots {vote.cast}"

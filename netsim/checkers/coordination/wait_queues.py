@@ -23,19 +23,19 @@ class WaitQueueOrder:
         self._acquisitions = record.acquisitions
         self._served: dict[PrimitiveKey, dict[int, int]] = {}
         """For each lock and priority, the highest waiter number served. Numbers increase in arrival order."""
-        self._known: set[int] = set()
+        self._dequeued: set[int] = set()
         """Waiters that have left the queue."""
 
     def step(self, host: SimHost) -> None:  # noqa: ARG002 - the check is cluster-wide
         for index, _, event in self._event_log.new:
-            if isinstance(event, LockEvent) and event.number not in self._known:
+            if isinstance(event, LockEvent) and event.number not in self._dequeued:
                 acquisition = self._acquisitions.get(event.lease)
                 if acquisition is not None:
                     self._on_first_event(index, event, acquisition)
 
     def _on_first_event(self, index: int, event: LockEvent, acquisition: ObservedAcquisition) -> None:
         """Check that a waiter that is leaving the queue was not overtaken."""
-        self._known.add(event.number)
+        self._dequeued.add(event.number)
         if event.primitive == "ring":
             return  # Token rings rotate instead of serving in order.
         if event.fence and event.kind != "granted":

@@ -40,11 +40,11 @@ class CommitTracker:
             log.host.disk.wipe_listeners.append(partial(self._checked_to.__setitem__, peer, FIRST_INDEX))
 
     def step(self, host: SimHost) -> None:
-        now, me = self._progress.current, host.id
-        log, commit = self._logs.by_host[me], now.commit
+        progress, me = self._progress.current, host.id
+        log, commit = self._logs.by_host[me], progress.commit
         if log.changed_from < UNCHANGED:
             self._check_overwrite(host, log)
-        if commit == now.commit_before:
+        if commit == progress.commit_before:
             return
         checked_to = self._checked_to[me]
         if commit <= checked_to:
@@ -58,7 +58,7 @@ class CommitTracker:
                 continue  # `FlushedMajority` checks that a snapshot covers missing entries.
             first = committed.get(index)
             if first is None:
-                committed[index] = CommittedEntry(entry[0], entry[1], now.term)
+                committed[index] = CommittedEntry(entry[0], entry[1], progress.term)
             elif first[0] != entry[0] or first[1] != entry[1]:
                 raise Violation(
                     self.name,
@@ -99,8 +99,8 @@ class FlushedMajority:
         if index <= self._highest:
             return
         self._highest = index
-        own = self._logs[host.id]
-        term = own.term_at(index)
+        own_log = self._logs[host.id]
+        term = own_log.term_at(index)
         if term is None:
             raise Violation(self.name, f"{host.id} reports entry {index} as committed, but has not flushed it")
         holders = {

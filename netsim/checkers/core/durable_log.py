@@ -114,8 +114,8 @@ class DurableLog:
             if isinstance(header, SegmentHeader):
                 self._on_header(segment, header)
             offset = SECTOR
-        last_head = len(data) - HEADER_BYTES
-        while offset <= last_head:
+        last_header_offset = len(data) - HEADER_BYTES
+        while offset <= last_header_offset:
             length, kind, mask = _LENGTH_KIND.unpack_from(data, offset)
             if kind in (ENTRY, TRUNCATE, RESET):
                 payload_at = offset + HEADER_BYTES
@@ -193,9 +193,9 @@ class DurableLog:
             return
         later = [begin for number, begin in self._segment_bases.items() if number > segment]
         if later and not any(number < segment for number in self._segment_bases):
-            upto = min(later)
-            for gone in [i for i in self.entries if i <= upto]:
-                del self.entries[gone]
+            compacted_to = min(later)
+            for compacted in [i for i in self.entries if i <= compacted_to]:
+                del self.entries[compacted]
 
 
 def _unmask(write: Write, segment: int, offset: int) -> bytes:

@@ -56,8 +56,8 @@ def summarize_event(event: Event) -> EventSummary:
     return event.kind, event.name, 0, event.breaker
 
 
-def _index(stamped: IndexedEvent) -> int:
-    return stamped.at
+def _index(indexed: IndexedEvent) -> int:
+    return indexed.at
 
 
 class MergedEventLog:
@@ -108,7 +108,7 @@ class MergedEventLog:
         index = events[0].at
         if index > self.last_index:
             self.last_index = index
-            self._summaries[index] = [summarize_event(stamped.event) for stamped in events]
+            self._summaries[index] = [summarize_event(indexed.event) for indexed in events]
             if len(self._summaries) > MAX_ENTRIES:
                 del self._summaries[next(iter(self._summaries))]
             self.new.extend(events)
@@ -121,7 +121,7 @@ class MergedEventLog:
                     self.has_coordination_events = True
             return
         first = self._summaries.get(index)
-        if first is not None and first != [summarize_event(stamped.event) for stamped in events]:
+        if first is not None and first != [summarize_event(indexed.event) for indexed in events]:
             raise Violation(self.name, f"{peer} emitted different events for entry {index} than another peer")
 
     def end(self) -> None:

@@ -131,7 +131,7 @@ class LedgerChecker(ABC):
         """Do nothing. The ledger calls `read` instead."""
 
     def end(self) -> None:  # noqa: B027 - optional hook
-        """Do nothing. This checker needs no final check."""
+        """Run the final check. Does nothing unless a subclass overrides it."""
 
 
 class _ProposerState:
@@ -158,9 +158,9 @@ class Ledger:
         self._event_log = event_log
         self._flushed = logs.commands
         self._commits = commits
-        self._clients: dict[str, _ProposerState] = {}
+        self._proposers: dict[str, _ProposerState] = {}
         self._events: dict[int, list[Event]] = {}
-        self._upto = FIRST_INDEX
+        self._published_index = FIRST_INDEX
         self._elapsed = self._stamp = self._renewed = 0
         self.readers: list[Callable[[LedgerEntry], None]] = []
         """Called for every entry that has events or a command listed in `DECODED_COMMANDS`."""
@@ -169,14 +169,14 @@ class Ledger:
         for at, _, event in self._event_log.new:
             self._events.setdefault(at, []).append(event)
         applied = self._progress.current.applied
-        if applied <= self._upto:
+        if applied <= self._published_index:
             return
-        for index in range(self._upto + 1, applied + 1):
+        for index in range(self._published_index + 1, applied + 1):
             self._publish(index)
-        self._upto = applied
+        self._published_index = applied
         if len(self._flushed) > MAX_UNAPPLIED:
-            for known in [key for key in self._flushed if key[0] <= applied]:
-                del self._flushed[known]
+            for stale_key in [key for key in self._flushed if key[0] <= applied]:
+                del self._flushed[stale_key]
 
     def _publish(self, index: int) -> None:
         committed = self._commits.committed.get(index)
@@ -208,9 +208,9 @@ class Ledger:
             self._renewed = entry.elapsed
 
     def _takes_effect(self, op: Op) -> bool:
-        proposer = self._clients.get(op.peer)
+        proposer = self._proposers.get(op.peer)
         if proposer is None or proposer.incarnation < op.incarnation:
-            proposer = self._clients[op.peer] = _ProposerState(op.incarnation)
+            proposer = self._proposers[op.peer] = _ProposerState(op.incarnation)
         if op.incarnation < proposer.incarnation:
             return False
         if op.floor > proposer.floor:

@@ -89,20 +89,20 @@ class HistoriesEqual(LivenessChecker):
         keys: dict[tuple[str, str], TaskId] = {}
         for host in self._world.live():
             assert host.peer is not None
-            ends = host.peer.machine.end_seq
-            rows = {row.end_seq: row for row in host.history.rows_between(0, ends, 1 << 40)}
-            for end in range(1, ends + 1):
-                row = rows.get(end)
-                if host.peer.machine.is_purged(end):
+            last_seq = host.peer.machine.end_seq
+            rows = {row.end_seq: row for row in host.history.rows_between(0, last_seq, 1 << 40)}
+            for seq in range(1, last_seq + 1):
+                row = rows.get(seq)
+                if host.peer.machine.is_purged(seq):
                     if row is not None:
-                        raise Violation(self.name, f"{host.id} still has the purged history row {end} (task {row.id})")
+                        raise Violation(self.name, f"{host.id} still has the purged history row {seq} (task {row.id})")
                     continue
                 if row is None:
-                    raise Violation(self.name, f"{host.id} is missing history row {end}")
-                first = first_rows.setdefault(end, row)
+                    raise Violation(self.name, f"{host.id} is missing history row {seq}")
+                first = first_rows.setdefault(seq, row)
                 if first != row:
                     raise Violation(
-                        self.name, f"{host.id} has a different history row {end}: {_difference(first, row)}"
+                        self.name, f"{host.id} has a different history row {seq}: {_difference(first, row)}"
                     )
                 if row.key and keys.setdefault((row.namespace, row.key), row.id) != row.id:
                     raise Violation(

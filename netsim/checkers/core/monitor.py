@@ -32,10 +32,9 @@ class InvariantMonitor:
         self._on_coordination_events = self._steps(CheckTrigger.EVENTS, CheckTrigger.COORDINATION_EVENTS)
         self._periodic = self._steps(CheckTrigger.PERIODIC)
         self._next_periodic_at = dict.fromkeys(world.ids, 0.0)
-        self._changes = self._role_changes = self._event_steps = self._coordination_steps = self._periodic_steps = (
-            self._ends
-        ) = 0
-        """The number of times each trigger has fired."""
+        # The number of times each trigger has fired.
+        self._changes = self._role_changes = self._event_steps = 0
+        self._coordination_steps = self._periodic_steps = self._ends = 0
 
     def _steps(self, *triggers: CheckTrigger) -> list[Callable[[SimHost], None]]:
         """Return the `step` methods for these triggers, except those of the first two checkers, which always run."""

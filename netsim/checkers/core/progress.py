@@ -5,7 +5,7 @@ This checker runs first, because the others read what it recorded about the curr
 
 from collections import defaultdict
 
-from quorate.consensus.fsm import StateMachine as State
+from quorate.consensus.fsm import StateMachine
 from quorate.consensus.peer import Peer
 from quorate.netsim.checkers.core.checker import CheckTrigger
 from quorate.netsim.scenario.violation import Violation
@@ -39,7 +39,7 @@ class HostProgress:
 
     def __init__(self) -> None:
         self.peer: Peer | None = None
-        self.state: State | None = None
+        self.state: StateMachine | None = None
         self.boot_id = -1
         self.restarted = self.restored = self.role_changed = False
         self.role = ""
@@ -56,37 +56,37 @@ class ProgressTracker:
         """The progress of the host whose step is being checked."""
 
     def step(self, host: SimHost) -> None:
-        seen = self.current = self._hosts[host.id]
-        seen.restarted = seen.boot_id != host.boot_id
-        if seen.restarted:
-            self._reset(seen, host)
+        progress = self.current = self._hosts[host.id]
+        progress.restarted = progress.boot_id != host.boot_id
+        if progress.restarted:
+            self._reset(progress, host)
         if host.changed:
-            self._update(seen, host)
+            self._update(progress, host)
         else:
-            seen.role_changed = seen.restored = False
-            seen.commit_before, seen.applied_before = seen.commit, seen.applied
+            progress.role_changed = progress.restored = False
+            progress.commit_before, progress.applied_before = progress.commit, progress.applied
 
     @staticmethod
-    def _reset(seen: HostProgress, host: SimHost) -> None:
+    def _reset(progress: HostProgress, host: SimHost) -> None:
         """Reset the counters for a new process, which recovers only durable state."""
-        seen.boot_id, seen.peer, seen.role = host.boot_id, host.peer, ""
-        seen.term = seen.commit = seen.applied = 0
+        progress.boot_id, progress.peer, progress.role = host.boot_id, host.peer, ""
+        progress.term = progress.commit = progress.applied = 0
 
-    def _update(self, seen: HostProgress, host: SimHost) -> None:
+    def _update(self, progress: HostProgress, host: SimHost) -> None:
         assert host.peer is not None
         role, term, commit, applied, _ = host.observed
-        if term < seen.term:
-            raise Violation(self.name, f"the term of {host.id} decreased from {seen.term} to {term}")
-        if commit < seen.commit:
-            raise Violation(self.name, f"the commit index of {host.id} decreased from {seen.commit} to {commit}")
-        if applied < seen.applied:
-            raise Violation(self.name, f"the applied index of {host.id} decreased from {seen.applied} to {applied}")
-        seen.role_changed = (role, term) != (seen.role, seen.term)
-        seen.role, seen.term = role, term
-        seen.commit_before, seen.commit = seen.commit, commit
-        seen.applied_before, seen.applied = seen.applied, applied
+        if term < progress.term:
+            raise Violation(self.name, f"the term of {host.id} decreased from {progress.term} to {term}")
+        if commit < progress.commit:
+            raise Violation(self.name, f"the commit index of {host.id} decreased from {progress.commit} to {commit}")
+        if applied < progress.applied:
+            raise Violation(self.name, f"the applied index of {host.id} decreased from {progress.applied} to {applied}")
+        progress.role_changed = (role, term) != (progress.role, progress.term)
+        progress.role, progress.term = role, term
+        progress.commit_before, progress.commit = progress.commit, commit
+        progress.applied_before, progress.applied = progress.applied, applied
         state = host.peer.machine
-        seen.restored, seen.state = state is not seen.state, state
+        progress.restored, progress.state = state is not progress.state, state
 
     def end(self) -> None:
         """Do nothing. This checker needs no final check."""

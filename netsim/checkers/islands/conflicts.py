@@ -61,11 +61,11 @@ class ConflictResolutionChecker(LedgerChecker):
     def end(self) -> None:
         peer = next(host.peer for host in self._world.live() if host.peer is not None)
         overruled = {conflict.task for conflict in peer.machine.reconciliation.conflicts() if conflict.detail}
-        ends: dict[TaskId, list[CompetingResult]] = {}
-        for end, (task, name, fence) in self._offline_results.items():
+        results: dict[TaskId, list[CompetingResult]] = {}
+        for competing, (task, name, fence) in self._offline_results.items():
             if not fence or fence not in self._fences:
-                ends.setdefault(self._task_by_key.get(name, task), []).append(end)
-        for task, offline in ends.items():
+                results.setdefault(self._task_by_key.get(name, task), []).append(competing)
+        for task, offline in results.items():
             found = peer.find(task)
             if found is not None and task not in overruled:
                 self._check(found, offline, self._majority_results.get(task))
@@ -73,9 +73,9 @@ class ConflictResolutionChecker(LedgerChecker):
     def _check(self, task: Task, offline: list[CompetingResult], majority: CompetingResult | None) -> None:
         island = None if task.options is None else task.options.island
         rule = "keep_majority" if island is None else island.on_conflict
-        ends = [*offline, majority] if majority is not None and majority.result is not None else offline
+        results = [*offline, majority] if majority is not None and majority.result is not None else offline
         if rule == "merge" and task.state is State.SUCCEEDED:
-            expected_fences = sorted([fence for end in ends for fence in fences_in(end.result or b"")])
+            expected_fences = sorted([fence for competing in results for fence in fences_in(competing.result or b"")])
             if fences_in(task.result or b"") != expected_fences:
                 raise Violation(
                     self.name,
@@ -85,7 +85,7 @@ class ConflictResolutionChecker(LedgerChecker):
                     ),
                 )
         elif rule.startswith("keep"):
-            expected = max(ends) if rule == "keep_latest" else min(ends)
+            expected = max(results) if rule == "keep_latest" else min(results)
             if majority is not None and rule == "keep_majority":
                 expected = majority
             actual = _island_stamp(task) or task.ended_stamp, task.peer
@@ -94,7 +94,7 @@ class ConflictResolutionChecker(LedgerChecker):
                     self.name,
                     (
                         f"task {task.id} has the outcome {actual}, but {rule} should choose {expected} from "
-                        f"{sorted(ends)}"
+                        f"{sorted(results)}"
                     ),
                 )
 

@@ -156,15 +156,15 @@ class PartitionDetected:
             for me in world.ids
         }
         """For each peer, the other hosts with the outgoing and incoming link to each."""
-        self._reached: dict[str, float] = {}
+        self._quorum_reachable_at: dict[str, float] = {}
         """The last time at which each peer could reach a quorum."""
 
     def step(self, host: SimHost) -> None:
         peer = host.peer
         if peer is None or peer.raft.removed or self._reaches_majority(host.id, peer.raft.voters):
-            self._reached[host.id] = self._world.now
+            self._quorum_reachable_at[host.id] = self._world.now
             return
-        partitioned_s = min(peer.isolated_s, self._world.now - self._reached.get(host.id, 0.0))
+        partitioned_s = min(peer.isolated_s, self._world.now - self._quorum_reachable_at.get(host.id, 0.0))
         if partitioned_s > NOTIFY_WITHIN_S + TOLERANCE_S and peer.execution.proctor.trusted(peer.now()):
             raise Violation(
                 self.name,
@@ -175,11 +175,11 @@ class PartitionDetected:
             )
 
     def _reaches_majority(self, me: str, voters: Collection[str]) -> bool:
-        seen = int(me in voters)
+        reachable = int(me in voters)
         for other, outgoing, incoming in self._links[me]:
             if other.peer is not None and not (other.freezes or outgoing.blocked or incoming.blocked):
-                seen += other.id in voters
-        return seen >= majority_of(voters)
+                reachable += other.id in voters
+        return reachable >= majority_of(voters)
 
     def end(self) -> None:
         """Do nothing. This checker needs no final check."""

@@ -83,5 +83,5 @@ class OfflineResultsAccounted(LivenessChecker):
         if conflict.rule == "compensate" and conflict.outcome != "compensated" and conflict.phase == "settled":
             raise Violation(
                 self.name,
-                (f"conflict {conflict.number} should have been compensated, but its outcome is {conflict.outcome}"),
+                f"conflict {conflict.number} should have been compensated, but its outcome is {conflict.outcome}",
             )

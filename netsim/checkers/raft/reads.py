@@ -44,7 +44,7 @@ class ReadsSeeAcknowledged:
         if read.index < must_see:
             raise Violation(
                 self.name,
-                (f"a read on {read.peer} used read index {read.index}, but entry {must_see} was already acknowledged"),
+                f"a read on {read.peer} used read index {read.index}, but entry {must_see} was already acknowledged",
             )
         if read.applied < must_see:
             raise Violation(

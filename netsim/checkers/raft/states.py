@@ -9,7 +9,7 @@ from hashlib import blake2b
 
 import msgspec
 
-from quorate.consensus.fsm import StateMachine as State
+from quorate.consensus.fsm import StateMachine
 from quorate.netsim.checkers.core.checker import CheckTrigger
 from quorate.netsim.checkers.core.progress import ProgressTracker
 from quorate.netsim.scenario.violation import Violation
@@ -82,7 +82,7 @@ class FullStates:
         self._next[host.id] = current.applied - current.applied % DUMP_EVERY + DUMP_EVERY
         self._check(host.id, current.peer.machine)
 
-    def _check(self, peer: str, state: State) -> None:
+    def _check(self, peer: str, state: StateMachine) -> None:
         dump = state.dump()
         digest = blake2b(dump, digest_size=HASH_BYTES).digest()
         first = self._dumps.setdefault(state.index, (digest, peer))

@@ -39,7 +39,7 @@ class DeadlinesEnforced(LedgerChecker):
             if task in self._live:
                 raise Violation(
                     self.name,
-                    (f"task {task} is still live after entry {entry.at}, {entry.wall_ms - at_ms} ms past its deadline"),
+                    f"task {task} is still live after entry {entry.at}, {entry.wall_ms - at_ms} ms past its deadline",
                 )
         while self._totals and self._totals[0][0] <= entry.elapsed:
             at_ms, task = heapq.heappop(self._totals)

@@ -55,9 +55,10 @@ class NoStarvation(LedgerChecker):
                 self._skipped.clear()
         for event in entry.events:
             if isinstance(event, BreakerEvent):
-                (self._open.discard if event.kind in ("closed", "reset") else self._open.add)(
-                    (event.breaker, event.name)
-                )
+                if event.kind in ("closed", "reset"):
+                    self._open.discard((event.breaker, event.name))
+                else:
+                    self._open.add((event.breaker, event.name))
                 self._skipped.clear()
             elif isinstance(event, TaskEvent):
                 self._on_task_event(entry.at, event)
@@ -85,9 +86,8 @@ class NoStarvation(LedgerChecker):
                 self._skipped[namespace], self._since[namespace] = 0.0, self._world.now
             share = min(1.0, self._weights.get(namespace, 1) / self._weights.get(recipient, 1))
             self._skipped[namespace] = skipped = self._skipped[namespace] + share
-            if skipped > MAX_SKIPPED_GRANTS + SLOTS * sum(
-                map(bool, self._ready.values())
-            ) and not self._awaits_preferred_peer(namespace):
+            limit = MAX_SKIPPED_GRANTS + SLOTS * sum(map(bool, self._ready.values()))
+            if skipped > limit and not self._awaits_preferred_peer(namespace):
                 raise Violation(
                     self.name,
                     (

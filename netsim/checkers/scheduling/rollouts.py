@@ -63,20 +63,20 @@ class RolloutsEnforced(LedgerChecker):
                 self._check_grant(entry.at, event, rollouts, advertised.get(event.peer, {DEFAULT_VERSION}))
 
     def _check_grant(self, index: int, event: TaskEvent, rollouts: list[RolloutModel], available: set[str]) -> None:
-        wanted = {_expected_version(rollout, event.record.key or event.task) for rollout in rollouts}
-        if not wanted & available:
+        expected = {_expected_version(rollout, event.record.key or event.task) for rollout in rollouts}
+        if not expected & available:
             text = (
                 f"entry {index} grants {event.task} to {event.peer}, which has version "
-                f"{_format_versions(available)} instead of {_format_versions(wanted)}"
+                f"{_format_versions(available)} instead of {_format_versions(expected)}"
             )
             raise Violation(self.name, text)
-        self._allowed[event.task, event.fence] = wanted & available
+        self._allowed[event.task, event.fence] = expected & available
 
     def end(self) -> None:
         for peer, _, attempt, _ in self._world.started_attempts:
-            wanted = self._allowed.get((attempt.task, attempt.fence))
-            if wanted is not None and attempt.version not in wanted:
-                text = f"{peer} runs {attempt.task} with version {attempt.version!r}, not {_format_versions(wanted)}"
+            expected = self._allowed.get((attempt.task, attempt.fence))
+            if expected is not None and attempt.version not in expected:
+                text = f"{peer} runs {attempt.task} with version {attempt.version!r}, not {_format_versions(expected)}"
                 raise Violation(self.name, text)
 
 

@@ -128,7 +128,7 @@ class OccurrenceOnce(LedgerChecker):
         if fire.missed and last_missed_ms > entry.wall_ms - late_ms + MARGIN_MS:
             raise Violation(
                 self.name,
-                (f"entry {entry.at} skips occurrence {last_missed_ms} of schedule {name}, which was not late"),
+                f"entry {entry.at} skips occurrence {last_missed_ms} of schedule {name}, which was not late",
             )
         schedule.next_ms, schedule.last_ms = fire.next_ms, max(schedule.last_ms, fire.fires_ms)
 

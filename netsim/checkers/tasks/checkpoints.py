@@ -30,19 +30,19 @@ class CheckpointResumes(LedgerChecker):
         self._expected: dict[int, frozenset[bytes]] = {}
         """Maps a fence to the checkpoints from which that attempt may resume."""
         self._read = 0
-        self._early: list[StartedAttempt] = []
+        self._unconfirmed: list[StartedAttempt] = []
 
     def read(self, entry: LedgerEntry) -> None:
-        held = dict.fromkeys([event.task for event in entry.tasks], -1)
+        changed_tasks = {event.task for event in entry.tasks}
         for command in entry.commands:
             if isinstance(command, SaveCheckpoint):
-                self._on_save(command, is_certain=command.task not in held)
+                self._on_save(command, is_certain=command.task not in changed_tasks)
             elif isinstance(command, RejectCheckpoint | RestoreCheckpoint):
                 self._overridden.add(command.task)
         for event in entry.tasks:
             self._on_event(event)
-        starts = [*self._early, *self._world.started_attempts[self._read :]]
-        self._read, self._early = len(self._world.started_attempts), []
+        starts = [*self._unconfirmed, *self._world.started_attempts[self._read :]]
+        self._read, self._unconfirmed = len(self._world.started_attempts), []
         for start in starts:
             self._check_start(start)
 
@@ -70,10 +70,10 @@ class CheckpointResumes(LedgerChecker):
         expected = self._expected.pop(attempt.fence, None)
         if expected is None:
             if attempt.task not in self._overridden:
-                self._early.append(start)
+                self._unconfirmed.append(start)
             return
         received = attempt.checkpoints[0].state if attempt.checkpoints else b""
         if received not in expected:
-            what = f"{start.peer} resumes {attempt.task} (fence {attempt.fence}) from checkpoint {received!r}"
+            prefix = f"{start.peer} resumes {attempt.task} (fence {attempt.fence}) from checkpoint {received!r}"
             saved = " or ".join(map(repr, sorted(expected)))
-            raise Violation(self.name, f"{what}, but the latest checkpoint is {saved}")
+            raise Violation(self.name, f"{prefix}, but the latest checkpoint is {saved}")

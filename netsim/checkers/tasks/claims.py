@@ -30,11 +30,11 @@ class ClaimedInTime:
 
     def step(self, host: SimHost) -> None:
         now = self._world.now
-        late = now - self._checked_at.get(host.id, now) > PAUSE_S
+        was_frozen = now - self._checked_at.get(host.id, now) > PAUSE_S
         self._checked_at[host.id] = now
         peer = host.peer
         assert peer is not None
-        if late or not peer.machine.ready_count or not self._could_claim(peer):
+        if was_frozen or not peer.machine.ready_count or not self._could_claim(peer):
             self._ready_since.pop(host.id, None)
             return
         self._check(host, peer, now)

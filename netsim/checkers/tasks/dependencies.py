@@ -45,11 +45,12 @@ class DependencyOrder:
                 if event.state is State.SUCCEEDED:
                     self._succeeded.add(event.task)
             elif event.kind == "running" and event.record.after and not self._is_exempt(event.task):
-                waits = self._submitted.intersection(event.record.after)
-                early = [task for task in sorted(waits) if task not in self._satisfied(event.record, task)]
-                if early:
+                dependencies = self._submitted.intersection(event.record.after)
+                unsatisfied = [task for task in sorted(dependencies) if task not in self._satisfied(event.record, task)]
+                if unsatisfied:
                     raise Violation(
-                        self.name, f"entry {index} grants {event.task} before its dependency {early[0]} is satisfied"
+                        self.name,
+                        f"entry {index} grants {event.task} before its dependency {unsatisfied[0]} is satisfied",
                     )
 
     def _is_exempt(self, task: TaskId) -> bool:
@@ -57,8 +58,10 @@ class DependencyOrder:
 
     def _satisfied(self, waiting: Task, task: TaskId) -> set[TaskId]:
         """Return the set that must contain `task` before `waiting` may run."""
-        any_end = waiting.run_after_failure or (waiting.options is not None and task in waiting.options.after_any)
-        return self._ended if any_end else self._succeeded
+        tolerates_failure = waiting.run_after_failure or (
+            waiting.options is not None and task in waiting.options.after_any
+        )
+        return self._ended if tolerates_failure else self._succeeded
 
     def _on_manual_retry(self, task: TaskId) -> None:
         waiting = self._dependents.get(task, ())

@@ -18,9 +18,8 @@ from quorate.netsim.checkers.core.liveness import LivenessChecker
 from quorate.netsim.scenario.violation import Violation
 from quorate.netsim.world.host import SimHost
 from quorate.netsim.world.world import World
+from quorate.scheduling.model.group import COMPENSATION_STAGE
 from quorate.scheduling.model.task import TERMINAL_STATES, State, TaskId
-
-COMPENSATION = "compensation"
 
 
 class GroupModel:
@@ -35,7 +34,7 @@ class GroupModel:
 
     def apply(self, event: TaskEvent, stage: str) -> None:
         self.states[event.task] = event.state
-        if stage == COMPENSATION:
+        if stage == COMPENSATION_STAGE:
             self.compensations.add(event.task)
             self.compensated += event.state is State.SUCCEEDED
         elif event.state is State.SUCCEEDED or (event.state is State.FAILED and event.peer):
@@ -113,7 +112,7 @@ class GroupCountsChecker:
             if reported[field] != expected:
                 raise Violation(
                     self.name,
-                    (f"{host.id} reports {field}={reported[field]} for group {group}, but its events imply {expected}"),
+                    f"{host.id} reports {field}={reported[field]} for group {group}, but its events imply {expected}",
                 )
 
     def end(self) -> None:
@@ -155,7 +154,7 @@ class GroupOutcomeChecker:
         self._check_aborted(index, group)
         model.apply(event, stage)
         record = find_group(self._world, group)
-        is_counted = event.state is State.FAILED and stage != COMPENSATION and self._phases[group][0] == "running"
+        is_counted = event.state is State.FAILED and stage != COMPENSATION_STAGE and self._phases[group][0] == "running"
         if is_counted and record is not None and record.mode != "saga":
             tolerance = record.tolerance_percent
             if model.exceeds(tolerance):
@@ -196,8 +195,8 @@ class GroupOutcomeChecker:
         if live:
             raise Violation(self.name, f"entry {index}: group {group} ended before its member {live}")
         phase, outcome = self._phases[group]
-        left = record.items - record.items_done
-        expected = outcome if phase == "cancelling" else "failed" if exceeded or left else "done"
+        remaining_items = record.items - record.items_done
+        expected = outcome if phase == "cancelling" else "failed" if exceeded or remaining_items else "done"
         if event.outcome != expected:
             raise Violation(self.name, f"entry {index}: group {group} ended as {event.outcome}, expected {expected}")
 
@@ -248,8 +247,8 @@ class GroupsFinish(LivenessChecker):
             assert host.peer is not None
             groups = host.peer.machine.groups
             for group in groups.newest(1 << 60):
-                is_over = group.phase in ("ended", "parked") or (group.phase == "running" and group.open)
-                if not is_over and not groups.live_counts(group.id):
+                is_settled = group.phase in ("ended", "parked") or (group.phase == "running" and group.open)
+                if not is_settled and not groups.live_counts(group.id):
                     return f"group {group.id} is still {group.phase} on {host.id}, although it has no live members"
         return ""
 
@@ -257,5 +256,5 @@ class GroupsFinish(LivenessChecker):
 def find_group(world: World, group: TaskId) -> GroupRecord | None:
     """Return a group from the most up-to-date replica. A group's settings never change."""
     states = [host.peer.machine for host in world.hosts.values() if host.peer is not None]
-    furthest = max(states, key=lambda state: state.index, default=None)
-    return None if furthest is None else furthest.groups.get(group)
+    newest = max(states, key=lambda state: state.index, default=None)
+    return None if newest is None else newest.groups.get(group)

@@ -77,27 +77,27 @@ class ValidStart:
 
     def _check_start(self, host: SimHost, start: StartedAttempt) -> None:
         attempt = start.attempt
-        what = f"{start.peer} started {attempt.task} with fence {attempt.fence}"
+        prefix = f"{start.peer} started {attempt.task} with fence {attempt.fence}"
         grant = self._grants.pop(attempt.fence, None)
         if grant is None or (grant.task, grant.peer) != (attempt.task, start.peer):
-            raise Violation(self.name, f"{what} twice or without a grant")
+            raise Violation(self.name, f"{prefix} twice or without a grant")
         running = self._running.setdefault((start.peer, start.boot_id), {})
         if attempt.task in running:
             raise Violation(
-                self.name, f"{what} while its attempt with fence {running[attempt.task]} was still running there"
+                self.name, f"{prefix} while its attempt with fence {running[attempt.task]} was still running there"
             )
         running[attempt.task] = attempt.fence
         for dependency in grant.after:
             ended = self._results.get(dependency)
             if ended is not None and ended[0] <= grant.at and attempt.results.get(dependency) != ended[1]:
-                raise Violation(self.name, f"{what} without the result of its dependency {dependency}")
+                raise Violation(self.name, f"{prefix} without the result of its dependency {dependency}")
         if not start.lease_valid:
-            raise Violation(self.name, f"{what} without a valid session")
+            raise Violation(self.name, f"{prefix} without a valid session")
         peer = self._progress.current.peer
         if peer is None or (host.id, host.boot_id) != (start.peer, start.boot_id):
             return  # The process crashed in the same step.
         if grant.incarnation != peer.replica.proposer.incarnation:
-            raise Violation(self.name, f"{what}, which was granted to a different incarnation")
+            raise Violation(self.name, f"{prefix}, which was granted to a different incarnation")
 
     def end(self) -> None:
         for start in self._unconfirmed:
@@ -132,7 +132,7 @@ class HandlersWarned:
     trigger = CheckTrigger.PERIODIC
 
     def __init__(self) -> None:
-        self._trusted: dict[str, tuple[int, int]] = {}
+        self._valid_sessions: dict[str, tuple[int, int]] = {}
         """The boot ID and lease-loss count of each host whose session was valid at the last check."""
 
     def step(self, host: SimHost) -> None:
@@ -140,9 +140,9 @@ class HandlersWarned:
         if peer is None or not isinstance(work, SimWorkers):
             return
         if peer.execution.proctor.trusted(host.clock.monotonic()):
-            self._trusted[host.id] = (host.boot_id, work.lease_losses)
+            self._valid_sessions[host.id] = (host.boot_id, work.lease_losses)
             return
-        before = self._trusted.pop(host.id, None)
+        before = self._valid_sessions.pop(host.id, None)
         if before == (host.boot_id, work.lease_losses):
             raise Violation(self.name, f"{host.id} lost its session, but did not notify its handlers")
 

@@ -44,7 +44,7 @@ class PermanentPurge(LedgerChecker):
                 if purge is not None and position >= purge.requests_before:
                     raise Violation(
                         self.name,
-                        (f"a submission with key {request.key} returned the purged task {request.outcome.value[0]}"),
+                        f"a submission with key {request.key} returned the purged task {request.outcome.value[0]}",
                     )
 
     def _check_reads(self) -> None:

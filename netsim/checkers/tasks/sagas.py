@@ -13,16 +13,15 @@ The checker uses only events, whose task options name the group and the compensa
 from quorate.consensus.protocol.events import GroupEvent, TaskEvent
 from quorate.netsim.checkers.core.checker import CheckTrigger
 from quorate.netsim.checkers.core.event_log import MergedEventLog
+from quorate.netsim.checkers.tasks.attempts import LOST
 from quorate.netsim.scenario.violation import Violation
 from quorate.netsim.world.host import SimHost
+from quorate.scheduling.model.group import COMPENSATION_STAGE
 from quorate.scheduling.model.task import TERMINAL_STATES, State, TaskId
 
 NAME = "saga_compensation"
-COMPENSATION = "compensation"
 INDETERMINATE_ERRORS = ("TimeoutError", "TotalTimeout", "StagedRefused", "ProcessDied")
 """Errors that the handler did not raise itself, so it may have had an effect."""
-LOST = ("requeued", "quarantined")
-"""Event kinds for a lost attempt, whose progress is unknown."""
 INDETERMINATE_EVENTS = ("snoozed", "handed_back", "failing", "parked")
 """Event kinds after which the checker accepts the step with or without compensation."""
 
@@ -33,7 +32,7 @@ class SagaStepModel:
     def __init__(self, task: TaskId, has_compensation: bool) -> None:
         self.task = task
         self.has_compensation = has_compensation
-        self.started = self.running = self.lost = self.unclear = self.compensated = False
+        self.started = self.running = self.lost = self.indeterminate = self.compensated = False
         self.needs_compensation = ""
         self.final_state = ""
 
@@ -45,7 +44,7 @@ class SagaStepModel:
         elif event.kind in LOST:
             self.lost = True
         elif event.kind in INDETERMINATE_EVENTS:
-            self.unclear = True
+            self.indeterminate = True
         elif event.kind == "retrying":
             self.lost = self.lost or event.detail in INDETERMINATE_ERRORS
         self.running = event.state is State.RUNNING
@@ -58,7 +57,7 @@ class SagaStepModel:
             return "yes"
         if self.running and error is not None and error.type in INDETERMINATE_ERRORS:
             return "yes"
-        return "maybe" if self.unclear or (error is not None and error.type in INDETERMINATE_ERRORS) else "no"
+        return "maybe" if self.indeterminate or (error is not None and error.type in INDETERMINATE_ERRORS) else "no"
 
 
 class SagaModel:
@@ -162,15 +161,15 @@ class SagaModel:
         live = next((other.task for other in self.steps.values() if not other.final_state), "")
         self._require(not live, index, f"ended before its step {live}")
         self._require(self.compensating is None, index, "ended while a compensation was in progress")
-        waits = self.needs_operator or self.phase == "parked"
-        self._require(not waits, index, "ended although a compensation failed")
+        is_parked = self.needs_operator or self.phase == "parked"
+        self._require(not is_parked, index, "ended although a compensation failed")
         self._resolve_manually(None)
         if event.outcome == "done":
-            bad = next((other.task for other in self.ended if other.final_state != "succeeded"), "")
+            unsuccessful = next((other.task for other in self.ended if other.final_state != "succeeded"), "")
             self._require(
-                not bad and not self.has_compensated,
+                not unsuccessful and not self.has_compensated,
                 index,
-                f"succeeded although {bad or 'a step'} failed or was compensated",
+                f"succeeded although {unsuccessful or 'a step'} failed or was compensated",
             )
             return
         uncompensated = next(
@@ -210,7 +209,7 @@ class SagaCompensation:
         saga = self._sagas.get(group)
         if saga is None:
             return
-        if options.stage == COMPENSATION:
+        if options.stage == COMPENSATION_STAGE:
             saga.on_compensation_event(index, event, self._refs.get((group, options.ref), TaskId("")))
             return
         if event.kind == "submitted":

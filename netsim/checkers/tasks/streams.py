@@ -100,8 +100,8 @@ class EveryEventOnce(LivenessChecker):
             super().end()
 
 
-def _format_position(address: EventPosition | None) -> str:
-    return "nothing" if address is None else f"{address[0]}.{address[1]}"
+def _format_position(position: EventPosition | None) -> str:
+    return "nothing" if position is None else f"{position[0]}.{position[1]}"
 
 
 class WaitResults(LivenessChecker):
@@ -112,12 +112,12 @@ class WaitResults(LivenessChecker):
         super().__init__(world)
         self._event_log = event_log
         self._record = record
-        self._ends: dict[TaskId, list[tuple[str, int, int]]] = {}
+        self._outcomes: dict[TaskId, list[tuple[str, int, int]]] = {}
 
     def step(self, host: SimHost) -> None:  # noqa: ARG002 - the check is cluster-wide
         for _, event in self._event_log.tasks:
             if event.state in TERMINAL_STATES:
-                self._ends.setdefault(event.task, []).append(_outcome_of(event.record))
+                self._outcomes.setdefault(event.task, []).append(_outcome_of(event.record))
 
     def end(self) -> None:
         """Check all notifications, then check that a new wait on a finished task returns at once."""
@@ -126,12 +126,12 @@ class WaitResults(LivenessChecker):
                 raise Violation(
                     self.name, f"a waiter on {wait.peer} for task {wait.task} was notified {wait.calls} times"
                 )
-            if wait.record is not None and _outcome_of(wait.record) not in self._ends.get(wait.task, []):
+            if wait.record is not None and _outcome_of(wait.record) not in self._outcomes.get(wait.task, []):
                 raise Violation(
                     self.name,
                     (
                         f"a waiter on {wait.peer} for task {wait.task} received the state {wait.record.state} "
-                        f"with fence {wait.record.fence}, but the log has {self._ends.get(wait.task)}"
+                        f"with fence {wait.record.fence}, but the log has {self._outcomes.get(wait.task)}"
                     ),
                 )
         for task in list(dict.fromkeys(wait.task for wait in self._record.waits))[-LATE_WAITS:]:
@@ -144,10 +144,10 @@ class WaitResults(LivenessChecker):
             host.peer.wait(task, received.append)()
             if task in self._record.purge_requested:
                 continue
-            if task in self._ends and [_outcome_of(item) for item in received] != self._ends[task][-1:]:
+            if task in self._outcomes and [_outcome_of(item) for item in received] != self._outcomes[task][-1:]:
                 raise Violation(
                     self.name,
-                    (f"a late waiter on {host.id} for task {task} received {received} instead of the final outcome"),
+                    f"a late waiter on {host.id} for task {task} received {received} instead of the final outcome",
                 )
 
 

@@ -177,7 +177,7 @@ class NoDuplicates:
                 if first != request.outcome.value[0]:
                     raise Violation(
                         self.name,
-                        (f"key {request.key} first returned task {first} and later task {request.outcome.value[0]}"),
+                        f"key {request.key} first returned task {first} and later task {request.outcome.value[0]}",
                     )
 
     def end(self) -> None:

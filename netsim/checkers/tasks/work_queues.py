@@ -7,17 +7,14 @@ Invariants:
 - If a worker pool succeeds, each of its items was fully processed by some attempt.
 """
 
-from quorate.consensus.fsm import StateMachine as State
+from quorate.consensus.fsm import StateMachine
 from quorate.consensus.fsm.records.groups import WorkItem
 from quorate.netsim.checkers.core.checker import CheckTrigger
 from quorate.netsim.checkers.core.event_log import MergedEventLog
 from quorate.netsim.scenario.violation import Violation
 from quorate.netsim.world.host import SimHost
 from quorate.netsim.world.world import World
-from quorate.scheduling.model.task import State as TaskState
-from quorate.scheduling.model.task import TaskId
-
-RUNNING = TaskState.RUNNING
+from quorate.scheduling.model.task import State, TaskId
 
 
 class WorkItemsOnce:
@@ -51,12 +48,12 @@ class WorkItemsOnce:
         while self._read < len(acknowledged):
             task, fence, item = acknowledged[self._read]
             self._read += 1
-            address = (self._pools.get(task, TaskId("")), item)
-            if address in self._acknowledged:
+            item_key = (self._pools.get(task, TaskId("")), item)
+            if item_key in self._acknowledged:
                 raise Violation(
                     self.name, f"worker {task} (fence {fence}) completed item {item}, which was already completed"
                 )
-            self._acknowledged.add(address)
+            self._acknowledged.add(item_key)
 
     def _check_state(self, host: SimHost) -> None:
         if host.peer is None:
@@ -81,12 +78,12 @@ class WorkItemsOnce:
             if len(holders) != len(set(holders)):
                 raise Violation(self.name, f"on {host.id} a worker of {group} holds two items")
 
-    def _check_holder(self, host: SimHost, state: State, item: WorkItem) -> None:
-        peer, address = host.id, (host.id, host.boot_id, item.group, item.number)
-        before = self._held.pop(address, None)
+    def _check_holder(self, host: SimHost, state: StateMachine, item: WorkItem) -> None:
+        peer, item_key = host.id, (host.id, host.boot_id, item.group, item.number)
+        before = self._held.pop(item_key, None)
         if before is not None and before[0] != item.worker:
             task = state.tasks.get(before[0])
-            if task is not None and task.state is RUNNING and task.fence == before[1]:
+            if task is not None and task.state is State.RUNNING and task.fence == before[1]:
                 raise Violation(
                     self.name,
                     (
@@ -97,16 +94,16 @@ class WorkItemsOnce:
         if not item.worker:
             return
         task = state.tasks.get(item.worker)
-        if task is None or task.state is not RUNNING:
+        if task is None or task.state is not State.RUNNING:
             raise Violation(
                 self.name,
-                (f"on {peer}, item {item.number} of {item.group} is held by {item.worker}, which is not running"),
+                f"on {peer}, item {item.number} of {item.group} is held by {item.worker}, which is not running",
             )
-        self._held[address] = (task.id, task.fence)
+        self._held[item_key] = (task.id, task.fence)
 
     def end(self) -> None:
         self._check_acknowledgements()
-        worked = {(self._pools.get(task), item) for task, _, item in self._world.processed_items}
+        processed = {(self._pools.get(task), item) for task, _, item in self._world.processed_items}
         for host in self._world.live():
             self._check_state(host)
             assert host.peer is not None
@@ -114,6 +111,8 @@ class WorkItemsOnce:
                 record = host.peer.machine.groups.get(group)
                 if record is None or record.outcome != "done":
                     continue
-                idle = [number for number in range(1, record.items + 1) if (group, number) not in worked]
-                if idle:
-                    raise Violation(self.name, f"pool {group} succeeded, but its item {idle[0]} was never processed")
+                unprocessed = [number for number in range(1, record.items + 1) if (group, number) not in processed]
+                if unprocessed:
+                    raise Violation(
+                        self.name, f"pool {group} succeeded, but its item {unprocessed[0]} was never processed"
+                    )

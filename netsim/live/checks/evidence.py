@@ -11,8 +11,8 @@ import msgspec
 from msgspec import structs
 
 DONE, REFUSED, UNKNOWN = "done", "refused", "unknown"
-SUBMIT, LOOK, CANCEL = "submit", "get", "cancel"
-PUT = "put"
+SUBMIT, GET, CANCEL = "submit", "get", "cancel"
+SUBMIT_LOCAL = "put"
 """A submission with `accept=local`, which a partitioned peer may store in its outbox."""
 TERMINAL_STATES = ("succeeded", "failed", "cancelled")
 
@@ -154,14 +154,14 @@ def history_lines(evidence: Evidence) -> Iterator[dict[str, Any]]:
         base = {"process": request.process, "f": request.action, "key": request.key}
         lines.append((request.invoked_ns, 0, {**base, "type": "invoke", "value": None, "time": request.invoked_ns}))
         completion = {"type": _KINDS[request.outcome], "value": _value(request), "time": request.ended_ns}
-        if request.action == LOOK and request.status == 404:
+        if request.action == GET and request.status == 404:
             completion["type"] = "ok"
         lines.append((request.ended_ns, 1, {**base, **completion}))
     yield from (line for _, _, line in sorted(lines, key=lambda item: item[:2]))
     last_ns = max((at_ns for at_ns, _, _ in lines), default=0)
     for peer, tasks in evidence.tasks.items():
         for task in tasks.values():
-            base = {"process": f"end {peer}", "f": LOOK, "key": task.key, "time": last_ns + 1}
+            base = {"process": f"end {peer}", "f": GET, "key": task.key, "time": last_ns + 1}
             yield {**base, "type": "invoke", "value": None}
             yield {**base, "type": "ok", "value": [task.id, task.state, task.fence]}
 
@@ -174,4 +174,4 @@ def _value(request: RecordedRequest) -> object:
         return None
     if request.action == SUBMIT:
         return request.task
-    return [request.task, request.state, request.fence] if request.action == LOOK else None
+    return [request.task, request.state, request.fence] if request.action == GET else None

@@ -14,7 +14,7 @@ import msgspec
 from quorate.netsim.live.checks.evidence import (
     CANCEL,
     DONE,
-    LOOK,
+    GET,
     REFUSED,
     SUBMIT,
     TERMINAL_STATES,
@@ -47,7 +47,7 @@ def acknowledged_tasks_are_durable(evidence: Evidence) -> Findings:
             missing = [peer for peer, tasks in evidence.tasks.items() if request.task not in tasks]
             yield (
                 f"task {request.task} (key {request.key}) was acknowledged but is missing on {missing}"
-                if (missing)
+                if missing
                 else None
             )
 
@@ -125,8 +125,10 @@ def fencing_tokens_increase(evidence: Evidence) -> Findings:
     for task, attempts in runs.items():
         fences = [sorted(found) for _, found in sorted(attempts.items())]
         flat = [fence for found in fences for fence in found]
-        rises = len(flat) == len(fences) and all(item < next_ for item, next_ in itertools.pairwise(flat))
-        yield None if rises else f"fencing tokens of task {task} do not increase with each attempt: {dict(attempts)}"
+        increases = len(flat) == len(fences) and all(earlier < later for earlier, later in itertools.pairwise(flat))
+        yield (
+            None if increases else f"fencing tokens of task {task} do not increase with each attempt: {dict(attempts)}"
+        )
     for (task, fence), ran in calls.items():
         where = [f"{effect.peer}/{effect.pid}" for effect in ran]
         yield None if len(ran) == 1 else f"task {task} ran {len(ran)} times with fencing token {fence}: {where}"
@@ -164,30 +166,30 @@ def reads_see_acknowledged_tasks(evidence: Evidence) -> Findings:
             acknowledged_at[request.task] = min(acknowledged_at.get(request.task, request.ended_ns), request.ended_ns)
     for request in evidence.requests:
         if (
-            request.action in (LOOK, CANCEL)
+            request.action in (GET, CANCEL)
             and acknowledged_at.get(request.task, request.invoked_ns) < request.invoked_ns
         ):
-            gone = request.status == 404
-            yield f"{request.via} returned 404 for task {request.task} after it was acknowledged" if gone else None
+            not_found = request.status == 404
+            yield f"{request.via} returned 404 for task {request.task} after it was acknowledged" if not_found else None
 
 
 def terminal_states_are_final(evidence: Evidence) -> Findings:
     """Check that once a response shows a terminal state, all later responses show the same state."""
-    ends: dict[str, tuple[int, str]] = {}
+    terminal_states: dict[str, tuple[int, str]] = {}
     reported = [item for item in evidence.requests if item.outcome == DONE and item.state in TERMINAL_STATES]
     for request in sorted(reported, key=lambda item: item.ended_ns):
-        ends.setdefault(request.task, (request.ended_ns, request.state))
+        terminal_states.setdefault(request.task, (request.ended_ns, request.state))
     for request in evidence.requests:
-        ended_ns, state = ends.get(request.task, (0, ""))
+        ended_ns, state = terminal_states.get(request.task, (0, ""))
         if request.outcome == DONE and request.state and state and request.invoked_ns > ended_ns:
             same = request.state == state
             yield (
                 None
                 if same
-                else (f"task {request.task} was reported as {state}, but {request.via} later returned {request.state}")
+                else f"task {request.task} was reported as {state}, but {request.via} later returned {request.state}"
             )
     for peer, tasks in evidence.tasks.items():
-        for task, (_, state) in ends.items():
+        for task, (_, state) in terminal_states.items():
             if task in tasks:
                 same = tasks[task].state == state
                 yield None if same else f"task {task} was reported as {state}, but is {tasks[task].state} on {peer}"
@@ -218,7 +220,7 @@ def replicas_agree(evidence: Evidence) -> Findings:
 
 def response_statuses_are_expected(evidence: Evidence) -> Findings:
     """Check that no valid request received a 500 or a validation error."""
-    expected = {SUBMIT: {201, 503, 429, 504, 0}, LOOK: {200, 404, 503, 429, 504, 0}}
+    expected = {SUBMIT: {201, 503, 429, 504, 0}, GET: {200, 404, 503, 429, 504, 0}}
     expected[CANCEL] = {200, 404, 409, 503, 429, 504, 0}
     for request in evidence.requests:
         is_valid = request.status in expected[request.action]

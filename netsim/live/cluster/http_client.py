@@ -32,7 +32,7 @@ class PeerResponse(msgspec.Struct, frozen=True):
         """A readable description of the failure."""
         if isinstance(self.body, dict):
             return f"{self.status} {self.body.get('detail', '')}".strip()
-        return f"{self.status or 'no answer'} {self.body}".strip()
+        return f"{self.status or 'no response'} {self.body}".strip()
 
 
 class PeerCredentials(msgspec.Struct, frozen=True):

@@ -59,9 +59,8 @@ class NamespaceNetwork:
     def remove(self) -> None:
         """Remove all devices and namespaces of this run that exist."""
         for number, peer in enumerate(self._host, 1):
-            _ip(
-                "link", "del", self._veth_name(number), may_fail=True
-            )  # Delete the link explicitly, because a namespace persists until its last process exits.
+            # Delete the link explicitly, because a namespace persists until its last process exits.
+            _ip("link", "del", self._veth_name(number), may_fail=True)
             _ip("netns", "del", self._namespace(peer), may_fail=True)
         _ip("link", "del", self._name, may_fail=True)
 

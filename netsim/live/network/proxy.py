@@ -25,8 +25,8 @@ _RESET_ON_CLOSE = struct.pack("ii", 1, 0)
 class LinkDirection(StrEnum):
     """A direction of traffic. FORWARD is from the peer that opened the connection."""
 
-    FORWARD = "there"
-    REVERSE = "back"
+    FORWARD = "forward"
+    REVERSE = "reverse"
     BOTH = "both"
 
 
@@ -97,7 +97,7 @@ class LinkProxy:
         for writer in self._writers:
             self._abort(writer)
 
-    # --- connections -------------------------------------------------------------------------------------------------
+    # --- connections
 
     async def _accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         task = asyncio.current_task()
@@ -177,7 +177,7 @@ class LinkProxy:
             except OSError:
                 return
 
-    # --- rules -------------------------------------------------------------------------------------------------------
+    # --- rules
 
     def _rules_of_type(self, kind: type[msgspec.Struct]) -> list:  # type: ignore[type-arg]
         return [rule for rule in self._rules if isinstance(rule, kind)]

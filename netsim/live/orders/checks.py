@@ -17,10 +17,8 @@ EXPECTED_STATUSES = (ACCEPTED, ACCEPTED_LOCALLY, 429, 503, 504, 0)
 def outbox_entries_become_tasks(orders: OrderIndex) -> Findings:
     """Check that each order accepted with 202 became a task, unless it reused another order's key."""
     for receipt, entry in orders.outbox_entries:
-        key, where = (
-            receipt.order.key,
-            f"order {receipt.order.key} (outbox entry {receipt.outbox_entry} of {receipt.peer})",
-        )
+        key = receipt.order.key
+        where = f"order {key} (outbox entry {receipt.outbox_entry} of {receipt.peer})"
         if entry is None:
             yield f"{where} is missing from the outbox"
         elif entry.state == "refused" and len(orders.attempted[key]) > 1:
@@ -29,8 +27,10 @@ def outbox_entries_become_tasks(orders: OrderIndex) -> Findings:
             yield f"{where} is still {entry.state} after all partitions were healed: {entry.reason}"
         else:
             task = orders.tasks.get(key)
-            is_there = task is not None and entry.committed_ids == [task.id]
-            yield None if is_there else f"{where} was committed as {entry.committed_ids}, but the cluster has {task}"
+            is_committed = task is not None and entry.committed_ids == [task.id]
+            yield (
+                None if is_committed else f"{where} was committed as {entry.committed_ids}, but the cluster has {task}"
+            )
 
 
 def one_order_per_key(orders: OrderIndex) -> Findings:
@@ -64,9 +64,13 @@ def ledger_matches_committed_results(orders: OrderIndex) -> Findings:
 
 def ledger_matches_order_amounts(orders: OrderIndex) -> Findings:
     """Check that the amount charged for each order equals the amount ordered."""
-    for key, owed in orders.owed.items():
+    for key, valid_amounts in orders.valid_amounts.items():
         charged = sum(line.cents for line in orders.active_lines.get(key, ()))
-        yield None if charged in owed else f"order {key} was charged {charged} cents, expected one of {sorted(owed)}"
+        yield (
+            None
+            if charged in valid_amounts
+            else f"order {key} was charged {charged} cents, expected one of {sorted(valid_amounts)}"
+        )
 
 
 def offline_runs_are_reported(orders: OrderIndex) -> Findings:
@@ -82,10 +86,12 @@ def offline_runs_are_reported(orders: OrderIndex) -> Findings:
 
 def compensations_have_conflicts(orders: OrderIndex) -> Findings:
     """Check that each compensated ledger line belongs to a conflict with that outcome."""
-    undone = {item.island.run for item in orders.observed.partition_state.conflicts if item.outcome == "compensated"}
+    compensated_runs = {
+        item.island.run for item in orders.observed.partition_state.conflicts if item.outcome == "compensated"
+    }
     for line in orders.observed.ledger.lines:
         if line.undone:
-            yield None if line.run in undone else f"{line} was compensated without a matching conflict"
+            yield None if line.run in compensated_runs else f"{line} was compensated without a matching conflict"
 
 
 def partitions_are_reconciled(orders: OrderIndex) -> Findings:

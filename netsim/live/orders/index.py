@@ -54,7 +54,7 @@ class OrderIndex:
         )
 
     @cached_property
-    def owed(self) -> dict[str, set[int]]:
+    def valid_amounts(self) -> dict[str, set[int]]:
         """The valid amounts for each key, in cents. If the response was lost, any submitted amount is valid."""
         known = {**{key: self.attempted.get(key, set()) for key in self.tasks}, **self.accepted}
         return {key: {order.cents for order in orders} for key, orders in known.items()}

@@ -44,17 +44,17 @@ async def _run(
             f"{len(cluster.peers)} peers take orders for {settings.seconds:g} s with partitions of {partition_s:g} s"
         )
         run_log.report(f"{message}, seed {settings.seed}")
-        shop = OrderWorkload(harness.http, settings.seed, settings.rate)
+        workload = OrderWorkload(harness.http, settings.seed, settings.rate)
         await harness.run_and_heal(
-            settings.seconds, shop, plan_partitions(settings.seed, cluster.peers, settings.seconds, partition_s)
+            settings.seconds, workload, plan_partitions(settings.seed, cluster.peers, settings.seconds, partition_s)
         )
         state = await wait_for_reconciliation(harness.http)
         run_log.report(_describe_reconciliation(state))
-        evidence = await harness.collect_evidence(shop.requests, KEY_PREFIX)
+        evidence = await harness.collect_evidence(workload.requests, KEY_PREFIX)
     observed = OrderEvidence(
         evidence=evidence,
-        tried=frozenset(shop.attempted),
-        receipts=shop.receipts,
+        tried=frozenset(workload.attempted),
+        receipts=workload.receipts,
         partition_state=state,
         ledger=ledger.read(cluster.effects / ledger.FILE),
     )

@@ -12,16 +12,16 @@ def summarize(orders: OrderIndex) -> list[SummaryRow]:
     state, order_ledger = orders.observed.partition_state, orders.observed.ledger
     outbox_keys = {receipt.order.key for receipt, _ in orders.outbox_entries}
     offline_runs = {run.run for run in order_ledger.runs if run.fence is None}
-    undone = [line for line in order_ledger.lines if line.undone]
+    compensated = [line for line in order_ledger.lines if line.undone]
     active = [line for lines in orders.active_lines.values() for line in lines]
-    cents = sum(min(owed, default=0) for owed in orders.owed.values())
+    cents = sum(min(valid_amounts, default=0) for valid_amounts in orders.valid_amounts.values())
     return [
-        SummaryRow("orders accepted", len(orders.owed), cents),
+        SummaryRow("orders accepted", len(orders.valid_amounts), cents),
         SummaryRow("orders first stored in an outbox", len(outbox_keys)),
         SummaryRow("handler runs in a minority partition", len(offline_runs)),
         SummaryRow("reconciliations", len(state.reconciliations)),
         SummaryRow("conflicts (order ran on both sides)", len(state.conflicts)),
-        _sum("charges compensated", undone),
+        _sum("charges compensated", compensated),
         SummaryRow("writes rejected for a stale fencing token", sum(1 for run in order_ledger.runs if run.stale)),
         _sum("charges in the ledger", active),
     ]

@@ -14,7 +14,7 @@ from collections import deque
 
 import msgspec
 
-from quorate.netsim.live.checks.evidence import DONE, PUT, REFUSED, SUBMIT, UNKNOWN, RecordedRequest
+from quorate.netsim.live.checks.evidence import DONE, REFUSED, SUBMIT, SUBMIT_LOCAL, UNKNOWN, RecordedRequest
 from quorate.netsim.live.cluster.http_client import PeerHttpClient, PeerResponse
 from quorate.netsim.live.orders.order import ShopOrder, conflicting_order, generate_order
 from quorate.netsim.live.workload import DEADLINE_S, GIVE_UP_PROBABILITY, MAX_TRIES, RETRY_DELAY_S
@@ -73,7 +73,7 @@ class OrderWorkload:
                 return
             order = generate_order(rng, f"{name}-{count}")
             self._recent.append(order)
-            while not await self._submit(PUT, peer, order) and not self._stopped.is_set():
+            while not await self._submit(SUBMIT_LOCAL, peer, order) and not self._stopped.is_set():
                 await self._pause(rng.uniform(*RETRY_DELAY_S))
 
     async def _web(self, name: str) -> None:
@@ -107,7 +107,7 @@ class OrderWorkload:
         self.attempted.add(order)
         invoked_ns = time.monotonic_ns()
         response = PeerResponse(0, UNKNOWN, "the run ended before a response arrived", 0.0)
-        path = "/v1/tasks?accept=local" if action == PUT else "/v1/tasks"
+        path = "/v1/tasks?accept=local" if action == SUBMIT_LOCAL else "/v1/tasks"
         try:
             response = await self._http.request(via, "POST", path, order.task, timeout_s=DEADLINE_S)
         finally:

@@ -57,7 +57,7 @@ class CoordinationClients:
         )
         _STARTERS[operation.do](self, requester, operation.key, params)
 
-    def _hold(self, requester: SimRequester, name: str, params: OperationParams | None) -> None:
+    def _acquire(self, requester: SimRequester, name: str, params: OperationParams | None) -> None:
         SimLockClient(
             requester,
             self._coordination,
@@ -93,7 +93,7 @@ class CoordinationClients:
 
 
 _STARTERS: dict[str, Callable[[CoordinationClients, SimRequester, str, OperationParams | None], None]] = {
-    "acquire": CoordinationClients._hold,
+    "acquire": CoordinationClients._acquire,
     "arrive": CoordinationClients._arrive,
     "count_down": CoordinationClients._count_down,
     "vote": CoordinationClients._vote,

@@ -3,8 +3,7 @@
 Each arrival and departure has an idempotency key and is retried until its generation ends.
 """
 
-from quorate.consensus.protocol.commands import Arrive as ArriveCommand
-from quorate.consensus.protocol.commands import Command, Depart, Refused
+from quorate.consensus.protocol.commands import Arrive, Command, Depart, Refused
 from quorate.consensus.replica.waiters import WaitResult
 from quorate.netsim.checkers.core.coordination_record import CoordinationRecord, ObservedArrival
 from quorate.netsim.scenario.operations import BarrierParams
@@ -56,7 +55,7 @@ class SimBarrierClient:
         params, nth, timeout_ms = self._params, self._arrival.nth, round(self._params.timeout_s * 1000)
         if self._arrival.leaves:
             return Depart(NAMESPACE, self._name, params.party, f"{params.party} {nth} out", timeout_ms)
-        return ArriveCommand(
+        return Arrive(
             "barrier", NAMESPACE, self._name, params.party, f"{params.party} {nth}", self._session.name, params.parties,
             timeout_ms, params.on_death, "double" if params.inside_s else "cyclic",
         )  # fmt: skip

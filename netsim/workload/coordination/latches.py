@@ -23,8 +23,8 @@ class SimLatchClient:
         record.arrivals.append(self._arrival)
 
     def start(self) -> None:
-        what = f"count {self._name} down" if self._params.party else f"wait for {self._name}"
-        self._requester.call(what, self._command(), self._on_response)
+        description = f"count {self._name} down" if self._params.party else f"wait for {self._name}"
+        self._requester.call(description, self._command(), self._on_response)
 
     def _command(self) -> Command:
         params, timeout_ms = self._params, round(self._params.timeout_s * 1000)

@@ -103,12 +103,8 @@ class _RetriedRequest:
         self._send(peer_host.peer, deadline, self._reply(peer_host, deadline))
 
     def _reply(self, peer_host: SimHost, deadline: float) -> Reply:
-        host, record, boot_id, sent_at = (
-            self._requester.host,
-            self._requester.record,
-            peer_host.boot_id,
-            self._requester.host.now(),
-        )
+        host, record = self._requester.host, self._requester.record
+        boot_id, sent_at = peer_host.boot_id, host.now()
         request = record.add_request(peer_host.id, boot_id, self._description, "", deadline)
 
         def reply(outcome: Outcome, index: int) -> None:

@@ -38,23 +38,23 @@ class SimSession:
     def _assumes_valid(self) -> bool:
         return self.is_valid and not self._host.is_dead
 
-    def open(self, then: Callable[[], None]) -> None:
+    def open(self, on_done: Callable[[], None]) -> None:
         def renewed(response: SimResponse) -> None:
             self._on_renewal(response)
-            then()
+            on_done()
 
         command = IdempotentCommand(
             self.name, msgspec.msgpack.encode(OpenClientSession(self.name, round(self._ttl_s * 1000)))
         )
         self._requester.call(f"open session {self.name}", command, lambda _response: self._renew(renewed))
 
-    def close(self, then: Callable[[], None]) -> None:
+    def close(self, on_done: Callable[[], None]) -> None:
         """Close the session gracefully. The client treats it as invalid immediately."""
         if self._is_closed:
-            then()
+            on_done()
             return
         self._is_closed = True
-        self._requester.call(f"close session {self.name}", CloseClientSession(self.name), lambda _response: then())
+        self._requester.call(f"close session {self.name}", CloseClientSession(self.name), lambda _response: on_done())
 
     def _renew(self, on_response: ResponseCallback) -> None:
         if not self._is_closed:

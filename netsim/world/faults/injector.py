@@ -38,10 +38,10 @@ class FaultInjector:
     def schedule_fault(self, fault: Fault) -> None:
         """Schedule a fault for injection at `fault.at`."""
 
-        def now() -> None:
+        def inject_now() -> None:
             self.inject(fault)
 
-        cast("World", self).after(fault.at - self.now, now)
+        cast("World", self).after(fault.at - self.now, inject_now)
 
     def end_faults(self) -> None:
         """End all active faults."""

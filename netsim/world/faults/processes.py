@@ -1,4 +1,4 @@
-"""Process and power faults. `for_s` is the time for which the affected peers stay down."""
+"""Faults that stop, suspend, slow down or overload peer processes, or transfer their leadership."""
 
 from typing import TYPE_CHECKING
 
@@ -16,6 +16,8 @@ MAX_BURST = 10_000.0
 
 
 class _Outage(FaultKind):
+    """Keeps the affected peers down for `for_s` seconds."""
+
     def inject(self, world: "World") -> EndFault | None:
         peers = self.targets(world)
         for peer in peers:

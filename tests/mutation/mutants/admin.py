@@ -28,8 +28,8 @@ def ignore_event_loop_lag(patch: Patcher) -> None:
     """Ignore event-loop lag in leader health."""
     original = TransferPolicy.record_health
 
-    def mutated(self: TransferPolicy, peer: PeerId, fitness: LeaderHealth, now: float) -> None:
-        original(self, peer, replace(fitness, loop_lag_ms=0), now)
+    def mutated(self: TransferPolicy, peer: PeerId, health: LeaderHealth, now: float) -> None:
+        original(self, peer, replace(health, loop_lag_ms=0), now)
 
     patch.setattr(TransferPolicy, "record_health", mutated)
 

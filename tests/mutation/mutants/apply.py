@@ -62,13 +62,13 @@ def skip_snapshot_verification(patch: Patcher) -> None:
     patch.setattr(fsm_snapshot, "CorruptStateError", _IgnoredError)
     finish = StoreLoader.finish
 
-    def finish_anyhow(self: StoreLoader) -> Store:
+    def finish_unverified(self: StoreLoader) -> Store:
         try:
             return finish(self)
         except _IgnoredError:
             return self.store
 
-    patch.setattr(StoreLoader, "finish", finish_anyhow)
+    patch.setattr(StoreLoader, "finish", finish_unverified)
 
 
 class _IgnoredError(Exception):

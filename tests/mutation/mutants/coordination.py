@@ -22,7 +22,7 @@ FENCE_MODULUS = 7
 
 def _replace_housekeeping_step(patch: Patcher, step: Callable[[Store], bool], other: Callable[[Store], bool]) -> None:
     parts = tuple([part._replace(step=other) if part.step is step else part for part in housekeeping.JOBS])
-    assert parts != housekeeping.JOBS, "there is no such step"
+    assert parts != housekeeping.JOBS, "no housekeeping job uses this step; update the mutant"
     patch.setattr(housekeeping, "JOBS", parts)
 
 
@@ -84,7 +84,7 @@ def release_without_fence_check(patch: Patcher) -> None:
         for number in () if queue is None else queue.held:
             if store.tickets.records[number].party == (command.lease, command.owner):
                 return store.tickets.records[number]
-        return Refused("not_held", "it is not held by you")
+        return Refused("not_held", "the owner does not hold this lock")
 
     patch.setattr(locks, "_held_ticket", held)
 
@@ -176,7 +176,7 @@ def close_vote_at_quorum(patch: Patcher) -> None:
 def discard_rate_limiter_state(patch: Patcher) -> None:
     """Discard a rate limiter's state in the entry that used it."""
 
-    def forget(store: Store) -> bool:
+    def expire_early(store: Store) -> bool:
         if not store.limiter_expiry:
             return False
         due = store.limiter_expiry[0]
@@ -184,7 +184,7 @@ def discard_rate_limiter_state(patch: Patcher) -> None:
         store.limiters.drop(due[1])
         return True
 
-    _replace_housekeeping_step(patch, limiters.expire_one, forget)
+    _replace_housekeeping_step(patch, limiters.expire_one, expire_early)
 
 
 def pass_ring_token_by_priority(patch: Patcher) -> None:

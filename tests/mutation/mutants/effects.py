@@ -100,17 +100,17 @@ def acknowledge_purge_without_purging(patch: Patcher) -> None:
 
 def delay_history_purge(patch: Patcher) -> None:
     """Keep serving a purged task from the history for a few seconds."""
-    forget, step = HistoryBackfill.purge, HistoryBackfill.step
+    original_purge, step = HistoryBackfill.purge, HistoryBackfill.step
     late: dict[HistoryBackfill, list[tuple[float, int, Sequence[int]]]] = {}
 
     def defer(self: HistoryBackfill, index: int, ends: Sequence[int]) -> None:
         late.setdefault(self, []).append((self._now() + LATE_S, index, ends))
 
-    def step_and_forget(self: HistoryBackfill, now: float) -> None:
+    def step_and_purge(self: HistoryBackfill, now: float) -> None:
         while late.get(self) and late[self][0][0] <= now:
             _, index, ends = late[self].pop(0)
-            forget(self, index, ends)
+            original_purge(self, index, ends)
         step(self, now)
 
     patch.setattr(HistoryBackfill, "purge", defer)
-    patch.setattr(HistoryBackfill, "step", step_and_forget)
+    patch.setattr(HistoryBackfill, "step", step_and_purge)

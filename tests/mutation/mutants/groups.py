@@ -23,11 +23,11 @@ from tests.mutation.patch import Patcher
 def compensate_in_forward_order(patch: Patcher) -> None:
     """Compensate saga steps in execution order instead of reverse order."""
 
-    def first_owed(self: GroupIndex, group: TaskId) -> TaskId | None:
-        owed = self.uncompensated.get(group)
-        return self.by_end[owed[0]] if owed else None
+    def first_uncompensated(self: GroupIndex, group: TaskId) -> TaskId | None:
+        uncompensated = self.uncompensated.get(group)
+        return self.by_end[uncompensated[0]] if uncompensated else None
 
-    patch.setattr(GroupIndex, "last_uncompensated", first_owed)
+    patch.setattr(GroupIndex, "last_uncompensated", first_uncompensated)
 
 
 def compensate_in_parallel(patch: Patcher) -> None:
@@ -35,9 +35,9 @@ def compensate_in_parallel(patch: Patcher) -> None:
     undo_one = groups._compensate_one
 
     def undo_all(store: Store, group: GroupRecord) -> None:
-        while (owed := store.group_index.last_uncompensated(group.id)) is not None:
+        while (uncompensated := store.group_index.last_uncompensated(group.id)) is not None:
             undo_one(store, group)
-            group_members.settle_step(store, store.members.records[owed], "compensated")
+            group_members.settle_step(store, store.members.records[uncompensated], "compensated")
         group.compensation_task = TaskId("")
 
     patch.setattr(groups, "_compensate_one", undo_all)
@@ -229,9 +229,9 @@ def assign_work_item_twice(patch: Patcher) -> None:
     def leave_both(self: GroupIndex, item: WorkItem) -> None:
         if item.worker:
             del self.taken[item.worker]
-        taker, item.worker = item.worker, TaskId("")
+        holder, item.worker = item.worker, TaskId("")
         leave(self, item)
-        item.worker = taker
+        item.worker = holder
 
     patch.setattr(GroupIndex, "add_item", stay)
     patch.setattr(GroupIndex, "remove_item", leave_both)

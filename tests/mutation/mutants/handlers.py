@@ -24,14 +24,14 @@ def start_attempt_with_expired_session(patch: Patcher) -> None:
     """Start a granted attempt without checking that the session is still valid."""
     start = AttemptManager._start
 
-    def start_trusting(self: AttemptManager, task: Task, fence: int) -> None:
+    def start_without_lease_check(self: AttemptManager, task: Task, fence: int) -> None:
         trusted = Proctor.trusted
         overrides = iter([True])  # Only the first call is overridden, so the checker sees the real value.
         Proctor.trusted = lambda self, now: next(overrides, False) or trusted(self, now)  # type: ignore[method-assign]
         start(self, task, fence)
         Proctor.trusted = trusted  # type: ignore[method-assign]
 
-    patch.setattr(AttemptManager, "_start", start_trusting)
+    patch.setattr(AttemptManager, "_start", start_without_lease_check)
 
 
 def start_attempt_twice(patch: Patcher) -> None:
@@ -109,6 +109,6 @@ def report_false_divergence(patch: Patcher) -> None:
     def mutated(self: DivergenceDetector, before: int, index: int, machine: StateMachine) -> None:
         applied(self, before, index, machine)
         if index == 100 and self._settings.me == "b":
-            self._quarantine("a slip")
+            self._quarantine("injected error")
 
     patch.setattr(DivergenceDetector, "on_applied", mutated)

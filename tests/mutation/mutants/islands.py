@@ -21,9 +21,9 @@ def assign_island_work_on_every_peer(patch: Patcher) -> None:
     """Let each peer of an island assign its own outbox tasks, without a coordinator."""
 
     def share(self: IslandExchange, _now: float) -> None:
-        sought = self.assignments.unassigned(self._island.is_runnable)
-        if sought:
-            self.on_assignment_reply(self._me, AssignmentReply({want.task: self._me for want in sought}))
+        unassigned = self.assignments.unassigned(self._island.is_runnable)
+        if unassigned:
+            self.on_assignment_reply(self._me, AssignmentReply({candidate.task: self._me for candidate in unassigned}))
 
     patch.setattr(IslandExchange, "request_assignments", share)
 

@@ -172,10 +172,10 @@ def skip_snapshot_rename(patch: Patcher) -> None:
     """Compact the log without renaming the snapshot file into place (S13)."""
     slice_ = Compaction._write_chunk
 
-    def slice_without_rename(self: Compaction, taking: Any) -> None:
+    def slice_without_rename(self: Compaction, pending_snapshot: Any) -> None:
         written = self._gate.write
         self._gate.write = lambda ops: written([op for op in ops if type(op).__name__ != "Rename"])  # type: ignore[method-assign]
-        slice_(self, taking)
+        slice_(self, pending_snapshot)
         self._gate.write = written  # type: ignore[method-assign]
 
     patch.setattr(Compaction, "_write_chunk", slice_without_rename)

@@ -30,7 +30,7 @@ def result_with_stale_fencing_token() -> None:
             0.0,
         )
     reply = cluster.submit(frozen, [cluster.new_task(frozen)])
-    cluster.run_until(lambda: cluster.peer(frozen).execution.attempts.held > 0, 5.0, "the attempt has begun")
+    cluster.run_until(lambda: cluster.peer(frozen).execution.attempts.held > 0, 5.0, "the attempt has started")
     cluster.world.freeze(frozen)
     cluster.run(12.0)
     cluster.world.thaw(frozen)
@@ -79,8 +79,8 @@ def task_with_two_dependencies() -> None:
     reply = cluster.submit(leader, [quick, slow, last])
     cluster.run_until(reply.answered, 5.0, "the request is answered")
     cluster.run(3.0)
-    begun = [run for run in cluster.world.finished_attempts if run.task == last.id]
-    require(not begun, "dependency_order", "a task ran while its dependency was held")
+    attempts_run = [run for run in cluster.world.finished_attempts if run.task == last.id]
+    require(not attempts_run, "dependency_order", "a task ran while its dependency was held")
     both = cluster.new_task(leader)
     after = cluster.new_task(leader, after=(both.id,))
     cluster.submit(leader, [both, after])
@@ -103,7 +103,7 @@ def failed_dependency_is_retried() -> None:
     cluster.peer(leader).propose(MakeReady(other.id), cluster.peer(leader).now() + 5.0, ReplyRecorder())
     cluster.world.wake(leader)
     cluster.run(2.0)
-    early = [began for began in cluster.world.started_attempts if began.attempt.task == last.id]
+    early = [started for started in cluster.world.started_attempts if started.attempt.task == last.id]
     require(not early, "dependency_order", "a task ran while its dependency was being retried")
     cluster.run_until(lambda: cluster.ended_everywhere(last.id), 20.0, "the dependent task finishes")
     cluster.finish()
@@ -123,7 +123,7 @@ def staged_submission_is_rejected() -> None:
     task = cluster.new_task(worker)
     cluster.submit(worker, [task])
     cluster.run_until(
-        lambda: any(_is_running_on(cluster, peer, task.id) for peer in cluster.ids), 10.0, "the attempt has begun"
+        lambda: any(_is_running_on(cluster, peer, task.id) for peer in cluster.ids), 10.0, "the attempt has started"
     )
     holder = next(peer for peer in cluster.ids if _is_running_on(cluster, peer, task.id))
     first, second = cluster.peer(holder).new_id(), cluster.peer(holder).new_id()
@@ -152,7 +152,7 @@ def peer_dies_during_attempt() -> None:
     gone = cluster.others(cluster.leader())[0]
     cluster.workers(gone).run_s = LONG_RUN_S
     reply = cluster.submit(gone, [cluster.new_task(gone)])
-    cluster.run_until(lambda: cluster.peer(gone).execution.attempts.held > 0, 5.0, "the attempt has begun")
+    cluster.run_until(lambda: cluster.peer(gone).execution.attempts.held > 0, 5.0, "the attempt has started")
     cluster.world.kill(gone)
     other = cluster.others(gone)[0]
     cluster.run_until(lambda: _ended(cluster.find(other, reply.task)), 12.0, "the task finishes on another peer")
@@ -216,7 +216,7 @@ def _check_lease_safety(link_s: float, since_s: float) -> None:
     work = cluster.workers(slow)
     work.run_s = (60.0, 61.0)
     reply = cluster.submit(slow, [cluster.new_task(slow)])
-    cluster.run_until(lambda: cluster.peer(slow).execution.attempts.held > 0, 10.0, "the attempt has begun")
+    cluster.run_until(lambda: cluster.peer(slow).execution.attempts.held > 0, 10.0, "the attempt has started")
     cluster.run(since_s)
     losses_before = work.lease_losses
     cluster.world.network.delay_s = (0.0001, 0.001)
@@ -387,7 +387,7 @@ def repeated_idempotency_key() -> None:
         cluster.run(pause_s)
         for peer in cluster.ids:
             again = cluster.submit(peer, [cluster.new_task(peer, key="k")])
-            cluster.run_until(again.answered, 10.0, "the repetition is answered")
+            cluster.run_until(again.answered, 10.0, "the repeated request is answered")
             require(again.task == first.task, "idempotency", f"one key created tasks {first.task} and {again.task}")
     other = cluster.new_task("b", key="k")
     other = type(other)(id=other.id, handler=other.handler, args=b"{}", key="k", digest=b"e" * 16)

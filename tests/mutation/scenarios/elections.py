@@ -23,11 +23,11 @@ def voter_loses_power_after_voting() -> None:
     for seed in range(42, 46):  # Use several seeds, because an unflushed sector may survive.
         cluster, interceptor, (first, second) = _two_candidates(seed)
         voter = cluster.host(first.target)
-        usual, voter.disk.flush_s = voter.disk.flush_s, (0.5, 0.6)
+        original_latency, voter.disk.flush_s = voter.disk.flush_s, (0.5, 0.6)
         interceptor.deliver(first)
         cluster.run(0.01)
         cluster.world.lose_power(voter.id)
-        voter.disk.flush_s = usual
+        voter.disk.flush_s = original_latency
         cluster.world.start(voter.id)
         raft = cluster.peer(voter.id).raft
         cluster.run_until(lambda: second.source in raft.connected_peers(), 1.0, "the voter reconnects")  # noqa: B023 - called within this iteration
@@ -196,12 +196,12 @@ def two_disks_replaced_at_once() -> None:
     for peer in lost:
         cluster.world.wipe(peer)
     cluster.run(0.5)
-    usual = cluster.world.network.delay_s
+    original_latency = cluster.world.network.delay_s
     cluster.world.network.delay_s = (0.02, 0.04)
     for peer in lost:
         cluster.world.start(peer)
     cluster.run_until(_are_voters(cluster, lost), 30.0, "both wiped peers are voters again")
-    cluster.world.network.delay_s = usual
+    cluster.world.network.delay_s = original_latency
     require(any(configs.values()), "directed", "no configuration was changed")
     cluster.finish()
 

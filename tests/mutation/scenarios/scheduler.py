@@ -80,7 +80,7 @@ def stale_attempt_saves_checkpoint() -> None:
     frozen = cluster.others(cluster.leader())[0]
     task = replace(cluster.new_task(frozen), args=b'{"run_s":20.0,"failures":0,"saves":1}')
     cluster.submit(frozen, [task])
-    cluster.run_until(lambda: cluster.peer(frozen).execution.attempts.held > 0, 5.0, "the attempt has begun")
+    cluster.run_until(lambda: cluster.peer(frozen).execution.attempts.held > 0, 5.0, "the attempt has started")
     cluster.run(1.0)
     cluster.world.freeze(frozen)
 
@@ -113,7 +113,7 @@ def restart_while_holding_resource() -> None:
         cluster.new_task(peer), args=b'{"run_s":1.0,"failures":0}', options=TaskOptions(requires={"gpu": 1_000})
     )
     cluster.submit(peer, [task])
-    cluster.run_until(lambda: cluster.peer(peer).execution.attempts.held > 0, 10.0, "the attempt has begun")
+    cluster.run_until(lambda: cluster.peer(peer).execution.attempts.held > 0, 10.0, "the attempt has started")
     cluster.world.kill(peer)
     cluster.abandon(list(cluster.replies))
     cluster.run(0.5)
@@ -138,7 +138,7 @@ def peer_dies_with_hold_on_loss_task() -> None:
         found = cluster.peer(submitter).machine.tasks.get(task.id)
         return found is not None and found.state is State.RUNNING
 
-    cluster.run_until(runs, 10.0, "the attempt has begun")
+    cluster.run_until(runs, 10.0, "the attempt has started")
     cluster.world.kill(leader)
     cluster.run_until(lambda: not runs(), 20.0, "the dead peer's attempt is revoked")
     found = cluster.peer(submitter).machine.tasks[task.id]
@@ -161,8 +161,8 @@ def task_config_changes() -> None:
     old = _call(cluster, leader, PutConfig("c", TaskConfig(retries=1))).task
     template = NewTask(TaskId(""), HANDLER, b"{}")
     first_ms = cluster.host(leader).clock.wall_ms() // 1_000 * 1_000 + 1_000
-    recurring = ScheduleSpec("every 1s", "UTC", template, overlap="allow", config="c")
-    _call(cluster, leader, SetSchedule("default", "beat", recurring, first_ms))
+    spec = ScheduleSpec("every 1s", "UTC", template, overlap="allow", config="c")
+    _call(cluster, leader, SetSchedule("default", "beat", spec, first_ms))
     new = _call(cluster, leader, PutConfig("c", TaskConfig(retries=2))).task
     for version, accepted in ((old, False), (new, True)):
         task = replace(cluster.new_task(requester, held=True), options=TaskOptions(config=f"c@{version}"))
@@ -175,8 +175,8 @@ def task_config_changes() -> None:
         )
 
     def fired() -> int:
-        beat = cluster.peer(requester).machine.schedules.get("default", "beat")
-        return 0 if beat is None else beat.fired
+        schedule = cluster.peer(requester).machine.schedules.get("default", "beat")
+        return 0 if schedule is None else schedule.fired
 
     cluster.run_until(lambda: fired() > 1, 10.0, "the schedule fires after the config change")
     _call(cluster, leader, DeleteSchedule("default", "beat"))

@@ -6,7 +6,7 @@ from quorate.consensus.protocol.ports import PeerId
 from quorate.scheduling.model.task import TaskId
 from tests.mutation.scenarios.harness import ReplyRecorder, ScenarioCluster, require
 
-NEW_COMMAND = RevokeJoinToken("nobody")
+NEW_COMMAND = RevokeJoinToken("absent")
 """A command that older versions do not know. If it is applied, it is rejected and changes nothing."""
 FEATURE_LEVEL_CHECK = "feature_level"
 

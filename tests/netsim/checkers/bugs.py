@@ -94,8 +94,8 @@ def corrupt_entries_on_one_follower(patch: Patch) -> None:
 
 
 def truncate_one_entry_too_many(patch: Patch) -> None:
-    cut = WriteAheadLog.truncate
-    patch.setattr(WriteAheadLog, "truncate", lambda self, index, term_before: cut(self, index - 1, term_before))
+    truncate = WriteAheadLog.truncate
+    patch.setattr(WriteAheadLog, "truncate", lambda self, index, term_before: truncate(self, index - 1, term_before))
 
 
 # --- State machine

@@ -11,7 +11,7 @@ from quorate.consensus.raft import components, recovery
 from quorate.consensus.raft.core import voters
 from quorate.consensus.raft.core.flush_gate import FlushGate
 from quorate.consensus.raft.core.identity import ForeignDataDirError
-from quorate.consensus.raft.core.identity import write_identity as write_identity_anew
+from quorate.consensus.raft.core.identity import write_identity as original_write_identity
 from quorate.consensus.raft.core.voters import VoterEligibility
 from quorate.consensus.replica.settings import PeerSettings
 from quorate.consensus.storage import wal_recovery
@@ -64,7 +64,7 @@ def test_crashes_keep_flushed_data_and_corruption_is_detected() -> None:
     report = campaign(1_000, 1_000, 200, seed=1)
     assert report.states == 1_000
     assert 0 < report.kills < report.states
-    assert report.with_unflushed_records > 50, "crashes that leave a part of what was not flushed"
+    assert report.with_unflushed_records > 50, "too few crashes preserved unflushed records"
     for counts, trials in ((report.flips, 1_000), (report.truncations, 200)):
         assert counts.rejected + counts.harmless + counts.recovered == trials
         assert counts.rejected > trials // 2
@@ -94,7 +94,7 @@ def skip_flush_marker(patch: pytest.MonkeyPatch) -> None:
 def reuse_stale_identity_file(patch: pytest.MonkeyPatch) -> None:
     """Write the identity over a leftover temporary file without truncating it."""
     for module in (components, voters):
-        patch.setattr(module, "write_identity", lambda identity: write_identity_anew(identity)[1:])
+        patch.setattr(module, "write_identity", lambda identity: original_write_identity(identity)[1:])
 
 
 def write_wal_before_identity(patch: pytest.MonkeyPatch) -> None:

@@ -141,7 +141,7 @@ def test_guarantee_2_stale_result_does_not_end_newer_attempt() -> None:
     world.freeze(frozen)
     world.run(12.0)
     world.thaw(frozen)
-    assert world.run_until(lambda: bool(world.finished_attempts), 5.0), "the frozen attempt never came to an end"
+    assert world.run_until(lambda: bool(world.finished_attempts), 5.0), "the frozen attempt never finished"
     world.run(3.0)
     task = running(world, leader_id(world)).machine.tasks.get(reply.task)
     assert task is not None, f"the attempt under fence {world.finished_attempts[0].fence} has ended the task"

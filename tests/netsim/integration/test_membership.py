@@ -91,12 +91,12 @@ def test_removed_peer_rejects_requests_and_its_tasks_still_finish() -> None:
     assert isinstance(again.outcome, Refused)
     assert again.outcome.reason == "unknown_peer"
     leader, paused = leader_id(world), ReplyRecorder()
-    staying = running(world, next(peer for peer in remaining if peer != leader))
-    staying.propose(Pause("peer", leader), staying.now() + 5.0, paused)
-    world.wake(staying.id)
+    survivor = running(world, next(peer for peer in remaining if peer != leader))
+    survivor.propose(Pause("peer", leader), survivor.now() + 5.0, paused)
+    world.wake(survivor.id)
     assert wait_for_reply(world, paused)
-    assert isinstance(change(world, staying.id, leader, None).outcome, Done)
-    assert world.run_until(lambda: not staying.machine.pauses, 10.0), "removing a peer must also remove its pause"
+    assert isinstance(change(world, survivor.id, leader, None).outcome, Done)
+    assert world.run_until(lambda: not survivor.machine.pauses, 10.0), "removing a peer must also remove its pause"
 
 
 def test_membership_change_without_quorum_never_succeeds() -> None:

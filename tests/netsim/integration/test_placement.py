@@ -56,13 +56,13 @@ class PlacementObserver:
     def _follow(self, peer: Peer) -> None:
         follow: Callable[[Sequence[object]], None] = peer.execution.attempts.on_events  # type: ignore[assignment]
 
-        def noted(events: Sequence[object]) -> None:
+        def record_events(events: Sequence[object]) -> None:
             for event in events:
                 if isinstance(event, TaskEvent) and event.kind == "running":
                     self.started_on.setdefault(event.task, set()).add(event.peer)
             follow(events)
 
-        peer.execution.attempts.on_events = noted  # type: ignore[method-assign]  # a pass-through spy
+        peer.execution.attempts.on_events = record_events  # type: ignore[method-assign]  # a pass-through spy
 
     def _check_capacity(self) -> None:
         for peer_id in self._world.ids:

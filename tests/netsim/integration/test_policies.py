@@ -84,9 +84,9 @@ def test_priority_policy_applies_to_group_members_and_scheduled_tasks() -> None:
     peer.intake.groups.submit(NewGroup(group, "sequential"), (member,), (), peer.now() + 10.0, reply)
     world.wake("a")
     assert wait_for_reply(world, reply, 11.0)
-    recurring = ScheduleSpec("every 1s", "UTC", NewTask(TaskId(""), "sim.work", b"{}"), overlap="allow")
+    spec = ScheduleSpec("every 1s", "UTC", NewTask(TaskId(""), "sim.work", b"{}"), overlap="allow")
     first_ms = world.hosts["a"].clock.wall_ms() // 1000 * 1000 + 1000
-    propose(world, SetSchedule("default", "beat", recurring, first_ms))
+    propose(world, SetSchedule("default", "beat", spec, first_ms))
     propose(world, TriggerSchedule("default", "beat", peer.new_id()))
     assert world.run_until(lambda: len(peer.machine.tasks) > 3, 10.0)
     assert None not in priority_offsets(world, "a")

@@ -27,14 +27,14 @@ def open_call(process: int, f: str, argument: Json = None) -> list[Event]:
 
 ANOMALIES = {
     "stale read": Anomaly("register", [*call(1, "write", 1), *call(1, "write", 2), *call(2, "read", result=1)]),
-    "read goes back": Anomaly(
+    "non-monotonic read": Anomaly(
         "register",
         [(1, "invoke", "write", 1), *call(2, "read", result=1), *call(3, "read", result=None), (1, "ok", "write", 1)],
     ),
-    "read of what was never written": Anomaly("register", call(1, "read", result=7)),
+    "read of an unwritten value": Anomaly("register", call(1, "read", result=7)),
     "true is not 1": Anomaly("register", [*call(1, "write", 1), *call(1, "read", result=True)]),
     "lost write": Anomaly("register", [*call(1, "write", 1), *call(2, "read", result=None)]),
-    "a refused write is seen": Anomaly(
+    "a rejected write is seen": Anomaly(
         "register", [(1, "invoke", "write", 1), (1, "fail", "write", 1), *call(2, "read", result=1)]
     ),
     "an unknown write happens twice": Anomaly(
@@ -55,17 +55,17 @@ ANOMALIES = {
         "cas-register", [*call(1, "write", 0), *call(1, "write", 1), *call(2, "cas", [0, 2])]
     ),
     "split-brain lock": Anomaly("lock", [*call(1, "acquire"), *call(2, "acquire")]),
-    "released by another": Anomaly("lock", [*call(1, "acquire"), *call(2, "release")]),
-    "fence going back": Anomaly(
+    "released by a non-holder": Anomaly("lock", [*call(1, "acquire"), *call(2, "release")]),
+    "decreasing fence": Anomaly(
         "lock", [*call(1, "acquire", result=5), *call(1, "release"), *call(2, "acquire", result=4)]
     ),
-    "fence given twice": Anomaly(
+    "duplicate fence": Anomaly(
         "lock", [*call(1, "acquire", result=5), *call(1, "release"), *call(2, "acquire", result=5)]
     ),
     "dequeued twice": Anomaly(
         "queue", [*call(1, "enqueue", "a"), *call(1, "dequeue", result="a"), *call(2, "dequeue", result="a")]
     ),
-    "order of a queue broken": Anomaly(
+    "FIFO violation": Anomaly(
         "queue",
         [
             *call(1, "enqueue", "a"),
@@ -74,7 +74,7 @@ ANOMALIES = {
             *call(2, "dequeue", result="a"),
         ],
     ),
-    "order of a queue broken among equals": Anomaly(
+    "FIFO violation with duplicate values": Anomaly(
         "queue",
         [
             *call(1, "enqueue", "a"),
@@ -86,7 +86,7 @@ ANOMALIES = {
         ],
     ),
     "dequeued before it was enqueued": Anomaly("queue", [*call(1, "dequeue", result="a"), *call(2, "enqueue", "a")]),
-    "a full queue called empty": Anomaly("queue", [*call(1, "enqueue", "a"), *call(2, "dequeue")]),
+    "non-empty queue reported as empty": Anomaly("queue", [*call(1, "enqueue", "a"), *call(2, "dequeue")]),
     "value lost in a queue": Anomaly(
         "queue", [*call(1, "enqueue", "a"), *call(1, "enqueue", "b"), *call(2, "dequeue", result="b")]
     ),
@@ -113,7 +113,7 @@ ANOMALIES = {
             *call(2, "get", result=["t1", "running"]),
         ],
     ),
-    "the fence of a task goes back": Anomaly(
+    "the fence of a task decreases": Anomaly(
         "submissions",
         [
             *call(1, "submit", None, "t1"),
@@ -125,13 +125,13 @@ ANOMALIES = {
         "submissions",
         [*call(1, "submit", "t1", "t1"), *call(1, "cancel", "t1"), *call(2, "get", result=["t1", "succeeded"])],
     ),
-    "cancelled by nobody": Anomaly(
+    "cancelled without a request": Anomaly(
         "submissions", [*call(1, "submit", "t1", "t1"), *call(2, "get", result=["t1", "cancelled"])]
     ),
 }
 
 HARMLESS = {
-    "read while written": Anomaly(
+    "read concurrent with a write": Anomaly(
         "register",
         [
             (1, "invoke", "write", 1),
@@ -145,7 +145,7 @@ HARMLESS = {
     ),
     "1 equals 1.0": Anomaly("register", [*call(1, "write", 1), *call(1, "read", result=1.0)]),
     "an unknown release": Anomaly("lock", [*call(1, "acquire"), *open_call(1, "release"), *call(2, "acquire")]),
-    "an unknown dequeue took it": Anomaly(
+    "an unknown dequeue removed the value": Anomaly(
         "queue",
         [
             *call(1, "enqueue", "a"),
@@ -154,7 +154,7 @@ HARMLESS = {
             *call(2, "dequeue", result="b"),
         ],
     ),
-    "enqueued together, in either order": Anomaly(
+    "concurrent enqueues in either order": Anomaly(
         "queue",
         [
             (1, "invoke", "enqueue", "a"),

@@ -103,7 +103,7 @@ def treat_writes_as_read_only(patch: pytest.MonkeyPatch) -> None:
 
 
 def treat_task_reads_as_read_only(patch: pytest.MonkeyPatch) -> None:
-    patch_model(patch, "submissions", is_read_only=lambda operation: operation.f == submissions.LOOK)
+    patch_model(patch, "submissions", is_read_only=lambda operation: operation.f == submissions.GET)
 
 
 def ignore_that_chains_overlap(patch: pytest.MonkeyPatch) -> None:
@@ -119,7 +119,7 @@ def ignore_the_order_of_a_queue(patch: pytest.MonkeyPatch) -> None:
 
 
 def ignore_empty_dequeues(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(unique_queues, "_may_be_empty", lambda _looks, _occupied: True)
+    patch.setattr(unique_queues, "_may_be_empty", lambda _empty_dequeues, _occupied: True)
 
 
 def drop_unknown_dequeues(patch: pytest.MonkeyPatch) -> None:

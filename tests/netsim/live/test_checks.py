@@ -73,7 +73,7 @@ TAMPERED: list[tuple[str, Tamper, set[str]]] = [
         {"one_task_per_idempotency_key", LINEARIZABLE},
     ),
     (
-        "a task nobody submitted",
+        "a task that no client submitted",
         lambda e: with_tasks(e, {"t9": task(9, "failed")}),
         {"no_phantom_tasks", LINEARIZABLE},
     ),
@@ -108,12 +108,12 @@ TAMPERED: list[tuple[str, Tamper, set[str]]] = [
         {"one_leader_per_term"},
     ),
     (
-        "another state at the same index",
+        "different states at the same index",
         lambda e: with_samples(e, status_sample("b", 2.5, state="x")),
         {"replicas_agree"},
     ),
     (
-        "a peer that stays behind",
+        "a peer never catches up",
         lambda e: structs.replace(e, final=[*e.final[:2], status_sample("c", 3.0, index=11, state="h11")]),
         {"replicas_agree"},
     ),
@@ -127,10 +127,10 @@ TAMPERED: list[tuple[str, Tamper, set[str]]] = [
         lambda e: with_requests(e, recorded_request(5, "get", "k1", 90, "unknown", status=500)),
         {"response_statuses_are_expected"},
     ),
-    ("a peer that ended by itself", incident("peers_stay_up"), {"peers_stay_up"}),
-    ("a damaged peer that started", incident("corruption_prevents_startup"), {"corruption_prevents_startup"}),
+    ("a peer exits unexpectedly", incident("peers_stay_up"), {"peers_stay_up"}),
+    ("a peer starts with a corrupt WAL", incident("corruption_prevents_startup"), {"corruption_prevents_startup"}),
     (
-        "the effect of a result is not in the file",
+        "a result has no recorded handler run",
         lambda e: structs.replace(e, effects=(e.effects or [])[1:]),
         {"results_belong_to_attempts_that_ran"},
     ),

@@ -49,7 +49,9 @@ TAMPERED: list[tuple[str, Tamper, set[str]]] = [
     ),
     (
         "a valid outbox entry is rejected",
-        lambda a: with_outbox_entry(a, 2, ObservedOutboxEntry(2, "refused", [], "key_reused: by whom?")),
+        lambda a: with_outbox_entry(
+            a, 2, ObservedOutboxEntry(2, "refused", [], "key_reused: the key belongs to another task")
+        ),
         {"outbox_entries_become_tasks"},
     ),
     (

@@ -7,8 +7,8 @@ import pytest
 from quorate.netsim.runner import loader
 from quorate.netsim.runner.failures import record_run
 
-FOLDER = Path(loader.__file__).parents[1] / "scenarios"
-SCENARIOS = sorted(FOLDER.glob("*.yaml"))
+SCENARIOS_DIR = Path(loader.__file__).parents[1] / "scenarios"
+SCENARIOS = sorted(SCENARIOS_DIR.glob("*.yaml"))
 LONGEST = 60
 
 
@@ -18,13 +18,13 @@ def test_bundled_scenario_matches_its_transcript(file: Path) -> None:
     result = record_run(loader.load_scenario(file))
     assert not result.failed, f"{result.check}: {result.text}"
     expected = file.with_suffix(".txt").read_text("utf-8")
-    update = f"if it is right so: quorate netsim replay netsim/scenarios/{file.name} --write-transcript"
+    update = f"if the change is intended, run: quorate netsim replay netsim/scenarios/{file.name} --write-transcript"
     assert result.transcript == expected, update
 
 
 def test_every_bundled_scenario_has_a_transcript() -> None:
     assert len(SCENARIOS) >= 12
-    assert {file.stem for file in FOLDER.glob("*.txt")} == {file.stem for file in SCENARIOS}
+    assert {file.stem for file in SCENARIOS_DIR.glob("*.txt")} == {file.stem for file in SCENARIOS}
 
 
 @pytest.mark.parametrize("file", SCENARIOS, ids=lambda file: file.stem)

@@ -49,14 +49,14 @@ def test_closing_generator_stops_campaign() -> None:
 def test_result_contains_violation(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(campaign, "play", fake_play.play)
     result = run_job(CampaignJob("mine", 0, BAD))
-    assert (result.check, result.text, result.at, result.failed) == ("kept", "a peer was killed", 1.0, True)
+    assert (result.check, result.text, result.at, result.failed) == ("fake_check", "a peer was killed", 1.0, True)
 
 
 def test_job_fails_when_expected_violation_does_not_occur(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(campaign, "play", fake_play.play)
-    expected_failure = Scenario(faults=BAD.faults, operations=BAD.operations, expect="kept")
+    expected_failure = Scenario(faults=BAD.faults, operations=BAD.operations, expect="fake_check")
     assert not run_job(CampaignJob("mine", 0, expected_failure)).failed
-    assert run_job(CampaignJob("mine", 0, Scenario(expect="kept"))).failed
+    assert run_job(CampaignJob("mine", 0, Scenario(expect="fake_check"))).failed
 
 
 def test_simulator_exception_counts_as_failure(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -75,12 +75,12 @@ def test_stats_accumulate_and_report_coverage_gaps() -> None:
         f"failpoint {point}" for point in points
     }
     stats.add(
-        JobResult("p", 3, OK, faults={"kill": 2}, failpoints={"flush.done": 1}, checks={"kept": 5}, virtual_s=2.0)
+        JobResult("p", 3, OK, faults={"kill": 2}, failpoints={"flush.done": 1}, checks={"fake_check": 5}, virtual_s=2.0)
     )
-    stats.add(JobResult("p", 4, "kept", faults={"kill": 1}, checks={"kept": 1}, virtual_s=3.0))
-    stats.add(JobResult("p", 5, "kept"))
+    stats.add(JobResult("p", 4, "fake_check", faults={"kill": 1}, checks={"fake_check": 1}, virtual_s=3.0))
+    stats.add(JobResult("p", 5, "fake_check"))
     row = stats.profiles["p"]
     assert (row.seeds, row.failed, row.first_failed, row.virtual_s) == (3, 2, 4, 5.0)
-    assert (stats.faults["kill"], stats.checks["kept"], stats.violations) == (3, 6, {"kept": 2})
+    assert (stats.faults["kill"], stats.checks["fake_check"], stats.violations) == (3, 6, {"fake_check": 2})
     assert not {"fault kill", "failpoint flush.done"} & set(stats.coverage_gaps())
     assert stats.faults["freeze"] == 0

@@ -34,11 +34,11 @@ def test_minimized_file_reproduces_failure(tmp_path: Path) -> None:
     assert [operation.do for operation in loaded.operations] == ["submit"]
     assert (loaded.load, loaded.seed, loaded.name) == (None, 9, "plain-9")
     run = record_run(loaded)
-    assert (run.check, run.failed, run.digest) == ("kept", True, found.run.digest)
+    assert (run.check, run.failed, run.digest) == ("fake_check", True, found.run.digest)
     head = found.file.read_text().splitlines()[:3]
-    assert "kept: a peer was killed" in head[0]
+    assert "fake_check: a peer was killed" in head[0]
     assert f"quorate netsim replay {found.file}" in head[2]
-    assert "VIOLATION of kept" in run.transcript
+    assert "VIOLATION of fake_check" in run.transcript
 
 
 def test_minimized_scenario_stays_valid(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -15,7 +15,7 @@ def quick(monkeypatch: pytest.MonkeyPatch) -> None:
 
     def fake_job(job: CampaignJob) -> JobResult:
         fails = job.seed == 5 and job.scenario is None
-        return JobResult(job.profile, job.seed, "kept" if fails else "ok", faults={"kill": 1}, virtual_s=1.0)
+        return JobResult(job.profile, job.seed, "fake_check" if fails else "ok", faults={"kill": 1}, virtual_s=1.0)
 
     def run(jobs: Iterator[CampaignJob], processes: int) -> Iterator[JobResult]:
         return campaign.run(jobs, processes, fake_job)

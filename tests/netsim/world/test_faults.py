@@ -168,8 +168,8 @@ def test_wipe_is_skipped_unless_all_other_voters_are_running() -> None:
     world = cluster()
     with world.down("a"):
         assert world.inject(Fault(at=0.0, do="wipe", on=("b",))) is None
-    alone = cluster(peers=1)
-    assert alone.inject(Fault(at=0.0, do="wipe", on=("a",))) is None
+    single_peer = cluster(peers=1)
+    assert single_peer.inject(Fault(at=0.0, do="wipe", on=("a",))) is None
 
 
 # --- Conditions

@@ -52,6 +52,6 @@ def test_kill_at_failpoint_does_not_stop_loop() -> None:
 
     timeline = _RecordingTimeline()
     timeline.at(1.0, die)
-    timeline.at(1.0, timeline.note, "the world goes on")
+    timeline.at(1.0, timeline.note, "the simulation continues")
     timeline.run(2.0)
-    assert (timeline.dead, timeline.happened) == (["b"], [(1.0, "the world goes on")])
+    assert (timeline.dead, timeline.happened) == (["b"], [(1.0, "the simulation continues")])

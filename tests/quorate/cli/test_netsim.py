@@ -58,7 +58,7 @@ def workspace(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.Ca
 def test_passing_run_exits_0_and_prints_all_tables(workspace: Workspace) -> None:
     result = workspace.run("run", "--scenario", workspace.scenario(GOOD), "--seeds", "2", "--jobs", "1")
     assert (result.code, result.error) == (0, "")
-    for word in ("PROFILE", "mine", "FAILPOINT", "flush.done", "CHECK", "kept", "VIOLATIONS"):
+    for word in ("PROFILE", "mine", "FAILPOINT", "flush.done", "CHECK", "fake_check", "VIOLATIONS"):
         assert word in result.out
     assert result.out.splitlines()[-1].startswith("No violations in 2 runs, ")
     assert not Path("netsim-failures").exists()
@@ -77,21 +77,21 @@ def test_uncovered_faults_are_listed_only_with_all(workspace: Workspace) -> None
 def test_violation_exits_7_and_saves_reproducing_scenario(workspace: Workspace) -> None:
     result = workspace.run("run", "--scenario", workspace.scenario(BAD), "--jobs", "1")
     assert result.code == 7
-    assert "1 of 1 runs violated an invariant. The first was mine-3: kept: a peer was killed" in result.error
+    assert "1 of 1 runs violated an invariant. The first was mine-3: fake_check: a peer was killed" in result.error
     file = Path("netsim-failures/mine-3.yaml")
     assert f"quorate netsim replay {file}" in result.error
-    assert "VIOLATION of kept" in result.out
+    assert "VIOLATION of fake_check" in result.out
     assert [fault.do for fault in loader.load_scenario(file).faults] == ["kill"]
     again = workspace.run("replay", str(file))
     assert again.code == 7
-    assert "VIOLATION of kept" in again.out
+    assert "VIOLATION of fake_check" in again.out
 
 
 def test_run_and_replay_support_json_output(workspace: Workspace) -> None:
     result = workspace.run("run", "--scenario", workspace.scenario(BAD), "--jobs", "1", "-o", "json")
     output = json.loads(result.out)
     assert result.code == 7
-    assert (output["failed"][0]["check"], output["failed"][0]["seed"]) == ("kept", 3)
+    assert (output["failed"][0]["check"], output["failed"][0]["seed"]) == ("fake_check", 3)
     assert output["files"] == ["netsim-failures/mine-3.yaml"]
     assert output["tally"]["profiles"]["mine"]["seeds"] == 1
     replayed = workspace.run("replay", "mine.yaml", "-o", "json", "--trace")
@@ -115,10 +115,10 @@ def test_violation_is_printed_immediately(workspace: Workspace, monkeypatch: pyt
 
     monkeypatch.setattr(campaign, "run", slow)
     result = workspace.run("run", "--scenario", workspace.scenario(BAD), "--seeds", "9", "--jobs", "1")
-    assert result.error.splitlines()[0] == "mine-3 violated kept: a peer was killed"
+    assert result.error.splitlines()[0] == "mine-3 violated fake_check: a peer was killed"
 
 
-@pytest.mark.parametrize(("scenario", "so_far"), [(GOOD, "no violations"), (BAD, "violations in mine-3 (kept)")])
+@pytest.mark.parametrize(("scenario", "so_far"), [(GOOD, "no violations"), (BAD, "violations in mine-3 (fake_check)")])
 def test_interrupted_run_prints_partial_summary(
     workspace: Workspace, monkeypatch: pytest.MonkeyPatch, scenario: Scenario, so_far: str
 ) -> None:
@@ -161,11 +161,11 @@ def test_write_transcript_saves_file_next_to_scenario(workspace: Workspace) -> N
 
 
 def test_missing_expected_violation_exits_7(workspace: Workspace) -> None:
-    shows = Scenario(name="x", faults=BAD.faults, operations=BAD.operations, expect="kept")
+    shows = Scenario(name="x", faults=BAD.faults, operations=BAD.operations, expect="fake_check")
     result = workspace.run("replay", workspace.scenario(shows))
     assert result.code == 0
     assert "as expected" in result.error
-    result = workspace.run("replay", workspace.scenario(Scenario(name="x", expect="kept")))
+    result = workspace.run("replay", workspace.scenario(Scenario(name="x", expect="fake_check")))
     assert result.code == 7
     assert "none occurred" in result.error
 
@@ -234,7 +234,7 @@ def test_soak_stops_at_first_violation_and_saves_scenario(
     monkeypatch.setattr(campaign, "generate_scenario", lambda _seed, _profile: BAD)
     result = workspace.run(*SOAK, "--seconds", "1000")
     assert result.code == 7
-    assert "single-0 violated kept: a peer was killed" in result.error
+    assert "single-0 violated fake_check: a peer was killed" in result.error
     assert "quorate netsim replay netsim-failures/single-0.yaml" in result.error
     assert Path("netsim-failures/single-0.yaml").exists()
     monkeypatch.setattr(campaign, "generate_scenario", lambda _seed, _profile: GOOD)
