@@ -57,11 +57,11 @@ class LiveFaultInjector:
             "one_way": self._one_way,
             "partial": self._partition,
             "slow_link": self._slow_link,
-            "narrow": self._limit_bandwidth,
+            "bandwidth_limit": self._limit_bandwidth,
             "drop": self._drop,
             "disk_full": self._disk_full,
             "wipe": self._wipe,
-            "damage": self._corrupt,
+            "corrupt_wal": self._corrupt,
         }
 
     async def run(self, plan: Sequence[Fault]) -> None:

@@ -14,9 +14,9 @@ FAMILIES: dict[str, tuple[str, ...]] = {
     "kill": ("kill",),
     "freeze": ("freeze",),
     "partition": ("partition", "one_way", "partial"),
-    "slow": ("slow_link", "narrow"),
+    "slow": ("slow_link", "bandwidth_limit"),
     "drop": ("drop",),
-    "disk": ("disk_full", "wipe", "damage"),
+    "disk": ("disk_full", "wipe", "corrupt_wal"),
 }
 """The fault kinds selected by each `--faults` value. Kinds that the simulator also has use the same name."""
 NETWORK_FAMILIES = ("partition", "slow", "drop")
@@ -28,11 +28,11 @@ FAULT_DESCRIPTIONS: dict[str, str] = {
     "one_way": "block one peer's traffic in one direction",
     "partial": "disconnect two peers from each other, but not from the rest",
     "slow_link": "add latency to all links of one peer",
-    "narrow": "limit the bandwidth of all links of one peer",
+    "bandwidth_limit": "limit the bandwidth of all links of one peer",
     "drop": "reset all connections of one peer once",
     "disk_full": "simulate a full disk with RLIMIT_FSIZE, and restart the peer when it exits",
     "wipe": "delete the data directory of one peer while all others are healthy",
-    "damage": "corrupt one WAL byte, check that the peer fails to start, and restore the byte",
+    "corrupt_wal": "corrupt one WAL byte, check that the peer fails to start, and restore the byte",
 }
 
 FAULT_GAP_S = (0.3, 2.0)
@@ -147,7 +147,7 @@ def _slow_link(rng: random.Random, peers: tuple[str, ...], at: float) -> Fault:
 def _limit_bandwidth(rng: random.Random, peers: tuple[str, ...], at: float) -> Fault:
     bytes_per_s = float(rng.choice([2_000, 8_000, 32_000]))
     on = _sample_peers(rng, peers, 1)
-    return Fault(at=at, do="narrow", on=on, to=("others",), for_s=_seconds(rng, 1.0, 4.0), amount=bytes_per_s)
+    return Fault(at=at, do="bandwidth_limit", on=on, to=("others",), for_s=_seconds(rng, 1.0, 4.0), amount=bytes_per_s)
 
 
 def _drop(rng: random.Random, peers: tuple[str, ...], at: float) -> Fault:
@@ -177,9 +177,9 @@ _GENERATORS: dict[str, FaultGenerator] = {
     "one_way": _one_way,
     "partial": _partial,
     "slow_link": _slow_link,
-    "narrow": _limit_bandwidth,
+    "bandwidth_limit": _limit_bandwidth,
     "drop": _drop,
     "disk_full": _disk_fault("disk_full", 3.0),
     "wipe": _disk_fault("wipe", 2.0),
-    "damage": _disk_fault("damage", 3.0),
+    "corrupt_wal": _disk_fault("corrupt_wal", 3.0),
 }

@@ -59,8 +59,8 @@ FAULT_TEXT = {
     "disk_full": "the disk of {on} is full",
     "clock_jump": "the wall clock of {on} jumps",
     "clock_rate": "the clock of {on} drifts",
-    "narrow": "bandwidth between {on} and {to} is limited",
-    "damage": "one byte in the log of {on} is corrupted while it is down",
+    "bandwidth_limit": "bandwidth between {on} and {to} is limited",
+    "corrupt_wal": "one byte in the log of {on} is corrupted while it is down",
 }
 """Templates by fault kind. The last two kinds occur only in live chaos tests."""
 ONE_SIDED_FAULT_TEXT = {"slow_link": "latency among {on} increases"}
@@ -76,7 +76,7 @@ AMOUNT_TEXT = {
     "disk_slow": " by {:g} s",
     "clock_jump": " by {:g} s",
     "clock_rate": " (rate {:g})",
-    "narrow": " to {:g} bytes/s",
+    "bandwidth_limit": " to {:g} bytes/s",
 }
 """Suffixes for faults with a numeric amount."""
 CONTROL_TEXT = {

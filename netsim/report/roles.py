@@ -7,7 +7,17 @@ from quorate.netsim.scenario.trace import TraceEvent
 
 DOWN_EVENTS = ("kill", "power", "wipe", "freeze")
 UP_EVENTS = ("start", "thaw")
-LINK_FAULTS = ("partition", "partial", "one_way", "drop", "half_open", "stall", "slow_link", "stale_frames", "narrow")
+LINK_FAULTS = (
+    "partition",
+    "partial",
+    "one_way",
+    "drop",
+    "half_open",
+    "stall",
+    "slow_link",
+    "stale_frames",
+    "bandwidth_limit",
+)
 """Fault kinds that affect the links between peers."""
 INSTANT_FAULTS = (
     "drop",

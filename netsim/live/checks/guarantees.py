@@ -239,7 +239,7 @@ def peers_stay_up(evidence: Evidence) -> Findings:
 
 def corruption_prevents_startup(evidence: Evidence) -> Findings:
     yield from _incidents(evidence, corruption_prevents_startup)
-    yield from (None for _ in range(evidence.fault_counts.get("damage", 0)))
+    yield from (None for _ in range(evidence.fault_counts.get("corrupt_wal", 0)))
 
 
 def _incidents(evidence: Evidence, check: "Check") -> Findings:

@@ -62,5 +62,5 @@ def valid_evidence() -> Evidence:
         effects=[effect(1), effect(2, 1, 2), effect(2, 2, 4)],
         samples=samples,
         final=[status_sample(peer, 3.0, index=12, state="h12") for peer in PEERS],
-        fault_counts={"damage": 1},
+        fault_counts={"corrupt_wal": 1},
     )

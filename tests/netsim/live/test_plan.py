@@ -40,7 +40,7 @@ def test_every_fault_kind_is_scheduled_and_described() -> None:
 
 def test_only_requested_fault_families_are_scheduled() -> None:
     assert {fault.do for fault in plan(1, PEERS, 60, ("kill",))} == {"kill"}
-    assert {fault.do for fault in plan(1, PEERS, 60, ("slow", "freeze"))} == {"slow_link", "narrow", "freeze"}
+    assert {fault.do for fault in plan(1, PEERS, 60, ("slow", "freeze"))} == {"slow_link", "bandwidth_limit", "freeze"}
 
 
 @pytest.mark.parametrize("seed", range(20))
