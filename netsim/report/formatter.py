@@ -24,10 +24,22 @@ EVENT_TEXT = {
 }
 """Templates for events that need only the peer's name."""
 
-ROLE_TEXT = {"leader": "becomes leader of", "candidate": "becomes a candidate in", "follower": "becomes a follower in"}
+ROLE_TEXT = {
+    "leader": "becomes leader of",
+    "candidate": "becomes a candidate in",
+    "follower": "becomes a follower in",
+    "learner": "becomes a learner in",
+}
 OUTCOME_TEXT = {"done": "accepted", "ok": "answered", "refused": "rejected", "gone": "no response"}
 """Display text for request outcomes. Other outcomes are shown unchanged."""
-RECOVERY_TEXT = {"fresh": "with an empty disk", "restarted": "and recovers from disk"}
+RECOVERY_TEXT = {
+    "fresh": "with an empty disk",
+    "restarted": "and recovers from disk",
+    "learner": "as a learner",
+    "removed": "as a removed member",
+    "recovered": "after a forced recovery",
+    "restored": "from a backup",
+}
 FAULT_TEXT = {
     "partition": "{on} partitioned from {to}",
     "partial": "{on} and {to} cannot reach each other",

@@ -121,6 +121,11 @@ def test_chart_matches_trace(run: RecordedRun) -> None:
     assert chart.violation is None
 
 
+@pytest.mark.parametrize("outcome", ["refused", "no_quorum", "unknown", "gone", "unanswered"])
+def test_unsuccessful_requests_have_their_own_color(outcome: str) -> None:
+    assert f".request.{outcome}" in render_page("t", ["a"], [], {}, "")
+
+
 def test_overlapping_bars_get_separate_rows() -> None:
     def attempt(at: float, kind: str, fence: int) -> TraceEvent:
         return TraceEvent(at, kind, "a", {"task": "T", "fence": fence, "how": "succeeded"})

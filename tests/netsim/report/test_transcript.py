@@ -106,6 +106,12 @@ def test_every_fault_kind_has_a_description(kind: str) -> None:
     assert "{" not in sentence
 
 
+def test_learner_events_are_complete_sentences() -> None:
+    describe = EventFormatter([]).describe
+    assert describe(TraceEvent(1.0, "start", "a", {"recovery": "learner"})) == "a starts as a learner"
+    assert describe(TraceEvent(1.0, "role", "a", {"role": "learner", "term": 2})) == "a becomes a learner in term 2"
+
+
 def test_unknown_event_is_shown_with_its_fields() -> None:
     unknown = TraceEvent(2.0, "odd_thing", "a", {"size": 3})
     assert EventFormatter([unknown]).describe(unknown) == "a: odd thing (size 3)"
