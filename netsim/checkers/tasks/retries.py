@@ -16,7 +16,7 @@ from quorate.netsim.world.host import SimHost
 from quorate.scheduling.model.task import State, TaskId
 from quorate.scheduling.policy.retry import is_retryable
 
-EXTERNAL_ERRORS = frozenset({"TotalTimeout", "DependencyFailed", "DependencyCancelled"})
+EXTERNAL_ERRORS = frozenset({"TotalTimeout", "DependencyFailed"})
 """Errors that are not caused by an attempt and are therefore never retried."""
 
 

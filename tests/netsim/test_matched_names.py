@@ -1,0 +1,57 @@
+"""Check that the codes and event kinds that the simulator matches as strings still exist in the production code.
+
+A comparison with a renamed string is always false, so it disables a check without failing any run.
+"""
+
+import ast
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from quorate.consensus.protocol.rejections import MESSAGES
+from quorate.netsim.checkers.scheduling import deadlines
+from quorate.netsim.checkers.tasks import attempts, retries, sagas
+from quorate.netsim.workload.clients import PERMANENT_REJECTIONS
+from quorate.netsim.workload.coordination.requester import TRANSIENT_REJECTIONS
+
+ROOT = Path(__file__).parents[2]
+MATCHED_FIELDS = {"kind", "phase", "outcome", "reason", "detail", "stage", "state", "primitive", "rule", "mode"}
+
+
+def nodes_in(*packages: str) -> Iterator[ast.AST]:
+    for package in packages:
+        for path in (ROOT / package).rglob("*.py"):
+            yield from ast.walk(ast.parse(path.read_text("utf-8")))
+
+
+def strings_in(nodes: Iterator[ast.AST]) -> set[str]:
+    return {node.value for node in nodes if isinstance(node, ast.Constant) and isinstance(node.value, str)}
+
+
+@pytest.fixture(scope="module")
+def production_names() -> set[str]:
+    return strings_in(nodes_in("consensus", "scheduling")) | {code.partition(".")[0] for code in MESSAGES}
+
+
+def test_listed_codes_exist(production_names: set[str]) -> None:
+    listed = {
+        *PERMANENT_REJECTIONS,
+        *TRANSIENT_REJECTIONS,
+        *attempts.LOST,
+        *retries.EXTERNAL_ERRORS,
+        *sagas.INDETERMINATE_ERRORS,
+        *sagas.INDETERMINATE_EVENTS,
+        deadlines.TOTAL_TIMEOUT,
+    }
+    assert listed - production_names == set()
+
+
+def test_compared_values_exist(production_names: set[str]) -> None:
+    compared: set[str] = set()
+    for node in nodes_in("netsim/checkers", "netsim/workload"):
+        match node:
+            case ast.Compare(left=ast.Attribute(attr=field)) if field in MATCHED_FIELDS:
+                compared |= strings_in(ast.walk(node))
+    assert {"granted", "needs_intervention"} <= compared
+    assert compared - production_names == set()
