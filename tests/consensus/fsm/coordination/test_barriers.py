@@ -15,7 +15,7 @@ from quorate.consensus.protocol.commands import (
     ResolveBarrier,
     SetResult,
 )
-from tests.consensus.fsm.coordination.helpers import begin, end
+from tests.consensus.fsm.coordination.builders import begin, end
 from tests.consensus.fsm.harness import LogHarness, check_invariants, id_of, new
 
 RETENTION_MS = 60_000

@@ -20,7 +20,7 @@ from quorate.consensus.protocol.commands import (
 from quorate.consensus.protocol.commands.coordination import UNLIMITED
 from quorate.consensus.protocol.events import LockEvent
 from quorate.scheduling.model.effects import CustomEvent, StagedRelease
-from tests.consensus.fsm.coordination.helpers import (
+from tests.consensus.fsm.coordination.builders import (
     acquire,
     acquire_command,
     begin,

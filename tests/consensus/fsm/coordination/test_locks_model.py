@@ -4,7 +4,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from quorate.consensus.protocol.commands import CloseClientSession, Done, Refused
-from tests.consensus.fsm.coordination.helpers import acquire_command, begin, held, release, waiting
+from tests.consensus.fsm.coordination.builders import acquire_command, begin, held, release, waiting
 from tests.consensus.fsm.harness import LogHarness, check_invariants
 
 SESSIONS, NAMES = "abcd", "xyz"

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from tests.consensus.fsm.coordination.helpers import acquire, begin, end, held, holders, release, waiting
+from tests.consensus.fsm.coordination.builders import acquire, begin, end, held, holders, release, waiting
 from tests.consensus.fsm.harness import LogHarness, check_invariants
 
 POSITIONS = {"a": 30, "b": 20, "c": 10}

@@ -8,7 +8,7 @@ import pytest
 
 from quorate.consensus.protocol.commands import RenewClientSessions
 from quorate.consensus.protocol.events import ClientSessionEvent
-from tests.consensus.fsm.coordination.helpers import TTL_MS, acquire, begin, held, release
+from tests.consensus.fsm.coordination.builders import TTL_MS, acquire, begin, held, release
 from tests.consensus.fsm.harness import LogHarness, check_invariants, copy_of
 
 MANY = 50

@@ -24,7 +24,7 @@ from quorate.scheduling.model.options import Compensation
 from quorate.scheduling.model.task import Task, TaskError, TaskId, TaskOptions
 from quorate.scheduling.policy.graph import fill_results
 from tests.consensus.fsm.harness import LogHarness, check_invariants, id_of
-from tests.consensus.fsm.reconciliation.helpers import FAILED, episode, offline_result, outbox_task, upload, with_rule
+from tests.consensus.fsm.reconciliation.builders import FAILED, episode, offline_result, outbox_task, upload, with_rule
 
 ISLAND, CLUSTER = b'"island"', b'"cluster"'
 UNDO = Compensation("compensate", b'{"of":{"$result":"%s","or":null}}' % id_of(1).encode(), (id_of(1),), retries=0)

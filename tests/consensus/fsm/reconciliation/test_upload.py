@@ -18,7 +18,7 @@ from quorate.consensus.protocol.commands import (
 )
 from quorate.scheduling.model.task import Retry, TaskOptions
 from tests.consensus.fsm.harness import START_MS, LogHarness, check_invariants, content, id_of, new
-from tests.consensus.fsm.reconciliation.helpers import FAILED, episode, offline_result, outbox_task, upload, with_rule
+from tests.consensus.fsm.reconciliation.builders import FAILED, episode, offline_result, outbox_task, upload, with_rule
 
 
 def partitioned(**overrides: object) -> LogHarness:

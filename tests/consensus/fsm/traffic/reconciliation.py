@@ -15,7 +15,7 @@ from quorate.scheduling.model.limits import ConflictResolution
 from quorate.scheduling.model.options import Compensation, IslandOptions, OnConflict
 from quorate.scheduling.model.task import NewTask, TaskError, TaskOptions
 from tests.consensus.fsm.harness import id_of
-from tests.consensus.fsm.reconciliation.helpers import episode, offline_result, stamp
+from tests.consensus.fsm.reconciliation.builders import episode, offline_result, stamp
 
 RULES: tuple[OnConflict, ...] = ("keep_majority", "keep_first", "keep_latest", "merge", "compensate", "ask")
 VERDICTS: tuple[ConflictResolution, ...] = ("cluster", "island", "merge", "compensate")

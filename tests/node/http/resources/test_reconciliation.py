@@ -11,7 +11,7 @@ from quorate.cli.app import main
 from quorate.consensus.protocol.commands import ResolveConflict, SetResult
 from quorate.node.http.settings import HttpLimits, HttpSettings
 from quorate.scheduling.model.task import TaskId
-from tests.consensus.fsm.reconciliation.helpers import episode, offline_result, outbox_task, with_rule
+from tests.consensus.fsm.reconciliation.builders import episode, offline_result, outbox_task, with_rule
 from tests.node.http.conftest import OpenSite, Site
 
 
