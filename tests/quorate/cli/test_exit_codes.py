@@ -106,7 +106,7 @@ def test_member_list_suggests_removing_offline_member(run: Run, cluster: FakeClu
 def test_usage_error_exits_1(run: Run, cluster: FakeCluster, args: list[str]) -> None:
     result = run(*args)
     assert (result.code, result.out) == (1, "")
-    assert "--help" in result.error or "Nothing was changed" in result.error
+    assert "--help" in result.error or "Fix the problem" in result.error
     assert not any(peer.requests for peer in cluster.peers)
 
 
