@@ -3,6 +3,7 @@ site_description: A distributed task queue for Python with no broker, database o
 site_dir: build/site
 strict: true
 hooks: [docs/hooks.py]
+extra_css: [extra.css]
 exclude_docs: |
   hooks.py
   __pycache__

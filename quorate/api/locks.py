@@ -187,7 +187,7 @@ class HolderInfo(msgspec.Struct):
         fence: Fencing token. Null while waiting.
         permits: Number of permits. Null for exclusive access.
         priority: Priority, from -100 to 100.
-        since: When it acquired the primitive or started waiting.
+        since: When it made the request.
         principal: Principal that made the request.
         value: Value that the holder published.
         session_label: Display name of the client.
