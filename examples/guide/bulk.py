@@ -16,7 +16,7 @@ def run(client: quorate.Client) -> dict[str, Any]:
             {"handler": "builtin.noop", "held": True, "queue": "guide", "labels": {"team": team}} for _ in range(count)
         )
     preview = client.bulk.preview("cancel", queue="guide", labels={"team": "red"})
-    urgent = client.bulk.priority(50, queue="guide", labels={"team": "blue"})
+    urgent = client.bulk.set_priority(50, queue="guide", labels={"team": "blue"})
     cancelled = client.bulk.cancel("the red team went home", queue="guide", labels={"team": "red"})
     left = [task.priority for task in client.tasks(queue="guide", state=quorate.State.HELD)]
     client.bulk.cancel(queue="guide")

@@ -19,16 +19,16 @@ HANDLERS = [total]
 
 def out_of_range(client: quorate.Client) -> str:
     try:
-        client.configs.put("nightly", retries=11)
+        client.configs.set("nightly", retries=11)
     except quorate.RequestRejectedError as error:
         return str(error)
     return "accepted"
 
 
 def run(client: quorate.Client) -> dict[str, Any]:
-    client.configs.put("nightly", max_parallel=4, timeout=600, retries=3, failure_tolerance=20)
+    client.configs.set("nightly", max_parallel=4, timeout=600, retries=3, failure_tolerance=20)
     before = client.options(config="nightly").submit(total, "monday").info()
-    client.configs.put("nightly", max_parallel=4, timeout=900, retries=3, failure_tolerance=20)
+    client.configs.set("nightly", max_parallel=4, timeout=900, retries=3, failure_tolerance=20)
     after = client.options(config="nightly").submit(total, "tuesday").info()
     own = client.options(config="nightly", timeout=5).submit(total, "wednesday").info()
     group = client.groups.parallel([total.request("thursday"), total.request("friday")], config="nightly")

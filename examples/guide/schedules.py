@@ -30,7 +30,7 @@ def run(client: quorate.Client) -> dict[str, Any]:
     while client.schedules.get("often").fired < 2:
         client.submit("builtin.sleep", seconds=0.2).result(timeout=30)
     paused = client.schedules.pause("often")
-    client.schedules.remove("often")
+    client.schedules.delete("often")
     return {
         "every night at": sorted({f"{item.local:%H:%M}" for item in upcoming}),
         "daylight-saving changes": [item.note for item in upcoming if item.note],

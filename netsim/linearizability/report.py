@@ -20,7 +20,7 @@ def format_verdict(verdict: LinearizabilityVerdict, returns: dict[int, int]) -> 
         return
     if verdict.result == "unknown":
         yield f"Unknown: the budget ran out while checking the operations {_key(verdict)}."
-        yield f"The history has {checked}. Increase --budget-s or check a shorter history."
+        yield f"The history has {checked}. Increase --seconds or check a shorter history."
         return
     yield f"Not linearizable: no order of the operations {_key(verdict)} explains their results ({checked})."
     if verdict.counterexample is not None:

@@ -142,7 +142,7 @@ class ProclaimRequest(OwnerRequest, frozen=True, forbid_unknown_fields=True, kw_
     value: msgspec.Raw
 
 
-class BreakRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+class ForceReleaseRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """An operator's request to revoke grants.
 
     Attributes:
@@ -367,16 +367,16 @@ RELEASE: Final[Mapping[PrimitiveKind, Endpoint[bytes]]] = {
     )
     for kind, spec in _KINDS.items()
 }
-BREAK: Final[Mapping[PrimitiveKind, Endpoint[RevokedFencesInfo]]] = {
+FORCE_RELEASE: Final[Mapping[PrimitiveKind, Endpoint[RevokedFencesInfo]]] = {
     kind: Endpoint(
         "POST",
-        f"/v1/{kind}s/{{name}}/break",
-        f"{kind}_break",
+        f"/v1/{kind}s/{{name}}/force-release",
+        f"{kind}_force_release",
         "Revoke grants as an operator",
         RevokedFencesInfo,
         permission="operate",
         retry=RetrySafety.NOT_IDEMPOTENT,
-        requests=(BreakRequest,),
+        requests=(ForceReleaseRequest,),
         query=("namespace",),
         namespaced=True,
     )

@@ -330,7 +330,7 @@ class Bulk(BlockingWrapper[AsyncBulk]):
         """
         return self._call(lambda target: target.retry(**filters))
 
-    def priority(self, priority: int, /, **filters: Unpack[BulkFilters]) -> BulkReport:
+    def set_priority(self, priority: int, /, **filters: Unpack[BulkFilters]) -> BulkReport:
         """Change the priority of the matching unfinished tasks.
 
         Args:
@@ -340,7 +340,7 @@ class Bulk(BlockingWrapper[AsyncBulk]):
         Returns:
             The number of tasks with each outcome.
         """
-        return self._call(lambda target: target.priority(priority, **filters))
+        return self._call(lambda target: target.set_priority(priority, **filters))
 
     def purge(self, **filters: Unpack[BulkFilters]) -> BulkReport:
         """Delete the matching finished tasks from history, which frees their idempotency keys.
@@ -357,7 +357,7 @@ class Bulk(BlockingWrapper[AsyncBulk]):
 class Configs(BlockingWrapper[AsyncConfigs]):
     """Task configs, available as `client.configs`. Changes affect only later submissions."""
 
-    def put(self, name: str, **fields: Unpack[ConfigFields]) -> ConfigInfo:
+    def set(self, name: str, **fields: Unpack[ConfigFields]) -> ConfigInfo:
         """Create a config, or replace all of its settings.
 
         Args:
@@ -367,7 +367,7 @@ class Configs(BlockingWrapper[AsyncConfigs]):
         Returns:
             The config, with its new version.
         """
-        return self._call(lambda target: target.put(name, **fields))
+        return self._call(lambda target: target.set(name, **fields))
 
     def get(self, name: str) -> ConfigInfo:
         """Get a config.
@@ -523,12 +523,12 @@ class Groups(BlockingWrapper[AsyncGroups]):
         """
         return GroupHandle(self._runner, group)
 
-    def get(self, group: str, wait_s: float = 0.0) -> GroupInfo:
+    def get(self, group: str, wait: float = 0.0) -> GroupInfo:
         """Get a group.
 
         Args:
             group: Group ID.
-            wait_s: Seconds to wait for the group to end before returning its current state.
+            wait: Seconds to wait for the group to end before returning its current state.
 
         Returns:
             The group's details.
@@ -536,7 +536,7 @@ class Groups(BlockingWrapper[AsyncGroups]):
         Raises:
             NotFoundError: The group does not exist.
         """
-        return self._call(lambda target: target.get(group, wait_s))
+        return self._call(lambda target: target.get(group, wait))
 
     def list(self, namespace: str = "") -> Iterator[GroupInfo]:
         """List groups, fetching pages as needed.
@@ -553,7 +553,9 @@ class Groups(BlockingWrapper[AsyncGroups]):
 class KeyValues(BlockingWrapper[AsyncKeyValues]):
     """The key-value store for small shared JSON values, available as `client.kv`."""
 
-    def get(self, key: str, *, namespace: str = DEFAULT_NAMESPACE, consistency: str = "linearizable") -> KeyValueInfo:
+    def get(
+        self, key: str, *, namespace: str = DEFAULT_NAMESPACE, consistency: Consistency = "linearizable"
+    ) -> KeyValueInfo:
         """Get an entry.
 
         Args:
@@ -960,7 +962,7 @@ class Rollouts(BlockingWrapper[AsyncRollouts]):
         """
         return self._call(lambda target: target.promote(name, reason))
 
-    def roll_back(self, name: str, reason: str = "") -> RolloutInfo:
+    def rollback(self, name: str, reason: str = "") -> RolloutInfo:
         """Switch all tasks back to the old variant, starting with their next attempt.
 
         Args:
@@ -973,7 +975,7 @@ class Rollouts(BlockingWrapper[AsyncRollouts]):
         Raises:
             NotFoundError: The rollout does not exist.
         """
-        return self._call(lambda target: target.roll_back(name, reason))
+        return self._call(lambda target: target.rollback(name, reason))
 
     def get(self, name: str) -> RolloutInfo:
         """Get a rollout.
@@ -1124,14 +1126,14 @@ class Schedules(BlockingWrapper[AsyncSchedules]):
         handle = self._call(lambda target: target.trigger(name, force=force, key=key, namespace=namespace))
         return None if handle is None else Handle(self._runner, handle.id, handle.key)
 
-    def remove(self, name: str, *, namespace: str = DEFAULT_NAMESPACE) -> None:
+    def delete(self, name: str, *, namespace: str = DEFAULT_NAMESPACE) -> None:
         """Delete a schedule if it exists. Its unfinished tasks continue.
 
         Args:
             name: Schedule name.
             namespace: Namespace of the schedule.
         """
-        return self._call(lambda target: target.remove(name, namespace=namespace))
+        return self._call(lambda target: target.delete(name, namespace=namespace))
 
 
 class Resources(BlockingWrapper[AsyncResources]):

@@ -7,7 +7,14 @@ release records the principal that requested it.
 from aiohttp import web
 
 from quorate.api import locks as api
-from quorate.api.locks import BreakRequest, GrantInfo, ProclaimRequest, ReleaseRequest, RenewRequest, RevokedFencesInfo
+from quorate.api.locks import (
+    ForceReleaseRequest,
+    GrantInfo,
+    ProclaimRequest,
+    ReleaseRequest,
+    RenewRequest,
+    RevokedFencesInfo,
+)
 from quorate.consensus.protocol.commands import (
     CloseClientSession,
     Command,
@@ -102,10 +109,10 @@ async def proclaim(kind: PrimitiveKind, service: HttpService, request: HttpReque
     return service.responses.json(b"", status=204, index=index)
 
 
-@route_kinds(api.BREAK)
+@route_kinds(api.FORCE_RELEASE)
 async def force_release(kind: PrimitiveKind, service: HttpService, request: HttpRequest) -> web.StreamResponse:
     _, namespace, name = parse_address(request, kind)
-    body = decode(await request.optional_json_body(), BreakRequest)
+    body = decode(await request.optional_json_body(), ForceReleaseRequest)
     command = ForceRelease(kind, namespace, name, body.fence or 0, body.reason, request.principal)
     outcome = await service.gateway.try_propose(command, request.timeout_s())
     if not isinstance(outcome, Done):

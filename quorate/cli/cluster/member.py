@@ -10,7 +10,7 @@ from quorate.cli.cluster.join_token import join_token
 from quorate.cli.common.connection import CliConnection, with_connection
 from quorate.cli.common.errors import CommandError, ExitCode
 from quorate.cli.common.help import examples
-from quorate.cli.common.options import CONSISTENCY, DRAIN_TIMEOUT, REASON
+from quorate.cli.common.options import CONSISTENCY, GRACE_PERIOD, REASON
 from quorate.cli.common.output import to_dict
 from quorate.client.protocol.filters import Consistency
 from quorate.client.resources.cluster import MemberRole
@@ -151,14 +151,14 @@ def failures(connection: CliConnection, consistency: Consistency) -> None:
 
 @member.command(epilog=examples("member drain b --reason 'kernel update'"))
 @click.argument("peer")
-@DRAIN_TIMEOUT
+@GRACE_PERIOD
 @REASON
 @with_connection
-def drain(connection: CliConnection, peer: str, drain_timeout: float, reason: str) -> None:
+def drain(connection: CliConnection, peer: str, grace_period: float, reason: str) -> None:
     """Move all work and leadership away from a peer.
 
     The command returns when the peer runs no tasks and is not the leader. The peer accepts no new tasks, even after a
     restart, until you run `quorate cluster resume peer PEER`.
     """
     with connection.client() as client:
-        connection.output.record(msgspec.to_builtins(client.operations.drain(peer, drain_timeout, reason=reason)))
+        connection.output.record(msgspec.to_builtins(client.operations.drain(peer, grace_period, reason=reason)))

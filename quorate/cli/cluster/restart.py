@@ -12,7 +12,7 @@ import click
 from quorate.cli.common.connection import CliConnection, with_connection
 from quorate.cli.common.errors import CommandError, ExitCode
 from quorate.cli.common.help import examples
-from quorate.cli.common.options import DRAIN_TIMEOUT
+from quorate.cli.common.options import GRACE_PERIOD
 
 if TYPE_CHECKING:
     from quorate.api.cluster import ClusterInfo
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     context_settings={"ignore_unknown_options": True},
     epilog=examples("cluster restart -- ssh {host} sudo systemctl restart quorate@{peer}"),
 )
-@DRAIN_TIMEOUT
+@GRACE_PERIOD
 @click.option("--only", metavar="PEER,...", default="", help="Restart only these peers.")
 @click.option(
     "--ready-timeout",
@@ -36,7 +36,7 @@ if TYPE_CHECKING:
 @click.argument("command", nargs=-1, required=True, type=click.UNPROCESSED)
 @with_connection
 def restart(
-    connection: CliConnection, drain_timeout: float, only: str, ready_timeout: float, command: tuple[str, ...]
+    connection: CliConnection, grace_period: float, only: str, ready_timeout: float, command: tuple[str, ...]
 ) -> None:
     """Restart the peers one at a time, with the leader last.
 
@@ -60,7 +60,7 @@ def restart(
         chosen = [name for name in only.split(",") if name]
         try:
             for peer, status in rolling_restart(
-                _ClusterAdapter(connection, client), chosen, restart_peer, RestartTimeouts(drain_timeout, ready_timeout)
+                _ClusterAdapter(connection, client), chosen, restart_peer, RestartTimeouts(grace_period, ready_timeout)
             ):
                 click.echo(f"{peer}  {status}")
         except RollingRestartError as halted:

@@ -23,8 +23,8 @@ CONSISTENCY = click.option(
     show_default=True,
     help="With `stale`, read the responding peer's local state, even without a quorum.",
 )
-DRAIN_TIMEOUT = click.option(
-    "--drain-timeout",
+GRACE_PERIOD = click.option(
+    "--grace-period",
     type=click.FloatRange(0, 86_400),
     default=60.0,
     show_default=True,

@@ -27,7 +27,7 @@ _CODES = {"linearizable": ExitCode.SUCCESS, "not linearizable": ExitCode.FAILED,
     "--model", required=True, type=click.Choice(MODEL_NAMES), help="Type of object that the history describes."
 )
 @click.option(
-    "--budget-s",
+    "--seconds",
     type=click.FloatRange(min=0.0, min_open=True),
     default=BUDGET_S,
     show_default=True,
@@ -35,7 +35,7 @@ _CODES = {"linearizable": ExitCode.SUCCESS, "not linearizable": ExitCode.FAILED,
     help="Time limit for the check, and separately for minimizing a counterexample.",
 )
 @OUTPUT
-def check(file: BinaryIO, model: str, budget_s: float, output: str | None) -> int:
+def check(file: BinaryIO, model: str, seconds: float, output: str | None) -> int:
     """Check a recorded history for linearizability.
 
     FILE contains one JSON event per line, in the order observed. Use - for standard input.
@@ -76,7 +76,7 @@ def check(file: BinaryIO, model: str, budget_s: float, output: str | None) -> in
     if not operations:
         name = getattr(file, "name", "standard input")
         raise CommandError(f"{name} contains no operations.", "Nothing was checked.", ExitCode.REJECTED)
-    verdict = check(operations, MODELS[model], SearchBudget(seconds=budget_s))
+    verdict = check(operations, MODELS[model], SearchBudget(seconds=seconds))
     _print(verdict, operations, resolve_output(output))
     return _CODES[verdict.result]
 

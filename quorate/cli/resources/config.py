@@ -48,7 +48,7 @@ def set_config(connection: CliConnection, name: str, timeout_: float | None, ina
     fields |= {"timeout": timeout_, "active": False if inactive else None}
     given: Any = {field: value for field, value in fields.items() if value is not None}
     with connection.client() as client:
-        connection.output.record(to_dict(client.configs.put(name, **given)))
+        connection.output.record(to_dict(client.configs.set(name, **given)))
 
 
 @config.command(epilog=examples("config show nightly"))

@@ -37,7 +37,7 @@ def rollout() -> None:
 
 @rollout.command(
     epilog=examples(
-        "rollout start shop.price 2 --percent 10 --roll-back-at 20",
+        "rollout start shop.price 2 --percent 10 --rollback-at 20",
         "rollout start new-checkout --kind flag --percent 50",
     )
 )
@@ -56,7 +56,7 @@ def rollout() -> None:
 @click.option("--namespace", "namespaces", multiple=True, help="Limit the rollout to this namespace. Repeatable.")
 @click.option("--peer", "peers", multiple=True, help="Limit the rollout to this peer. Repeatable.")
 @click.option(
-    "--roll-back-at",
+    "--rollback-at",
     type=int,
     metavar="PERCENT",
     help="Roll back automatically when the new version reaches this failure rate.",
@@ -74,26 +74,26 @@ def start(
     old: str | None,
     namespaces: tuple[str, ...],
     peers: tuple[str, ...],
-    roll_back_at: int | None,
+    rollback_at: int | None,
     failures: int | None,
     window: float | None,
 ) -> None:
     """Start a rollout, or replace its settings.
 
     By default, NAME is a handler and NEW is its new version. To change the percentage, repeat the command with all of
-    its options: an omitted --roll-back-at, --namespace or --peer no longer applies.
+    its options: an omitted --rollback-at, --namespace or --peer no longer applies.
     """
     fields = RolloutFields(kind=kind, percent=percent, namespaces=namespaces, peers=peers)
     if old is not None:
         fields["old"] = old
-    if roll_back_at is not None:
-        fields["auto_rollback"] = rule = AutoRollback(percent=roll_back_at)
+    if rollback_at is not None:
+        fields["auto_rollback"] = rule = AutoRollback(percent=rollback_at)
         if failures is not None:
             rule["failures"] = failures
         if window is not None:
             rule["window"] = window
     elif failures is not None or window is not None:
-        raise click.UsageError("--failures and --window require --roll-back-at")
+        raise click.UsageError("--failures and --window require --rollback-at")
     with connection.client() as client:
         _show(connection, client.rollouts.start(name, new, **fields))
 
@@ -115,7 +115,7 @@ def promote(connection: CliConnection, name: str, reason: str) -> None:
 def rollback(connection: CliConnection, name: str, reason: str) -> None:
     """Return all tasks to the old version immediately."""
     with connection.client() as client:
-        _show(connection, client.rollouts.roll_back(name, reason))
+        _show(connection, client.rollouts.rollback(name, reason))
 
 
 @rollout.command(epilog=examples("rollout show shop.price"))

@@ -167,5 +167,5 @@ def delete(connection: CliConnection, name: str, namespace: str) -> None:
     Tasks that it has already created are not affected.
     """
     with connection.client() as client:
-        client.schedules.remove(name, namespace=namespace)
+        client.schedules.delete(name, namespace=namespace)
     connection.output.record({"namespace": namespace, "name": name, "deleted": True})

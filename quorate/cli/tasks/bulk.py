@@ -149,7 +149,9 @@ def set_priority(connection: CliConnection, priority: int, **options: Any) -> No
     """
     with connection.client() as client:
         act = client.bulk
-        _execute(connection, "priority", lambda **selection: act.priority(priority, **selection), act.preview, options)
+        _execute(
+            connection, "priority", lambda **selection: act.set_priority(priority, **selection), act.preview, options
+        )
 
 
 @bulk.command(epilog=examples("task bulk purge --ended-before 3d"))

@@ -6,7 +6,7 @@ from types import TracebackType
 from typing import Generic, TypeVar
 
 from quorate.api import locks as locks_api
-from quorate.api.locks import BreakRequest, HolderInfo, PrimitiveInfo
+from quorate.api.locks import ForceReleaseRequest, HolderInfo, PrimitiveInfo
 from quorate.client.coordination.grants import AsyncGrant, AsyncLeadership
 from quorate.client.coordination.holders import Holders, watch_holders
 from quorate.client.core import AsyncResource, ClientCore
@@ -73,9 +73,9 @@ class AsyncLock(AsyncResource, Generic[G]):
         Raises:
             ConflictError: There is no such grant.
         """
-        spec, body = self._spec, BreakRequest(fence=fence, reason=reason)
+        spec, body = self._spec, ForceReleaseRequest(fence=fence, reason=reason)
         revoked = await self._transport.call(
-            locks_api.BREAK[spec.kind], spec.names[0], body=body, query={"namespace": spec.namespace}
+            locks_api.FORCE_RELEASE[spec.kind], spec.names[0], body=body, query={"namespace": spec.namespace}
         )
         return revoked.fences
 

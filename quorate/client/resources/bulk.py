@@ -61,7 +61,7 @@ class AsyncBulk(AsyncResource):
         """
         return await self._apply(build_bulk_request("retry", filters))
 
-    async def priority(self, priority: int, /, **filters: Unpack[BulkFilters]) -> BulkReport:
+    async def set_priority(self, priority: int, /, **filters: Unpack[BulkFilters]) -> BulkReport:
         """Change the priority of the matching unfinished tasks.
 
         Args:

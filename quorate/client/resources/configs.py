@@ -35,7 +35,7 @@ class ConfigFields(TypedDict, total=False):
 class AsyncConfigs(AsyncResource):
     """Task configs, available as `client.configs`. Changes affect only later submissions."""
 
-    async def put(self, name: str, **fields: Unpack[ConfigFields]) -> ConfigInfo:
+    async def set(self, name: str, **fields: Unpack[ConfigFields]) -> ConfigInfo:
         """Create a config, or replace all of its settings.
 
         Args:

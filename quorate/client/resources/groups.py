@@ -296,12 +296,12 @@ class AsyncGroups(AsyncResource):
         """
         return AsyncGroupHandle(self._core, group)
 
-    async def get(self, group: str, wait_s: float = 0.0) -> GroupInfo:
+    async def get(self, group: str, wait: float = 0.0) -> GroupInfo:
         """Get a group.
 
         Args:
             group: Group ID.
-            wait_s: Seconds to wait for the group to end before returning its current state.
+            wait: Seconds to wait for the group to end before returning its current state.
 
         Returns:
             The group's details.
@@ -309,7 +309,7 @@ class AsyncGroups(AsyncResource):
         Raises:
             NotFoundError: The group does not exist.
         """
-        return await self._transport.call(groups_api.GET, group, query={"wait": format_seconds(wait_s)}, wait_s=wait_s)
+        return await self._transport.call(groups_api.GET, group, query={"wait": format_seconds(wait)}, wait_s=wait)
 
     def list(self, namespace: str = "") -> AsyncStream[GroupInfo]:
         """List groups, fetching pages as needed.

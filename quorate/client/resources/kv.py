@@ -8,7 +8,7 @@ import msgspec
 from quorate.api import kv as kv_api
 from quorate.api.kv import IncrementRequest, KeyValueInfo, PreviousVersionInfo
 from quorate.client.core import AsyncResource
-from quorate.client.protocol.filters import DEFAULT_NAMESPACE
+from quorate.client.protocol.filters import DEFAULT_NAMESPACE, Consistency
 from quorate.client.protocol.messages import Query, build_request, format_seconds
 from quorate.client.protocol.tasks import new_key
 from quorate.client.transport.streams import AsyncStream
@@ -18,7 +18,7 @@ class AsyncKeyValues(AsyncResource):
     """The key-value store for small shared JSON values, available as `client.kv`."""
 
     async def get(
-        self, key: str, *, namespace: str = DEFAULT_NAMESPACE, consistency: str = "linearizable"
+        self, key: str, *, namespace: str = DEFAULT_NAMESPACE, consistency: Consistency = "linearizable"
     ) -> KeyValueInfo:
         """Get an entry.
 

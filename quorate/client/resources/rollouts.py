@@ -73,7 +73,7 @@ class AsyncRollouts(AsyncResource):
         """
         return await self._transport.call(rollouts_api.PROMOTE, name, body=RolloutDecisionRequest(reason))
 
-    async def roll_back(self, name: str, reason: str = "") -> RolloutInfo:
+    async def rollback(self, name: str, reason: str = "") -> RolloutInfo:
         """Switch all tasks back to the old variant, starting with their next attempt.
 
         Args:

@@ -160,7 +160,7 @@ class AsyncSchedules(AsyncResource):
         )
         return None if triggered.task is None else AsyncHandle(self._core, triggered.task, key)
 
-    async def remove(self, name: str, *, namespace: str = DEFAULT_NAMESPACE) -> None:
+    async def delete(self, name: str, *, namespace: str = DEFAULT_NAMESPACE) -> None:
         """Delete a schedule if it exists. Its unfinished tasks continue.
 
         Args:

@@ -36,7 +36,7 @@ def test_rollout_commands(
 ) -> None:
     monkeypatch.setenv("QUORATE_ENDPOINTS", client.endpoints[0])
     monkeypatch.setenv("QUORATE_OUTPUT", "json")
-    assert main(["rollout", "start", "guide.price", "4", "--percent", "100", "--roll-back-at", "20"]) == 0
+    assert main(["rollout", "start", "guide.price", "4", "--percent", "100", "--rollback-at", "20"]) == 0
     assert "No peer in the rollout has version 4 of guide.price yet" in capsys.readouterr().err
     waiting = client.submit(rollouts.price, "a pear")
     assert main(["task", "why", waiting.id]) == 0

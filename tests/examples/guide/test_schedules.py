@@ -100,6 +100,6 @@ async def test_async_client_supports_schedules(client: quorate.Client) -> None:
         assert again is not None
         assert first.id == again.id
         assert "twin" in [item.name for item in await async_client.schedules.list("default")]
-        await async_client.schedules.remove("twin")
+        await async_client.schedules.delete("twin")
         with pytest.raises(quorate.NotFoundError):
             await async_client.schedules.get("twin")

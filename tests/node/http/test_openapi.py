@@ -113,7 +113,7 @@ async def test_every_operation_returns_documented_status_and_content_type(site: 
             allowed = set(operation["responses"]) - {"default"}
             if operation["operationId"] in ("retry", "group_resolve"):
                 assert response.status == 409, "there is no failure to retry or resolve"
-            elif operation["operationId"].endswith(("_break", "_proclaim")):
+            elif operation["operationId"].endswith(("_force_release", "_proclaim")):
                 assert response.status == 409, "it was released just before"
             elif operation["operationId"] in MISSING_RESOURCE_OPERATIONS:
                 assert response.status == 404, "the resource does not exist"

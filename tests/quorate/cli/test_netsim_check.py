@@ -98,7 +98,7 @@ def test_exhausted_time_budget_exits_6() -> None:
         json.dumps({"process": operation.process, "type": kind, "f": operation.f, "value": value})
         for _, kind, operation, value in events
     )
-    result = run("-", "--model", "cas-register", "--budget-s", "0.000001", text=text)
+    result = run("-", "--model", "cas-register", "--seconds", "0.000001", text=text)
     assert result.code == 6
     assert result.out.startswith("Unknown: the budget ran out")
     assert run("-", "--model", "cas-register", text=text).code == 0
@@ -112,7 +112,7 @@ def test_exhausted_time_budget_exits_6() -> None:
         (["-", "--model", "stack"], STALE, "'stack' is not one of"),
         (["-"], STALE, "--model"),
         (["no such file", "--model", "register"], "", "no such file"),
-        (["-", "--model", "register", "--budget-s", "0"], STALE, "--budget-s"),
+        (["-", "--model", "register", "--seconds", "0"], STALE, "--seconds"),
     ],
 )
 def test_invalid_history_exits_1_with_location(args: list[str], text: str, words: str) -> None:

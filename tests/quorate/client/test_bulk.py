@@ -44,7 +44,7 @@ async def test_report_counts_outcomes_and_lists_rejections(site: Site, client: A
 
 async def test_each_action_has_a_method(site: Site, client: AsyncClient) -> None:  # noqa: F811
     task = site.peer.put()
-    assert (await client.bulk.priority(7, ids=[task])).done == 1
+    assert (await client.bulk.set_priority(7, ids=[task])).done == 1
     assert site.peer.machine.tasks[task].priority == 7
     site.peer.fail(task)
     assert (await client.bulk.retry(state=State.FAILED)).done == 1

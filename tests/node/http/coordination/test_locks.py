@@ -182,7 +182,7 @@ async def test_acquire_that_would_deadlock_is_rejected(site: Site) -> None:
 
 async def test_forced_release_is_recorded(site: Site) -> None:
     _, grant = await post(site, "locks/door/acquire", owner="me", ttl=10)
-    status, response = await post(site, "locks/door/break", reason="host failure")
+    status, response = await post(site, "locks/door/force-release", reason="host failure")
     assert (status, response) == (200, {"fences": [grant["fence"]]})
     _, door = await site.get("/v1/locks/door")
     assert (door["holders"], door["broken"]["reason"], door["broken"]["owner"]) == ([], "host failure", "me")
