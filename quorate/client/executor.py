@@ -33,7 +33,11 @@ class TaskFuture(Future[R]):
         self.handle = handle
 
     def cancel(self) -> bool:
-        """Cancel the task in the cluster. Return False if it has already succeeded or failed."""
+        """Cancel the task in the cluster.
+
+        Returns:
+            True if the task is now cancelled, or False if it had already succeeded or failed.
+        """
         if self.done():
             return self.cancelled()
         return self.handle.cancel() and super().cancel()
@@ -115,6 +119,10 @@ class Executor(BaseExecutor):
 
         Returns:
             An iterator over the results, in input order.
+
+        Raises:
+            TypeError: `fn` is not a handler, or the arguments do not match its signature.
+            RuntimeError: The executor has been shut down.
         """
         self._check(fn)
         tasks = [build_task_request(fn, args, {}, self._options) for args in zip(*iterables, strict=False)]

@@ -186,18 +186,46 @@ class SimulatedGroups:
         return SimulatedGroupHandle(self, TaskId(self._client.send(start, None)[0]))
 
     def get(self, group: str) -> GroupInfo:
-        """Return a group's details, or raise `NotFoundError`."""
+        """Read a group, without advancing time.
+
+        Args:
+            group: Group ID.
+
+        Returns:
+            The group's details.
+
+        Raises:
+            NotFoundError: The group does not exist.
+        """
         machine = self._client.latest_state()
         return groups_api.GET.decode(encode(render_group(self._client.group(TaskId(group)), machine)))
 
     def members(self, group: str) -> list[GroupMemberInfo]:
-        """Return a group's tasks in submission order."""
+        """List a group's tasks, without advancing time.
+
+        Args:
+            group: Group ID.
+
+        Returns:
+            The tasks, in submission order.
+        """
         machine = self._client.latest_state()
         found = machine.groups.members(TaskId(group), 0, MAX_MEMBERS)
         return [_read_member(encode(render_member(member, machine))) for member in found]
 
     def wait(self, group: str, timeout: float) -> GroupInfo:
-        """Advance time until a group ends or needs intervention, or raise `TimeoutError` after `timeout` seconds."""
+        """Advance time until a group ends or needs intervention.
+
+        Args:
+            group: Group ID.
+            timeout: Virtual seconds to wait.
+
+        Returns:
+            The group's details.
+
+        Raises:
+            TimeoutError: The group is still running.
+        """
 
         def settled() -> bool:
             return any(

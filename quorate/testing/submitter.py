@@ -1,4 +1,4 @@
-"""Typed task submission for a simulated cluster, with the same methods as `quorate.Client`."""
+"""Typed task submission for a simulated cluster, modeled on `quorate.Client`."""
 
 from collections.abc import Coroutine, Iterable, Mapping
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, Unpack, overload

@@ -57,10 +57,10 @@ def check(file: BinaryIO, model: str, seconds: float, output: str | None) -> int
     lock          acquire (-> fencing token, or null if unknown),
                   release; a denied acquire fails
     queue         enqueue (value), dequeue (-> value, or null if empty)
-    submissions   submit (-> task id), look (-> null: no such task, or
+    submissions   submit (-> task id), get (-> null: no such task, or
                   [id, state, fence]), cancel, retry; key is the idempotency key
 
-    Exit codes: 0 linearizable, 7 not linearizable, 6 unknown (the budget ran out), 1 invalid input.
+    Exit codes: 0 linearizable, 7 not linearizable, 6 unknown (the time limit was reached), 1 invalid input.
     """  # noqa: D301  # Click uses a backspace character to mark preformatted text.
     from quorate.netsim.linearizability import MODELS, MalformedHistoryError, SearchBudget, check
     from quorate.netsim.linearizability.parser import read_history

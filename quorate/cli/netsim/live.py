@@ -101,8 +101,8 @@ def live(  # noqa: PLR0917  # Click passes options by name.
     must then contain each order once, with all duplicate work compensated and all conflicts recorded.
 
     With --cluster, the command runs a drill against an existing cluster whose file sets `drills: {allowed: true}`. It
-    submits tasks to the namespace `drill` and freezes one local peer at a time. If the file also sets `restarted:
-    true`, it kills peers too.
+    submits tasks to the namespace `drill` and freezes one local peer at a time. If the file also sets
+    `auto_restart: true`, it kills peers too.
 
     Exits with code 7 if a guarantee was violated.
     """

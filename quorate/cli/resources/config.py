@@ -46,9 +46,9 @@ def set_config(connection: CliConnection, name: str, timeout_: float | None, ina
     The change applies to tasks that are submitted afterwards.
     """
     fields |= {"timeout": timeout_, "active": False if inactive else None}
-    given: Any = {field: value for field, value in fields.items() if value is not None}
+    settings: Any = {field: value for field, value in fields.items() if value is not None}
     with connection.client() as client:
-        connection.output.record(to_dict(client.configs.set(name, **given)))
+        connection.output.record(to_dict(client.configs.set(name, **settings)))
 
 
 @config.command(epilog=examples("config show nightly"))

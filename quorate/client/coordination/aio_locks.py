@@ -116,7 +116,7 @@ class AsyncElection(AsyncLock[AsyncLeadership]):
             The leadership. Release it to resign.
 
         Raises:
-            ConflictError: There is no such grant.
+            ConflictError: Another candidate was still the leader when the wait ended (`kind` is "held").
         """
         return await self.acquire(wait)
 

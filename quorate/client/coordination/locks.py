@@ -107,7 +107,7 @@ class Election(Lock[Leadership]):
             The leadership. Release it to resign.
 
         Raises:
-            ConflictError: There is no such grant.
+            ConflictError: Another candidate was still the leader when the wait ended (`kind` is "held").
         """
         return self.acquire(wait)
 

@@ -120,8 +120,8 @@ class AsyncReconciliations(AsyncResource):
 
         Args:
             conflict: Conflict ID.
-            keep: Whether to keep the majority's result, keep the minority's, merge both, or compensate the minority's
-                run.
+            keep: "cluster" keeps the majority's result and "island" the minority's. "merge" runs the merge handler.
+                "compensate" keeps the majority's result and undoes the minority's run.
 
         Returns:
             The updated conflict.
