@@ -10,8 +10,7 @@ from bench.cases import BenchOptions
 from bench.cluster import IDS, BenchCluster
 from bench.measurement import Measurement
 from bench.probes import monitor_host
-from quorate.api.cluster import ClusterInfo
-from quorate.client.rolling_restart import RestartTimeouts, rolling_restart
+from quorate.client.rolling_restart import ClientAdapter, RestartTimeouts, rolling_restart
 
 BASELINE_S = 10.0
 TIMEOUTS = RestartTimeouts(drain_s=5.0, ready_s=60.0)
@@ -54,26 +53,6 @@ class OpenLoopLoad:
         return duration[min(int(len(duration) * quantile), len(duration) - 1)] * 1000
 
 
-class ClusterAdapter:
-    """Adapts a client to the cluster interface of the rolling restart."""
-
-    def __init__(self, client: quorate.Client) -> None:
-        self._client = client
-
-    def view(self) -> ClusterInfo:
-        return self._client.cluster()
-
-    def view_of(self, http: str) -> ClusterInfo:
-        with quorate.Client(http, timeout=2.0) as client:
-            return client.cluster()
-
-    def drain(self, peer: str, within_s: float) -> None:
-        self._client.operations.drain(peer, within_s)
-
-    def resume(self, peer: str) -> None:
-        self._client.resume("peer", peer)
-
-
 def measure_rolling_restart(options: BenchOptions) -> Iterator[Measurement]:
     rate = options.choose(500, 50)
     with BenchCluster(options.directory) as cluster, quorate.Client(cluster.urls) as client:
@@ -87,7 +66,9 @@ def measure_rolling_restart(options: BenchOptions) -> Iterator[Measurement]:
             try:
                 time.sleep(BASELINE_S)
                 started = time.perf_counter()
-                for _ in rolling_restart(ClusterAdapter(client), IDS, restart, TIMEOUTS):
+                for _ in rolling_restart(
+                    ClientAdapter(client, lambda http: quorate.Client(http, timeout=2.0)), IDS, restart, TIMEOUTS
+                ):
                     pass
                 ended = time.perf_counter()
             finally:

@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import NamedTuple, Protocol
 
 from quorate.api.cluster import ClusterInfo, MemberInfo
+from quorate.client.sync import Client
 from quorate.errors import QuorateError
 
 POLL_S = 0.25
@@ -35,6 +36,27 @@ class RestartableCluster(Protocol):
         """Drain a peer and wait until that is complete."""
 
     def resume(self, peer: str) -> None: ...
+
+
+class ClientAdapter:
+    """Implements `RestartableCluster` with a client. `connect` creates a client for a single peer's address."""
+
+    def __init__(self, client: Client, connect: Callable[[str], Client]) -> None:
+        self._client = client
+        self._connect = connect
+
+    def view(self) -> ClusterInfo:
+        return self._client.cluster()
+
+    def view_of(self, http: str) -> ClusterInfo:
+        with self._connect(http) as client:
+            return client.cluster()
+
+    def drain(self, peer: str, timeout_s: float) -> None:
+        self._client.operations.drain(peer, timeout_s, reason="rolling restart")
+
+    def resume(self, peer: str) -> None:
+        self._client.resume("peer", peer)
 
 
 class RestartTimeouts(NamedTuple):

@@ -6,8 +6,8 @@ Invariants:
 """
 
 import itertools
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Any, NamedTuple
+from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
+from typing import Any, NamedTuple, TypeVar
 
 import msgspec
 
@@ -38,6 +38,8 @@ from quorate.node.handlers.registry import HandlerRegistry
 from quorate.node.http.serialization import encode
 from quorate.node.http.task_info import render_task
 from quorate.scheduling.model.task import TERMINAL_STATES, NewTask, Task, TaskId
+
+T = TypeVar("T")
 
 TIMEOUT_S = 30.0
 """The real client's default timeout, including failover."""
@@ -196,14 +198,19 @@ def _new_tasks(requests: Sequence[TaskRequest], peer: Peer) -> list[NewTask]:
     try:
         if len(requests) == 1:
             return [admit_task(requests[0], "", context, {}, peer.new_id)]
-        coroutine = admit_batch(requests, "", context, peer.new_id)
-        while True:
-            coroutine.send(None)  # the coroutine yields only to be cooperative
-    except StopIteration as stop:
-        tasks: list[NewTask] = stop.value
-        return tasks
+        return run_inline(admit_batch(requests, "", context, peer.new_id))
     except ProblemError as problem:
         raise as_error(problem) from None
+
+
+def run_inline(coroutine: Coroutine[Any, Any, T]) -> T:
+    """Run a coroutine that never waits for I/O, and return its result."""
+    try:
+        while True:
+            coroutine.send(None)
+    except StopIteration as stop:
+        result: T = stop.value
+        return result
 
 
 def _is_transient(failure: QuorateError) -> bool:

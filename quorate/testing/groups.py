@@ -1,8 +1,8 @@
 """Task groups in a simulated cluster. Requests pass the same validation as `POST /v1/groups`."""
 
 import itertools
-from collections.abc import Callable, Coroutine, Iterable, Sequence
-from typing import Any, TypeVar, Unpack
+from collections.abc import Callable, Iterable, Sequence
+from typing import Any, Unpack
 
 import msgspec
 
@@ -25,10 +25,8 @@ from quorate.node.admission.errors import ProblemError, invalid_field
 from quorate.node.http.resources.group_info import render_group, render_member
 from quorate.node.http.serialization import encode
 from quorate.scheduling.model.task import TaskId
-from quorate.testing.client import FixtureClient, Reply, as_error, submission_context
+from quorate.testing.client import FixtureClient, Reply, as_error, run_inline, submission_context
 from quorate.testing.handle import DEFAULT_TIMEOUT_S
-
-T = TypeVar("T")
 
 MAX_MEMBERS = 10_000
 SETTLED_PHASES = frozenset({"ended", "parked"})
@@ -171,7 +169,7 @@ class SimulatedGroups:
             if request.config is not None:
                 raise invalid_field("config", "a simulated cluster does not support task configs; omit this field")
             found = groups.plan_group(request)
-            tasks = _run(groups.expand_tasks(request, found))
+            tasks = run_inline(groups.expand_tasks(request, found))
             samples = list(groups.sample_tasks(found, tasks))
             self._client.check_handlers([task for _, task in samples], [f"{where}." for where, _ in samples])
         except ProblemError as problem:
@@ -180,7 +178,7 @@ class SimulatedGroups:
 
         def start(peer: Peer, deadline: float, reply: Reply) -> None:
             context, peers = submission_context(peer), sorted(peer.machine.sessions)
-            submission = _run(groups.build_group(request, found, tasks, key, context, peers, peer.new_id, None))
+            submission = run_inline(groups.build_group(request, found, tasks, key, context, peers, peer.new_id, None))
             peer.intake.groups.submit(submission.group, submission.tasks, submission.items, deadline, reply)
 
         return SimulatedGroupHandle(self, TaskId(self._client.send(start, None)[0]))
@@ -239,13 +237,3 @@ class SimulatedGroups:
             info = self.get(group)
             raise TimeoutError(f"group {group} did not finish within {timeout:g} virtual seconds: it is {info.phase}")
         return self.get(group)
-
-
-def _run(coroutine: Coroutine[Any, Any, T]) -> T:
-    """Run a coroutine that never waits for I/O, and return its result."""
-    try:
-        while True:
-            coroutine.send(None)
-    except StopIteration as stop:
-        result: T = stop.value
-        return result

@@ -13,7 +13,6 @@ GENERATED_KEY_PREFIX = "auto-"
 
 TASK_EVENTS = frozenset({"attempt", "attempt_over", "effect", "submit"})
 SHOWN_EVENTS = TASK_EVENTS | {
-    "cut",
     "fault",
     "fault_over",
     "freeze",

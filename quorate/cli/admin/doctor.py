@@ -9,7 +9,7 @@ from quorate.cli.common.help import examples
 from quorate.cli.common.options import EXISTING_FILE, OUTPUT, resolve_output
 from quorate.cli.common.output import JSON, Output
 
-MARKS = {"ok": ("ok", "green"), "warning": ("warning", "yellow"), "problem": ("problem", "red")}
+COLORS = {"ok": "green", "warning": "yellow", "problem": "red"}
 
 
 @click.command(epilog=examples("doctor cluster.yaml --peer a"))
@@ -30,8 +30,8 @@ def doctor(file: Path, peer_id: str | None, output: str | None) -> None:
         Output(JSON).document(findings)
     else:
         for finding in findings:
-            word, colour = MARKS[finding.level]
-            click.echo(f"{click.style(f'{word:<8}', fg=colour)} {finding.subject}: {finding.detail}")
+            level = click.style(f"{finding.level:<8}", fg=COLORS[finding.level])
+            click.echo(f"{level} {finding.subject}: {finding.detail}")
             if finding.fix:
                 click.echo(f"{'':<8} {finding.fix}")
     problems = sum(finding.level == "problem" for finding in findings)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import subprocess
-from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
 import click
@@ -13,10 +12,6 @@ from quorate.cli.common.connection import CliConnection, with_connection
 from quorate.cli.common.errors import CommandError, ExitCode
 from quorate.cli.common.help import examples
 from quorate.cli.common.options import GRACE_PERIOD
-
-if TYPE_CHECKING:
-    from quorate.api.cluster import ClusterInfo
-    from quorate.client.sync import Client
 
 
 @click.command(
@@ -44,7 +39,7 @@ def restart(
     caught up. COMMAND must restart the peer. It can contain the placeholders {peer} and {host}. The restart stops at
     the first error.
     """
-    from quorate.client.rolling_restart import RestartTimeouts, RollingRestartError, rolling_restart
+    from quorate.client.rolling_restart import ClientAdapter, RestartTimeouts, RollingRestartError, rolling_restart
 
     def restart_peer(peer: str, http: str) -> None:
         host = urlsplit(http).hostname or ""
@@ -60,7 +55,10 @@ def restart(
         chosen = [name for name in only.split(",") if name]
         try:
             for peer, status in rolling_restart(
-                _ClusterAdapter(connection, client), chosen, restart_peer, RestartTimeouts(grace_period, ready_timeout)
+                ClientAdapter(client, connection.client),
+                chosen,
+                restart_peer,
+                RestartTimeouts(grace_period, ready_timeout),
             ):
                 click.echo(f"{peer}  {status}")
         except RollingRestartError as halted:
@@ -74,24 +72,3 @@ def restart(
                 (resume_hint if halted.drained else "") + hint,
                 ExitCode.REJECTED,
             ) from halted
-
-
-class _ClusterAdapter:
-    """Adapts a client to the interface that the rolling restart needs."""
-
-    def __init__(self, connection: CliConnection, client: Client) -> None:
-        self._connection = connection
-        self._client = client
-
-    def view(self) -> ClusterInfo:
-        return self._client.cluster()
-
-    def view_of(self, http: str) -> ClusterInfo:
-        with self._connection.client(http) as client:
-            return client.cluster()
-
-    def drain(self, peer: str, within_s: float) -> None:
-        self._client.operations.drain(peer, within_s, reason="rolling restart")
-
-    def resume(self, peer: str) -> None:
-        self._client.resume("peer", peer)

@@ -12,7 +12,7 @@ import click
 import msgspec
 
 TABLE, JSON = "table", "json"
-NO_WRAP_COLUMNS = frozenset({"id", "state", "mutant"})
+NO_WRAP_COLUMNS = frozenset({"id", "state"})
 """Columns that are never wrapped, so that their values can be copied."""
 PIPE_WIDTH = 100_000
 """The line width when stdout is not a terminal, which effectively disables wrapping."""

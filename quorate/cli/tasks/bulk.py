@@ -124,8 +124,13 @@ def _print_report(connection: CliConnection, report: BulkReport) -> None:
 def cancel(connection: CliConnection, reason: str, **options: Any) -> None:
     """Cancel matching tasks that have not finished."""
     with connection.client() as client:
-        act = client.bulk
-        _execute(connection, "cancel", lambda **selection: act.cancel(reason, **selection), act.preview, options)
+        _execute(
+            connection,
+            "cancel",
+            lambda **selection: client.bulk.cancel(reason, **selection),
+            client.bulk.preview,
+            options,
+        )
 
 
 @bulk.command(epilog=examples("task bulk retry --error GatewayDown --yes 500"))
@@ -134,8 +139,7 @@ def cancel(connection: CliConnection, reason: str, **options: Any) -> None:
 def retry(connection: CliConnection, **options: Any) -> None:
     """Retry matching failed tasks, oldest first."""
     with connection.client() as client:
-        act = client.bulk
-        _execute(connection, "retry", act.retry, act.preview, options)
+        _execute(connection, "retry", client.bulk.retry, client.bulk.preview, options)
 
 
 @bulk.command(epilog=examples("task bulk set-priority 50 --label customer=acme"))
@@ -148,9 +152,12 @@ def set_priority(connection: CliConnection, priority: int, **options: Any) -> No
     PRIORITY ranges from -100 to 100. Put -- before a negative value.
     """
     with connection.client() as client:
-        act = client.bulk
         _execute(
-            connection, "priority", lambda **selection: act.set_priority(priority, **selection), act.preview, options
+            connection,
+            "priority",
+            lambda **selection: client.bulk.set_priority(priority, **selection),
+            client.bulk.preview,
+            options,
         )
 
 
@@ -163,5 +170,4 @@ def purge(connection: CliConnection, **options: Any) -> None:
     The tasks are deleted on every peer, and their idempotency keys can be used again.
     """
     with connection.client() as client:
-        act = client.bulk
-        _execute(connection, "purge", act.purge, act.preview, options)
+        _execute(connection, "purge", client.bulk.purge, client.bulk.preview, options)

@@ -1,7 +1,6 @@
 """The `quorate task wait` command, and the helpers that it shares with `quorate submit --wait`."""
 
 import sys
-import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, Protocol
@@ -45,10 +44,9 @@ def wait(connection: CliConnection, tasks: tuple[str, ...], wait_timeout: float 
 def wait_for_tasks(handles: Sequence["Handle[Any]"], timeout_s: float | None) -> list[TaskInfo]:
     """Return the finished tasks in their original order, or raise `CommandError` on timeout."""
     pending = {handle.id for handle in handles}
-    until = None if timeout_s is None else time.monotonic() + timeout_s
     with _progress(len(handles)) as progress:
         try:
-            for handle in as_completed(handles, None if until is None else max(0.0, until - time.monotonic())):
+            for handle in as_completed(handles, timeout_s):
                 pending.discard(handle.id)
                 progress.one_ended(succeeded=handle.info().state is State.SUCCEEDED)
         except TimeoutError:
