@@ -44,7 +44,7 @@ class Spinners:
 
 async def timers(until: float, lag_ms: list[float]) -> None:
     loop = asyncio.get_running_loop()
-    while time.monotonic() < until:
+    while time.monotonic() < until or not lag_ms:
         due = loop.time() + TIMER_S
         await asyncio.sleep(TIMER_S)
         lag_ms.append((loop.time() - due) * 1000)
@@ -56,7 +56,7 @@ async def exchanges(until: float, round_trip_ms: list[float]) -> None:
     client, server = socket.socketpair()
     for end in (client, server):
         end.setblocking(False)
-    while time.monotonic() < until:
+    while time.monotonic() < until or not round_trip_ms:
         started = time.monotonic()
         await loop.sock_sendall(client, b"append")
         await loop.sock_recv(server, 64)
