@@ -42,7 +42,7 @@ class LoadStats:
 
 class Connection(asyncio.Protocol):
     def __init__(self, stats: LoadStats, closed: asyncio.Future[None]) -> None:
-        self._load = stats
+        self._stats = stats
         self._closed = closed
         self._buffer = b""
 
@@ -64,7 +64,7 @@ class Connection(asyncio.Protocol):
         if length is None or len(body) < int(length[1]):
             return
         self._buffer = b""
-        if self._load.record(int(head[9:12]), self._sent_at):
+        if self._stats.record(int(head[9:12]), self._sent_at):
             self._send()
         else:
             self._transport.close()

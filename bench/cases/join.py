@@ -39,8 +39,8 @@ class CommitLatencyProbe:
         self._thread.join()
 
     def p99_ms(self, since: float, until: float) -> float:
-        duration = sorted(duration for started, duration in self._samples if since <= started < until)
-        return duration[len(duration) * 99 // 100] * 1000
+        durations = sorted(duration for started, duration in self._samples if since <= started < until)
+        return durations[len(durations) * 99 // 100] * 1000
 
 
 def join(options: BenchOptions) -> Iterator[Measurement]:

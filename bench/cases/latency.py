@@ -25,13 +25,13 @@ def latency(options: BenchOptions) -> Iterator[Measurement]:
             for _ in range(WARM_UP):
                 _time_task_ms(connection)
             with monitor_host(options.directory) as monitor:
-                duration = sorted(_time_task_ms(connection) for _ in range(count))
+                durations = sorted(_time_task_ms(connection) for _ in range(count))
             connection.close()
             yield Measurement(
-                "latency", f"submit to result through {role}, p50", duration[count // 2], "ms", monitor.host, 4, "time"
+                "latency", f"submit to result through {role}, p50", durations[count // 2], "ms", monitor.host, 4, "time"
             )
             yield Measurement(
-                "latency", f"submit to result through {role}, p99", duration[count * 99 // 100], "ms", monitor.host
+                "latency", f"submit to result through {role}, p99", durations[count * 99 // 100], "ms", monitor.host
             )
 
 
@@ -43,17 +43,17 @@ def chain(options: BenchOptions) -> Iterator[Measurement]:
         connection = http.client.HTTPConnection("127.0.0.1", cluster.ports["a"])
         _time_chain_s(connection, body)
         with monitor_host(options.directory) as monitor:
-            duration = [_time_chain_s(connection, body) for _ in range(options.choose(10, 3))]
+            durations = [_time_chain_s(connection, body) for _ in range(options.choose(10, 3))]
         yield Measurement(
             "chain",
             f"chain of {CHAIN_LENGTH} dependent tasks, median",
-            _median(duration),
+            _median(durations),
             "s",
             monitor.host,
             0.5,
             "time",
         )
-        yield Measurement("chain", "  slowest", max(duration), "s", monitor.host)
+        yield Measurement("chain", "  slowest", max(durations), "s", monitor.host)
 
 
 def _time_task_ms(connection: http.client.HTTPConnection) -> float:

@@ -39,19 +39,21 @@ def _measure_uncontended(options: BenchOptions, cluster: BenchCluster) -> Iterat
 
     def acquire() -> None:
         nonlocal fence
-        fence = client.request("POST", "/v1/locks/door/acquire", {"session": session, "wait": 5})["fence"]
+        fence = client.request("POST", "/v1/locks/bench/acquire", {"session": session, "wait": 5})["fence"]
 
     def release() -> None:
-        client.request("POST", "/v1/locks/door/release", {"session": session, "fence": fence})
+        client.request("POST", "/v1/locks/bench/release", {"session": session, "fence": fence})
 
     def write() -> None:
         client.request("PUT", "/v1/kv/k", 1)
 
     with monitor_host(options.directory) as monitor:
-        wrote, acquired, released = _time_interleaved(options.choose(1_000, 200), write, acquire, release)
-    yield Measurement("locks", "key-value write (baseline), p50", wrote, "ms", monitor.host)
-    yield Measurement("locks", "  uncontended acquire, relative to baseline", acquired / wrote, "x", monitor.host, 1.5)
-    yield Measurement("locks", "  release, relative to baseline", released / wrote, "x", monitor.host, 1.5)
+        write_ms, acquired, released = _time_interleaved(options.choose(1_000, 200), write, acquire, release)
+    yield Measurement("locks", "key-value write (baseline), p50", write_ms, "ms", monitor.host)
+    yield Measurement(
+        "locks", "  uncontended acquire, relative to baseline", acquired / write_ms, "x", monitor.host, 1.5
+    )
+    yield Measurement("locks", "  release, relative to baseline", released / write_ms, "x", monitor.host, 1.5)
 
 
 def _time_interleaved(times: int, *operations: Callable[[], None]) -> list[float]:
@@ -68,7 +70,7 @@ def _time_interleaved(times: int, *operations: Callable[[], None]) -> list[float
 
 def _measure_etcd(options: BenchOptions) -> Iterator[Measurement]:
     """Measure etcd's lock service through its JSON gateway, with the same client on the same host."""
-    name = b64encode(b"door").decode()
+    name = b64encode(b"bench").decode()
     with etcd(options.directory) as port:
         client = JsonClient(port)
         lease = client.request("POST", "/v3/lease/grant", {"TTL": 600})["ID"]

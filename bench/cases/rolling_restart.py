@@ -49,8 +49,8 @@ class OpenLoopLoad:
         self._thread.join()
 
     def percentile_ms(self, quantile: float, since: float, until: float) -> float:
-        duration = sorted(duration for started, duration in self.samples if since <= started < until)
-        return duration[min(int(len(duration) * quantile), len(duration) - 1)] * 1000
+        durations = sorted(duration for started, duration in self.samples if since <= started < until)
+        return durations[min(int(len(durations) * quantile), len(durations) - 1)] * 1000
 
 
 def measure_rolling_restart(options: BenchOptions) -> Iterator[Measurement]:

@@ -33,5 +33,5 @@ def run(client: quorate.Client) -> dict[str, Any]:
 
 if __name__ == "__main__":
     with quorate.Client() as client:
-        for what, value in run(client).items():
-            print(f"{what}: {value}")
+        for label, value in run(client).items():
+            print(f"{label}: {value}")

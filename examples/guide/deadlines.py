@@ -10,31 +10,31 @@ from typing import Any
 import quorate
 
 
-@quorate.task("guide.patient", retry=quorate.Retry(max=100, schedule=(0.1,)))
-def patient() -> None:
+@quorate.task("guide.always_fail", retry=quorate.Retry(max=100, schedule=(0.1,)))
+def always_fail() -> None:
     """Fail on every attempt."""
     raise ConnectionError("not yet")
 
 
-@quorate.task("guide.attentive")
-def attentive() -> str:
+@quorate.task("guide.wait_for_cancel")
+def wait_for_cancel() -> str:
     """Run until the task is cancelled."""
     quorate.current().cancelled.wait(30)
     return "stopped"
 
 
-HANDLERS = (patient, attentive)
+HANDLERS = (always_fail, wait_for_cancel)
 
 
 def run(client: quorate.Client) -> dict[str, Any]:
     soon = datetime.now(UTC) + timedelta(seconds=1)
-    late = client.options(deadline=soon, at_deadline="cancel").submit(attentive)
+    late = client.options(deadline=soon, at_deadline="cancel").submit(wait_for_cancel)
     urgent = client.options(deadline=soon, at_deadline="escalate", held=True).submit("builtin.noop")
-    given_up = client.options(total_timeout=2).submit(patient)
-    cancelled, failed = late.exception(timeout=30), given_up.exception(timeout=30)
+    timed_out = client.options(total_timeout=2).submit(always_fail)
+    cancelled, failed = late.exception(timeout=30), timed_out.exception(timeout=30)
     return {
         "deadline": (type(cancelled).__name__, late.info().reason),
-        "total timeout": (type(failed).__name__, (error := given_up.info().error) and error.type),
+        "total timeout": (type(failed).__name__, (error := timed_out.info().error) and error.type),
         "escalated": urgent.info().priority,
     }
 

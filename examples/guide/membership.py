@@ -30,10 +30,10 @@ def assign_shards(client: quorate.Client, names: Sequence[str]) -> dict[str, lis
 def time_rate_limited_calls(client: quorate.Client, times: int) -> float:
     """Return the seconds needed to acquire `times` permits at 50 per second, with a burst of 5."""
     gateway = client.limiter("gateway", 50, burst=5)
-    begun = time.monotonic()
+    started = time.monotonic()
     for _ in range(times):
         gateway.acquire()
-    return time.monotonic() - begun
+    return time.monotonic() - started
 
 
 def run(client: quorate.Client) -> dict[str, float]:

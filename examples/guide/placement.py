@@ -24,7 +24,7 @@ def run(client: quorate.Client) -> dict[str, Any]:
         "licences held by": sorted({handle.future().result().peer for handle in licensed}),
         "preferred region": region_of(client, preferred.future().result().peer),
         "reason": reason,
-        "lacking": {peer.peer: list(peer.missing) for peer in unsuitable},
+        "missing": {peer.peer: list(peer.missing) for peer in unsuitable},
     }
 
 
@@ -34,5 +34,5 @@ def region_of(client: quorate.Client, peer: str | None) -> str:
 
 if __name__ == "__main__":
     with quorate.Client() as client:
-        for what, value in run(client).items():
-            print(f"{what}: {value}")
+        for label, value in run(client).items():
+            print(f"{label}: {value}")

@@ -9,8 +9,8 @@ import sys
 import quorate
 
 
-@quorate.task("guide.reach")
-def reach(namespace: str) -> str:
+@quorate.task("guide.write_note")
+def write_note(namespace: str) -> str:
     """Try to write to a namespace. A task has the permissions of the principal that submitted it."""
     try:
         quorate.current().put("note", "hello", namespace=namespace)
@@ -19,13 +19,13 @@ def reach(namespace: str) -> str:
     return "stored"
 
 
-HANDLERS = (reach,)
+HANDLERS = (write_note,)
 
 
 def run(shop: quorate.Client, reader: quorate.Client) -> list[str]:
     """Return the responses for a namespace-scoped principal (`shop`) and a read-only one (`reader`)."""
-    mine = shop.options(namespace="shop")
-    results = [mine.submit(reach, namespace).result(timeout=30) for namespace in ("shop", "default")]
+    scoped = shop.options(namespace="shop")
+    results = [scoped.submit(write_note, namespace).result(timeout=30) for namespace in ("shop", "default")]
     for request in (
         lambda: shop.submit("builtin.noop"),
         lambda: reader.submit("builtin.noop"),

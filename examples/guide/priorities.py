@@ -11,15 +11,15 @@ import quorate
 
 def start_order(client: quorate.Client) -> list[str]:
     """Return the reason the tasks waited, followed by the order in which they started."""
-    client.pause("queue", "default/door", reason="wait until all tasks are queued")
-    plain = client.submit_task({"handler": "builtin.echo", "args": ["plain"], "queue": "door"})
-    urgent = client.submit_task({"handler": "builtin.echo", "args": ["urgent"], "queue": "door", "priority": 50})
-    needed = client.submit_task({"handler": "builtin.echo", "args": ["needed"], "queue": "door"})
+    client.pause("queue", "default/orders", reason="wait until all tasks are queued")
+    plain = client.submit_task({"handler": "builtin.echo", "args": ["plain"], "queue": "orders"})
+    urgent = client.submit_task({"handler": "builtin.echo", "args": ["urgent"], "queue": "orders", "priority": 50})
+    needed = client.submit_task({"handler": "builtin.echo", "args": ["needed"], "queue": "orders"})
     client.submit_task(
-        {"handler": "builtin.echo", "args": ["behind"], "queue": "door", "priority": 90, "after": [needed.id]}
+        {"handler": "builtin.echo", "args": ["dependent"], "queue": "orders", "priority": 90, "after": [needed.id]}
     )
     reason = plain.info().reason
-    client.resume("queue", "default/door")
+    client.resume("queue", "default/orders")
     for handle in (plain, urgent, needed):
         handle.result(timeout=30)
     by_fence = sorted((handle.info() for handle in (plain, urgent, needed)), key=lambda info: info.fence)

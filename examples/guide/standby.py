@@ -19,27 +19,27 @@ from quorate.guards import sql
 class Candidate:
     """One instance of the service. In production, each instance would run on its own host."""
 
-    def __init__(self, name: str, endpoints: tuple[str, ...], book: Path) -> None:
+    def __init__(self, name: str, endpoints: tuple[str, ...], path: Path) -> None:
         self.name = name
         self.has_written = threading.Event()
         self.stop = threading.Event()
         self._endpoints = endpoints
-        self._database_path = book
+        self._database_path = path
 
     def run(self) -> int:
         """Write invoices while this instance is active, and return their number once it is stopped."""
         with (
             quorate.Client(self._endpoints) as client,
-            closing(sqlite3.connect(self._database_path, timeout=30)) as book,
+            closing(sqlite3.connect(self._database_path, timeout=30)) as database,
         ):
 
             @quorate.standby(group="billing", task="invoices", client=client)
-            def write_invoices(token: quorate.Leadership) -> int:
+            def write_invoices(leadership: quorate.Leadership) -> int:
                 written = 0
-                while not token.lost and not self.stop.wait(0.01):
-                    with book:
-                        sql.check_fence(book, "invoices", token.fence)  # Rejects a stale instance.
-                        book.execute("INSERT INTO invoices (writer) VALUES (?)", (self.name,))
+                while not leadership.lost and not self.stop.wait(0.01):
+                    with database:
+                        sql.check_fence(database, "invoices", leadership.fence)  # Rejects a stale instance.
+                        database.execute("INSERT INTO invoices (writer) VALUES (?)", (self.name,))
                     written += 1
                     self.has_written.set()
                 return written
@@ -48,23 +48,23 @@ class Candidate:
 
 
 def run(client: quorate.Client, directory: Path) -> dict[str, Any]:
-    book = directory / "invoices.db"
-    with closing(sqlite3.connect(book)) as database, database:
+    path = directory / "invoices.db"
+    with closing(sqlite3.connect(path)) as database, database:
         database.execute(sql.TABLE)
         database.execute("CREATE TABLE invoices (number INTEGER PRIMARY KEY, writer TEXT)")
 
-    first, second = (Candidate(name, client.endpoints, book) for name in ("first", "second"))
-    with ThreadPoolExecutor(2) as machines:
-        active = machines.submit(first.run)
+    first, second = (Candidate(name, client.endpoints, path) for name in ("first", "second"))
+    with ThreadPoolExecutor(2) as pool:
+        active = pool.submit(first.run)
         first.has_written.wait(30)
-        passive = machines.submit(second.run)
+        passive = pool.submit(second.run)
         worked_meanwhile = second.has_written.wait(0.5)
         first.stop.set()
         second.has_written.wait(30)
         second.stop.set()
         written = active.result(), passive.result()
 
-    with closing(sqlite3.connect(book)) as database:
+    with closing(sqlite3.connect(path)) as database:
         writers = [writer for (writer,) in database.execute("SELECT writer FROM invoices ORDER BY number")]
     return {
         "the second wrote while the first did": worked_meanwhile,

@@ -1,6 +1,6 @@
 """An order saga that charges, reserves and ships, and compensates if the order cannot be completed.
 
-The steps and the `careful` compensations use fencing tokens. The `hasty` compensations deliberately do not, so two
+The steps and the `safe` compensations use fencing tokens. The `racy` compensations deliberately do not, so two
 attempts of a refund can both read the balance before either one writes.
 """
 
@@ -39,8 +39,8 @@ def ship(order: str, number: int) -> None:
         partners.carrier.add(order, fence=fence, parcel=order)
 
 
-@quorate.task("careful.refund")
-def careful_refund(order: str) -> None:
+@quorate.task("safe.refund")
+def safe_refund(order: str) -> None:
     """Refund the charged amount. The fencing token also blocks a charge that is still in flight."""
     fence = quorate.current().fence
     paid = sum(entry["cents"] for entry in partners.bank.read(order, fence=fence))
@@ -48,36 +48,36 @@ def careful_refund(order: str) -> None:
         partners.bank.add(order, fence=fence, cents=-paid)
 
 
-@quorate.task("careful.restock")
-def careful_restock(order: str) -> None:
+@quorate.task("safe.restock")
+def safe_restock(order: str) -> None:
     fence = quorate.current().fence
     taken = sum(entry["pieces"] for entry in partners.warehouse.read(order, fence=fence))
     if taken:
         partners.warehouse.add(order, fence=fence, pieces=-taken)
 
 
-@quorate.task("hasty.refund")
-def hasty_refund(order: str) -> None:
+@quorate.task("racy.refund")
+def racy_refund(order: str) -> None:
     paid = sum(entry["cents"] for entry in partners.bank.read(order))
     if paid:
         partners.bank.add(order, cents=-paid)
 
 
-@quorate.task("hasty.restock")
-def hasty_restock(order: str) -> None:
+@quorate.task("racy.restock")
+def racy_restock(order: str) -> None:
     taken = sum(entry["pieces"] for entry in partners.warehouse.read(order))
     if taken:
         partners.warehouse.add(order, pieces=-taken)
 
 
-def steps(order: str, number: int, cents: int, manner: str) -> list[Mapping[str, Any]]:
-    """Return the saga's steps with `careful` or `hasty` compensations. The last step needs no compensation."""
+def steps(order: str, number: int, cents: int, variant: str) -> list[Mapping[str, Any]]:
+    """Return the saga's steps with `safe` or `racy` compensations. The last step needs no compensation."""
     return [
-        quorate.step(charge.request(order, cents), compensate={"handler": f"{manner}.refund", "args": [order]}),
-        quorate.step(reserve.request(order, number), compensate={"handler": f"{manner}.restock", "args": [order]}),
+        quorate.step(charge.request(order, cents), compensate={"handler": f"{variant}.refund", "args": [order]}),
+        quorate.step(reserve.request(order, number), compensate={"handler": f"{variant}.restock", "args": [order]}),
         quorate.step(ship.request(order, number)),
     ]
 
 
-def can_be_done(number: int) -> bool:
+def can_complete(number: int) -> bool:
     return number % SOLD_OUT != 0 and number % NO_ADDRESS != 0

@@ -1,6 +1,6 @@
 """Test that every order is fully completed or fully compensated, despite faults.
 
-`pytest examples/simulated_orders -k hasty --quorate-seeds 20` finds the race. With `-k careful`, the tests pass.
+`pytest examples/simulated_orders -k racy --quorate-seeds 20` finds the race. With `-k safe`, the tests pass.
 """
 
 from collections.abc import Callable
@@ -31,12 +31,12 @@ def books(cluster: Cluster) -> Books:
     return totals
 
 
-@pytest.mark.parametrize("manner", ["hasty", "careful"])
-def test_order_ends_completed_or_compensated(cluster: Cluster, books: Books, manner: str) -> None:
+@pytest.mark.parametrize("variant", ["racy", "safe"])
+def test_order_ends_completed_or_compensated(cluster: Cluster, books: Books, variant: str) -> None:
     """Run the sagas with slow external services, partitions, kills and freezes."""
     cluster.latency = (0.2, 2.0)
     submitted = {
-        order: cluster.groups.saga(sagas.steps(order, number, CENTS, manner), key=order)
+        order: cluster.groups.saga(sagas.steps(order, number, CENTS, variant), key=order)
         for order, number in ORDERS.items()
     }
     cluster.chaos(30)
@@ -45,20 +45,20 @@ def test_order_ends_completed_or_compensated(cluster: Cluster, books: Books, man
     outcomes = {order: saga.wait(timeout=120).outcome for order, saga in submitted.items()}
     cluster.run(10)  # Give stale attempts time to resume.
     for order, number in ORDERS.items():
-        done = sagas.can_be_done(number)
+        done = sagas.can_complete(number)
         assert outcomes[order] == ("done" if done else "compensated"), order
         assert books(order) == ((CENTS, -1, 1) if done else (0, 0, 0)), order
 
 
-@pytest.mark.parametrize("manner", ["hasty", "careful"])
-def test_a_peer_that_stops_within_a_refund_does_not_pay_twice(cluster: Cluster, books: Books, manner: str) -> None:
+@pytest.mark.parametrize("variant", ["racy", "safe"])
+def test_peer_frozen_during_refund_does_not_pay_twice(cluster: Cluster, books: Books, variant: str) -> None:
     """Freeze the peer between reading the balance and writing the refund."""
 
-    def stop_at_the_refund(_: object) -> None:
+    def freeze_during_refund(_: object) -> None:
         cluster.when("bank.read", lambda effect: cluster.freeze(effect.peer, for_s=20))
 
-    cluster.when("bank.add", stop_at_the_refund)
-    saga = cluster.groups.saga(sagas.steps("o-3", 3, CENTS, manner), key="o-3")
+    cluster.when("bank.add", freeze_during_refund)
+    saga = cluster.groups.saga(sagas.steps("o-3", 3, CENTS, variant), key="o-3")
     cluster.run(40)
     assert saga.wait().outcome == "compensated"
     assert books("o-3") == (0, 0, 0)

@@ -182,7 +182,7 @@ class Client(
         Returns:
             A handle for waiting on the task.
         """
-        return (self.submit_many([task]))[0]
+        return self.submit_many([task])[0]
 
     def submit_many(self, tasks: Iterable[Mapping[str, Any]]) -> list[Handle[Any]]:
         """Submit up to 10,000 tasks atomically.

@@ -10,7 +10,7 @@ from quorate.guards.fence import FenceRejectedError, parse_fence
 
 HEADER = "Quorate-Fence"
 MISSING = 428
-OUTDATED = 412
+STALE = 412
 
 
 class FenceErrorResponse(NamedTuple):
@@ -49,5 +49,5 @@ def error_response(error: FenceRejectedError) -> FenceErrorResponse:
     if error.fence is None:
         status, title = MISSING, f"Fencing token required; send {HEADER}: NUMBER"
     else:
-        status, title = OUTDATED, "Stale fencing token"
+        status, title = STALE, "Stale fencing token"
     return FenceErrorResponse(status, {"status": status, "title": title, "detail": str(error)})

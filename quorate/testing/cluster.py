@@ -560,9 +560,9 @@ class Cluster(Submitter):
             workers.kill_all()
 
     def _record(self, effect: Effect) -> None:
-        what = " ".join(f"{name}={value!r}" for name, value in effect.data.items())
+        details = " ".join(f"{name}={value!r}" for name, value in effect.data.items())
         self._trace.record(
-            effect.at, "effect", effect.peer, name=effect.name, what=what, task=effect.task, fence=effect.fence
+            effect.at, "effect", effect.peer, name=effect.name, what=details, task=effect.task, fence=effect.fence
         )
 
 

@@ -186,7 +186,7 @@ class FakeCluster:
         return {"line": number, "status": 201, "id": self._store(body)["id"], "state": None, "replayed": False}
 
     def _validate(self, body: dict[str, Any]) -> tuple[int, str, str, str] | None:
-        if body["handler"] == "nobody.knows":
+        if body["handler"] == "unknown.handler":
             return 400, "bad_field", "no peer has ever registered it", "handler"
         known = self.keys.get(body.get("key", ""))
         if known is not None and known[1] != json.dumps(body, sort_keys=True):

@@ -55,7 +55,7 @@ class ReportTask(msgspec.Struct, frozen=True):
 class Outage(msgspec.Struct, frozen=True):
     """A period in which the gateway returned 503 for every request. Times are from the host's monotonic clock."""
 
-    began_ns: int
+    started_ns: int
     ends_ns: int
     seen: tuple[str, ...]
     """The observed states of the `orders.pay` circuit breaker, in order."""
@@ -85,7 +85,7 @@ class Books(msgspec.Struct, frozen=True, dict=True):
     tasks_by_peer: Mapping[str, tuple[TaskRecord, ...]]
     """The tasks that each peer reports, by peer ID."""
     sagas: tuple[SagaRecord, ...]
-    begun: tuple[AttemptStart, ...]
+    attempt_starts: tuple[AttemptStart, ...]
     ended: tuple[AttemptEnd, ...]
     interruptions: tuple[Interruption, ...]
     outages: tuple[Outage, ...]

@@ -33,9 +33,9 @@ def gateway_protected(books: Books) -> CheckResult:
         rejected = [line for line in books.ledger if _is_during(line, outage)]
         if not rejected:
             problems.append("the gateway received no requests during the outage")
-        late = sum(line.at_ns >= outage.began_ns + TRIPPED_WITHIN_NS for line in rejected)
+        late = sum(line.at_ns >= outage.started_ns + TRIPPED_WITHIN_NS for line in rejected)
         before, probes = before + len(rejected) - late, probes + late
-        left_s = -(-(outage.ends_ns - outage.began_ns - TRIPPED_WITHIN_NS) // SECOND_NS)
+        left_s = -(-(outage.ends_ns - outage.started_ns - TRIPPED_WITHIN_NS) // SECOND_NS)
         allowed = PROBES_PER_S * (left_s + 1)
         if late > allowed:
             problems.append(f"{late} requests after the outage's first two seconds, expected at most {allowed} probes")
@@ -45,4 +45,4 @@ def gateway_protected(books: Books) -> CheckResult:
 
 
 def _is_during(line: LedgerLine, outage: Outage) -> bool:
-    return line.fault is Fault.OUTAGE and outage.began_ns <= line.at_ns <= outage.ends_ns
+    return line.fault is Fault.OUTAGE and outage.started_ns <= line.at_ns <= outage.ends_ns

@@ -15,13 +15,13 @@ _ALARM = re.compile(r"Traceback|\[(error|critical)|\w*Error: ")
 _TIME = re.compile(r"[-0-9]{10}[ T][:.,0-9]{8,}Z? *")
 
 
-def check_recovery(incidents: Sequence[Incident], begun: Sequence[AttemptStart]) -> list[CheckResult]:
+def check_recovery(incidents: Sequence[Incident], attempt_starts: Sequence[AttemptStart]) -> list[CheckResult]:
     """Check that both faults interrupted work, that failover was fast, and that both peers rejoined."""
     return [
         _check_interrupted_work(incidents, "killed", "kill interrupted work"),
         _check_interrupted_work(incidents, "frozen", "freeze interrupted work"),
         _check_failover(incidents),
-        *(_check_rejoined(incidents, begun, kind) for kind in ("killed", "frozen")),
+        *(_check_rejoined(incidents, attempt_starts, kind) for kind in ("killed", "frozen")),
     ]
 
 
@@ -63,7 +63,7 @@ def _check_failover(incidents: Sequence[Incident]) -> CheckResult:
     return CheckResult(name, ok=worst <= MAX_FAILOVER_S, detail=f"{worst:.2f} s (limit: {MAX_FAILOVER_S:g} s)")
 
 
-def _check_rejoined(incidents: Sequence[Incident], begun: Sequence[AttemptStart], kind: str) -> CheckResult:
+def _check_rejoined(incidents: Sequence[Incident], attempt_starts: Sequence[AttemptStart], kind: str) -> CheckResult:
     """Check that the peer became ready and then actually ran tasks."""
     name = f"{kind} peer rejoined"
     of_kind = [incident for incident in incidents if incident.kind == kind]
@@ -73,6 +73,6 @@ def _check_rejoined(incidents: Sequence[Incident], begun: Sequence[AttemptStart]
     if last.rejoin_s is None:
         return CheckResult(name, ok=False, detail=f"peer {last.peer} never became ready")
     ready_ns = last.returned_ns + int(last.rejoin_s * 1e9)
-    attempts = sum(start.peer == last.peer and start.at_ns > ready_ns for start in begun)
+    attempts = sum(start.peer == last.peer and start.at_ns > ready_ns for start in attempt_starts)
     detail = f"peer {last.peer} was ready after {last.rejoin_s:.1f} s and ran {attempts:,} more attempts"
     return CheckResult(name, ok=attempts > 0, detail=detail)

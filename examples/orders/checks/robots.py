@@ -22,7 +22,7 @@ def throttle_respected(books: Books) -> CheckResult:
     last_fences = {(task.step, task.number): task.fence for task in books.tasks}
     changes: dict[str, list[tuple[int, int]]] = defaultdict(list)
     problems = []
-    for start in books.begun:
+    for start in books.attempt_starts:
         if start.step not in ROBOT_STEPS:
             continue
         end_ns = ends.get((start.step, start.number, start.fence), 0)

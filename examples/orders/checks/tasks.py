@@ -82,9 +82,11 @@ def peers_agree(books: Books) -> CheckResult:
     problems = [] if len(by_peer) > 1 else [f"{len(by_peer)} peers were queried, nothing to compare"]
     for (left, first), (right, second) in pairwise(by_peer.items()):
         for task_id in sorted(first.keys() | second.keys()):
-            mine, other = first.get(task_id), second.get(task_id)
-            if mine != other:
-                problems.append(f"task {task_id}: {left} says {_describe(mine)}, {right} says {_describe(other)}")
+            left_task, right_task = first.get(task_id), second.get(task_id)
+            if left_task != right_task:
+                problems.append(
+                    f"task {task_id}: {left} reports {_describe(left_task)}, {right} reports {_describe(right_task)}"
+                )
     return check_result("peers agree", problems, f"peers {join_names(sorted(by_peer))} report identical tasks")
 
 
@@ -97,12 +99,12 @@ def _describe(task: TaskRecord | None) -> str:
 def fences_increase(books: Books) -> CheckResult:
     """Check that fencing tokens strictly increase across the attempts of each task."""
     attempts: dict[tuple[Step, str], list[AttemptStart]] = defaultdict(list)
-    for start in books.begun:
+    for start in books.attempt_starts:
         attempts[start.step, start.number].append(start)
     problems = [] if attempts else ["no attempt was logged"]
     retries = 0
     for (step, number), of_task in attempts.items():
-        by_attempt = sorted(of_task, key=lambda left: left.attempt)
+        by_attempt = sorted(of_task, key=lambda start: start.attempt)
         retries += len(by_attempt) - 1
         for left, right in pairwise(by_attempt):
             if right.attempt == left.attempt or right.fence <= left.fence:
@@ -111,14 +113,14 @@ def fences_increase(books: Books) -> CheckResult:
                     f"attempt {right.attempt} has {right.fence}"
                 )
     return check_result(
-        "fencing tokens increase", problems, f"{len(books.begun):,} attempts, including {retries:,} retries"
+        "fencing tokens increase", problems, f"{len(books.attempt_starts):,} attempts, including {retries:,} retries"
     )
 
 
 def results_match_records(books: Books) -> CheckResult:
     """Check that each committed result comes from the task's last attempt and matches the external record."""
     last: dict[tuple[Step, str], tuple[int, int]] = {}
-    for start in books.begun:
+    for start in books.attempt_starts:
         name = (start.step, start.number)
         last[name] = max((start.attempt, start.fence), last.get(name, (0, 0)))
     evidence = evidence_of(books)

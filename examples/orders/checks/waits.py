@@ -36,9 +36,9 @@ def _waits(books: Books) -> Iterator[tuple[str, int]]:
     The wait lasts from the submission or the end of the previous step until the handler first runs.
     """
     first: dict[tuple[Step, str], int] = {}
-    for begun in books.begun:
-        name = (begun.step, begun.number)
-        first[name] = min(begun.wall_ms, first.get(name, begun.wall_ms))
+    for start in books.attempt_starts:
+        name = (start.step, start.number)
+        first[name] = min(start.wall_ms, first.get(name, start.wall_ms))
     by_name = {(task.step, task.number): task for task in books.tasks}
     for order in books.orders:
         before_ms = 0

@@ -60,13 +60,13 @@ class ClusterApi:
             if _is_retryable(response.status):
                 continue
             if response.status != 200:
-                raise DemoError(f"peer {peer} refused a batch: {response.status} {text[:500]}")
+                raise DemoError(f"peer {peer} rejected a batch: {response.status} {text[:500]}")
             for line in lines:
                 if line["status"] not in (200, 201) and not _is_retryable(line["status"]):
-                    raise DemoError(f"peer {peer} refused a task: {line}")
+                    raise DemoError(f"peer {peer} rejected a task: {line}")
             if len(lines) == len(tasks) and all(line["status"] in (200, 201) for line in lines):
                 return [str(line["id"]) for line in lines]
-        raise DemoError(f"no peer took a batch of {len(tasks)} tasks within {GIVE_UP_AFTER_S:g} s")
+        raise DemoError(f"no peer accepted a batch of {len(tasks)} tasks within {GIVE_UP_AFTER_S:g} s")
 
     async def submit_group(self, group: dict[str, Any], first: str) -> str:
         """Submit a group, starting with the peer `first`, and return its ID."""
@@ -93,7 +93,7 @@ class ClusterApi:
             if _is_retryable(response.status):
                 continue
             if response.status >= 400:
-                raise DemoError(f"peer {peer} refused {method} {path}: {response.status} {text[:500]}")
+                raise DemoError(f"peer {peer} rejected {method} {path}: {response.status} {text[:500]}")
             data: dict[str, Any] = json.loads(text) if text else {}
             return data
         raise DemoError(f"no peer answered {method} {path} within {GIVE_UP_AFTER_S:g} s")

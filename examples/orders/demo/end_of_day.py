@@ -37,7 +37,7 @@ async def schedule_report(peers: ClusterApi) -> None:
     await peers.request("PUT", f"/v1/schedules/{REPORT}", body, next(iter(peers.base)))
 
 
-async def close_the_day(peers: ClusterApi) -> FinalState:
+async def collect_final_state(peers: ClusterApi) -> FinalState:
     """Delete the report schedule, total the sales, and fetch all tasks from every peer."""
     names = list(peers.base)
     await peers.request("DELETE", f"/v1/schedules/{REPORT}", None, names[0])

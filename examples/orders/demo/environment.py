@@ -163,7 +163,7 @@ class DemoEnvironment:
                 parcels=tuple(shipping.parcels()),
                 tasks_by_peer=final_state.tasks_by_peer,
                 sagas=final_state.sagas,
-                begun=tuple(attempts.starts),
+                attempt_starts=tuple(attempts.starts),
                 ended=tuple(attempts.ends),
                 interruptions=tuple(Interruption(incident.pid, incident.at_ns) for incident in incidents),
                 outages=tuple(outages),

@@ -27,7 +27,7 @@ async def gateway_outage(gateway: str, peers: ClusterApi, log: Callable[[str], N
         session.post(f"{gateway}/outage", params={"seconds": DURATION_S}) as response,
     ):
         period = await response.json()
-    began_ns, ends_ns = int(period["began_ns"]), int(period["ends_ns"])
+    started_ns, ends_ns = int(period["started_ns"]), int(period["ends_ns"])
     log(f"[bold]Fault 1:[/] the payment gateway returns 503 for {DURATION_S} s.")
     seen: list[str] = []
     peer = next(iter(peers.base))
@@ -40,4 +40,4 @@ async def gateway_outage(gateway: str, peers: ClusterApi, log: Callable[[str], N
         if time.monotonic_ns() > ends_ns and seen and seen[-1] == "closed":
             break
         await asyncio.sleep(POLL_INTERVAL_S)
-    return Outage(began_ns, ends_ns, tuple(seen))
+    return Outage(started_ns, ends_ns, tuple(seen))

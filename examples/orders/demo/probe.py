@@ -14,7 +14,7 @@ TIMEOUT_S = 2.5
 
 
 class Acknowledgement(NamedTuple):
-    began_s: float
+    started_s: float
     ended_s: float
 
 
@@ -31,10 +31,10 @@ class Probe:
             for peer in self._peers.base:
                 group.create_task(self._write_loop(peer))
 
-    async def measure_failover(self, since_s: float, within_s: float) -> float | None:
+    async def measure_failover(self, since_s: float, timeout_s: float) -> float | None:
         """Return the seconds from `since_s` until a write that started later was acknowledged, or None on timeout."""
-        while time.monotonic() < since_s + within_s:
-            ended = [write.ended_s for write in reversed(self.acknowledgements[-100:]) if write.began_s >= since_s]
+        while time.monotonic() < since_s + timeout_s:
+            ended = [write.ended_s for write in reversed(self.acknowledgements[-100:]) if write.started_s >= since_s]
             if ended:
                 return min(ended) - since_s
             await asyncio.sleep(0.01)
@@ -44,7 +44,7 @@ class Probe:
         number = 0
         while True:
             number += 1
-            began_s = time.monotonic()
+            started_s = time.monotonic()
             if await self._peers.write_once(peer, f"probe/{peer}/{number}", TIMEOUT_S):
-                self.acknowledgements.append(Acknowledgement(began_s, time.monotonic()))
+                self.acknowledgements.append(Acknowledgement(started_s, time.monotonic()))
             await asyncio.sleep(INTERVAL_S)

@@ -55,11 +55,11 @@ class Lines:
     def __init__(self, console: Console, orders: int) -> None:
         self._console = console
         self._orders = orders
-        self._began_s = time.monotonic()
-        self._next_s = self._began_s
+        self._started_s = time.monotonic()
+        self._next_s = self._started_s
 
     def log(self, message: str) -> None:
-        self._console.print(f"{time.monotonic() - self._began_s:6.1f} s  {message}", highlight=False, soft_wrap=True)
+        self._console.print(f"{time.monotonic() - self._started_s:6.1f} s  {message}", highlight=False, soft_wrap=True)
 
     def show(self, orders_submitted: int, orders_done: int, steps_done: int) -> None:
         if time.monotonic() < self._next_s and orders_done < self._orders:

@@ -15,7 +15,7 @@ from examples.orders.checks.books import CheckResult, Outage
 from examples.orders.checks.recovery import check_recovery, logs_clean
 from examples.orders.demo.api import ClusterApi, DemoError
 from examples.orders.demo.cluster_file import allocate_peers
-from examples.orders.demo.end_of_day import close_the_day, schedule_report
+from examples.orders.demo.end_of_day import collect_final_state, schedule_report
 from examples.orders.demo.environment import DemoEnvironment
 from examples.orders.demo.incidents import FaultInjector, Incident
 from examples.orders.demo.outage import gateway_outage
@@ -62,16 +62,16 @@ async def run(submissions: list[Order], directory: Path, seed: int, display: Dis
             await environment.start_peers(peers, display)
             await schedule_report(peers)
             scenario = _Scenario(orders, submissions, peers, environment, display)
-            began_s = time.monotonic()
+            started_s = time.monotonic()
             await scenario.run()
-            seconds = time.monotonic() - began_s
+            seconds = time.monotonic() - started_s
             display.log("All orders are done. Totaling the sales and collecting records.")
-            final_state = await close_the_day(peers)
+            final_state = await collect_final_state(peers)
         # Read the records while the peers still run, so that the audit includes any late writes.
         books = environment.books(
             orders, opening, scenario.acknowledged, scenario.attempts, scenario.incidents, scenario.outages, final_state
         )
-    checks = [*check(books), *check_recovery(scenario.incidents, books.begun), logs_clean(environment.logs())]
+    checks = [*check(books), *check_recovery(scenario.incidents, books.attempt_starts), logs_clean(environment.logs())]
     return DemoResult(checks, steps=len(books.tasks), seconds=seconds)
 
 

@@ -67,9 +67,9 @@ class Gateway:
         seconds = request.query.get("seconds", "")
         if not seconds.isdigit() or not 0 < int(seconds) <= OUTAGE_MAX_S:
             return web.json_response({"detail": f"expected `seconds`, from 1 to {OUTAGE_MAX_S}"}, status=400)
-        began_ns = time.monotonic_ns()
-        self._down_until_ns = began_ns + int(seconds) * 1_000_000_000
-        return web.json_response({"began_ns": began_ns, "ends_ns": self._down_until_ns})
+        started_ns = time.monotonic_ns()
+        self._down_until_ns = started_ns + int(seconds) * 1_000_000_000
+        return web.json_response({"started_ns": started_ns, "ends_ns": self._down_until_ns})
 
     async def _statement(self, request: web.Request) -> web.Response:
         part, of = int(request.query["part"]), int(request.query["of"])

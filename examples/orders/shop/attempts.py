@@ -17,7 +17,7 @@ from examples.orders.shop.inventory import SoldOut
 from examples.orders.shop.shipping import Undeliverable
 
 
-class AttemptStart(msgspec.Struct, frozen=True, tag="begun"):
+class AttemptStart(msgspec.Struct, frozen=True, tag="started"):
     at_ns: int
     wall_ms: int
     """The start time on the wall clock, for comparison with the cluster's timestamps."""
@@ -79,7 +79,7 @@ class AttemptReader:
     """Reads the attempt logs of all processes incrementally."""
 
     def __init__(self, directory: Path) -> None:
-        self._folder = directory
+        self._directory = directory
         self._read_bytes: dict[Path, int] = {}
         self.starts: list[AttemptStart] = []
         self.ends: list[AttemptEnd] = []
@@ -89,7 +89,7 @@ class AttemptReader:
 
     def follow(self) -> None:
         """Read the lines that were appended since the last call."""
-        for path in sorted(self._folder.glob("*.ndjson")):
+        for path in sorted(self._directory.glob("*.ndjson")):
             with path.open("rb") as file:
                 file.seek(self._read_bytes.get(path, 0))
                 text = file.read()

@@ -29,11 +29,11 @@ class Shop:
         self.reports = Reports(directory / REPORTS)
 
 
-_FIRST = threading.Lock()
-_opened = cache(Shop)
+_LOCK = threading.Lock()
+_cached_shop = cache(Shop)
 
 
 def open_shop() -> Shop:
     """Return this process's `Shop`, creating it on first use. This function is thread-safe."""
-    with _FIRST:
-        return _opened()
+    with _LOCK:
+        return _cached_shop()

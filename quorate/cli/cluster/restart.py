@@ -61,14 +61,14 @@ def restart(
                 RestartTimeouts(grace_period, ready_timeout),
             ):
                 click.echo(f"{peer}  {status}")
-        except RollingRestartError as halted:
+        except RollingRestartError as error:
             resume_hint = (
-                f"{halted.drained} is still drained. Once it is healthy, run `quorate cluster resume peer "
-                f"{halted.drained}`. "
+                f"{error.drained} is still drained. Once it is healthy, run `quorate cluster resume peer "
+                f"{error.drained}`. "
             )
             hint = "To continue, repeat this command with --only and the remaining peers."
             raise CommandError(
-                f"The rolling restart stopped: {halted}.",
-                (resume_hint if halted.drained else "") + hint,
+                f"The rolling restart stopped: {error}.",
+                (resume_hint if error.drained else "") + hint,
                 ExitCode.REJECTED,
-            ) from halted
+            ) from error

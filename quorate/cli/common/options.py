@@ -36,10 +36,10 @@ OUTPUT = click.option(
 )
 
 
-def resolve_output(form: str | None) -> Output:
+def resolve_output(output_format: str | None) -> Output:
     """Return the output format from the command's option, or else from the root command's."""
     root = click.get_current_context().find_root().params
-    return Output(form or root.get("output") or TABLE)
+    return Output(output_format or root.get("output") or TABLE)
 
 
 def with_options(options: tuple[Callable[[Any], Any], ...]) -> Callable[[Any], Any]:

@@ -19,8 +19,8 @@ PIPE_WIDTH = 100_000
 
 
 class Output:
-    def __init__(self, form: str) -> None:
-        self.is_json = form == JSON
+    def __init__(self, output_format: str) -> None:
+        self.is_json = output_format == JSON
 
     def document(self, value: object) -> None:
         """Print one JSON document, indented if stdout is a terminal."""

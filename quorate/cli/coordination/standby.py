@@ -93,7 +93,7 @@ def standby(
         return _show_status(connection, resolved, namespace)
     if not command:
         raise click.UsageError("Missing COMMAND. Put it after `--`: quorate standby GROUP TASK -- COMMAND")
-    return _stand_by(connection, resolved, command, grace, namespace)
+    return _run_candidate(connection, resolved, command, grace, namespace)
 
 
 def _load_settings(file: Path | None, overrides: dict[str, Any]) -> StandbySettings:
@@ -103,7 +103,7 @@ def _load_settings(file: Path | None, overrides: dict[str, Any]) -> StandbySetti
         raise click.UsageError(str(error)) from error
 
 
-def _stand_by(
+def _run_candidate(
     connection: CliConnection,
     settings: StandbySettings,
     command: tuple[str, ...],
@@ -152,7 +152,7 @@ def _show_status(connection: CliConnection, settings: StandbySettings, namespace
 
 def _candidates(info: PrimitiveInfo) -> Iterator[dict[str, Any]]:
     """Yield the active instance, then the standbys in takeover order."""
-    for state, parties in (("active", info.holders), ("waiting", info.waiters)):
-        for party in parties:
-            since = msgspec.to_builtins(party.since)
-            yield {"candidate": party.value, "state": state, "fence": party.fence, "since": since}
+    for state, candidates in (("active", info.holders), ("waiting", info.waiters)):
+        for candidate in candidates:
+            since = msgspec.to_builtins(candidate.since)
+            yield {"candidate": candidate.value, "state": state, "fence": candidate.fence, "since": since}

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 PEERS, SECONDS, RATE, DRILL_RATE = 3, 60.0, 20.0, 5.0
 PARTITION_S = 20.0
 APPLICATION, ORDERS_APPLICATION = "quorate.cli.netsim.live_handlers", "quorate.cli.netsim.live_orders"
-ALLOWED, RESTARTED = "drills.allowed", "drills.auto_restart"
+ALLOWED_KEY, AUTO_RESTART_KEY = "drills.allowed", "drills.auto_restart"
 
 
 @click.command(epilog=examples("netsim live --seconds 30 --faults kill,partition"))
@@ -225,11 +225,11 @@ def _run_drill(file: Path, seconds: float, faults: str | None, seed: int, rate: 
 
 def _allowed_faults(config: ClusterConfig, file: Path, faults: str | None) -> tuple[str, ...]:
     if not config.drills.allowed:
-        message = f"Cluster {config.cluster} does not allow drills: {file} does not set `{ALLOWED}: true`."
+        message = f"Cluster {config.cluster} does not allow drills: {file} does not set `{ALLOWED_KEY}: true`."
         hint = "To allow them, add `drills: {allowed: true}` to the file. The cluster was not changed."
         raise CommandError(message, hint, ExitCode.REJECTED)
     if faults is not None and "kill" in faults.split(",") and not config.drills.auto_restart:
-        message = f"A drill cannot kill peers of {config.cluster}: {file} does not set `{RESTARTED}: true`."
+        message = f"A drill cannot kill peers of {config.cluster}: {file} does not set `{AUTO_RESTART_KEY}: true`."
         hint = "Set it only if a supervisor restarts killed peers. The cluster was not changed."
         raise CommandError(message, hint, ExitCode.REJECTED)
     possible = ("freeze", "kill") if config.drills.auto_restart else ("freeze",)
@@ -257,14 +257,14 @@ def _credentials(config: ClusterConfig) -> PeerCredentials:
 def _write_html(file: Path, outcome: LiveRunResult) -> None:
     from quorate.netsim.report.page import render_page
 
-    facts = {
+    metadata = {
         "seed": str(outcome.seed),
         "mechanisms": outcome.mechanisms,
         "seconds": f"{outcome.seconds:.1f} of real time",
     }
     title = f"live chaos, seed {outcome.seed}"
     file.write_text(
-        render_page(title, outcome.peers, outcome.events, facts, "\n".join(outcome.lines)), encoding="utf-8"
+        render_page(title, outcome.peers, outcome.events, metadata, "\n".join(outcome.lines)), encoding="utf-8"
     )
 
 
@@ -314,7 +314,7 @@ def _print_outcome(outcome: LiveRunResult, output: Output) -> None:
             click.echo("\n  ".join([f"\n{check['check']} ({check['guarantee']}):", *check["violations"]]))
     if outcome.summary:
         click.echo()
-        output.rows(("account", "count", "money"), [_format_account_row(row) for row in outcome.summary])
+        output.rows(("item", "count", "amount"), [_format_summary_row(row) for row in outcome.summary])
     requests = ", ".join(f"{count:,} {kind}" for kind, count in outcome.requests.items())
     attempts = "" if outcome.attempts is None else f", {outcome.attempts:,} attempts that ran"
     click.echo(f"\n{outcome.tasks:,} tasks{attempts}; requests: {requests}.")
@@ -323,9 +323,9 @@ def _print_outcome(outcome: LiveRunResult, output: Output) -> None:
     click.echo(_seed_hint(outcome.seed))
 
 
-def _format_account_row(row: SummaryRow) -> dict[str, str]:
+def _format_summary_row(row: SummaryRow) -> dict[str, str]:
     money = "" if row.cents is None else f"{row.cents / 100:,.2f}"
-    return {"account": row.label, "count": f"{row.count:,}", "money": money}
+    return {"item": row.label, "count": f"{row.count:,}", "amount": money}
 
 
 def _format_verdict(checked: int | None, violations: list[str]) -> str:

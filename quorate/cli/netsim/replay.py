@@ -65,7 +65,7 @@ def _load_scenario(source: str, profile: str | None) -> "tuple[Scenario, Path | 
     from quorate.netsim.runner import loader
     from quorate.netsim.runner.campaign import profile_names
     from quorate.netsim.runner.profiles import PROFILES
-    from quorate.netsim.runner.swarm import generate_scenario as drawn
+    from quorate.netsim.runner.swarm import generate_scenario
 
     if not source.isdecimal():
         if profile is not None:
@@ -75,7 +75,7 @@ def _load_scenario(source: str, profile: str | None) -> "tuple[Scenario, Path | 
         names = ", ".join(profile_names())
         raise click.UsageError(f"Seed {source} requires --profile, with one of: {names}.")
     (name,) = validate_profiles((profile,))
-    return drawn(int(source), PROFILES[name]), None
+    return generate_scenario(int(source), PROFILES[name]), None
 
 
 def _format_trace(result: "RecordedRun") -> str:
@@ -99,14 +99,14 @@ def write_html(path: Path, result: "RecordedRun") -> None:
 
     scenario = result.scenario
     title = scenario.name or f"seed {scenario.seed}"
-    facts = {
+    metadata = {
         "seed": str(scenario.seed),
         "seconds": f"{result.virtual_s:.1f} of virtual time",
         "digest": result.digest,
         "scenario": loader.dump_scenario(scenario),
     }
     path.write_text(
-        render_page(title, peer_names(scenario.conditions.peers), result.events, facts, result.transcript), "utf-8"
+        render_page(title, peer_names(scenario.conditions.peers), result.events, metadata, result.transcript), "utf-8"
     )
     click.echo(f"Wrote the HTML report to {path}", err=True)
 

@@ -72,30 +72,30 @@ def run(  # noqa: PLR0917  # Click passes options by name.
     planned = _build_jobs(validate_profiles(profiles), scenarios, seeds, first)
     if not planned:
         raise CommandError("No runs were selected.", "Specify --profile or --scenario.", ExitCode.REJECTED)
-    tally, failed = campaign.empty_stats(), []
+    stats, failed = campaign.empty_stats(), []
     deadline = None if seconds is None else time.monotonic() + seconds
     try:
-        for verdict in with_progress(campaign.run(_until_deadline(planned, deadline), jobs), len(planned)):
-            tally.add(verdict)
-            if verdict.failed:
-                failed.append(verdict)
+        for result in with_progress(campaign.run(_until_deadline(planned, deadline), jobs), len(planned)):
+            stats.add(result)
+            if result.failed:
+                failed.append(result)
     except KeyboardInterrupt:
-        click.echo(f"\n{_partial_summary(tally, failed, len(planned))}", err=True)
+        click.echo(f"\n{_partial_summary(stats, failed, len(planned))}", err=True)
         raise
-    findings = shrink_failures(planned, failed)
+    minimized = shrink_failures(planned, failed)
     if html is not None:
-        _write_html(html, findings[0].run.scenario if findings else planned[0].build_scenario())
+        _write_html(html, minimized[0].run.scenario if minimized else planned[0].build_scenario())
     printer = resolve_output(output)
     if printer.is_json:
-        printer.document(_as_document(tally, failed, findings))
+        printer.document(_as_document(stats, failed, minimized))
     else:
-        (print_tally if everything else print_covered)(tally)
-        for finding in findings:
-            print_finding(finding)
+        (print_stats if everything else print_covered)(stats)
+        for failure in minimized:
+            print_failure(failure)
         if not failed:
-            click.echo(f"\n{_summary(tally)}")
+            click.echo(f"\n{_summary(stats)}")
     if failed:
-        raise violation_error(tally, failed, findings)
+        raise violation_error(stats, failed, minimized)
 
 
 def _build_jobs(
@@ -131,15 +131,15 @@ def shrink_failures(jobs: "list[CampaignJob]", failed: "list[JobResult]") -> "li
     from quorate.netsim.runner.failures import FAILURES_DIR, minimize_failure
 
     scenarios = {(job.profile, job.seed): job for job in jobs}
-    findings = []
-    for verdict in failed[:MAX_SHRUNK_RUNS]:
-        name = f"{verdict.profile}-{verdict.seed}"
-        click.echo(f"Shrinking {name}, which violated {verdict.check} ...", err=True)
-        scenario = scenarios[verdict.profile, verdict.seed].build_scenario()
-        finding = minimize_failure(scenario, name, Path(FAILURES_DIR))
-        if finding is not None:
-            findings.append(finding)
-    return findings
+    minimized = []
+    for result in failed[:MAX_SHRUNK_RUNS]:
+        name = f"{result.profile}-{result.seed}"
+        click.echo(f"Shrinking {name}, which violated {result.check} ...", err=True)
+        scenario = scenarios[result.profile, result.seed].build_scenario()
+        failure = minimize_failure(scenario, name, Path(FAILURES_DIR))
+        if failure is not None:
+            minimized.append(failure)
+    return minimized
 
 
 def _write_html(path: Path, scenario: "Scenario") -> None:
@@ -149,52 +149,52 @@ def _write_html(path: Path, scenario: "Scenario") -> None:
     write_html(path, record_run(scenario, messages=True))
 
 
-def print_covered(tally: "CampaignStats") -> None:
+def print_covered(stats: "CampaignStats") -> None:
     """Print the result tables without the faults and failpoints that never occurred."""
-    never = len(tally.coverage_gaps())
-    _print_tables(tally, lambda counts: {name: count for name, count in counts.items() if count})
-    if never:
-        click.echo(f"\n{never} faults and failpoints were not covered (--all lists them).")
+    gaps = len(stats.coverage_gaps())
+    _print_tables(stats, lambda counts: {name: count for name, count in counts.items() if count})
+    if gaps:
+        click.echo(f"\n{gaps} faults and failpoints were not covered (--all lists them).")
 
 
-def print_tally(tally: "CampaignStats") -> None:
+def print_stats(stats: "CampaignStats") -> None:
     """Print the result tables, including the faults and failpoints that never occurred."""
-    _print_tables(tally, dict)
+    _print_tables(stats, dict)
 
 
-def _print_tables(tally: "CampaignStats", chosen: Callable[[Mapping[str, int]], dict[str, int]]) -> None:
+def _print_tables(stats: "CampaignStats", select: Callable[[Mapping[str, int]], dict[str, int]]) -> None:
     table = Output(TABLE)
-    table.rows(("profile", "seeds", "failed", "first_failed", "virtual_s", "speed"), _profile_rows(tally))
+    table.rows(("profile", "seeds", "failed", "first_failed", "virtual_s", "speed"), _profile_rows(stats))
     for title, counts, columns in (
-        ("fault", chosen(tally.faults), ("fault", "injected")),
-        ("failpoint", chosen(tally.failpoints), ("failpoint", "reached")),
+        ("fault", select(stats.faults), ("fault", "injected")),
+        ("failpoint", select(stats.failpoints), ("failpoint", "reached")),
     ):
         click.echo()
         rows = [{columns[0]: name, columns[1]: count or "never"} for name, count in sorted(counts.items())]
         table.rows(columns, rows or [{columns[0]: f"no {title}", columns[1]: ""}])
     click.echo()
-    names = sorted({*tally.checks, *tally.violations})
+    names = sorted({*stats.checks, *stats.violations})
     checks = [
-        {"check": name, "evaluated": tally.checks.get(name, 0), "violations": tally.violations.get(name, 0)}
+        {"check": name, "evaluated": stats.checks.get(name, 0), "violations": stats.violations.get(name, 0)}
         for name in names
     ]
     table.rows(("check", "evaluated", "violations"), checks)
 
 
-def _summary(tally: "CampaignStats") -> str:
+def _summary(stats: "CampaignStats") -> str:
     """Summarize a set of runs without violations."""
-    runs = sum(row.seeds for row in tally.profiles.values())
-    virtual_s = sum(row.virtual_s for row in tally.profiles.values())
+    runs = sum(row.seeds for row in stats.profiles.values())
+    virtual_s = sum(row.virtual_s for row in stats.profiles.values())
     return f"No violations in {runs:,} {'run' if runs == 1 else 'runs'}, {virtual_s:,.0f} virtual seconds."
 
 
-def _partial_summary(tally: "CampaignStats", failed: "list[JobResult]", planned: int) -> str:
-    runs = sum(row.seeds for row in tally.profiles.values())
-    names = ", ".join(f"{verdict.profile}-{verdict.seed} ({verdict.check})" for verdict in failed)
+def _partial_summary(stats: "CampaignStats", failed: "list[JobResult]", planned: int) -> str:
+    runs = sum(row.seeds for row in stats.profiles.values())
+    names = ", ".join(f"{result.profile}-{result.seed} ({result.check})" for result in failed)
     return f"After {runs:,} of {planned:,} runs: " + (f"violations in {names}." if failed else "no violations.")
 
 
-def _profile_rows(tally: "CampaignStats") -> list[dict[str, Any]]:
+def _profile_rows(stats: "CampaignStats") -> list[dict[str, Any]]:
     return [
         {
             "profile": name,
@@ -204,41 +204,41 @@ def _profile_rows(tally: "CampaignStats") -> list[dict[str, Any]]:
             "virtual_s": round(row.virtual_s),
             "speed": f"{row.virtual_s / row.real_s:.0f} x" if row.real_s else "",
         }
-        for name, row in tally.profiles.items()
+        for name, row in stats.profiles.items()
     ]
 
 
-def print_finding(finding: "MinimizedFailure") -> None:
-    size = f"{len(finding.run.scenario.faults)} faults, {len(finding.run.scenario.operations)} operations"
-    tried = f"{finding.shrunk.runs} smaller scenarios tried" + (
-        "" if finding.shrunk.finished else ", shrinking stopped early"
+def print_failure(failure: "MinimizedFailure") -> None:
+    size = f"{len(failure.run.scenario.faults)} faults, {len(failure.run.scenario.operations)} operations"
+    tried = f"{failure.shrunk.runs} smaller scenarios tried" + (
+        "" if failure.shrunk.finished else ", shrinking stopped early"
     )
-    click.echo(f"\n{finding.run.scenario.name}: {size} ({tried})\n\n{finding.run.transcript}")
-    click.echo(f"Saved as {finding.file}. To reproduce: quorate netsim replay {finding.file}")
+    click.echo(f"\n{failure.run.scenario.name}: {size} ({tried})\n\n{failure.run.transcript}")
+    click.echo(f"Saved as {failure.file}. To reproduce: quorate netsim replay {failure.file}")
 
 
 def _as_document(
-    tally: "CampaignStats", failed: "list[JobResult]", findings: "list[MinimizedFailure]"
+    stats: "CampaignStats", failed: "list[JobResult]", minimized: "list[MinimizedFailure]"
 ) -> dict[str, Any]:
     return {
         "failed": [
-            {name: getattr(verdict, name) for name in ("profile", "seed", "check", "text", "at", "digest")}
-            for verdict in failed
+            {name: getattr(result, name) for name in ("profile", "seed", "check", "text", "at", "digest")}
+            for result in failed
         ],
-        "files": [str(finding.file) for finding in findings],
-        "tally": tally,
+        "files": [str(failure.file) for failure in minimized],
+        "stats": stats,
     }
 
 
 def violation_error(
-    tally: "CampaignStats", failed: "list[JobResult]", findings: "list[MinimizedFailure]"
+    stats: "CampaignStats", failed: "list[JobResult]", minimized: "list[MinimizedFailure]"
 ) -> CommandError:
     from quorate.netsim.runner.campaign import last_line
 
-    runs = sum(row.seeds for row in tally.profiles.values())
+    runs = sum(row.seeds for row in stats.profiles.values())
     first = failed[0]
     which = f"{first.profile}-{first.seed}: {first.check}: {last_line(first.text)}"
-    replay_args = findings[0].file if findings else f"{first.seed} --profile {first.profile}"
+    replay_args = minimized[0].file if minimized else f"{first.seed} --profile {first.profile}"
     return CommandError(
         f"{len(failed)} of {runs} runs violated an invariant. The first was {which}",
         f"To reproduce: quorate netsim replay {replay_args}",

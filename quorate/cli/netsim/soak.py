@@ -10,7 +10,7 @@ import click
 from quorate.cli.common.errors import CommandError, ExitCode
 from quorate.cli.common.options import OUTPUT, resolve_output
 from quorate.cli.netsim.options import JOBS, PROFILE, validate_profiles
-from quorate.cli.netsim.run import print_finding, print_tally, shrink_failures
+from quorate.cli.netsim.run import print_failure, print_stats, shrink_failures
 
 if TYPE_CHECKING:
     from quorate.netsim.runner.campaign import CampaignStats, JobResult
@@ -82,11 +82,11 @@ def soak(
     commit_id = commit or code_revision()
     until = time.monotonic() + seconds
     failed = None
-    verdicts = runner_soak.soak(path, commit_id, jobs, lambda: time.monotonic() < until, names, goal=seeds)
-    for number, (verdict, tally) in enumerate(verdicts, 1):
-        failed = verdict if verdict.failed else None
+    runs = runner_soak.soak(path, commit_id, jobs, lambda: time.monotonic() < until, names, goal=seeds)
+    for number, (result, stats) in enumerate(runs, 1):
+        failed = result if result.failed else None
         if number % PROGRESS_INTERVAL == 0:
-            click.echo(f"{number:,} seeds simulated. {_describe_remaining(tally, names, seeds, jobs)}", err=True)
+            click.echo(f"{number:,} seeds simulated. {_describe_remaining(stats, names, seeds, jobs)}", err=True)
     if failed is None:
         _check_crash_states(path, commit_id, crash_states)
     results = runner_soak.load(path)
@@ -94,7 +94,7 @@ def soak(
     if printer.is_json:
         printer.document(results)
     else:
-        print_tally(results.commits[commit_id])
+        print_stats(results.commits[commit_id])
         click.echo()
         printer.rows(COLUMNS, _rows(results))
         click.echo()
@@ -107,13 +107,13 @@ def soak(
     _require_full_coverage(results.commits[commit_id], commit_id)
 
 
-def _describe_remaining(tally: "CampaignStats", profiles: tuple[str, ...], goal: int, jobs: int) -> str:
+def _describe_remaining(stats: "CampaignStats", profiles: tuple[str, ...], goal: int, jobs: int) -> str:
     from quorate.netsim.runner.soak import remaining_seeds
 
-    left = sum(remaining_seeds(tally, profiles, goal).values())
+    left = sum(remaining_seeds(stats, profiles, goal).values())
     if not left:
         return f"Every profile has reached {goal:,} seeds."
-    rows = tally.profiles.values()
+    rows = stats.profiles.values()
     each_s = sum(row.real_s for row in rows) / sum(row.seeds for row in rows)
     return f"{left:,} seeds remain to reach {goal:,} per profile (about {left * each_s / jobs / 3600:,.1f} hours)."
 
@@ -133,8 +133,8 @@ def _check_crash_states(path: Path, commit: str, states: int) -> None:
 
 
 def _rows(results: "SoakTable") -> Iterator[dict[str, object]]:
-    for commit, tally in results.commits.items():
-        for profile, row in tally.profiles.items():
+    for commit, stats in results.commits.items():
+        for profile, row in stats.profiles.items():
             yield {
                 "commit": commit,
                 "profile": profile,
@@ -145,23 +145,23 @@ def _rows(results: "SoakTable") -> Iterator[dict[str, object]]:
             }
 
 
-def _violation_error(verdict: "JobResult") -> CommandError:
+def _violation_error(result: "JobResult") -> CommandError:
     from quorate.netsim.runner.campaign import last_line
     from quorate.netsim.runner.soak import job_of
 
-    findings = shrink_failures([job_of(verdict.profile, verdict.seed)], [verdict])
-    for finding in findings:
-        print_finding(finding)
-    file = findings[0].file if findings else f"{verdict.seed} --profile {verdict.profile}"
-    message = f"{verdict.profile}-{verdict.seed} violated {verdict.check}: {last_line(verdict.text)}"
+    minimized = shrink_failures([job_of(result.profile, result.seed)], [result])
+    for failure in minimized:
+        print_failure(failure)
+    file = minimized[0].file if minimized else f"{result.seed} --profile {result.profile}"
+    message = f"{result.profile}-{result.seed} violated {result.check}: {last_line(result.text)}"
     return CommandError(message, f"To reproduce: quorate netsim replay {file}", ExitCode.FAILED)
 
 
-def _require_no_violations(tally: "CampaignStats", commit: str) -> None:
+def _require_no_violations(stats: "CampaignStats", commit: str) -> None:
     """Fail if an earlier soak test of this commit found a violation, even if all later seeds passed."""
     from quorate.netsim.runner.failures import FAILURES_DIR
 
-    failed = [f"{profile}-{row.first_failed}" for profile, row in tally.profiles.items() if row.failed]
+    failed = [f"{profile}-{row.first_failed}" for profile, row in stats.profiles.items() if row.failed]
     if failed:
         raise CommandError(
             f"An earlier soak test of {commit} found violations: {', '.join(failed)}.",
@@ -170,12 +170,12 @@ def _require_no_violations(tally: "CampaignStats", commit: str) -> None:
         )
 
 
-def _require_full_coverage(tally: "CampaignStats", commit: str) -> None:
-    never = tally.coverage_gaps()
-    if never:
-        seeds = sum(row.seeds for row in tally.profiles.values())
+def _require_full_coverage(stats: "CampaignStats", commit: str) -> None:
+    gaps = stats.coverage_gaps()
+    if gaps:
+        seeds = sum(row.seeds for row in stats.profiles.values())
         raise CommandError(
-            f"Not covered by {seeds} seeds of {commit}: {', '.join(never)}.",
+            f"Not covered by {seeds} seeds of {commit}: {', '.join(gaps)}.",
             "Run more seeds, or add a profile or scenario that covers them.",
             ExitCode.FAILED,
         )

@@ -59,7 +59,7 @@ def _build_filter(options: dict[str, Any]) -> dict[str, Any]:
 def _execute(
     connection: CliConnection,
     action: BulkAction,
-    act: Callable[..., BulkReport],
+    apply: Callable[..., BulkReport],
     preview: Callable[..., BulkPreviewInfo],
     options: dict[str, Any],
 ) -> None:
@@ -70,7 +70,7 @@ def _execute(
         _print_preview(connection, matches)
         return
     _confirm(action, matches, yes)
-    report = act(**selection)
+    report = apply(**selection)
     _print_report(connection, report)
 
 

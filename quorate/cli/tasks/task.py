@@ -42,7 +42,7 @@ def list_tasks(connection: CliConnection, limit: int, state_reason: str | None, 
     """List unfinished and finished tasks, newest first."""
     filters["reason"] = state_reason
     with connection.client() as client:
-        found = [to_dict(task_id) for task_id in islice(client.tasks(**filters), limit)]
+        found = [to_dict(info) for info in islice(client.tasks(**filters), limit)]
     connection.output.rows(COLUMNS, found)
 
 

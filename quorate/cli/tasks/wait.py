@@ -48,7 +48,7 @@ def wait_for_tasks(handles: Sequence["Handle[Any]"], timeout_s: float | None) ->
         try:
             for handle in as_completed(handles, timeout_s):
                 pending.discard(handle.id)
-                progress.one_ended(succeeded=handle.info().state is State.SUCCEEDED)
+                progress.advance(succeeded=handle.info().state is State.SUCCEEDED)
         except TimeoutError:
             message = (
                 f"Task {next(iter(pending))} has"
@@ -76,11 +76,11 @@ def print_results(connection: CliConnection, ended: Sequence[TaskInfo]) -> None:
 
 
 class _Progress(Protocol):
-    def one_ended(self, *, succeeded: bool) -> None: ...
+    def advance(self, *, succeeded: bool) -> None: ...
 
 
 class _NoProgress:
-    def one_ended(self, *, succeeded: bool) -> None:
+    def advance(self, *, succeeded: bool) -> None:
         """Do nothing, because there is no terminal or only one task."""
 
 
@@ -113,7 +113,7 @@ def _progress(count: int) -> Iterator[_Progress]:
         class Bar:
             failed = 0
 
-            def one_ended(self, *, succeeded: bool) -> None:
+            def advance(self, *, succeeded: bool) -> None:
                 self.failed += not succeeded
                 shown.update(bar, advance=1, failed=f"[red]{self.failed} did not succeed" if self.failed else "")
 

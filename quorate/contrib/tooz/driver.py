@@ -210,8 +210,8 @@ class QuorateDriver(CoordinationDriverCachedRunWatchers):
         """Fetch the member ID of the group's leader, or None if it has no leader."""
 
         def leader(_: ToozGroups) -> bytes | None:
-            party = self._require_started().client.election(encode_name(group_id), namespace=self._namespace).leader()
-            return None if party is None else decode_name(party.owner)
+            holder = self._require_started().client.election(encode_name(group_id), namespace=self._namespace).leader()
+            return None if holder is None else decode_name(holder.owner)
 
         return self._submit(leader)
 

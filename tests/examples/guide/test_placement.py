@@ -49,7 +49,7 @@ def test_placement_example(client: quorate.Client) -> None:
         "licences held by": ["a"],
         "preferred region": "eu-central",
         "reason": "no_suitable_peer",
-        "lacking": {
+        "missing": {
             "a": ["licences 50: the peer has 3"],
             "b": ["licences 50: the peer has 0"],
             "c": ["licences 50: the peer has 0"],

@@ -50,7 +50,7 @@ class _Writer:
         self.movements: list[Movement] = []
         self.parcels: list[Parcel] = []
         self.tasks: list[TaskRecord] = []
-        self.begun: list[AttemptStart] = []
+        self.attempt_starts: list[AttemptStart] = []
         self.ended: list[AttemptEnd] = []
         self._fence = 0
 
@@ -90,7 +90,7 @@ class _Writer:
         self.tasks.append(
             TaskRecord(f"id-{number}-{step}", step, number, state, 0, at_ms, 1, fence, record_id, group=group)
         )
-        self.begun.append(AttemptStart(at_ns, ready_ms + wait_ms, "a", PID, step, number, 1, fence))
+        self.attempt_starts.append(AttemptStart(at_ns, ready_ms + wait_ms, "a", PID, step, number, 1, fence))
         error = "SoldOut" if state == "failed" else ""
         self.ended.append(AttemptEnd(at_ns + RUN_MS * 1_000_000, step, number, fence, error))
 
@@ -110,7 +110,7 @@ def balanced_books() -> Books:
         writer.write(order, expectation)
         closing[order.country] += stock_change(order) if expectation.fails is None else 0
     rejected = LedgerLine(
-        OUTAGE.began_ns + 1, TransferKind.CHARGE, "2001", "2001", 100, "", LedgerOutcome.REFUSED, Fault.OUTAGE, ""
+        OUTAGE.started_ns + 1, TransferKind.CHARGE, "2001", "2001", 100, "", LedgerOutcome.REFUSED, Fault.OUTAGE, ""
     )
     acknowledged = [(SAGA, order.number, saga_id(order.number)) for order in ORDERS if is_saga(order)]
     acknowledged += [(str(task.step), task.number, task.id) for task in writer.tasks if not task.group and task.attempt]
@@ -131,7 +131,7 @@ def balanced_books() -> Books:
             for order in ORDERS
             if is_saga(order)
         ),
-        begun=tuple(writer.begun),
+        attempt_starts=tuple(writer.attempt_starts),
         ended=tuple(writer.ended),
         interruptions=(Interruption(PID + 1, 10**12),),
         outages=(OUTAGE,),

@@ -112,9 +112,9 @@ async def test_failover_time_ignores_writes_started_before_fault(serve: Serve) -
     writer = Probe(await serve(FakePeer(accepted)))
     died_s = time.monotonic()
     writer.acknowledgements.append(Acknowledgement(died_s - 1.0, died_s + 0.5))
-    assert await writer.measure_failover(died_s, within_s=0.05) is None
+    assert await writer.measure_failover(died_s, timeout_s=0.05) is None
     writer.acknowledgements += [
         Acknowledgement(died_s + 0.2, died_s + 1.5),
         Acknowledgement(died_s + 0.1, died_s + 1.3),
     ]
-    assert await writer.measure_failover(died_s, within_s=5.0) == pytest.approx(1.3)
+    assert await writer.measure_failover(died_s, timeout_s=5.0) == pytest.approx(1.3)

@@ -58,9 +58,9 @@ def task_twice(books: Books) -> Books:
 
 
 def earlier_attempt_counted(books: Books) -> Books:
-    first = books.begun[0]
+    first = books.attempt_starts[0]
     again = msgspec.structs.replace(first, attempt=2, fence=first.fence + 100)
-    return msgspec.structs.replace(books, begun=(*books.begun, again))
+    return msgspec.structs.replace(books, attempt_starts=(*books.attempt_starts, again))
 
 
 def result_without_record(books: Books) -> Books:
@@ -163,25 +163,27 @@ def shipped_on_another_reservation(books: Books) -> Books:
 
 
 def fence_decreased(books: Books) -> Books:
-    first = books.begun[0]
+    first = books.attempt_starts[0]
     again = msgspec.structs.replace(first, attempt=2, fence=first.fence - 1)
-    return msgspec.structs.replace(books, begun=(*books.begun, again))
+    return msgspec.structs.replace(books, attempt_starts=(*books.attempt_starts, again))
 
 
 def one_attempt_on_two_peers(books: Books) -> Books:
-    return msgspec.structs.replace(books, begun=(*books.begun, msgspec.structs.replace(books.begun[0], peer="b")))
+    return msgspec.structs.replace(
+        books, attempt_starts=(*books.attempt_starts, msgspec.structs.replace(books.attempt_starts[0], peer="b"))
+    )
 
 
 def nothing_logged(books: Books) -> Books:
-    return msgspec.structs.replace(books, begun=())
+    return msgspec.structs.replace(books, attempt_starts=())
 
 
 def vips_waited(books: Books) -> Books:
-    begun = tuple(
+    attempt_starts = tuple(
         msgspec.structs.replace(record, wall_ms=record.wall_ms + 100) if record.number == VIP_SALE.number else record
-        for record in books.begun
+        for record in books.attempt_starts
     )
-    return msgspec.structs.replace(books, begun=begun)
+    return msgspec.structs.replace(books, attempt_starts=attempt_starts)
 
 
 def no_vips(books: Books) -> Books:
@@ -239,7 +241,7 @@ def test_wait_time_ends_at_first_attempt() -> None:
     books = balanced_books()
     again = tuple(
         msgspec.structs.replace(record, attempt=2, fence=record.fence + 100, wall_ms=record.wall_ms + 60_000)
-        for record in books.begun
+        for record in books.attempt_starts
         if record.number == VIP_SALE.number
     )
     counted = tuple(
@@ -251,5 +253,5 @@ def test_wait_time_ends_at_first_attempt() -> None:
         for record in books.ended
         if record.number == VIP_SALE.number
     )
-    twice = msgspec.structs.replace(books, begun=(*again, *books.begun), ended=(*ended, *books.ended))
+    twice = msgspec.structs.replace(books, attempt_starts=(*again, *books.attempt_starts), ended=(*ended, *books.ended))
     assert failed_checks(with_tasks_on_all_peers(twice, *counted)) == set()

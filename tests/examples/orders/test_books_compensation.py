@@ -93,7 +93,7 @@ def nothing_undone(books: Books) -> Books:
             peer: tuple(task for task in tasks if task.number in numbers) for peer, tasks in books.tasks_by_peer.items()
         },
         "sagas": tuple(saga for saga in books.sagas if saga.number in numbers),
-        "begun": tuple(record for record in books.begun if record.number in numbers),
+        "attempt_starts": tuple(record for record in books.attempt_starts if record.number in numbers),
     }
     left = msgspec.structs.replace(books, obstacles={}, **belongs)
     sales = {"charges": 0, "charged": 0, "refunds": 0, "refunded": 0}

@@ -20,11 +20,13 @@ from tests.examples.orders.records import (
 
 def one_robot_too_many(books: Books) -> Books:
     """Add an attempt while all robots of a warehouse are busy."""
-    first = next(record for record in books.begun if (record.number, record.step) == (CROWD[0].number, Step.RESERVE))
+    first = next(
+        record for record in books.attempt_starts if (record.number, record.step) == (CROWD[0].number, Step.RESERVE)
+    )
     again = msgspec.structs.replace(first, at_ns=first.at_ns + 1, attempt=0, fence=0)
     end = next(record for record in books.ended if record.fence == first.fence)
     ended = (*books.ended, msgspec.structs.replace(end, fence=0))
-    return msgspec.structs.replace(books, begun=(again, *books.begun), ended=ended)
+    return msgspec.structs.replace(books, attempt_starts=(again, *books.attempt_starts), ended=ended)
 
 
 def robot_never_released(books: Books) -> Books:
@@ -34,11 +36,11 @@ def robot_never_released(books: Books) -> Books:
 
 def robots_idle(books: Books) -> Books:
     """Shift one order in time, so that the throttle's limit is never reached."""
-    begun = tuple(
+    attempt_starts = tuple(
         msgspec.structs.replace(record, at_ns=record.at_ns - 900_000_000)
         if record.number == CROWD[0].number
         else record
-        for record in books.begun
+        for record in books.attempt_starts
     )
     ended = tuple(
         msgspec.structs.replace(record, at_ns=record.at_ns - 900_000_000)
@@ -46,7 +48,7 @@ def robots_idle(books: Books) -> Books:
         else record
         for record in books.ended
     )
-    return msgspec.structs.replace(books, begun=begun, ended=ended)
+    return msgspec.structs.replace(books, attempt_starts=attempt_starts, ended=ended)
 
 
 def with_outage(books: Books, *seen: str) -> Books:
@@ -169,7 +171,9 @@ def test_injected_error_fails_exactly_the_expected_checks(plant: Callable[[Books
 
 def test_frozen_attempt_stops_counting_against_throttle() -> None:
     books = robot_never_released(balanced_books())
-    frozen = next(record for record in books.begun if (record.number, record.step) == (SALE.number, Step.RESERVE))
+    frozen = next(
+        record for record in books.attempt_starts if (record.number, record.step) == (SALE.number, Step.RESERVE)
+    )
     stopped = Interruption(PID, frozen.at_ns + 1)
     assert failed_checks(msgspec.structs.replace(books, interruptions=(stopped,))) == set()
 
@@ -178,11 +182,11 @@ def test_frozen_attempt_stops_counting_against_throttle() -> None:
 def test_attempt_started_after_freeze_counts_unless_it_was_replaced(replaced: bool) -> None:
     books = one_robot_too_many(balanced_books())
     fence = 0 if replaced else 1_000
-    start = msgspec.structs.replace(books.begun[0], pid=PID + 1, fence=fence)
+    start = msgspec.structs.replace(books.attempt_starts[0], pid=PID + 1, fence=fence)
     end = msgspec.structs.replace(books.ended[-1], fence=fence)
     books = msgspec.structs.replace(
         books,
-        begun=(start, *books.begun[1:]),
+        attempt_starts=(start, *books.attempt_starts[1:]),
         ended=(*books.ended[:-1], end),
         interruptions=(Interruption(start.pid, start.at_ns - 1),),
     )

@@ -174,7 +174,7 @@ async def test_void_blocks_later_charge(tmp_path: Path, monkeypatch: pytest.Monk
 async def test_outage_rejects_and_records_all_requests(tmp_path: Path) -> None:
     async with gateway_client(tmp_path / "ledger") as post:
         status, data = await post(where="/outage?seconds=60")
-        assert (status, data["ends_ns"] - data["began_ns"]) == (200, 60_000_000_000)
+        assert (status, data["ends_ns"] - data["started_ns"]) == (200, 60_000_000_000)
         assert [(await post())[0], (await post(where="/voids"))[0]] == [503, 503]
     assert {line.fault for line in read_ledger(tmp_path / "ledger")} == {Fault.OUTAGE}
 

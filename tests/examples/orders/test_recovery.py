@@ -16,8 +16,8 @@ WORKED = [
 ]
 
 
-def failed(incidents: list[Incident], begun: list[AttemptStart]) -> set[str]:
-    return {finding.name for finding in check_recovery(incidents, begun) if not finding.ok}
+def failed(incidents: list[Incident], attempt_starts: list[AttemptStart]) -> set[str]:
+    return {finding.name for finding in check_recovery(incidents, attempt_starts) if not finding.ok}
 
 
 def test_successful_recovery_passes() -> None:
@@ -29,7 +29,7 @@ def test_repeated_fault_uses_highest_interruption_count() -> None:
 
 
 @pytest.mark.parametrize(
-    ("incidents", "begun", "seen"),
+    ("incidents", "attempt_starts", "seen"),
     [
         ([msgspec.structs.replace(KILL, running=4), FREEZE], WORKED, {"kill interrupted work"}),
         ([KILL, msgspec.structs.replace(FREEZE, running=4)], WORKED, {"freeze interrupted work"}),
@@ -43,9 +43,9 @@ def test_repeated_fault_uses_highest_interruption_count() -> None:
     ],
 )
 def test_incomplete_recovery_fails_expected_checks(
-    incidents: list[Incident], begun: list[AttemptStart], seen: set[str]
+    incidents: list[Incident], attempt_starts: list[AttemptStart], seen: set[str]
 ) -> None:
-    assert failed(incidents, begun) == seen
+    assert failed(incidents, attempt_starts) == seen
 
 
 def test_attempts_before_restart_do_not_prove_rejoin() -> None:

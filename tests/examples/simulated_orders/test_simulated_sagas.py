@@ -14,13 +14,13 @@ SEARCH_SEEDS = 100
 @pytest.mark.slow  # Simulates many clusters with faults.
 @pytest.mark.timeout(400)
 def test_fenced_sagas_pass_on_every_seed() -> None:
-    output = run_pytest(str(EXAMPLE), "-k", "careful", "--quorate-seeds", str(SEEDS))
+    output = run_pytest(str(EXAMPLE), "-k", "safe", "--quorate-seeds", str(SEEDS))
     assert f"{2 * SEEDS} passed" in output, output
 
 
 @pytest.mark.slow
 def test_seed_search_finds_reproducible_double_refund() -> None:
-    output = run_pytest(str(EXAMPLE), "-k", "hasty and ends", "--quorate-seeds", str(SEARCH_SEEDS), "-x")
+    output = run_pytest(str(EXAMPLE), "-k", "racy and ends", "--quorate-seeds", str(SEARCH_SEEDS), "-x")
     assert "1 failed" in output, output
     repeat = re.search(r"To reproduce:  pytest '(.*)' --quorate-seed (\d+)", output)
     digest = re.search(r"\(digest \w{32}\)", output)
@@ -31,5 +31,5 @@ def test_seed_search_finds_reproducible_double_refund() -> None:
 
 @pytest.mark.slow
 def test_targeted_freeze_breaks_only_unfenced_compensation() -> None:
-    assert "3 failed" in run_pytest(str(EXAMPLE), "-k", "hasty and stops", "--quorate-seeds", "3")
-    assert "3 passed" in run_pytest(str(EXAMPLE), "-k", "careful and stops", "--quorate-seeds", "3")
+    assert "3 failed" in run_pytest(str(EXAMPLE), "-k", "racy and frozen", "--quorate-seeds", "3")
+    assert "3 passed" in run_pytest(str(EXAMPLE), "-k", "safe and frozen", "--quorate-seeds", "3")

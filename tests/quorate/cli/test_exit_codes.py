@@ -111,7 +111,7 @@ def test_usage_error_exits_1(run: Run, cluster: FakeCluster, args: list[str]) ->
 
 
 def test_rejected_request_exits_1(run: Run, cluster: FakeCluster) -> None:
-    result = run("submit", "nobody.knows")
+    result = run("submit", "unknown.handler")
     assert result.code == 1
     assert result.error.startswith("Error: handler: no peer has ever registered it\n")
     assert not cluster.tasks

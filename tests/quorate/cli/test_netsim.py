@@ -93,7 +93,7 @@ def test_run_and_replay_support_json_output(workspace: Workspace) -> None:
     assert result.code == 7
     assert (output["failed"][0]["check"], output["failed"][0]["seed"]) == ("fake_check", 3)
     assert output["files"] == ["netsim-failures/mine-3.yaml"]
-    assert output["tally"]["profiles"]["mine"]["seeds"] == 1
+    assert output["stats"]["profiles"]["mine"]["seeds"] == 1
     replayed = workspace.run("replay", "mine.yaml", "-o", "json", "--trace")
     assert json.loads(replayed.out)["events"]
 
@@ -146,7 +146,7 @@ def test_no_run_starts_after_time_limit(workspace: Workspace) -> None:
         "-o",
         "json",
     )
-    assert 0 < json.loads(result.out)["tally"]["profiles"]["mine"]["seeds"] < 100_000
+    assert 0 < json.loads(result.out)["stats"]["profiles"]["mine"]["seeds"] < 100_000
 
 
 def test_replay_prints_only_transcript_on_stdout(workspace: Workspace) -> None:

@@ -16,12 +16,12 @@ from tests.polling import eventually
 ROOT = Path(__file__).resolve().parents[3]
 
 
-def write_cluster(folder: Path) -> Path:
+def write_cluster(directory: Path) -> Path:
     ports = free_ports(6)
     lines = ["cluster: together", "peers:"]
     for peer, raft, http in zip("abc", ports[:3], ports[3:], strict=True):
         lines += [f"  - id: {peer}", f"    raft: 127.0.0.1:{raft}", f"    http: 127.0.0.1:{http}", f"    data: {peer}"]
-    file = folder / "cluster.yaml"
+    file = directory / "cluster.yaml"
     file.write_text("\n".join(lines) + "\n")
     return file
 

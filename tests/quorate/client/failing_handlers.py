@@ -18,29 +18,29 @@ def raises(kind: str) -> int:
     raise ValueError(kind)
 
 
-def raise_on_first_attempt(what: str) -> str:
+def raise_on_first_attempt(outcome: str) -> str:
     if quorate.current().attempt > 1:
         return "done"
-    if what == "fail":
+    if outcome == "fail":
         raise quorate.Fail("no use", code=42)
-    if what == "snooze":
+    if outcome == "snooze":
         raise quorate.Snooze(0.01, "later")
     raise quorate.RetryAfter(0.01, "slow down", code=429)
 
 
 @quorate.task("f.thread", retry=quorate.Retry(max=1, schedule=(600,), on=("Other",)))
-def in_thread(what: str) -> str:
-    return raise_on_first_attempt(what)
+def in_thread(outcome: str) -> str:
+    return raise_on_first_attempt(outcome)
 
 
 @quorate.task("f.async", retry=quorate.Retry(max=1, schedule=(600,), on=("Other",)))
-async def in_loop(what: str) -> str:
-    return raise_on_first_attempt(what)
+async def in_loop(outcome: str) -> str:
+    return raise_on_first_attempt(outcome)
 
 
 @quorate.task("f.process", retry=quorate.Retry(max=1, schedule=(600,), on=("Other",)), isolation="process")
-def in_process(what: str) -> str:
-    return raise_on_first_attempt(what)
+def in_process(outcome: str) -> str:
+    return raise_on_first_attempt(outcome)
 
 
 @quorate.task("f.cleanup")

@@ -145,13 +145,13 @@ def test_unanswered_read_raises_connect_error(cluster: FakeCluster) -> None:
 
 def test_invalid_field_is_not_retried(cluster: FakeCluster, client: Client) -> None:
     with pytest.raises(RequestRejectedError) as raised:
-        client.submit_many([{"handler": "builtin.noop"}, {"handler": "nobody.knows"}])
+        client.submit_many([{"handler": "builtin.noop"}, {"handler": "unknown.handler"}])
     assert (raised.value.status, raised.value.field, raised.value.kind) == (400, "tasks[1].handler", "bad_field")
     assert (len(cluster.peers[0].requests), len(cluster.tasks)) == (1, 0)
 
 
 def test_stream_rejection_reports_task_index(cluster: FakeCluster, client: Client) -> None:
-    tasks = [{"handler": "builtin.noop"}] * 1_200 + [{"handler": "nobody.knows"}]
+    tasks = [{"handler": "builtin.noop"}] * 1_200 + [{"handler": "unknown.handler"}]
     with pytest.raises(RequestRejectedError) as raised:
         client.submit_stream(tasks)
     assert raised.value.field == "tasks[1200].handler"

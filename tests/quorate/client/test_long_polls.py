@@ -16,20 +16,20 @@ PATIENCE_S = 0.2
 
 
 @pytest.fixture
-def heard() -> asyncio.Event:
+def request_received() -> asyncio.Event:
     """Provide an event that is set when the server receives a request that it will never answer."""
     return asyncio.Event()
 
 
 @pytest.fixture
-async def client(heard: asyncio.Event) -> AsyncIterator[AsyncClient]:
+async def client(request_received: asyncio.Event) -> AsyncIterator[AsyncClient]:
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with contextlib.closing(writer), contextlib.suppress(asyncio.IncompleteReadError):
             while head := await reader.readuntil(b"\r\n\r\n"):
                 if head.startswith(b"GET /now"):
                     writer.write(ANSWER)
                 else:
-                    heard.set()
+                    request_received.set()
 
     async with await asyncio.start_server(serve, "127.0.0.1", 0) as server:
         port = server.sockets[0].getsockname()[1]
@@ -37,13 +37,15 @@ async def client(heard: asyncio.Event) -> AsyncIterator[AsyncClient]:
             yield client
 
 
-async def test_cancellation_that_coincides_with_timeout_is_not_lost(client: AsyncClient, heard: asyncio.Event) -> None:
+async def test_cancellation_that_coincides_with_timeout_is_not_lost(
+    client: AsyncClient, request_received: asyncio.Event
+) -> None:
     """A swallowed cancellation would make the keepalive task retry forever and block shutdown."""
     loop = asyncio.get_running_loop()
     pending = asyncio.create_task(
         client._core.transport.send(ClientRequest("GET", "/never", RetrySafety.READ_ONLY, peer_timeout_s=PATIENCE_S))
     )
-    await heard.wait()
+    await request_received.wait()
     loop.call_later(1.5 * PATIENCE_S, pending.cancel)
     over_at = loop.time() + 2 * PATIENCE_S
     while loop.time() < over_at:

@@ -12,16 +12,16 @@ SHORT = RestartTimeouts(drain_s=1.0, ready_s=0.3)
 
 
 class FakeRestartCluster:
-    """Three peers led by `b`. The `broken` peer never becomes ready again, and the `deaf` peer ignores restarts."""
+    """Three peers led by `b`. The `broken` peer never becomes ready again, and the `stuck` peer ignores restarts."""
 
-    def __init__(self, broken: str = "", deaf: str = "") -> None:
+    def __init__(self, broken: str = "", stuck: str = "") -> None:
         self.members: dict[str, dict[str, Any]] = {
             peer: {"http": f"http://{peer}:1", "incarnation": 1} for peer in "abc"
         }
         self.leader = "b"
         self.done: list[str] = []
         self._broken = broken
-        self._deaf = deaf
+        self._stuck = stuck
 
     def view(self) -> ClusterInfo:
         return cluster_info(
@@ -46,7 +46,7 @@ class FakeRestartCluster:
     def restart(self, peer: str, http: str) -> None:
         assert http == f"http://{peer}:1"
         self.done.append(f"restart {peer}")
-        if peer != self._deaf:
+        if peer != self._stuck:
             self.members[peer]["incarnation"] += 1
 
 
@@ -59,7 +59,7 @@ def test_peers_restart_one_at_a_time_with_leader_last() -> None:
 
 @pytest.mark.parametrize(
     ("site", "message"),
-    [(FakeRestartCluster(broken="a"), "a is not ready"), (FakeRestartCluster(deaf="a"), "a has not been restarted")],
+    [(FakeRestartCluster(broken="a"), "a is not ready"), (FakeRestartCluster(stuck="a"), "a has not been restarted")],
 )
 def test_failed_restart_aborts_and_leaves_peer_drained(site: FakeRestartCluster, message: str) -> None:
     with pytest.raises(RollingRestartError, match=message) as raised:

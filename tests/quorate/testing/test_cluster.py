@@ -31,8 +31,8 @@ def test_virtual_time_runs_faster_than_real_time(cluster: Cluster) -> None:
 def test_handler_gets_production_context(cluster: Cluster) -> None:
     seen: list[Any] = []
 
-    @quorate.task("t.look", timeout=30)
-    def look(**args: int) -> None:
+    @quorate.task("t.read_context", timeout=30)
+    def read_context(**args: int) -> None:
         context = quorate.current()
         assert isinstance(context, quorate.Context)
         seen.extend([context.handler, context.attempt, context.fence, context.args, dict(context.labels)])
@@ -40,10 +40,10 @@ def test_handler_gets_production_context(cluster: Cluster) -> None:
         assert context.deadline.at is not None
         assert abs(context.deadline.at - datetime(2025, 6, 15, 15, 7, tzinfo=UTC)) < timedelta(minutes=5)
 
-    cluster.register(look)
-    handle = cluster.options(labels={"color": "red"}).submit(look, n=1)
+    cluster.register(read_context)
+    handle = cluster.options(labels={"color": "red"}).submit(read_context, n=1)
     handle.result()
-    assert seen == ["t.look", 1, handle.info().fence, {"n": 1}, {"color": "red"}, "default", "test", 30]
+    assert seen == ["t.read_context", 1, handle.info().fence, {"n": 1}, {"color": "red"}, "default", "test", 30]
 
 
 def test_staged_tasks_commit_on_success_and_pass_results_to_dependents(cluster: Cluster) -> None:

@@ -61,8 +61,8 @@ def test_effect_in_external_call_is_attributed_to_calling_attempt(cluster: Clust
 def test_handler_can_control_cluster_only_through_call_external(cluster: Cluster) -> None:
     errors: list[str] = []
 
-    @quorate.task("t.meddle")
-    def meddle() -> None:
+    @quorate.task("t.control_cluster")
+    def control_cluster() -> None:
         for misuse in (lambda: cluster.run(1), cluster.heal, lambda: cluster.submit("builtin.noop")):
             try:
                 misuse()
@@ -70,8 +70,8 @@ def test_handler_can_control_cluster_only_through_call_external(cluster: Cluster
                 errors.append(str(error))
         cluster.call_external(cluster.freeze, "a", for_s=0.5)
 
-    cluster.register(meddle)
-    cluster.submit(meddle).result()
+    cluster.register(control_cluster)
+    cluster.submit(control_cluster).result()
     assert len(errors) == 3
     assert "inside a handler" in errors[0]
     assert "fault: a stopped" in cluster.transcript()

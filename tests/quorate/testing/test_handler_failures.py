@@ -4,8 +4,8 @@ import quorate
 from quorate.testing import Cluster
 
 
-@quorate.task("t.tidy")
-def tidy() -> str:
+@quorate.task("t.cleanup")
+def cleanup() -> str:
     """A failure handler."""
     return str(quorate.current().phase)
 
@@ -16,19 +16,19 @@ def test_failure_handler_is_reassigned_after_peer_crash(cluster: Cluster) -> Non
     def fails() -> None:
         raise quorate.Fail("no use")
 
-    @quorate.task("t.slow-tidy")
-    def slow_tidy() -> int:
+    @quorate.task("t.slow-cleanup")
+    def slow_cleanup() -> int:
         context = quorate.current()
-        cluster.effect("tidying", failure=context.failure.message if context.failure else "")
+        cluster.effect("cleanuping", failure=context.failure.message if context.failure else "")
         context.sleep(3)
         return context.raw_fence
 
-    cluster.register(fails, slow_tidy)
-    cluster.when("tidying", lambda effect: cluster.kill(effect.peer))
-    handle = cluster.submit(fails.options(on_failure=slow_tidy.request()))
+    cluster.register(fails, slow_cleanup)
+    cluster.when("cleanuping", lambda effect: cluster.kill(effect.peer))
+    handle = cluster.submit(fails.options(on_failure=slow_cleanup.request()))
     handle.exception()
     info = handle.info()
-    first, second = cluster.effects("tidying")
+    first, second = cluster.effects("cleanuping")
     assert first.peer != second.peer
     assert first.fence < second.fence == info.failure_result
     assert (info.state, info.attempt, second.data["failure"]) == ("failed", 3, "no use")
@@ -43,9 +43,9 @@ def test_peer_crash_does_not_consume_a_retry(cluster: Cluster) -> None:
         quorate.current().sleep(0.5)
         raise ValueError("never")
 
-    cluster.register(flaky, tidy)
+    cluster.register(flaky, cleanup)
     cluster.when("attempt 2", lambda effect: cluster.kill(effect.peer))
-    handle = cluster.submit(flaky.options(on_failure=tidy.request()))
+    handle = cluster.submit(flaky.options(on_failure=cleanup.request()))
     handle.exception()
     info = handle.info()
     assert [effect.attempt for effect in cluster.effects()] == [1, 2, 3, 4]
