@@ -55,7 +55,7 @@ async def test_each_action_has_a_method(site: Site, client: AsyncClient) -> None
         "preview",
         "cancel",
         "retry",
-        "priority",
+        "set_priority",
         "purge",
     }
 
