@@ -22,6 +22,7 @@ SHOWN_EVENTS = TASK_EVENTS | {
     "power",
     "start",
     "thaw",
+    "truncated",
     "violation",
     "wipe",
 }
