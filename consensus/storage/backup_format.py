@@ -95,14 +95,14 @@ def read(file: Readable) -> Iterator[BackupPart]:
     if magic != MAGIC:
         raise InvalidBackupError("the file is not a Quorate backup")
     digest.update(magic)
-    offset, begun = len(MAGIC), False
+    offset, has_header = len(MAGIC), False
     while True:
         kind, frame, payload = _next_frame(file, offset)
         if kind == _END:
             break
-        if (kind == _HEADER) == begun:
+        if (kind == _HEADER) == has_header:
             raise InvalidBackupError(f"unexpected frame at offset {offset}")
-        begun = True
+        has_header = True
         digest.update(frame)
         digest.update(payload)
         offset += len(frame) + len(payload)

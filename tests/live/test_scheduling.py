@@ -43,9 +43,9 @@ def tick():
 
 @quorate.task("mine.throttled")
 def throttled():
-    note("begun")
+    note("started")
     time.sleep(0.3)
-    note("over")
+    note("finished")
 
 @quorate.task("mine.long")
 def long(steps):
@@ -177,11 +177,11 @@ def assert_one_task_per_occurrence(cluster: LiveCluster, peer: str) -> None:
 
 def assert_throttle_respected(cluster: LiveCluster, killer: PeerKiller) -> None:
     """Check the peak concurrency. An interrupted attempt counts until its process was killed."""
-    finished_at = {(effect["task"], effect["fence"]): effect["at"] for effect in effects(cluster, "over")}
+    finished_at = {(effect["task"], effect["fence"]): effect["at"] for effect in effects(cluster, "finished")}
     spans = []
-    for effect in effects(cluster, "begun"):
+    for effect in effects(cluster, "started"):
         ended_at = finished_at.get((effect["task"], effect["fence"])) or killer.killed_at[effect["pid"]]
         spans.append((effect["at"], ended_at))
-    changes = sorted([(begun, 1) for begun, _ in spans] + [(ended, -1) for _, ended in spans])
+    changes = sorted([(started, 1) for started, _ in spans] + [(ended, -1) for _, ended in spans])
     peak = max(itertools.accumulate(change for _, change in changes))
     assert peak == MAX_CONCURRENT, f"{peak} ran at once"

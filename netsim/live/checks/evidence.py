@@ -37,7 +37,7 @@ class RecordedRequest(msgspec.Struct, frozen=True, kw_only=True):
     error: str = ""
 
 
-class HandlerRun(msgspec.Struct, frozen=True, tag="begun"):
+class HandlerRun(msgspec.Struct, frozen=True, tag="started"):
     """The record that a handler writes when it starts, as proof that the attempt ran."""
 
     peer: str
@@ -54,7 +54,7 @@ class HandlerRun(msgspec.Struct, frozen=True, tag="begun"):
     """`succeeded` or `failed`, from the handler's point of view."""
 
 
-class HandlerExit(msgspec.Struct, frozen=True, tag="over"):
+class HandlerExit(msgspec.Struct, frozen=True, tag="finished"):
     """The record that a handler writes when it finishes."""
 
     run: str

@@ -43,7 +43,7 @@ def record(seconds: float, failures: int) -> dict[str, str | int]:
     context = quorate.current()
     run = f"{os.getpid()}-{time.monotonic_ns()}-{next(_calls)}"
     effect = {
-        "type": "begun",
+        "type": "started",
         "peer": os.environ["QUORATE_LIVE_PEER"],
         "pid": os.getpid(),
         "run": run,
@@ -55,8 +55,13 @@ def record(seconds: float, failures: int) -> dict[str, str | int]:
     _append(msgspec.json.encode(effect) + b"\n")
     context.cancelled.wait(seconds)
     fails = context.attempt <= failures
-    over = {"type": "over", "run": run, "outcome": "failed" if fails else "succeeded", "at_ns": time.monotonic_ns()}
-    _append(msgspec.json.encode(over) + b"\n")
+    finish = {
+        "type": "finished",
+        "run": run,
+        "outcome": "failed" if fails else "succeeded",
+        "at_ns": time.monotonic_ns(),
+    }
+    _append(msgspec.json.encode(finish) + b"\n")
     if fails:
         raise RuntimeError("injected handler failure")
     return {"run": run, "fence": context.raw_fence}

@@ -34,13 +34,13 @@ def test_killed_handler_records_no_effects_while_unwinding(cluster: Cluster) -> 
     @quorate.task("t.stubborn")
     def stubborn() -> None:
         try:
-            cluster.effect("begun")
+            cluster.effect("started")
             quorate.current().sleep(3)
         finally:
             cluster.effect("ended")
 
     cluster.register(stubborn)
-    cluster.when("begun", lambda effect: cluster.kill(effect.peer))
+    cluster.when("started", lambda effect: cluster.kill(effect.peer))
     cluster.submit(stubborn).result()
     assert [effect.attempt for effect in cluster.effects("ended")] == [2]
 
@@ -69,13 +69,13 @@ def test_frozen_handler_is_replaced_and_sees_loss_on_resume(cluster: Cluster) ->
     @quorate.task("t.hold")
     def hold() -> int:
         context = quorate.current()
-        cluster.effect("begun")
+        cluster.effect("started")
         context.sleep(2)
         seen.append((context.attempt, context.lost.reason or context.cancelled.reason))
         return context.attempt
 
     cluster.register(hold)
-    cluster.when("begun", lambda effect: cluster.freeze(effect.peer, for_s=30))
+    cluster.when("started", lambda effect: cluster.freeze(effect.peer, for_s=30))
     handle = cluster.submit(hold)
     assert handle.result() == 2
     assert seen == [(2, "")]
@@ -91,13 +91,13 @@ def test_partition_signals_handler_and_majority_takes_over(cluster: Cluster) -> 
     @quorate.task("t.watch")
     def watch() -> int:
         context = quorate.current()
-        cluster.effect("begun")
+        cluster.effect("started")
         if context.attempt == 1 and context.lost.wait(60):
             reasons.append(context.lost.reason)
         return context.attempt
 
     cluster.register(watch)
-    cluster.when("begun", lambda effect: cluster.partition(effect.peer, for_s=20))
+    cluster.when("started", lambda effect: cluster.partition(effect.peer, for_s=20))
     assert cluster.submit(watch).result() == 2
     assert reasons == ["lost"]
 
@@ -184,11 +184,11 @@ def test_when_action_runs_once_for_first_matching_effect(cluster: Cluster) -> No
 def test_transcript_marks_stale_result_as_rejected(cluster: Cluster) -> None:
     @quorate.task("t.slow")
     def slow() -> None:
-        cluster.effect("begun")
+        cluster.effect("started")
         quorate.current().sleep(1)
 
     cluster.register(slow)
-    cluster.when("begun", lambda effect: cluster.freeze(effect.peer, for_s=20))
+    cluster.when("started", lambda effect: cluster.freeze(effect.peer, for_s=20))
     cluster.options(key="s-1").submit(slow).result()
     cluster.run(30)
     first, second = [line.split("  ", 1)[1] for line in cluster.transcript().splitlines() if " reports t.slow" in line]

@@ -14,7 +14,7 @@ def test_attempt_after_peer_crash_sees_same_scheduled_time(cluster: Cluster) -> 
     @quorate.task("t.report")
     def report() -> None:
         context = quorate.current()
-        cluster.effect("begun", schedule=context.schedule, occurrence=context.occurrence)
+        cluster.effect("started", schedule=context.schedule, occurrence=context.occurrence)
         context.sleep(3)
 
     cluster.register(report)
@@ -29,10 +29,10 @@ def test_attempt_after_peer_crash_sees_same_scheduled_time(cluster: Cluster) -> 
         SetSchedule("default", "beat", schedule, first_ms), peer.now() + 10.0, lambda *reply: outcomes.append(reply)
     )
     cluster._world.wake(cluster.leader)
-    cluster.when("begun", lambda effect: cluster.kill(effect.peer))
-    cluster.run_until(lambda: len(cluster.effects("begun")) >= 2, timeout=120)
+    cluster.when("started", lambda effect: cluster.kill(effect.peer))
+    cluster.run_until(lambda: len(cluster.effects("started")) >= 2, timeout=120)
     assert outcomes
-    first, second = cluster.effects("begun")[:2]
+    first, second = cluster.effects("started")[:2]
     assert first.peer != second.peer
     expected = {"schedule": "default/beat", "occurrence": datetime.fromtimestamp(first_ms / 1000, UTC)}
     assert first.data == second.data == expected

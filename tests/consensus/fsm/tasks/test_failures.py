@@ -45,7 +45,7 @@ def record(log: LogHarness, number: int) -> Task:
     return ended
 
 
-def begun(**overrides: object) -> LogHarness:
+def log_with_running_task(**overrides: object) -> LogHarness:
     log = LogHarness()
     log.open()
     log.submit(new(1, **overrides))
@@ -59,7 +59,7 @@ OUTCOMES = st.sampled_from(
 
 @given(outcomes=st.lists(OUTCOMES, max_size=12), has_handler=st.booleans())
 def test_failure_handling_matches_reference_model(outcomes: list[str], *, has_handler: bool) -> None:
-    log = begun(options=HANDLED if has_handler else None, retry=Retry(max=1, schedule=(0,)))
+    log = log_with_running_task(options=HANDLED if has_handler else None, retry=Retry(max=1, schedule=(0,)))
     phase, failures, fences = "main", 0, [0]
     for generated in outcomes:
         outcome = generated
@@ -106,7 +106,7 @@ def test_snooze_counts_only_towards_snooze_limit(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(failures, "SNOOZES_MAX", 2)
-    log = begun()
+    log = log_with_running_task()
     for _ in range(2):
         log.claim(1)
         finish(log, 1, SnoozeAttempt(500, "not yet"))
@@ -120,7 +120,7 @@ def test_snooze_counts_only_towards_snooze_limit(
 
 
 def test_task_can_be_cancelled_during_failure_handler() -> None:
-    log = begun(options=HANDLED)
+    log = log_with_running_task(options=HANDLED)
     log.claim(1)
     log.fail(1)
     log.claim(1)
@@ -129,7 +129,7 @@ def test_task_can_be_cancelled_during_failure_handler() -> None:
 
 
 def test_manual_retry_runs_main_handler() -> None:
-    log = begun(options=HANDLED)
+    log = log_with_running_task(options=HANDLED)
     log.claim(1)
     log.fail(1)
     log.claim(1)
@@ -155,7 +155,7 @@ def test_failed_dependency_starts_failure_handler_immediately() -> None:
 
 
 def test_unfinished_attempt_records_timeout_plan() -> None:
-    log = begun(timeout_ms=100, options=HANDLED)
+    log = log_with_running_task(timeout_ms=100, options=HANDLED)
     log.claim(1)
     log.machine.sessions["a"].expires_elapsed = 1 << 40
     log.wait(100 + log.machine.limits.attempt_grace_ms)
@@ -166,7 +166,7 @@ def test_unfinished_attempt_records_timeout_plan() -> None:
 
 
 def test_recent_recovery_plans_record_outcomes() -> None:
-    log = begun(retry=Retry(max=9, schedule=(0,)))
+    log = log_with_running_task(retry=Retry(max=9, schedule=(0,)))
     log.submit(new(2, after=(1,)))
     for _ in range(5):
         log.claim(1)
@@ -184,7 +184,7 @@ def test_recent_recovery_plans_record_outcomes() -> None:
 
 
 def test_lost_attempt_records_plan_without_using_a_retry() -> None:
-    log = begun()
+    log = log_with_running_task()
     log.claim(1)
     log.wait(10_000)
     task = log.task(1)
