@@ -52,7 +52,7 @@ def recover(file: Path, peer_id: str, yes: bool) -> None:
 
 def _require_quorum_loss(file: Path, config: ClusterConfig, peer_id: str) -> None:
     from quorate.client.sync import Client
-    from quorate.errors import InvalidResponseError, QuorateError
+    from quorate.errors import InvalidResponseError, QuorateError, RequestRejectedError
 
     reachable = []
     access = client_arguments_from_file(file)
@@ -63,8 +63,8 @@ def _require_quorum_loss(file: Path, config: ClusterConfig, peer_id: str) -> Non
         try:
             with Client(**arguments, timeout=PROBE_TIMEOUT_S, connect_timeout=PROBE_TIMEOUT_S) as client:
                 client.cluster()
-        except InvalidResponseError:
-            pass  # The peer may be running another version, so it must not be treated as lost.
+        except (InvalidResponseError, RequestRejectedError):
+            pass  # The peer is alive, although it runs another version or rejects these credentials.
         except QuorateError:
             continue
         reachable.append(peer.id)
