@@ -17,7 +17,7 @@ from tests.polling import eventually
 
 ROOT = Path(__file__).resolve().parents[2]
 START_TIMEOUT_S = 60.0
-"""Long enough for three interpreters to start concurrently on a busy host."""
+"""Startup timeout in seconds, long enough for three Python processes to start concurrently on a busy host."""
 
 
 class LiveCluster:

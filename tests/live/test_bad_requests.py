@@ -1,4 +1,4 @@
-"""Guarantee 9 on a real cluster: invalid input gets a 4xx that names the field and never reaches the log."""
+"""On a real cluster, invalid input gets a 4xx response that names the field, and never reaches the Raft log."""
 
 import contextlib
 import json
@@ -71,7 +71,7 @@ INVALID_REQUESTS = [
 
 
 CONNECTION_RESET = (431, {"outcome": "refused", "status": 431})
-"""The assumed response if the server resets the connection during an oversized header."""
+"""The response that the test substitutes if the server resets the connection while receiving an oversized header."""
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -84,7 +84,7 @@ def log_unchanged(module_cluster: LiveCluster) -> Iterator[None]:
 
 
 def send_raw(cluster: LiveCluster, bad: InvalidRequest) -> tuple[int, dict[str, object]]:
-    """Send a request over a raw socket, because HTTP libraries would not send it."""
+    """Send an invalid request over a raw socket, because HTTP libraries refuse to send malformed requests."""
     with socket.create_connection(("127.0.0.1", cluster.http_port["a"]), timeout=20) as client:
         head = (
             f"POST {bad.path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n"

@@ -1,4 +1,4 @@
-"""`quorate netsim live`: fault injection on real processes, and drills against an existing cluster."""
+"""Tests of `quorate netsim live`, which injects faults into real peer processes of a new or an existing cluster."""
 
 import contextlib
 import json
@@ -96,7 +96,7 @@ def test_interrupted_run_cleans_up_processes_and_files(tmp_path: Path, number: s
 
 @pytest.mark.soak  # Two partitions of up to 20 s, plus startup and recovery.
 @pytest.mark.parametrize("peers", ["3", "5"])
-def test_orders_ledger_balances_after_partitions(tmp_path: Path, peers: str) -> None:
+def test_orders_ledger_balances_after_network_partitions(tmp_path: Path, peers: str) -> None:
     result = run_live(tmp_path, "--workload", "orders", "--peers", peers, "--seconds", "40", "-o", "json")
     assert result.returncode == 0, f"{result.stdout}\n{result.stderr}"
     report = json.loads(result.stdout)
@@ -175,7 +175,7 @@ def list_tasks(cluster: LiveCluster) -> list[Any]:
 
 
 @pytest.mark.slow
-def test_drill_requires_opt_in(cluster: LiveCluster) -> None:
+def test_fault_injection_into_existing_cluster_requires_opt_in(cluster: LiveCluster) -> None:
     result = run_live(cluster.directory, "--cluster", str(cluster.file), "--seconds", "5")
     assert result.returncode == 1
     assert "`drills.allowed: true`" in result.stderr
@@ -184,7 +184,7 @@ def test_drill_requires_opt_in(cluster: LiveCluster) -> None:
 
 
 @pytest.mark.slow  # Runs a 10 s drill.
-def test_drill_freezes_peers_and_leaves_cluster_healthy(drillable: LiveCluster) -> None:
+def test_chaos_drill_freezes_peers_and_leaves_cluster_healthy(drillable: LiveCluster) -> None:
     before = {peer: process.pid for peer, process in drillable.processes.items()}
     result = run_live(
         drillable.directory, "--cluster", str(drillable.file), "--seconds", "10", "--seed", "5", "-o", "json"
@@ -204,7 +204,7 @@ def test_drill_freezes_peers_and_leaves_cluster_healthy(drillable: LiveCluster) 
 
 
 @pytest.mark.slow
-def test_drill_rejects_forbidden_faults_and_unhealthy_cluster(drillable: LiveCluster) -> None:
+def test_chaos_drill_rejects_forbidden_faults_and_unhealthy_cluster(drillable: LiveCluster) -> None:
     file = str(drillable.file)
     for options, expected in (
         (["--faults", "kill"], "`drills.auto_restart: true`"),

@@ -83,7 +83,7 @@ def test_child_process_exit_fails_the_attempt(peers: LiveCluster) -> None:
     assert "exit code 3" in info["error"]["message"]
 
 
-def test_staged_task_respects_configured_args_limit(peers: LiveCluster) -> None:
+def test_task_submitted_by_handler_respects_configured_argument_size_limit(peers: LiveCluster) -> None:
     info = peers.wait_for_task("a", peers.submit("a", "mine.staged", args={"big": 9_000}))
     assert info["state"] == "succeeded", info
     info = peers.wait_for_task("a", peers.submit("a", "mine.staged", args={"big": 11_000}))

@@ -67,7 +67,7 @@ def try_submit(cluster: LiveCluster, peer: str) -> Any:
 
 
 def test_fsync_error_stops_only_the_affected_peer(tmp_path: Path) -> None:
-    """A task that only this peer can run waits with a reason, and runs again when the peer returns."""
+    """A task that only the failed peer can run waits with the reason `no_suitable_peer` until that peer restarts."""
     cluster = LiveCluster(tmp_path, more="modules: [breakable]\n")
     (tmp_path / "breakable.py").write_text(BREAKABLE_DISK)
     try:

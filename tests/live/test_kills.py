@@ -1,4 +1,4 @@
-"""Guarantee 1 with real processes and disks: acknowledged tasks survive `kill -9`."""
+"""Test with real processes and disks that acknowledged tasks survive `kill -9`."""
 
 import itertools
 import threading

@@ -27,7 +27,7 @@ HOLD_S = 300
 MANY = 40
 VERY_MANY = 10_000
 MIN_GRANTS_PER_S = 20
-"""A conservative lower bound for a busy host, used to compute the timeout."""
+"""The lowest rate of lock acquisitions per second expected on a busy host. The test's timeout is computed from it."""
 
 
 def read_report(writer: "subprocess.Popen[str]") -> Any:

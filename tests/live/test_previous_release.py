@@ -28,7 +28,10 @@ def git(*arguments: str) -> bytes:
 
 
 def previous_revision() -> str:
-    """Return the latest release tag or its substitute commit, or "" if the git history is unavailable."""
+    """Return the git revision to treat as the previous release, or "" if the git history is unavailable.
+
+    This is the latest release tag or, before the first release, the commit that last added format fixtures.
+    """
     tags = git("tag", "--list", "v*", "--merged", "HEAD", "--no-contains", "HEAD", "--sort=-version:refname")
     fixture_commit = git("log", "-1", "--format=%H", "--no-renames", "--diff-filter=A", "--", FORMAT_FIXTURES)
     return next(iter([*tags.decode().split(), *fixture_commit.decode().split()]), "")

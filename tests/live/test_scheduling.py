@@ -1,4 +1,7 @@
-"""Guarantees 2 and 8 when peers are killed during a saga, a schedule, a throttle and a checkpointed task."""
+"""Kill peers while sagas, a schedule, throttled tasks and a checkpointed task are running.
+
+Each task must commit at most one result, and each scheduled run must create at most one task.
+"""
 
 import itertools
 import json
@@ -176,7 +179,10 @@ def assert_one_task_per_occurrence(cluster: LiveCluster, peer: str) -> None:
 
 
 def assert_throttle_respected(cluster: LiveCluster, killer: PeerKiller) -> None:
-    """Check the peak concurrency. An interrupted attempt counts until its process was killed."""
+    """Assert that the peak number of concurrent attempts equals the throttle's limit.
+
+    An attempt that never finished counts as running until the time its peer was killed.
+    """
     finished_at = {(effect["task"], effect["fence"]): effect["at"] for effect in effects(cluster, "finished")}
     spans = []
     for effect in effects(cluster, "started"):

@@ -39,7 +39,7 @@ class Ledger:
 
     @property
     def rejected(self) -> list[int]:
-        """The PID of each rejected write."""
+        """The process ID of the writer, for each write that the database rejected."""
         return [pid for _, pid in self._rows("SELECT fence, pid FROM refused ORDER BY number")]
 
     @property
@@ -148,7 +148,7 @@ def test_fence_guard_rejects_every_stale_write(shared: LiveCluster, tmp_path: Pa
 
 
 def test_stale_writes_succeed_without_fence_guard(shared: LiveCluster, tmp_path: Path, opened: ExitStack) -> None:
-    """This control shows that the scenario above really produces stale writes."""
+    """As a control, show that freezing the active process causes stale writes if fencing tokens are ignored."""
     ledger, standbys = start_standbys(opened, shared, tmp_path, "unguarded")
     with standbys.freeze_active():
         assert ledger.stale == 0

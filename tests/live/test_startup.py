@@ -214,7 +214,7 @@ def test_second_sigterm_terminates_immediately(single_peer: LiveCluster) -> None
     assert single_peer.wait_for_exit("a", within_s=3.0) == -signal.SIGTERM
 
 
-def test_json_log_warns_about_insecure_at_every_start(single_peer: LiveCluster) -> None:
+def test_json_log_warns_about_insecure_mode_at_every_start(single_peer: LiveCluster) -> None:
     single_peer.write_file("insecure: true\n")
     for start in (1, 2):
         single_peer.start(env={"QUORATE_PEER_LOG_FORMAT": "json"})

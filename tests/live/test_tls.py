@@ -181,7 +181,9 @@ def serial(cluster: TlsCluster, peer: str) -> object:
         return certificate["serialNumber"]
 
 
-def test_invalid_certificate_prevents_startup_but_not_running_peer(secured: TlsCluster, foreign: Path) -> None:
+def test_invalid_certificate_prevents_startup_but_does_not_stop_a_running_peer(
+    secured: TlsCluster, foreign: Path
+) -> None:
     pem = secured.directory / "certs" / "c.pem"
     good = pem.read_bytes()
     pem.write_bytes((foreign / "c.pem").read_bytes())
@@ -197,7 +199,7 @@ def test_invalid_certificate_prevents_startup_but_not_running_peer(secured: TlsC
         pem.write_bytes(good)
 
 
-def test_joining_peer_receives_certificate_valid_until_removal(secured: TlsCluster) -> None:
+def test_joining_peer_receives_certificate_that_works_until_the_peer_is_removed(secured: TlsCluster) -> None:
     result = quorate(secured, "--cluster", str(secured.file), "member", "join-token", "create")
     assert result.returncode == 0, result.stderr
     arguments = result.stdout.split()[1:]

@@ -1,6 +1,7 @@
-"""The tooz driver against a real cluster, using tooz's own driver test suite and additional tests.
+"""Test the driver for tooz, OpenStack's coordination library, against a real cluster.
 
-Upstream tests outside QUICK run only with `make soak` or `pytest -m soak tests/live/test_tooz.py`.
+This includes tooz's own driver test suite. Those of its tests that are not listed in `QUICK` run only with `make soak`
+or `pytest -m soak tests/live/test_tooz.py`.
 """
 
 import os
@@ -50,7 +51,7 @@ def url(module_cluster: LiveCluster) -> str:
     ("suite", "name"),
     [pytest.param(*test, id=test[1], marks=() if test[1] in QUICK else pytest.mark.soak) for test in TESTS],
 )
-def test_upstream_tooz_suite(
+def test_driver_passes_upstream_tooz_test_suite(
     suite: type[unittest.TestCase], name: str, url: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """An upstream test may be skipped only if it is listed in SKIPPED."""
@@ -120,7 +121,7 @@ def test_concurrent_join_prevents_group_deletion(
     assert other.get_members(group).get() == {b"m2"}
 
 
-def test_group_with_long_non_ascii_name(member: QuorateDriver, group: bytes) -> None:
+def test_group_name_can_be_long_and_non_ascii(member: QuorateDriver, group: bytes) -> None:
     name = group + "調整 ".encode() * 20
     member.create_group(name).get()
     assert name in member.get_groups().get()
@@ -163,7 +164,7 @@ def test_missed_heartbeats_release_locks_and_memberships(
 def test_coordinator_rejects_use_after_fork(
     member: QuorateDriver, group: bytes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A forked child would otherwise wait forever for threads that it did not inherit."""
+    """Without this check, a forked child would wait forever for background threads that exist only in its parent."""
     with monkeypatch.context() as forked:
         forked.setattr(os, "getpid", lambda: 1)
         for operation in (member.get_groups, member.heartbeat, member.get_lock(group).acquire):

@@ -20,7 +20,7 @@ pytestmark = pytest.mark.slow
 
 HALF_OPEN = 2_000
 ADDRESSES = 25
-"""The flood uses enough source addresses to stay below the per-address limit."""
+"""The number of source IP addresses in the connection flood, chosen so that none reaches the per-address limit."""
 
 GARBAGE = {
     "an HTTP request": b"GET / HTTP/1.1\r\nHost: x\r\n\r\n",

@@ -125,7 +125,9 @@ def test_plugins_are_listed_and_validated(tmp_path: Path, monkeypatch: pytest.Mo
         ("failures.recovery.peer_lost", {"failures": FailuresConfig(recovery=RecoveryConfig(peer_lost="nowhere"))}),
     ],
 )
-def test_missing_configured_plugin_is_a_problem(tmp_path: Path, key: str, named: dict[str, object]) -> None:
+def test_doctor_reports_configured_plugin_that_is_not_installed(
+    tmp_path: Path, key: str, named: dict[str, object]
+) -> None:
     findings = doctor.check(structs.replace(plaintext_config(tmp_path), **named))
     (finding,) = [finding for finding in findings if key in finding.subject]
     assert (finding.level, "'nowhere'" in finding.detail) == ("problem", True)
@@ -146,12 +148,12 @@ def test_config_warnings_become_diagnostics(tmp_path: Path) -> None:
     assert found(doctor.diagnose(path), f"{path}:").level == "warning"
 
 
-def test_unknown_peer_id_is_a_problem(tmp_path: Path) -> None:
+def test_doctor_reports_unknown_peer_id(tmp_path: Path) -> None:
     findings = doctor.check(plaintext_config(tmp_path), "z")
     assert "peer 'z' is not in the list" in found(findings, "configuration").detail
 
 
-def test_missing_certificates_are_problems(tmp_path: Path) -> None:
+def test_doctor_reports_missing_certificates(tmp_path: Path) -> None:
     findings = doctor.check(cluster(tmp_path), "a")
     problems = [finding for finding in findings if finding.level == "problem"]
     assert [finding.subject for finding in problems] == [
@@ -161,7 +163,7 @@ def test_missing_certificates_are_problems(tmp_path: Path) -> None:
     ]
 
 
-def test_missing_handler_module_is_a_problem(tmp_path: Path) -> None:
+def test_doctor_reports_missing_handler_module(tmp_path: Path) -> None:
     (tmp_path / "shop_handlers.py").write_text("raise SystemExit('the doctor runs no user code')\n")
     config = structs.replace(plaintext_config(tmp_path), modules=("no_such_module.x", "shop_handlers"))
     config = structs.replace(config, source=structs.replace(config.source, file=str(tmp_path / "cluster.yaml")))
@@ -170,7 +172,7 @@ def test_missing_handler_module_is_a_problem(tmp_path: Path) -> None:
     assert found(findings, "module shop_handlers").level == "ok"
 
 
-def test_modified_pysyncobj_is_a_problem(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_doctor_reports_modified_pysyncobj_library(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pysyncobj_adapter, "AUDITED_SHA256", "0" * 64)
     pysyncobj_adapter.audited_code.cache_clear()
     finding = found(doctor.check(plaintext_config(tmp_path), "a"), "pysyncobj")
@@ -198,7 +200,7 @@ def test_slow_disk_is_a_warning(tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
     assert "p50 9.00 ms, p99 40.00 ms over 200 flushes" in finding.detail
 
 
-def test_flush_probe_leaves_no_files(tmp_path: Path) -> None:
+def test_disk_flush_latency_check_leaves_no_files(tmp_path: Path) -> None:
     latency = measure_flush_latency(tmp_path)
     assert 0 < latency.p50_ms <= latency.p99_ms
     assert probe.MIN_FLUSHES <= latency.flushes <= probe.MAX_FLUSHES
@@ -245,7 +247,7 @@ def test_clock_probe_falls_back_to_date_header(tmp_path: Path, body: bytes) -> N
         assert found(findings, "peer b, HTTP").level == level
 
 
-def test_response_without_time_is_a_warning(tmp_path: Path) -> None:
+def test_clock_check_warns_if_peer_response_has_no_timestamp(tmp_path: Path) -> None:
     with stub_http_server(b"{}", lambda: "not a date") as address:
         findings = doctor.check(with_address(plaintext_config(tmp_path), 1, http=address), "a")
     assert found(findings, "peer b, HTTP").level == "warning"

@@ -10,7 +10,10 @@ from quorate.node.process import StartupError, run
 
 
 def test_missing_module_error_shows_cluster_file_path(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """After a join, the generated cluster file is not in the working directory, so the user needs its path."""
+    """A peer that joins a cluster generates its cluster file outside the working directory.
+
+    The error must show that file's path, so that the user can find it and correct the module list.
+    """
     monkeypatch.setattr(sys, "path", [*sys.path])
     file = tmp_path / "cluster.yaml"
     peer = "{id: a, raft: '127.0.0.1:7101', http: '127.0.0.1:8101', data: data}"

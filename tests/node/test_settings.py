@@ -36,7 +36,7 @@ PEER = PeerConfig("a", Address("127.0.0.1", 7101), Address("127.0.0.1", 8101), P
 CONFIG = ClusterConfig(cluster="parts", peers=(PEER,))
 
 READ_WHILE_RUNNING = {"result_bytes": "the worker pool", "shutdown_s": "stopping"}
-"""Keys that are read directly at run time and tested with their component."""
+"""Configuration keys that components read directly at run time. Each component's own tests cover them."""
 
 
 def all_settings(config: ClusterConfig) -> tuple[object, ...]:
@@ -54,18 +54,18 @@ def fields(section: type[msgspec.Struct]) -> list[str]:
 
 
 @pytest.mark.parametrize("name", fields(LimitsConfig))
-def test_every_limit_affects_component_settings(name: str) -> None:
+def test_every_configured_limit_is_passed_to_a_component(name: str) -> None:
     changed = structs.replace(CONFIG.limits, **{name: getattr(CONFIG.limits, name) + 1})
     assert all_settings(structs.replace(CONFIG, limits=changed)) != all_settings(CONFIG)
 
 
 @pytest.mark.parametrize("name", fields(TimeoutsConfig))
-def test_every_timeout_affects_component_settings(name: str) -> None:
+def test_every_configured_timeout_is_passed_to_a_component(name: str) -> None:
     changed = structs.replace(CONFIG.timeouts, **{name: getattr(CONFIG.timeouts, name) + 1})
     assert all_settings(structs.replace(CONFIG, timeouts=changed)) != all_settings(CONFIG)
 
 
-def test_staging_uses_request_limits() -> None:
+def test_tasks_submitted_by_handlers_use_configured_size_limit_and_timeout() -> None:
     limits, timeouts = LimitsConfig(args_bytes=2_048), TimeoutsConfig(attempt_s=7.5)
     settings = staging_settings(structs.replace(CONFIG, limits=limits, timeouts=timeouts))
     assert settings.args_max_bytes == 2_048
@@ -86,7 +86,7 @@ def test_configured_resources_override_detected_ones() -> None:
     assert (info.labels, info.cost, info.strategies) == ({"zone": "1"}, 2_500, ("by-name",))
 
 
-def test_placement_config_reaches_planner() -> None:
+def test_placement_config_is_passed_to_task_assignment_planner() -> None:
     config = structs.replace(CONFIG, placement=PlacementConfig("by-name", WeightsConfig(1, 2, 3)))
     placement = peer_settings(config, "a", resolve_placement(config, {"by-name": by_name}), None, {}, {}).placement
     assert (placement.default, placement.weights, placement.plugins) == (
@@ -96,7 +96,7 @@ def test_placement_config_reaches_planner() -> None:
     )
 
 
-def test_unknown_strategy_is_rejected() -> None:
+def test_unknown_placement_strategy_is_rejected() -> None:
     config = structs.replace(CONFIG, placement=PlacementConfig("by-name"))
     with pytest.raises(ConfigError, match=r"placement.strategy: got 'by-name', expected one of capability, cost"):
         resolve_placement(config, {})

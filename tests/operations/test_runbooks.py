@@ -17,9 +17,9 @@ PAGES = sorted(
 
 
 STOPPED_PEERS = {"recovery": ("b", "c")}
-"""Peers to stop before running each page."""
+"""The peers to stop before running a runbook, by runbook name."""
 ZERO_DOWNTIME_PAGES = ("rolling", "replacement")
-"""Pages whose procedure must not cause any client errors."""
+"""The runbooks whose procedure must not cause any client errors."""
 PAUSE_S = 0.05
 """Pause between background requests, which leaves CPU time for the runbook's commands."""
 
@@ -35,7 +35,10 @@ def test_runbook_commands_produce_documented_output(page: str, cluster: Supervis
 
 @contextmanager
 def assert_no_downtime(cluster: SupervisedCluster) -> Iterator[None]:
-    """Assert that a client configured with the initial peers gets every result during and after the block."""
+    """Submit tasks during and after the `with` block, and assert that every one returns its result.
+
+    The client is configured only with the peers that existed before the block.
+    """
     stopped = threading.Event()
     results: list[object] = []
     failures: list[Exception] = []

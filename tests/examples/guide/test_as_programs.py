@@ -12,7 +12,7 @@ from tests.live.processes import LiveCluster
 ROOT = Path(__file__).resolve().parents[3]
 
 
-def test_guide_cluster_has_one_peer_with_git_ignored_data() -> None:
+def test_guide_cluster_file_defines_one_peer_whose_data_directory_is_git_ignored() -> None:
     config = load(ROOT / "examples" / "guide" / "cluster.yaml")
     (peer,) = config.peers
     assert peer.id == "a"

@@ -7,7 +7,7 @@ from examples.guide import barriers
 from tests.live.processes import LiveCluster
 
 
-def test_barriers_example(tmp_path: Path) -> None:
+def test_barriers_example_returns_expected_results(tmp_path: Path) -> None:
     cluster = LiveCluster(tmp_path, "a")
     with quorate.Peer(cluster.file, "a", barriers.HANDLERS) as peer, quorate.Client([peer.url]) as client:
         results = barriers.run(client)

@@ -1,4 +1,4 @@
-"""Run the bulk and task explanation examples on a real peer."""
+"""Run the guide's examples of bulk operations and of explaining why a task waits, on a real peer."""
 
 from collections.abc import Iterator
 
@@ -16,7 +16,7 @@ def client(tmp_path_factory: pytest.TempPathFactory) -> Iterator[quorate.Client]
         yield client
 
 
-def test_bulk_example(client: quorate.Client) -> None:
+def test_bulk_example_reprioritizes_cancels_and_purges_matching_tasks(client: quorate.Client) -> None:
     assert bulk.run(client) == {
         "matched": 5,
         "reprioritized": 3,

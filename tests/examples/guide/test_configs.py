@@ -27,7 +27,7 @@ def test_config_change_applies_to_later_submissions(client: quorate.Client) -> N
     }
 
 
-def test_config_commands(
+def test_cli_creates_uses_and_deletes_a_task_config(
     client: quorate.Client, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setenv("QUORATE_ENDPOINTS", client.endpoints[0])

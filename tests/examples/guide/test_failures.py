@@ -19,12 +19,12 @@ def client(tmp_path_factory: pytest.TempPathFactory) -> Iterator[quorate.Client]
         yield client
 
 
-def test_failures_example_retries_handles_and_snoozes(client: quorate.Client) -> None:
+def test_failures_example_shows_retry_failure_handler_and_postponed_task(client: quorate.Client) -> None:
     paid, error, handled, seen = failures.run(client)
     assert (paid, seen) == ("o-1 is paid", "seen at attempt 3")
     assert (error.type, error.message, error.code) == ("Fail", "o-1 has no address", "ADDRESS")
     assert handled == "notified the customer of o-1: o-1 has no address (ADDRESS)"
 
 
-def test_open_breaker_holds_task_until_probe_succeeds(client: quorate.Client) -> None:
+def test_open_circuit_breaker_delays_task_until_trial_attempt_succeeds(client: quorate.Client) -> None:
     assert breakers.run(client) == ["open", "circuit_open", "o-3 is paid"]

@@ -23,7 +23,7 @@ def test_sequential_steps_pass_results_on(client: quorate.Client) -> None:
     assert example.sequential_steps(client) == 11
 
 
-def test_items_stream_through_stages(client: quorate.Client) -> None:
+def test_pipeline_example_passes_each_item_through_all_stages(client: quorate.Client) -> None:
     assert example.pipeline(client) == [11, 12]
 
 
@@ -31,7 +31,7 @@ def test_workers_share_a_work_queue(client: quorate.Client) -> None:
     assert example.pool_of_workers(client) == sum(range(10)) + 100
 
 
-def test_maps_are_reduced_to_one_result(client: quorate.Client) -> None:
+def test_map_reduce_example_combines_partial_results_into_one(client: quorate.Client) -> None:
     assert example.map_and_reduce(client) == 15
 
 
@@ -44,7 +44,7 @@ def test_saga_is_compensated_when_last_step_fails(client: quorate.Client) -> Non
         client.groups.handle(info.id).result()
 
 
-def test_open_group_accepts_tasks_from_members_and_client(client: quorate.Client) -> None:
+def test_client_and_member_tasks_can_add_tasks_to_an_open_group(client: quorate.Client) -> None:
     info = example.open_group(client)
     assert (info.outcome, info.members, info.progress) == ("done", 5, 100.0)
 
@@ -57,7 +57,9 @@ async def test_async_client_supports_groups(client: quorate.Client) -> None:
         assert await anext(group.id async for group in async_client.groups.list()) == handle.id
 
 
-def test_group_commands(client: quorate.Client, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_cli_submits_shows_and_lists_task_groups(
+    client: quorate.Client, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     request = {"mode": "sequential", "name": "cli", "steps": [{"handler": "builtin.noop"}, {"handler": "builtin.fail"}]}
     file = tmp_path / "group.json"
     file.write_text(json.dumps(request))

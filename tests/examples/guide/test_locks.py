@@ -7,7 +7,7 @@ from examples.guide import locks
 from tests.live.processes import LiveCluster
 
 
-def test_locks_example(tmp_path: Path) -> None:
+def test_locks_example_returns_expected_results(tmp_path: Path) -> None:
     cluster = LiveCluster(tmp_path, "a")
     with quorate.Peer(cluster.file, "a", locks.HANDLERS) as peer, quorate.Client([peer.url]) as client:
         assert locks.run(client, tmp_path / "ledger.db") == {

@@ -13,7 +13,7 @@ from tests.live.processes import LiveCluster
 
 
 @pytest.mark.slow
-def test_membership_example_and_commands(tmp_path: Path) -> None:
+def test_membership_example_and_related_cli_commands_give_expected_results(tmp_path: Path) -> None:
     cluster = LiveCluster(tmp_path, "a")
     with quorate.Peer(cluster.file, "a", []) as peer, quorate.Client([peer.url]) as client:
         results = membership.run(client)

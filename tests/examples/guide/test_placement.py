@@ -43,7 +43,7 @@ def client(cluster: LiveCluster) -> Iterator[quorate.Client]:
 
 
 @pytest.mark.slow
-def test_placement_example(client: quorate.Client) -> None:
+def test_placement_example_runs_tasks_on_peers_with_required_region_and_resources(client: quorate.Client) -> None:
     assert example.run(client) == {
         "regions": ["eu-west"],
         "licences held by": ["a"],
@@ -61,7 +61,9 @@ def run(cluster: LiveCluster, *words: str) -> int:
     return main(["--endpoints", f"127.0.0.1:{cluster.http_port['b']}", *words])
 
 
-def test_placement_options_and_command(cluster: LiveCluster, capsys: pytest.CaptureFixture[str]) -> None:
+def test_cli_applies_placement_options_and_explains_why_peers_are_unsuitable(
+    cluster: LiveCluster, capsys: pytest.CaptureFixture[str]
+) -> None:
     args = ("submit", "builtin.echo", "--where", "region=eu-west", "--requires", "licences=1", "--requires", "cpu=2")
     assert run(cluster, *args, "--wait", "-o", "json") == 0
     task = json.loads(capsys.readouterr().out)

@@ -17,7 +17,7 @@ def client(tmp_path_factory: pytest.TempPathFactory) -> Iterator[quorate.Client]
         yield client
 
 
-def test_priorities_example(client: quorate.Client) -> None:
+def test_priorities_example_runs_tasks_in_expected_order_and_enforces_quota(client: quorate.Client) -> None:
     results = priorities.run(client)
     assert results["order"] == ["paused", "needed", "urgent", "plain"]
     assert results["one at a time"]
@@ -25,7 +25,7 @@ def test_priorities_example(client: quorate.Client) -> None:
     assert results["live"] == 2
 
 
-def test_namespace_and_pause_commands(
+def test_cli_manages_namespace_settings_and_pauses(
     client: quorate.Client, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setenv("QUORATE_ENDPOINTS", client.endpoints[0])

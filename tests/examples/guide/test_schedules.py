@@ -1,4 +1,4 @@
-"""Run the schedule, deadline and partition examples and commands on a real peer."""
+"""Run the guide's examples and commands for schedules, deadlines and network partitions on a real peer."""
 
 import json
 import shlex
@@ -24,7 +24,7 @@ def client(tmp_path_factory: pytest.TempPathFactory) -> Iterator[quorate.Client]
 
 
 @pytest.mark.slow
-def test_schedules_example(client: quorate.Client) -> None:
+def test_schedules_example_previews_triggers_and_pauses_schedules(client: quorate.Client) -> None:
     results = schedules.run(client)
     assert results["every night at"] == ["02:30", "03:00"], "once a year the clock jumps over it"
     assert len(results["daylight-saving changes"]) == 2
@@ -33,7 +33,7 @@ def test_schedules_example(client: quorate.Client) -> None:
 
 
 @pytest.mark.slow
-def test_deadline_cancels_or_escalates_and_total_timeout_fails(client: quorate.Client) -> None:
+def test_missed_deadline_cancels_task_or_raises_priority_and_total_timeout_fails_task(client: quorate.Client) -> None:
     assert deadlines.run(client) == {
         "deadline": ("TaskCancelledError", "deadline"),
         "total timeout": ("TaskFailedError", "TotalTimeout"),
@@ -41,7 +41,7 @@ def test_deadline_cancels_or_escalates_and_total_timeout_fails(client: quorate.C
     }
 
 
-def test_islands_example_accepts_only_tasks_safe_to_run_twice(client: quorate.Client) -> None:
+def test_only_tasks_safe_to_run_twice_may_opt_in_to_running_without_quorum(client: quorate.Client) -> None:
     assert islands.run(client) == {
         "counted": ("delivered", "finish", "run", "keep_latest"),
         "booked": ("delivered", "stop", "run", "compensate"),
@@ -66,7 +66,7 @@ def run(
     return run
 
 
-def test_schedule_commands(run: Callable[..., Any]) -> None:
+def test_cli_creates_pauses_triggers_and_deletes_a_schedule(run: Callable[..., Any]) -> None:
     args = ("weekly", "0 6 * * mon", "guide.report", "shop=Rome", "--zone", "Europe/Rome", "--overlap", "queue")
     assert run("schedule", "set", *args)["args"] == {"shop": "Rome"}
     upcoming = run("schedule", "next", "weekly", "-n", "3")
@@ -79,7 +79,7 @@ def test_schedule_commands(run: Callable[..., Any]) -> None:
     assert run("schedule", "delete", "weekly")["deleted"] is True
 
 
-def test_documented_island_commands_run(run: Callable[..., Any]) -> None:
+def test_commands_in_network_partition_guide_succeed(run: Callable[..., Any]) -> None:
     page = Path(__file__).parents[3] / "docs" / "guide" / "islands.md"
     commands = [shlex.split(line) for line in page.read_text("utf-8").splitlines() if line.startswith("quorate ")]
     states = [run(*command[1:])["state"] for command in commands]

@@ -1,4 +1,4 @@
-"""Run the staged effect, checkpoint and permission examples on a real peer."""
+"""Run the guide's examples of checkpoints, permissions and writes that commit together with a task's result."""
 
 from collections.abc import Iterator
 from pathlib import Path

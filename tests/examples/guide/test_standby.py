@@ -30,7 +30,9 @@ def test_standby_takes_over_when_active_instance_stops(client: quorate.Client, t
     }
 
 
-def test_resources_accept_only_current_fencing_token(client: quorate.Client, tmp_path: Path) -> None:
+def test_example_database_file_and_service_accept_only_current_fencing_token(
+    client: quorate.Client, tmp_path: Path
+) -> None:
     assert fences.run(client, tmp_path) == {
         "database": [True, False, False],
         "file": [True, False, False],

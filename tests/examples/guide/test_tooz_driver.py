@@ -1,4 +1,4 @@
-"""Run the tooz example on a real peer."""
+"""Run the example of the driver for tooz, OpenStack's coordination library, on a real peer."""
 
 from pathlib import Path
 
@@ -7,7 +7,7 @@ from examples.guide import tooz_driver
 from tests.live.processes import LiveCluster
 
 
-def test_tooz_example(tmp_path: Path) -> None:
+def test_tooz_example_reports_expected_members_leader_and_lock_result(tmp_path: Path) -> None:
     cluster = LiveCluster(tmp_path, "a")
     with quorate.Peer(cluster.file, "a", []) as peer:
         results = tooz_driver.run(peer.url.replace("http://", "quorate://"))

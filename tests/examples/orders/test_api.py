@@ -20,7 +20,10 @@ Answer = Callable[[int, list[dict[str, object]]], web.Response]
 
 
 class FakePeer:
-    """Records NDJSON submissions and responds through a callback, which receives the request number."""
+    """A fake peer that records NDJSON submissions.
+
+    The `answer` callback builds each response from the number of requests so far and the decoded lines.
+    """
 
     def __init__(self, answer: Answer) -> None:
         self._answer = answer
@@ -108,7 +111,7 @@ async def test_definite_rejection_is_not_retried(serve: Serve) -> None:
     assert untouched.bodies == []
 
 
-async def test_failover_time_ignores_writes_started_before_fault(serve: Serve) -> None:
+async def test_failover_time_measurement_ignores_writes_started_before_the_fault(serve: Serve) -> None:
     writer = Probe(await serve(FakePeer(accepted)))
     died_s = time.monotonic()
     writer.acknowledgements.append(Acknowledgement(died_s - 1.0, died_s + 0.5))

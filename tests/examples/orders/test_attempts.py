@@ -19,7 +19,7 @@ def test_attempt_is_running_between_start_and_end_records(tmp_path: Path) -> Non
     log.close()
 
 
-def test_a_failed_attempt_is_not_done(tmp_path: Path) -> None:
+def test_attempt_that_raises_is_counted_as_neither_running_nor_done(tmp_path: Path) -> None:
     log, reader = AttemptLog(tmp_path, "a"), AttemptReader(tmp_path)
     with pytest.raises(RuntimeError), log.attempt(Step.PAY, "1", 1, 5):
         raise RuntimeError
@@ -28,7 +28,7 @@ def test_a_failed_attempt_is_not_done(tmp_path: Path) -> None:
     log.close()
 
 
-def test_incomplete_line_is_ignored_until_complete(tmp_path: Path) -> None:
+def test_reader_ignores_partially_written_log_line_until_it_is_complete(tmp_path: Path) -> None:
     log, reader = AttemptLog(tmp_path, "a"), AttemptReader(tmp_path)
     with log.attempt(Step.PAY, "1", 1, 5):
         pass

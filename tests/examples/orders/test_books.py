@@ -237,7 +237,7 @@ def test_failed_check_names_the_order() -> None:
     assert finding.detail == f"{SALE.number}: charge made 2 times"
 
 
-def test_wait_time_ends_at_first_attempt() -> None:
+def test_audit_measures_queue_wait_until_first_attempt_and_ignores_retries() -> None:
     books = balanced_books()
     again = tuple(
         msgspec.structs.replace(record, attempt=2, fence=record.fence + 100, wall_ms=record.wall_ms + 60_000)

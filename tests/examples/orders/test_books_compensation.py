@@ -80,7 +80,7 @@ def refund_of_another_charge(books: Books) -> Books:
 
 
 def nothing_undone(books: Books) -> Books:
-    """Remove all compensated orders, which leaves no evidence that compensation works."""
+    """Remove every order whose saga was rolled back, so that the audit finds no evidence that compensation works."""
     kept = tuple(order for order in books.orders if order.number not in books.obstacles)
     numbers = {order.number for order in kept}
     belongs = {

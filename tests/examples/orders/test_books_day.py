@@ -19,7 +19,7 @@ from tests.examples.orders.records import (
 
 
 def one_robot_too_many(books: Books) -> Books:
-    """Add an attempt while all robots of a warehouse are busy."""
+    """Add one more concurrent attempt than the warehouse's throttle allows. The throttle allows one per robot."""
     first = next(
         record for record in books.attempt_starts if (record.number, record.step) == (CROWD[0].number, Step.RESERVE)
     )
@@ -35,7 +35,7 @@ def robot_never_released(books: Books) -> Books:
 
 
 def robots_idle(books: Books) -> Books:
-    """Shift one order in time, so that the throttle's limit is never reached."""
+    """Move one order's attempts earlier, so that concurrency never reaches the throttle's limit."""
     attempt_starts = tuple(
         msgspec.structs.replace(record, at_ns=record.at_ns - 900_000_000)
         if record.number == CROWD[0].number
@@ -169,7 +169,7 @@ def test_injected_error_fails_exactly_the_expected_checks(plant: Callable[[Books
     assert failed_checks(plant(balanced_books())) == seen_by
 
 
-def test_frozen_attempt_stops_counting_against_throttle() -> None:
+def test_audit_does_not_count_attempt_on_frozen_peer_towards_concurrency_limit() -> None:
     books = robot_never_released(balanced_books())
     frozen = next(
         record for record in books.attempt_starts if (record.number, record.step) == (SALE.number, Step.RESERVE)
@@ -179,7 +179,7 @@ def test_frozen_attempt_stops_counting_against_throttle() -> None:
 
 
 @pytest.mark.parametrize("replaced", [True, False])
-def test_attempt_started_after_freeze_counts_unless_it_was_replaced(replaced: bool) -> None:
+def test_audit_exempts_attempt_started_after_peer_freeze_from_throttle_only_if_superseded(replaced: bool) -> None:
     books = one_robot_too_many(balanced_books())
     fence = 0 if replaced else 1_000
     start = msgspec.structs.replace(books.attempt_starts[0], pid=PID + 1, fence=fence)

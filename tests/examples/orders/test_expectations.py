@@ -14,12 +14,12 @@ def obstacles_for(seed: int) -> dict[str, Obstacle]:
     return obstacles(seed, DAY)
 
 
-def test_obstacles_are_determined_by_seed() -> None:
+def test_planned_order_failures_are_determined_by_seed() -> None:
     assert obstacles_for(1) == obstacles_for(1)
     assert obstacles_for(1) != obstacles_for(2)
 
 
-def test_obstacles_affect_only_sales_at_expected_rates() -> None:
+def test_planned_failures_affect_only_sale_orders_and_occur_at_expected_rates() -> None:
     by_number = {order.number: order for order in DAY}
     found = obstacles_for(1)
     counts = Counter(found.values())
@@ -30,7 +30,7 @@ def test_obstacles_affect_only_sales_at_expected_rates() -> None:
     assert counts[Obstacle.NOT_SIGNED] > 10
 
 
-def test_smallest_demo_includes_every_obstacle() -> None:
+def test_smallest_demo_includes_every_kind_of_planned_order_failure() -> None:
     few = list(generate(300, seed=2011))
     assert len({obstacle_of(2011, order) for order in few}) == len(Obstacle)
 
@@ -51,7 +51,7 @@ def test_compensations_run_in_reverse_order() -> None:
     assert undone == [(), (Step.VOID,), (Step.PUT_BACK, Step.VOID), (Step.RECALL, Step.PUT_BACK, Step.VOID), (), ()]
 
 
-def test_order_ends_with_last_effect_or_failing_step() -> None:
+def test_expected_last_step_depends_on_order_kind_and_planned_failure() -> None:
     last = [expectation_of(order, obstacle).last for order, obstacle in cases()]
     assert last == [Step.SHIP, Step.VOID, Step.VOID, Step.VOID, Step.RESERVE, Step.REFUND]
 

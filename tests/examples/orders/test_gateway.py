@@ -24,7 +24,7 @@ Post = Callable[..., Awaitable[tuple[int, dict[str, Any]]]]
 
 
 def scripted(*script: Fault) -> Callable[[int, str, int], FaultPlan]:
-    """Return a fault planner that applies these faults to the first requests with each key."""
+    """Return a `plan_fault` stub that injects the nth fault into the nth request with each idempotency key."""
 
     def plan(_seed: int, _key: str, request_number: int) -> FaultPlan:
         return FaultPlan(script[request_number - 1] if request_number <= len(script) else Fault.NONE, 0.0)
@@ -60,7 +60,9 @@ async def test_duplicate_request_returns_original_receipt(tmp_path: Path, monkey
     assert outcomes(read_ledger(tmp_path / "ledger")) == [LedgerOutcome.MOVED, LedgerOutcome.REPEATED]
 
 
-async def test_duplicate_is_charged_again_without_key_check(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_duplicate_payment_is_charged_again_if_idempotency_keys_are_ignored(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(gateway_server, "plan_fault", scripted())
     async with gateway_client(tmp_path / "ledger", key_check=False) as post:
         first, again = await post(), await post()
@@ -144,13 +146,13 @@ def test_faults_occur_at_configured_rates() -> None:
         assert seen[fault] / 20_000 == pytest.approx(share, rel=0.3)
 
 
-def test_stall_exceeds_client_timeout() -> None:
+def test_injected_gateway_stall_lasts_longer_than_client_timeout() -> None:
     from examples.orders.gateway.client import TIMEOUT_S
 
     assert faults.SLOW_S[1] < TIMEOUT_S < faults.STALL_S
 
 
-async def test_void_refunds_charge_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_voiding_a_charge_refunds_it_only_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(gateway_server, "plan_fault", scripted())
     async with gateway_client(tmp_path / "ledger") as post:
         await post()
@@ -163,7 +165,9 @@ async def test_void_refunds_charge_once(tmp_path: Path, monkeypatch: pytest.Monk
     assert moved == [(TransferKind.CHARGE, 2_500), (TransferKind.REFUND, 2_500)]
 
 
-async def test_void_blocks_later_charge(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_charge_is_rejected_if_the_order_was_already_voided(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(gateway_server, "plan_fault", scripted())
     async with gateway_client(tmp_path / "ledger") as post:
         assert (await post(key="1001/voids", where="/voids"))[0] == 201
@@ -187,7 +191,9 @@ async def test_outage_requires_valid_duration(tmp_path: Path, query: str) -> Non
     assert "seconds" in data["detail"]
 
 
-async def test_statement_shards_add_up_to_ledger(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_totals_of_all_account_statement_parts_add_up_to_the_ledger(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(gateway_server, "plan_fault", scripted(Fault.BUSY))
     ledger = Ledger(tmp_path / "ledger")
     server = TestServer(Gateway(ledger, seed=1, key_check=True).app())

@@ -36,7 +36,7 @@ def test_duplicates_are_identical_to_original(submissions: list[Order]) -> None:
     assert all(first == second for first, second in repeated)
 
 
-def test_distribution_matches_real_data(submissions: list[Order]) -> None:
+def test_generated_orders_have_similar_statistics_to_real_retail_data(submissions: list[Order]) -> None:
     assert 0.12 < share(submissions, sum(order.kind is Kind.CANCELLATION for order in submissions)) < 0.18
     assert 0.03 < share(submissions, sum(order.kind is Kind.WRITE_OFF for order in submissions)) < 0.07
     free = sum(order.kind is Kind.SALE and order.amount_cents == 0 for order in submissions)

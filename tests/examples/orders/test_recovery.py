@@ -24,7 +24,7 @@ def test_successful_recovery_passes() -> None:
     assert failed([KILL, FREEZE], WORKED) == set()
 
 
-def test_repeated_fault_uses_highest_interruption_count() -> None:
+def test_recovery_check_passes_if_one_of_several_kills_interrupted_enough_tasks() -> None:
     assert failed([msgspec.structs.replace(KILL, running=2), KILL, FREEZE], WORKED) == set()
 
 
@@ -48,7 +48,7 @@ def test_incomplete_recovery_fails_expected_checks(
     assert failed(incidents, attempt_starts) == seen
 
 
-def test_attempts_before_restart_do_not_prove_rejoin() -> None:
+def test_rejoin_check_fails_if_peer_ran_tasks_only_before_the_fault() -> None:
     early = [msgspec.structs.replace(start, at_ns=1) for start in WORKED]
     assert failed([KILL, FREEZE], early) == {"killed peer rejoined", "frozen peer rejoined"}
 

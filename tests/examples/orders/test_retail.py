@@ -36,8 +36,8 @@ def test_a_cancellation_gives_money_and_goods_back(tmp_path: Path) -> None:
     assert (anomalies.cancellations, anomalies.cancelled_rows) == (1, 1)
 
 
-def test_split_invoice_is_merged_and_submitted_twice(tmp_path: Path) -> None:
-    """An invoice has two rows if its entry spanned a minute boundary."""
+def test_invoice_split_over_two_rows_becomes_one_order_that_is_submitted_twice(tmp_path: Path) -> None:
+    """The data set lists an invoice in two rows if its items were recorded in two different minutes."""
     orders, anomalies = read(
         tmp_path,
         PER_INVOICE,
@@ -48,7 +48,7 @@ def test_split_invoice_is_merged_and_submitted_twice(tmp_path: Path) -> None:
     assert anomalies.listed_twice == 1
 
 
-def test_duplicate_row_is_counted_once_and_submitted_twice(tmp_path: Path) -> None:
+def test_duplicate_row_resubmits_the_order_without_doubling_its_quantity(tmp_path: Path) -> None:
     row = "536591,12/1/2010 16:57,14606,United Kingdom,81,2"
     orders, anomalies = read(tmp_path, PER_INVOICE, row, row)
     assert [order.quantity for order in orders] == [81, 81]
@@ -130,7 +130,7 @@ def test_item_rows_are_summed_per_invoice(tmp_path: Path) -> None:
     assert (anomalies.rows, anomalies.identical_items, anomalies.listed_twice) == (4, 1, 0)
 
 
-def test_item_rows_with_different_times_count_as_split_invoice(tmp_path: Path) -> None:
+def test_invoice_items_with_different_timestamps_are_merged_and_counted_as_anomaly(tmp_path: Path) -> None:
     orders, anomalies = read(
         tmp_path,
         PER_ITEM,
@@ -147,6 +147,6 @@ def test_the_customers_who_spend_most_are_vips(tmp_path: Path) -> None:
     assert [order.number for order in orders if order.vip] == ["500098", "500099"]
 
 
-def test_wrong_table_error_names_missing_columns(tmp_path: Path) -> None:
+def test_error_for_csv_with_wrong_header_names_missing_columns(tmp_path: Path) -> None:
     with pytest.raises(ValueError, match=r"a, b.*InvoiceNo.*UnitPrice"):
         read(tmp_path, "a,b", "1,2")

@@ -58,7 +58,7 @@ def test_stock_cannot_become_negative(inventory: Inventory) -> None:
     assert (inventory.stock(), inventory.movements()) == ({"France": 100}, [])
 
 
-def test_concurrent_connections_move_each_order_once(inventory: Inventory, tmp_path: Path) -> None:
+def test_concurrent_database_connections_reserve_stock_once_per_order(inventory: Inventory, tmp_path: Path) -> None:
     other = Inventory(tmp_path / "inventory.sqlite")
     with ThreadPoolExecutor(8) as pool:
         moves = [
@@ -101,14 +101,14 @@ def test_compensation_is_idempotent_and_blocks_late_attempts(inventory: Inventor
     assert [movement.change for movement in inventory.movements()] == [-10, 10]
 
 
-def test_compensation_before_step_only_blocks_the_step(inventory: Inventory) -> None:
+def test_compensation_that_arrives_first_leaves_stock_unchanged_and_blocks_reservation(inventory: Inventory) -> None:
     assert inventory.undo(Step.PUT_BACK, Step.RESERVE, "1", "France", 10, "", fence=2) == ""
     with pytest.raises(StaleFenceError):
         inventory.move(Step.RESERVE, "1", "France", -10, "receipt", fence=1)
     assert (inventory.stock(), inventory.movements()) == ({"France": 100}, [])
 
 
-def test_undeliverable_order_fails_only_at_planned_step(shipping: Shipping) -> None:
+def test_order_set_up_to_fail_at_signature_can_still_be_shipped_and_recalled(shipping: Shipping) -> None:
     shipping.initialize([("1", Step.SIGN)])
     sent = shipping.send(Step.SHIP, "1", "France", "movement-1", fence=1)
     with pytest.raises(Undeliverable, match="sign"):
@@ -117,7 +117,7 @@ def test_undeliverable_order_fails_only_at_planned_step(shipping: Shipping) -> N
     assert [parcel.step for parcel in shipping.parcels()] == [Step.SHIP, Step.RECALL]
 
 
-def test_report_is_idempotent_and_fenced(tmp_path: Path) -> None:
+def test_filing_a_report_is_idempotent_and_rejects_stale_fencing_token(tmp_path: Path) -> None:
     reports = Reports(tmp_path / "reports.sqlite")
     reports.file("task", 3, fence=2)
     reports.file("task", 4, fence=5)

@@ -31,7 +31,7 @@ class AcceptingApi:
 
 
 async def submitted_after(share: float, done: int) -> int:
-    """Return the number of orders submitted before submission stalls."""
+    """Allow the fraction `share` of all orders to be submitted, and return how many were sent when progress stopped."""
     submission = Submission(cast(ClusterApi, AcceptingApi()), ORDERS, lambda: done)
     submission.admit(share)
     running = asyncio.create_task(submission.run())
@@ -48,23 +48,26 @@ async def test_orders_in_flight_are_limited() -> None:
     assert await submitted_after(1.0, done=0) == MAX_ORDERS_IN_FLIGHT
 
 
-async def test_submission_stops_at_admitted_fraction() -> None:
+async def test_submission_stops_after_the_allowed_fraction_of_orders() -> None:
     assert await submitted_after(0.5, done=TOTAL) == TOTAL // 2 // BATCH_ORDERS * BATCH_ORDERS
 
 
-async def test_all_admitted_orders_are_submitted() -> None:
+async def test_all_orders_released_for_submission_are_submitted() -> None:
     assert await submitted_after(1.0, done=TOTAL) == TOTAL
 
 
 @pytest.mark.parametrize(
     ("let_in", "waited_for"), [(UNTIL_DOWN, DOWN_AT), (UNTIL_KILLED, KILL_AT), (UNTIL_KILLED, FREEZE_AT)]
 )
-def test_each_fault_trigger_is_reachable_with_admitted_orders(let_in: float, waited_for: float) -> None:
-    """Batches are admitted whole, so each limit needs a margin of one batch."""
+def test_demo_submits_enough_orders_to_reach_each_fault_injection_point(let_in: float, waited_for: float) -> None:
+    """The demo injects each fault after a given share of the orders, so it must submit at least that many first.
+
+    Only whole batches are submitted, so the check allows a margin of one batch.
+    """
     assert let_in * MIN_ORDERS - BATCH_ORDERS >= waited_for * MIN_ORDERS
 
 
-def test_orders_remain_for_during_and_after_freeze() -> None:
-    """Otherwise a fast cluster would be idle when the peer is frozen."""
+def test_demo_reserves_orders_to_submit_during_and_after_peer_freeze() -> None:
+    """Without reserved orders, a fast cluster would finish all its work before the demo freezes a peer."""
     assert TO_FREEZE * MIN_ORDERS >= BATCH_ORDERS
     assert 1 - UNTIL_KILLED - TO_FREEZE >= 0.1

@@ -28,7 +28,7 @@ def test_each_order_kind_has_expected_steps() -> None:
     assert handlers(WRITE_OFF) == ["orders.write_off"]
 
 
-def test_only_sales_are_sagas() -> None:
+def test_only_sale_orders_are_submitted_as_sagas() -> None:
     assert [is_saga(order) for order in ORDERS] == [True, True, True, True, False, False]
 
 
@@ -72,7 +72,7 @@ def test_requests_are_deterministic_with_distinct_keys() -> None:
     assert len(set(keys)) == len(ORDERS)
 
 
-def test_robot_steps_share_warehouse_throttle() -> None:
+def test_steps_that_use_warehouse_robots_share_one_throttle_per_warehouse() -> None:
     throttled = [task for order in ORDERS for task in steps(order) if "throttle" in task]
     assert {task["handler"] for task in throttled} == {"orders.reserve", "orders.restock", "orders.write_off"}
     assert [task["throttle"] for task in steps(SALE) if "throttle" in task] == [
@@ -80,11 +80,11 @@ def test_robot_steps_share_warehouse_throttle() -> None:
     ]
 
 
-def test_requests_do_not_reveal_planned_failures() -> None:
+def test_submitted_tasks_do_not_reveal_which_orders_are_set_up_to_fail() -> None:
     assert "obstacle" not in json.dumps([steps(order) for order in ORDERS])
 
 
-def test_batches_keep_all_orders_and_separate_duplicates() -> None:
+def test_batching_keeps_all_orders_and_puts_duplicates_in_different_batches() -> None:
     submissions = [SALE, GIFT, SALE, *[VIP_SALE] * 2, CANCELLATION]
     split = list(batches(submissions))
     assert [order for batch in split for order in batch] == submissions
@@ -92,7 +92,7 @@ def test_batches_keep_all_orders_and_separate_duplicates() -> None:
 
 
 def test_only_gateway_steps_are_retried() -> None:
-    """A failure in any other step is a bug that retries would hide."""
+    """Only payment gateway calls fail transiently. A failure in any other step is a bug that retries would hide."""
     assert [task["handler"] for task in steps(SALE) + steps(CANCELLATION) if "retry" in task] == [
         "orders.pay",
         "orders.refund",

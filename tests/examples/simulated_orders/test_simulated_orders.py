@@ -1,4 +1,4 @@
-"""Check that the testing tutorial's tests fail for the naive workflow and pass for the fenced one."""
+"""Check that the testing tutorial's workflow fails its tests without fencing tokens and passes with them."""
 
 import re
 import subprocess
@@ -12,7 +12,7 @@ EXAMPLE = ROOT / "examples" / "simulated_orders"
 TUTORIAL = ROOT / "docs" / "tutorial" / "testing.md"
 SEEDS = 50
 FENCED_SEEDS = 10
-"""The tutorial runs 50 seeds. Ten are enough here."""
+"""The number of simulation seeds to run for the workflow with fencing tokens. The tutorial itself runs 50."""
 
 
 def run_pytest(*args: str) -> str:
@@ -22,7 +22,7 @@ def run_pytest(*args: str) -> str:
 
 @pytest.mark.slow
 def test_seed_search_finds_race_and_prints_reproduction_command() -> None:
-    """The printed seed must fail again with the same digest."""
+    """Rerunning the printed seed must reproduce the failure, with the same hash of the simulation trace."""
     output = run_pytest(str(EXAMPLE), "-k", "naive and every", "--quorate-seeds", str(SEEDS), "-x")
     assert "1 failed" in output, output
     assert re.search(r"assert 2 == 1", output)
@@ -35,7 +35,7 @@ def test_seed_search_finds_race_and_prints_reproduction_command() -> None:
 
 
 @pytest.mark.slow
-def test_targeted_freeze_breaks_naive_workflow_on_every_seed() -> None:
+def test_well_timed_peer_freeze_breaks_workflow_without_fencing_on_every_seed() -> None:
     assert "5 failed" in run_pytest(str(EXAMPLE), "-k", "naive and frozen", "--quorate-seeds", "5")
 
 

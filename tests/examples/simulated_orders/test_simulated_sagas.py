@@ -8,7 +8,10 @@ from tests.examples.simulated_orders.test_simulated_orders import EXAMPLE, run_p
 
 SEEDS = 10
 SEARCH_SEEDS = 100
-"""The search stops at the first failing seed, which changes whenever the simulator's event order does."""
+"""The maximum number of seeds to try when searching for a failure.
+
+It is generous because the first failing seed changes whenever the simulator's event order changes.
+"""
 
 
 @pytest.mark.slow  # Simulates many clusters with faults.
@@ -30,6 +33,6 @@ def test_seed_search_finds_reproducible_double_refund() -> None:
 
 
 @pytest.mark.slow
-def test_targeted_freeze_breaks_only_unfenced_compensation() -> None:
+def test_well_timed_peer_freeze_breaks_compensation_only_without_fencing_tokens() -> None:
     assert "3 failed" in run_pytest(str(EXAMPLE), "-k", "racy and frozen", "--quorate-seeds", "3")
     assert "3 passed" in run_pytest(str(EXAMPLE), "-k", "safe and frozen", "--quorate-seeds", "3")

@@ -31,7 +31,10 @@ EXAMPLE = Path(__file__).resolve().parents[3] / "cluster.example.yaml"
 
 
 def example_keys() -> set[str]:
-    """Return all keys in the example, including commented ones, except the sample principal name."""
+    """Return all configuration keys in the example file, including commented-out ones.
+
+    `shop` is excluded because it is the name of a sample user, not a setting.
+    """
     keys = re.findall(r"^[ #-]*([a-z_]+):(?!//)", EXAMPLE.read_text("utf-8"), re.MULTILINE)
     return set(keys) - {"shop"}
 

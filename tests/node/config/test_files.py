@@ -58,7 +58,7 @@ def test_generated_files_load_without_warnings(file: Path) -> None:
         assert load(file, peer_id).warnings == ()
 
 
-def test_files_are_not_checked_without_peer_id(tmp_path: Path) -> None:
+def test_certificate_files_are_not_checked_when_config_is_loaded_without_peer_id(tmp_path: Path) -> None:
     """`quorate certs create` must be able to load the file before the certificates exist."""
     path = tmp_path / "cluster.yaml"
     path.write_text(FILE)
@@ -130,7 +130,7 @@ def test_certificate_of_another_peer_is_rejected(file: Path) -> None:
     assert "its own certificate" in problem.fix
 
 
-def test_client_certificate_is_rejected(file: Path) -> None:
+def test_client_certificate_cannot_be_used_as_peer_certificate(file: Path) -> None:
     copy_certificates(file, ("admin.pem", "a.pem"), ("admin.key", "a.key"))
     with pytest.raises(
         ConfigError, match=r"certificate of client 'admin', expected peer 'a'.*\n.*lacks server or client"

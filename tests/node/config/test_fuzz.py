@@ -1,4 +1,4 @@
-"""Fuzz the loader: any input yields either a configuration or well-formed problems."""
+"""Fuzz the cluster file loader: any input must yield either a configuration or well-formed validation errors."""
 
 from pathlib import Path
 

@@ -89,7 +89,7 @@ def test_yaml_1_1_booleans_are_parsed_as_strings(tmp_path: Path) -> None:
     assert config.peer("c").region == "no"
 
 
-def test_ipv6_address_in_brackets(tmp_path: Path) -> None:
+def test_bracketed_ipv6_address_is_accepted(tmp_path: Path) -> None:
     config = load(write_config(tmp_path, VALID.replace("127.0.0.1:7101", "'[::1]:7101'")))
     assert config.peer("a").raft.host == "::1"
     assert str(config.peer("a").raft) == "[::1]:7101"
@@ -425,7 +425,7 @@ def test_risky_setting_causes_warning(tmp_path: Path, text: str, line: int, key:
     assert fix in warning.fix
 
 
-def test_non_loopback_address_requires_tls_or_insecure(tmp_path: Path) -> None:
+def test_non_loopback_address_requires_tls_or_explicit_insecure_setting(tmp_path: Path) -> None:
     non_loopback = VALID.replace("127.0.0.1:7101", "10.0.0.1:7101")
     assert [problem.key for problem in problems_of(tmp_path, non_loopback)] == ["peers[0].raft"]
     assert [problem.key for problem in problems_of(tmp_path, non_loopback + "insecure: false\n")] == ["peers[0].raft"]

@@ -22,13 +22,13 @@ from quorate.node.disk.writer import OsFileSystem
 from tests.polling import eventually_async
 
 HAS_RWF_DSYNC = hasattr(os, "RWF_DSYNC")
-"""False for Python builds that target an old libc, such as conda's."""
+"""Whether `os.RWF_DSYNC` exists. It is missing from Python builds that target an old libc, such as conda's."""
 FLUSHED_APPEND = ["pwritev"] if HAS_RWF_DSYNC else ["pwrite", "fdatasync"]
 requires_rwf_dsync = pytest.mark.skipif(not HAS_RWF_DSYNC, reason="this Python was built without RWF_DSYNC")
 
 
 class RecordingFileSystem(OsFileSystem):
-    """A real file system that records calls, can block them on `gate`, and can inject errors."""
+    """Wraps the real file system to record calls, inject errors and block until the `gate` event is set."""
 
     def __init__(self) -> None:
         self.calls: list[str] = []
@@ -101,7 +101,10 @@ class ManualFlush:
 
 
 class DiskHarness:
-    """A `DirectoryDisk` that records its callbacks. If `kernel` is None, it flushes in a thread."""
+    """Wraps a `DirectoryDisk` and records its completed writes and errors.
+
+    `kernel` provides asynchronous kernel flushes (AIO). If it is None, the disk flushes in a background thread.
+    """
 
     def __init__(self, directory: Path, files: RecordingFileSystem, kernel: AsyncFlush | None) -> None:
         self.files = files
@@ -126,7 +129,7 @@ async def wait_until(predicate: Callable[[], object]) -> None:
 
 @pytest.fixture(params=["thread", "kernel"])
 async def harness(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[DiskHarness]:
-    """Run the test with both flush implementations."""
+    """Provide a `DiskHarness`, so that each test runs once with thread-based and once with kernel AIO flushes."""
     kernel = AioFsync.open() if request.param == "kernel" else None
     if request.param == "kernel" and kernel is None:
         pytest.skip("this kernel or sandbox has no asynchronous flush")
@@ -192,7 +195,7 @@ async def test_rename_syncs_data_before_and_directory_after(harness: DiskHarness
     assert harness.files.calls[-4:] == ["pwrite", "fdatasync", "rename", "fsync"]
 
 
-async def test_pending_appends_are_merged_and_reported_in_order(threaded: DiskHarness) -> None:
+async def test_queued_appends_share_a_flush_and_complete_in_order(threaded: DiskHarness) -> None:
     await threaded.run(Create("wal", 1000))
     threaded.files.calls.clear()
     threaded.files.gate.clear()
@@ -270,7 +273,9 @@ async def test_falls_back_to_fdatasync_without_rwf_dsync(threaded: DiskHarness) 
     assert not threaded.failures
 
 
-async def test_pending_bytes_limit_fails_the_disk(threaded: DiskHarness, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_disk_reports_failure_when_unwritten_bytes_exceed_limit(
+    threaded: DiskHarness, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(directory, "MAX_PENDING_BYTES", 1000)
     threaded.files.gate.clear()
     threaded.disk.submit(1, [Write("a", 0, bytes(800))])
@@ -334,7 +339,9 @@ def test_forked_child_does_not_retain_directory_lock(tmp_path: Path) -> None:
         DirectoryLock(tmp_path).release()
 
 
-async def test_small_append_is_reported_after_async_flush(manual: DiskHarness, manual_flush: ManualFlush) -> None:
+async def test_small_append_completes_only_after_asynchronous_flush(
+    manual: DiskHarness, manual_flush: ManualFlush
+) -> None:
     manual.disk.submit(2, [Write("wal", 0, b"abc"), Sync("wal")])
     assert manual.files.calls == ["pwrite"]
     assert len(manual_flush.started) == 1
@@ -350,7 +357,9 @@ async def test_small_append_is_reported_after_async_flush(manual: DiskHarness, m
     assert manual.files.calls == ["pwrite"] * 3
 
 
-async def test_async_flush_error_fails_the_disk(manual: DiskHarness, manual_flush: ManualFlush) -> None:
+async def test_asynchronous_flush_error_is_reported_as_disk_failure(
+    manual: DiskHarness, manual_flush: ManualFlush
+) -> None:
     manual.disk.submit(2, [Write("wal", 0, b"abc")])
     manual.disk.submit(3, [Write("wal", 3, b"def")])
     manual_flush.complete(errno.EIO)
@@ -361,7 +370,9 @@ async def test_async_flush_error_fails_the_disk(manual: DiskHarness, manual_flus
     assert "wal" in str(manual.failures[0])
 
 
-async def test_thread_flushes_when_async_submit_fails(manual: DiskHarness, manual_flush: ManualFlush) -> None:
+async def test_flush_falls_back_to_thread_when_aio_submission_fails(
+    manual: DiskHarness, manual_flush: ManualFlush
+) -> None:
     manual_flush.refuses = True
     await manual.run(Write("wal", 0, b"abc"))
     assert manual.files.calls == ["pwrite", *FLUSHED_APPEND]

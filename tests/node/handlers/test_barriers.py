@@ -1,4 +1,4 @@
-"""Barrier arrivals and latch countdowns that a handler stages."""
+"""Tests of barrier arrivals and latch countdowns that a handler defers until its result is committed."""
 
 from typing import Any
 
@@ -9,7 +9,7 @@ from quorate.scheduling.model.effects import StagedArrival
 from tests.node.handlers.test_effects import context_with
 
 
-def test_arrival_is_staged_without_blocking() -> None:
+def test_barrier_arrival_is_deferred_until_commit_and_does_not_block_handler() -> None:
     context, channel = context_with()
     context.arrive("step", 3, timeout=5)
     context.count_down("ready", 2, party="db")
@@ -31,7 +31,7 @@ def test_arrival_is_staged_without_blocking() -> None:
         ({"name": "step", "parties": 2, "namespace": "a b"}, "namespace"),
     ],
 )
-def test_invalid_arrival_is_rejected(arguments: dict[str, Any], field: str) -> None:
+def test_barrier_arrival_with_invalid_arguments_is_rejected(arguments: dict[str, Any], field: str) -> None:
     context, _ = context_with()
     with pytest.raises(InvalidEffectError) as raised:
         context.arrive(**arguments)

@@ -48,7 +48,7 @@ def test_echo_returns_arguments_and_noop_ignores_them(args: Any) -> None:
     assert value_of(run(builtin_registry(), "builtin.noop", args)) is None
 
 
-def test_fail_succeeds_after_given_number_of_attempts() -> None:
+def test_builtin_fail_handler_stops_failing_after_given_number_of_attempts() -> None:
     args = {"message": "down", "type": "GatewayDown", "times": 2}
     for attempt in (1, 2):
         outcome = run(builtin_registry(), "builtin.fail", args, attempt=attempt)
@@ -57,7 +57,7 @@ def test_fail_succeeds_after_given_number_of_attempts() -> None:
     assert value_of(run(builtin_registry(), "builtin.fail", args, attempt=3)) == {"attempt": 3}
 
 
-def test_fail_always_fails_by_default() -> None:
+def test_builtin_fail_handler_fails_every_attempt_by_default() -> None:
     assert error_type(run(builtin_registry(), "builtin.fail", attempt=99)) == "Failure"
 
 

@@ -1,4 +1,4 @@
-"""The handler context: signals, deadlines and staged tasks."""
+"""Tests of the context passed to a task handler: cancellation, deadlines and submission of child tasks."""
 
 import contextvars
 import threading
@@ -24,7 +24,7 @@ def context() -> Context:
     return context_of("t.add")
 
 
-def test_current_raises_outside_handler_and_in_new_threads(context: Context) -> None:
+def test_getting_current_context_raises_outside_handler_and_in_new_threads(context: Context) -> None:
     with pytest.raises(NoContextError):
         current()
     token = handlers_context.set_current(context)
@@ -48,7 +48,7 @@ def test_current_raises_outside_handler_and_in_new_threads(context: Context) -> 
         handlers_context.reset_current(token)
 
 
-def test_occurrence_is_set_only_for_scheduled_runs(context: Context) -> None:
+def test_context_has_scheduled_time_only_for_tasks_created_by_a_schedule(context: Context) -> None:
     assert (context.schedule, context.occurrence) == ("", None)
     fired = context_of("t.add", schedule="shop/report", occurrence_ms=1_767_225_600_000)
     assert (fired.schedule, fired.occurrence) == ("shop/report", datetime(2026, 1, 1, tzinfo=UTC))
@@ -56,7 +56,7 @@ def test_occurrence_is_set_only_for_scheduled_runs(context: Context) -> None:
     assert (triggered.schedule, triggered.occurrence) == ("shop/report", None)
 
 
-def test_signal_keeps_first_reason(context: Context) -> None:
+def test_cancellation_signal_keeps_first_reason_when_set_twice(context: Context) -> None:
     assert not context.cancelled
     assert not context.cancelled.wait(0)
     context.cancelled.set("timeout")
@@ -68,7 +68,7 @@ def test_signal_keeps_first_reason(context: Context) -> None:
 
 
 @pytest.mark.parametrize("signal", ["cancelled", "lost"])
-def test_sleep_wakes_on_either_signal(context: Context, signal: str) -> None:
+def test_context_sleep_wakes_on_cancellation_or_lease_loss(context: Context, signal: str) -> None:
     assert context.sleep(0.001)
     timer = threading.Timer(0.05, getattr(context, signal).set, ["because"])
     timer.start()
@@ -76,7 +76,7 @@ def test_sleep_wakes_on_either_signal(context: Context, signal: str) -> None:
     timer.join()
 
 
-def test_deadline_is_earlier_of_timeout_and_task_deadline() -> None:
+def test_context_deadline_is_earlier_of_attempt_timeout_and_task_deadline() -> None:
     now_ms = int(time.time() * 1000)
     by_timeout = context_of("t.add", timeout_s=10, deadline_ms=now_ms + 60_000).deadline
     by_task = context_of("t.add", timeout_s=60, deadline_ms=now_ms + 10_000).deadline
@@ -90,21 +90,21 @@ def test_deadline_is_earlier_of_timeout_and_task_deadline() -> None:
     assert context_of("t.add", deadline_ms=now_ms - 1).deadline.remaining_s == 0
 
 
-def test_staged_task_inherits_principal_and_namespace(context: Context) -> None:
+def test_task_submitted_by_handler_inherits_principal_and_namespace(context: Context) -> None:
     handle = context.submit("t.add", a=1)
     (staged,) = context.staged
     assert (staged.id, staged.handler, staged.args) == (handle.id, "t.add", b'{"a":1}')
     assert (staged.principal, staged.namespace) == ("ann", "shop")
 
 
-def test_staged_task_ids_are_stable_across_attempts() -> None:
+def test_tasks_submitted_by_handler_get_same_ids_on_every_attempt() -> None:
     first, second = (context_of("t.add", attempt=attempt) for attempt in (1, 2))
     ids = [[attempt_context.submit("t.add", a=n).id for n in range(3)] for attempt_context in (first, second)]
     assert ids[0] == ids[1]
     assert len(set(ids[0])) == 3
 
 
-def test_staged_task_can_depend_on_another_staged_task(context: Context) -> None:
+def test_tasks_submitted_by_same_handler_can_depend_on_each_other(context: Context) -> None:
     first = context.submit("t.add", a=1)
     reference = {"$result": first.id}
     context.submit(add.options(after=[first], priority=3, labels={"k": "v"}), reference)
@@ -114,7 +114,7 @@ def test_staged_task_can_depend_on_another_staged_task(context: Context) -> None
     assert first.id.encode() in second.args
 
 
-def test_waiting_for_staged_task_raises(context: Context) -> None:
+def test_handler_cannot_wait_for_child_task_that_is_not_yet_committed(context: Context) -> None:
     with pytest.raises(RuntimeError, match="cannot wait for staged task"):
         context.submit("t.add", a=1).result(timeout=5)
 
@@ -156,7 +156,7 @@ def test_submit_rejects_invalid_arguments(context: Context) -> None:
     assert context.staged == ()
 
 
-def test_total_size_of_staged_tasks_is_limited(context: Context) -> None:
+def test_total_size_of_tasks_submitted_by_handler_is_limited(context: Context) -> None:
     value = "x" * 200_000
     fit = STAGED_MAX_BYTES // 200_050
     for _ in range(fit):

@@ -1,4 +1,4 @@
-"""Validation of staged effects, key-value reads and checkpoints in the handler context."""
+"""Tests of a handler's key-value reads, checkpoints and staged side effects (writes that commit with its result)."""
 
 from collections.abc import Callable
 
@@ -55,7 +55,7 @@ def context() -> Context:
     return context_with()[0]
 
 
-def test_effects_keep_order_and_default_to_task_namespace(context: Context) -> None:
+def test_staged_side_effects_keep_order_and_default_to_task_namespace(context: Context) -> None:
     context.put("a", {"n": 1}, expect=3)
     context.delete("b", namespace="open")
     context.event("paid", 5)
@@ -83,7 +83,7 @@ def test_effects_keep_order_and_default_to_task_namespace(context: Context) -> N
         (lambda c: c.event("paid", "x" * 1_100), "data"),
     ],
 )
-def test_invalid_effect_is_rejected_and_not_staged(
+def test_invalid_side_effect_is_rejected_and_not_staged_for_commit(
     context: Context, operation: Callable[[Context], object], field: str
 ) -> None:
     with pytest.raises(InvalidEffectError) as raised:
@@ -102,14 +102,14 @@ def test_submit_rejects_forbidden_namespace(context: Context) -> None:
     assert context.staged == ()
 
 
-def test_event_count_is_limited(context: Context) -> None:
+def test_number_of_events_emitted_by_handler_is_limited(context: Context) -> None:
     for _ in range(EVENTS_MAX):
         context.event("tick")
     with pytest.raises(InvalidEffectError, match="16 events"):
         context.event("tick")
 
 
-def test_total_effect_size_is_limited() -> None:
+def test_total_size_of_staged_side_effects_is_limited() -> None:
     context = Context(make_attempt("t.add"), StagingSettings(value_max_bytes=3 * 1024 * 1024))
     context.put("a", "x" * (3 * 1024 * 1024 - 10))
     with pytest.raises(InvalidEffectError, match="4,194,304 bytes in total"):
@@ -145,13 +145,13 @@ def saved(number: int, state: bytes, checksum: bytes | None = None) -> SavedChec
     return SavedCheckpoint(number, 1, 1, 0, state, checksum or checksum_of(state))
 
 
-def test_checkpoint_with_bad_checksum_is_skipped_and_rejected() -> None:
+def test_restore_reports_checkpoint_with_bad_checksum_and_uses_previous_one() -> None:
     context, channel = context_with(Done(), checkpoints=(saved(2, b"2", b"0" * 16), saved(1, b"1")))
     assert context.restored == 1
     assert channel.requests == [RejectCheckpoint(context.task, context.raw_fence, 2, "checksum")]
 
 
-def test_validator_exception_does_not_reject_checkpoint() -> None:
+def test_exception_in_checkpoint_validator_propagates_without_discarding_checkpoint() -> None:
     context, channel = context_with(checkpoints=(saved(1, b"1"),))
 
     def broken(_state: object) -> bool:
@@ -181,7 +181,7 @@ def test_checkpoint_is_due_after_interval() -> None:
     assert seen == [False, False, True, False]
 
 
-def test_child_process_effects_are_verified() -> None:
+def test_side_effects_from_child_process_are_checked_for_namespace_and_principal() -> None:
     attempt = make_attempt("t.add")
     assert verify_child_effects(attempt, SETTINGS, (), (PutValue("shop", "k", b"1"),)) == ""
     assert "may not submit in namespace 'other'" in verify_child_effects(

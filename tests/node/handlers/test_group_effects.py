@@ -1,4 +1,4 @@
-"""Tasks staged by a member of a group."""
+"""Tests of child tasks that a handler submits while its own task belongs to a task group."""
 
 import msgspec
 import pytest
@@ -23,7 +23,7 @@ def context_in(mode: str) -> Context:
     return Context(msgspec.structs.replace(make_attempt("t.add"), group=GROUP, mode=mode), DEFAULT_STAGING)
 
 
-def test_staged_task_joins_group_unless_detached() -> None:
+def test_child_task_joins_group_of_its_parent_unless_submitted_as_detached() -> None:
     context = context_in("parallel")
     context.submit("t.add", a=1)
     context.submit_detached("t.add", a=2)
@@ -33,7 +33,7 @@ def test_staged_task_joins_group_unless_detached() -> None:
     assert detached.options is None
 
 
-def test_staged_task_can_have_compensation_only_in_saga() -> None:
+def test_child_task_can_have_compensation_only_in_saga() -> None:
     context = context_in("saga")
     compensation = {"handler": "t.undo", "args": [{"$result": "self"}]}
     context.submit(RawRequest({"handler": "t.add", "args": {"a": 1}, "compensate": compensation}))
@@ -45,7 +45,7 @@ def test_staged_task_can_have_compensation_only_in_saga() -> None:
         context_in("parallel").submit(RawRequest({"handler": "t.add", "compensate": compensation}))
 
 
-def test_child_process_cannot_stage_into_another_group() -> None:
+def test_child_process_cannot_add_tasks_to_another_group() -> None:
     context = context_in("parallel")
     context.submit("t.add", a=1)
     other = msgspec.structs.replace(make_attempt("t.add"), group="")

@@ -1,4 +1,4 @@
-"""Locks inside a handler."""
+"""Tests of distributed locks that a task handler acquires through its context."""
 
 from collections.abc import Callable
 
@@ -48,7 +48,7 @@ def test_failed_acquire_reports_reason(response: str, reason: str) -> None:
     assert raised.value.reason == reason
 
 
-def test_staged_release_becomes_an_effect() -> None:
+def test_context_release_defers_unlock_until_task_result_is_committed() -> None:
     context, channel = context_with(Done(["1", "7"]))
     with context.lock("door") as held:
         context.release(held)
@@ -56,7 +56,7 @@ def test_staged_release_becomes_an_effect() -> None:
     assert len(channel.requests) == 1
 
 
-def test_revoked_lock_raises_on_exit() -> None:
+def test_leaving_with_block_raises_if_lock_was_revoked() -> None:
     def use(error: Exception | None) -> None:
         with context_with(Done(["1", "7"]), Refused("not_held", "broken"))[0].lock("door"):
             if error is not None:
@@ -68,7 +68,7 @@ def test_revoked_lock_raises_on_exit() -> None:
         use(ZeroDivisionError())
 
 
-def test_release_continues_after_one_lock_was_revoked() -> None:
+def test_releasing_several_locks_continues_after_one_was_revoked() -> None:
     context, channel = context_with(Done(["1", "7", "8"]), Refused("not_held", "broken"), Done())
     held = context.lock("a", "b").acquire()
     with pytest.raises(OperationFailedError, match="broken"):

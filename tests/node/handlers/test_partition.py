@@ -38,7 +38,7 @@ def sleeps() -> bool:
     [("stop", Returned("lost")), ("finish", b"true"), ("continue", b"true")],
     ids=lambda v: str(v)[:8],
 )
-def test_lost_lease_stops_handler_only_in_stop_mode(
+def test_lost_lease_stops_handler_only_if_on_partition_option_is_stop(
     function: object, mode: OnPartition, expected: AttemptOutcome | bytes
 ) -> None:
     context = Context(attempt(mode), DEFAULT_STAGING)

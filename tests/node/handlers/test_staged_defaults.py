@@ -1,4 +1,4 @@
-"""A task staged by handler name gets the same defaults as one submitted over HTTP."""
+"""A task that a handler submits by name gets the same default options as a task submitted over HTTP."""
 
 import msgspec
 import pytest
@@ -60,13 +60,13 @@ def test_explicit_options_override_defaults() -> None:
     assert (task.queue, task.timeout_ms) == ("fast", 1_000)
 
 
-def test_group_config_applies_without_pinning_its_version() -> None:
+def test_child_task_gets_defaults_from_group_config_without_recording_config_version() -> None:
     member = msgspec.structs.replace(make_attempt("t.add"), group=ulid.make(5, 5), mode="parallel", config="gentle")
     (task,) = stage_tasks(DefaultsChannel(None, None, GENTLE), "h", attempt=member)
     assert (task.timeout_ms, task.retry, task.options and task.options.config) == (2_000, Retry(1), "")
 
 
-def test_named_config_is_pinned_and_must_exist() -> None:
+def test_explicitly_named_task_config_must_exist_and_its_version_is_recorded() -> None:
     (task,) = stage_tasks(DefaultsChannel(None, None, GENTLE), "h", config="gentle")
     assert (task.timeout_ms, task.retry) == (2_000, Retry(1))
     assert task.options is not None

@@ -43,7 +43,10 @@ async def test_purged_rows_are_hidden_immediately_and_deleted_later(harness: His
 async def test_listing_is_consistent_during_concurrent_write(
     harness: HistoryHarness, monkeypatch: pytest.MonkeyPatch, moment: str
 ) -> None:
-    """Pending inserts and purges commit just before or just after the listing reads the database."""
+    """Buffered inserts and purges are committed just before or just after a list query reads the database.
+
+    The query must return a consistent list in both cases.
+    """
     history = harness.open()
     history.append(1, [row(end) for end in range(1, 10)])
     await wait_until_durable(history)
@@ -68,7 +71,9 @@ async def test_listing_is_consistent_during_concurrent_write(
     assert await listing == [1, 9, 10, 11]
 
 
-async def test_purging_missing_rows_closes_backfill_gap(harness: HistoryHarness) -> None:
+async def test_rows_purged_before_being_fetched_no_longer_count_as_missing_from_history(
+    harness: HistoryHarness,
+) -> None:
     history = harness.open()
     history.append(1, [row(1)])
     history.purge([(2, 4)])
@@ -77,7 +82,7 @@ async def test_purging_missing_rows_closes_backfill_gap(harness: HistoryHarness)
     assert (history.last_end(), listed_end_seqs(history)) == (5, [1, 5])
 
 
-async def test_listing_fills_page_despite_pending_purges(harness: HistoryHarness) -> None:
+async def test_listing_returns_full_page_while_purged_rows_await_deletion(harness: HistoryHarness) -> None:
     history = harness.open()
     history.append(1, [row(end) for end in range(1, 2001)])
     await wait_until_durable(history)
@@ -95,7 +100,7 @@ def stored_end_seqs(harness: HistoryHarness) -> list[int]:
         return [end for (end,) in connection.execute("SELECT end_seq FROM ended ORDER BY end_seq")]
 
 
-async def test_purge_and_prune_delete_labels(harness: HistoryHarness) -> None:
+async def test_labels_are_deleted_with_purged_or_expired_tasks(harness: HistoryHarness) -> None:
     history = harness.open()
     history.append(1, [msgspec.structs.replace(row(end), labels={"team": "red"}) for end in range(1, 10)])
     await wait_until_durable(history)

@@ -94,7 +94,9 @@ def reference_matches(task_filter: TaskFilter, task: Task) -> bool:
 
 
 @given(rows(), FILTERS, WINDOWS, st.integers(1, 5))
-def test_sql_query_matches_reference(tasks: list[Task], task_filter: TaskFilter, window: SeqRange, limit: int) -> None:
+def test_sql_query_returns_same_tasks_as_reference_implementation(
+    tasks: list[Task], task_filter: TaskFilter, window: SeqRange, limit: int
+) -> None:
     expected = [
         task for task in tasks if reference_matches(task_filter, task) and window.above < task.seq < window.below
     ]
@@ -112,8 +114,10 @@ def test_sql_query_matches_reference(tasks: list[Task], task_filter: TaskFilter,
 
 
 @given(rows(), FILTERS)
-def test_in_memory_filter_matches_reference(tasks: list[Task], task_filter: TaskFilter) -> None:
-    """`reason` is excluded because matching it needs the state machine."""
+def test_in_memory_filter_selects_same_tasks_as_reference_implementation(
+    tasks: list[Task], task_filter: TaskFilter
+) -> None:
+    """The `reason` filter (why a task is waiting) is omitted, because only the state machine can evaluate it."""
     without = msgspec.structs.replace(task_filter, reason=None)
     assert [without.matches(task) for task in tasks] == [reference_matches(without, task) for task in tasks]
 

@@ -36,7 +36,7 @@ async def test_appended_row_is_readable_immediately_and_after_restart(harness: H
     assert history.find_key("default", "") is None
 
 
-async def test_readable_index_waits_for_pending_rows(harness: HistoryHarness) -> None:
+async def test_durable_log_index_advances_only_after_buffered_rows_are_written(harness: HistoryHarness) -> None:
     history = harness.open()
     history.advance(5)
     assert history.readable_index() == 5
@@ -79,7 +79,7 @@ async def test_replay_detects_database_from_another_cluster(harness: HistoryHarn
         history.append(1, [row(1, id="another-task")])
 
 
-async def test_latest_row_of_retried_task_wins(
+async def test_most_recent_row_is_returned_for_task_that_finished_more_than_once(
     harness: HistoryHarness,
 ) -> None:
     history = harness.open()
@@ -96,7 +96,7 @@ async def test_latest_row_of_retried_task_wins(
     assert end_seqs(history.list_ended(TaskFilter(), SeqRange(below=99), 10, NO_FLOOR)) == [2, 3]
 
 
-async def test_find_key_returns_newest_task(harness: HistoryHarness) -> None:
+async def test_lookup_by_idempotency_key_returns_newest_task(harness: HistoryHarness) -> None:
     history = harness.open()
     history.append(1, [row(1, seq=8, key="k"), row(2, seq=5, key="k")])
     assert history.find_key("default", "k") == row(1, seq=8, key="k")
@@ -107,7 +107,7 @@ async def test_find_key_returns_newest_task(harness: HistoryHarness) -> None:
     assert history.find_key("other", "k") is None
 
 
-async def test_listing_paginates_across_database_and_buffer(harness: HistoryHarness) -> None:
+async def test_listing_paginates_across_stored_and_still_buffered_rows(harness: HistoryHarness) -> None:
     history = harness.open()
     history.append(1, [row(end, seq=100 - end) for end in range(1, 31)])
     await wait_until_durable(history)
@@ -125,7 +125,7 @@ async def test_listing_paginates_across_database_and_buffer(harness: HistoryHarn
     assert history.list_ended(TaskFilter(namespace="other"), SeqRange(below=1000), 9, NO_FLOOR) == []
 
 
-async def test_listing_hides_rows_below_retention_floor(harness: HistoryHarness) -> None:
+async def test_listing_hides_rows_older_than_retention_cutoff(harness: HistoryHarness) -> None:
     history = harness.open()
     history.append(1, [row(end) for end in range(1, 6)])
     for floor, expected in (((2, 0), [5, 4, 3]), ((0, 4000), [5])):
@@ -135,7 +135,7 @@ async def test_listing_hides_rows_below_retention_floor(harness: HistoryHarness)
         assert end_seqs(history.list_ended(TaskFilter(), SeqRange(below=99), 9, floor)) == expected
 
 
-async def test_prune_deletes_only_rows_below_retention_floor(harness: HistoryHarness) -> None:
+async def test_prune_deletes_only_rows_older_than_retention_cutoff(harness: HistoryHarness) -> None:
     history = harness.open()
     history.append(1, [row(end) for end in range(1, 2001)])
     await wait_until_durable(history)
@@ -150,7 +150,7 @@ async def test_prune_deletes_only_rows_below_retention_floor(harness: HistoryHar
     assert history.find(row(1).id) is None
 
 
-async def test_gap_after_snapshot_persists_until_backfilled(harness: HistoryHarness) -> None:
+async def test_rows_skipped_by_snapshot_install_count_as_missing_until_backfilled(harness: HistoryHarness) -> None:
     history = harness.open()
     history.append(1, [row(1), row(2)])
     history.append(9, [row(10), row(11)])
@@ -168,7 +168,7 @@ async def test_gap_after_snapshot_persists_until_backfilled(harness: HistoryHarn
     assert history.last_end() == 11
 
 
-async def test_rows_between_pages_in_order_without_gaps(harness: HistoryHarness) -> None:
+async def test_paging_through_a_row_range_returns_every_row_in_order(harness: HistoryHarness) -> None:
     history = harness.open()
     history.append(1, [row(end, result=bytes(900)) for end in range(1, 1001)])
     await wait_until_durable(history)
@@ -181,7 +181,9 @@ async def test_rows_between_pages_in_order_without_gaps(harness: HistoryHarness)
     assert end_seqs(history.rows_between(0, 1100, 1)) == [1]
 
 
-async def test_corrupt_database_is_kept_and_missing_one_is_recreated(harness: HistoryHarness) -> None:
+async def test_corrupt_database_is_reported_but_not_modified_and_deleted_one_is_recreated(
+    harness: HistoryHarness,
+) -> None:
     harness.open().close()
     harness.file.write_bytes(b"this is no database" * 1000)
     before = harness.file.read_bytes()
@@ -262,7 +264,7 @@ asyncio.run(main())
 
 
 def kill_writer(directory: Path) -> int:
-    """Kill a process while it writes history, and return the highest readable index that it reported."""
+    """Kill a process while it writes task history, and return the highest log index that it had reported as durable."""
     root = Path(__file__).parents[3]
     with subprocess.Popen(
         [sys.executable, "-c", WRITER_PROGRAM, str(directory)], cwd=root, stdout=subprocess.PIPE, text=True
@@ -275,7 +277,7 @@ def kill_writer(directory: Path) -> int:
         return max([reported_index, *(int(line) for line in process.stdout.read().splitlines()[:-1])])
 
 
-async def test_readable_index_survives_kill_9(harness: HistoryHarness) -> None:
+async def test_rows_reported_as_durable_survive_kill_9(harness: HistoryHarness) -> None:
     reported_index = await asyncio.to_thread(kill_writer, harness.directory)
     history = harness.open()
     assert history.last_end() >= history.readable_index() >= reported_index

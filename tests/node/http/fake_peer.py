@@ -65,7 +65,10 @@ Reply = Callable[[Outcome, int], None]
 
 
 class FakeGroups:
-    """Submits and retries groups without looking up keys in the history."""
+    """Submits and retries task groups.
+
+    Unlike a real peer, it does not look up idempotency keys in the task history.
+    """
 
     def __init__(self, peer: "FakePeer") -> None:
         self._peer = peer
@@ -148,7 +151,7 @@ class FakeDisk:
 
 
 class FakePorts:
-    """Ports with a fixed wall clock, the system's time zones and an empty disk."""
+    """Fake system interfaces for the peer: a fixed wall clock, an empty disk and the host's real time zones."""
 
     disk = FakeDisk()
 
@@ -189,7 +192,7 @@ class FakeRaft:
 
 
 class FakeOfflineLog:
-    """Holds offline results by task ID."""
+    """Holds the results of tasks that ran while the peer had no quorum, by task ID."""
 
     def __init__(self) -> None:
         self.results: dict[TaskId, OfflineResult] = {}
@@ -204,7 +207,7 @@ class FakeReconciler:
 
 
 class FakeIsland:
-    """An island (minority partition) that never runs tasks."""
+    """A stub of the component that runs tasks while the peer is cut off from the quorum. It never runs any."""
 
     def __init__(self) -> None:
         self.members: tuple[str, ...] = ()
@@ -214,7 +217,7 @@ class FakeIsland:
         return any(task in self.offline_log.results for task in tasks)
 
     def on_accepted(self, _tasks: Iterable[NewTask]) -> None:
-        """Ignore the tasks."""
+        """Ignore tasks that were accepted without a quorum. A real peer would queue them for execution."""
 
 
 class FakePeer:
@@ -397,12 +400,15 @@ class FakePeer:
         self._apply(Finish(task, self.machine.tasks[task].fence, (SetError(TaskError(kind, "it broke"), None),)))
 
     def expire_tombstones(self) -> None:
-        """Advance time by a minute, so that finished tasks remain only in the history."""
+        """Advance time by a minute, so that finished tasks leave memory and remain only in the task history."""
         self._apply(Claim(ME, 1, ()), elapsed_ms=60_000)
         self._apply(Claim(ME, 1, ()), elapsed_ms=0)
 
     def advance_time(self, seconds: float) -> None:
-        """Advance cluster time. Uses two entries, because work that falls due in the first can trigger more."""
+        """Advance cluster time by applying two log entries that do nothing else.
+
+        The second entry processes any follow-up work caused by timers that expire in the first.
+        """
         self._apply(Claim(ME, 1, ()), elapsed_ms=round(seconds * 1000))
         self._apply(Claim(ME, 1, ()), elapsed_ms=0)
 
@@ -413,7 +419,7 @@ class FakePeer:
         return task.id
 
     def heal(self, episode: PartitionEpisode, *results: OfflineResult) -> None:
-        """Apply the offline results that a peer uploads after a partition."""
+        """Apply the task results that a peer produced during a network partition, as if it had reconnected."""
         self._apply(Reconcile(episode, 0, results, True, self.machine.index))
 
     # --- Internals

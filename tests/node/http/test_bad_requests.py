@@ -1,4 +1,4 @@
-"""Guarantee 9: invalid input gets a 4xx problem that names the field, and never reaches the log."""
+"""Invalid input gets a 4xx response that names the offending field, and never reaches the Raft log."""
 
 import asyncio
 import io
@@ -334,7 +334,7 @@ async def test_args_at_depth_limit_are_accepted(site: Site) -> None:
     assert (status, data["args"]) == (201, args)
 
 
-async def test_wide_args_do_not_count_towards_depth_limit(site: Site) -> None:
+async def test_many_sibling_values_in_args_do_not_count_towards_nesting_limit(site: Site) -> None:
     status, _ = await site.post("/v1/tasks", {"handler": "shop.ship", "args": [[] for _ in range(1_000)]})
     assert status == 201
 

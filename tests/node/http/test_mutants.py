@@ -1,6 +1,7 @@
-"""Break guarantees 5, 6, 7 and 9 in the HTTP layer and verify that a named test fails.
+"""Mutation tests: inject a bug into the HTTP layer and verify that a specific existing test detects it.
 
-`tests/mutation/test_guarantee_mutants.py` does the same for the consensus layer.
+The bugs break linearizable reads, idempotency, outcome reporting and input validation, which are guarantees 5, 6, 7 and
+9 in `docs/concepts/guarantees.md`. `tests/mutation/test_guarantee_mutants.py` does the same for the consensus layer.
 """
 
 import json
@@ -69,12 +70,12 @@ def ignore_the_header_key(patch: Patch) -> None:
 
 
 def use_constant_digest(patch: Patch) -> None:
-    """Give every request the same digest, so that a key can be reused with a different body."""
+    """Inject a bug: give all requests the same hash, so an idempotency key can be reused with another body."""
     patch.setattr(tasks, "_compute_digest", lambda *_: b"." * 16)
 
 
 def digest_raw_json(patch: Patch) -> None:
-    """Digest the JSON without canonicalizing it, so that equivalent requests differ."""
+    """Inject a bug: hash JSON without canonicalizing it, so that equivalent requests get different hashes."""
     patch.setattr(tasks, "_canonical", lambda value: json.dumps(value).encode())
 
 
@@ -118,7 +119,7 @@ Check = Callable[[Site], Awaitable[None]]
 
 
 def bad(description: str) -> Check:
-    """Return a check that runs the invalid-request case with this description."""
+    """Return a function that runs the case in `test_bad_requests.BAD` that has this description."""
     (case,) = [case for case in test_bad_requests.BAD if case.description == description]
 
     async def check(site: Site) -> None:
@@ -128,7 +129,10 @@ def bad(description: str) -> Check:
 
 
 FAILED = (AssertionError, KeyError, aiohttp.ContentTypeError)
-"""A check can also fail before its assertion, when the response lacks a field that it reads."""
+"""The exceptions that show that a test detected the injected bug.
+
+A test can fail before reaching its assertion, if the response is not JSON or lacks an expected field.
+"""
 
 
 class Mutant(NamedTuple):
@@ -145,7 +149,7 @@ MUTANTS = [
     Mutant("6", ignore_the_header_key, KEYS),
     Mutant("6", use_constant_digest, KEYS),
     Mutant("6", digest_raw_json, KEYS),
-    Mutant("7", report_unknown_as_rejected, test_submit.test_unacknowledged_proposal_returns_504_unknown),
+    Mutant("7", report_unknown_as_rejected, test_submit.test_unacknowledged_proposal_returns_504_with_unknown_outcome),
     Mutant("7", report_rejected_as_unknown, test_submit.test_peer_rejections_map_to_http_statuses),
     Mutant("7", report_rejected_as_success, test_submit.test_peer_rejections_map_to_http_statuses),
     Mutant("9", drop_unknown_fields, bad("an unknown field")),
@@ -156,7 +160,9 @@ MUTANTS = [
 
 
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda m: f"{m.guarantee}-{m.apply.__name__}")
-async def test_named_test_fails_when_guarantee_is_broken(mutant: Mutant, site: Site, monkeypatch: Patch) -> None:
+async def test_each_injected_http_bug_is_detected_by_an_existing_test(
+    mutant: Mutant, site: Site, monkeypatch: Patch
+) -> None:
     mutant.apply(monkeypatch)
     with pytest.raises(FAILED):
         await mutant.check(site)

@@ -129,7 +129,7 @@ async def test_every_operation_returns_documented_status_and_content_type(site: 
 
 
 ELSEWHERE = {"config"}
-"""Task fields that the task config tests cover."""
+"""Task fields that this module skips because `resources/test_configs.py` tests them."""
 
 
 async def test_task_schema_matches_server_validation(site: Site) -> None:
@@ -170,7 +170,7 @@ async def test_responses_match_documented_properties(site: Site, kind: str) -> N
     assert set(schema["required"]) <= set(data) <= set(schema["properties"])
 
 
-async def test_problem_response_matches_documented_properties(site: Site) -> None:
+async def test_error_response_matches_documented_properties(site: Site) -> None:
     _, document = await site.get("/openapi.json")
     _, data = await site.get(f"/v1/tasks/{SOME_ID}")
     assert set(data) <= set(document["components"]["schemas"]["ProblemInfo"]["properties"])

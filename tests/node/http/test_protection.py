@@ -116,7 +116,7 @@ async def test_oldest_pending_connection_is_evicted_with_429(open_site: OpenSite
         writer.close()
 
 
-def test_full_limiter_evicts_idle_connection_before_rejecting() -> None:
+def test_at_connection_limit_new_client_is_rejected_only_if_no_idle_one_can_be_evicted() -> None:
     limiter = ConnectionLimiter(HttpLimits(connections=2, pending_per_address=10))
     ended: list[str] = []
     first, second = limiter.admit("10.0.0.1", 0.0), limiter.admit("10.0.0.2", 0.0)
@@ -136,7 +136,7 @@ def test_full_limiter_evicts_idle_connection_before_rejecting() -> None:
     assert len(limiter) == 0
 
 
-def test_ipv6_subnet_counts_as_one_address() -> None:
+def test_ipv6_subnet_counts_as_one_address_for_connection_limit() -> None:
     assert address_group("2001:db8::1") == address_group("2001:db8::ffff:1")
     assert address_group("2001:db8:0:1::1") != address_group("2001:db8::1")
     assert address_group("::ffff:10.0.0.1") == address_group("10.0.0.1")
@@ -348,7 +348,7 @@ async def test_error_after_response_has_started_closes_connection(
     assert (await site.get("/v1/cluster"))[0] == 200
 
 
-async def test_rejected_join_requests_are_not_retained(site: Site) -> None:
+async def test_rejected_join_requests_do_not_leak_memory(site: Site) -> None:
     body = {"token": "invalid", "peer_secret": "s" * 43, "raft": "127.0.0.1:1", "http": "127.0.0.1:2"}
     for _ in range(20):
         assert (await site.post("/v1/cluster/join", body))[0] == 403

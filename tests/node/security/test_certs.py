@@ -116,7 +116,7 @@ def test_create_rejects_reserved_peer_ids(tmp_path: Path, taken: str) -> None:
     assert contents(tmp_path) == {}
 
 
-def test_certificate_directory_follows_tls_section(tmp_path: Path) -> None:
+def test_certificate_directory_is_derived_from_paths_in_tls_config(tmp_path: Path) -> None:
     config = cluster(tmp_path / "secrets")
     assert certs.certificate_directory(config) == tmp_path / "secrets"
     without_tls = structs.replace(

@@ -198,7 +198,7 @@ def test_certificate_of_another_cluster_is_rejected_despite_same_ca(tmp_path: Pa
         verify_peer(secured, "shop")
 
 
-def test_client_detects_wrong_peer(tmp_path: Path) -> None:
+def test_client_detects_that_server_certificate_belongs_to_unexpected_peer(tmp_path: Path) -> None:
     config = with_certificates(tmp_path)
     with (
         echo_server(config, ReloadableTls(config, "c")) as server_c,
@@ -349,7 +349,7 @@ async def test_certificate_maps_to_peer_id_and_http_principal(
     assert identities == [(peer, principal, None)]
 
 
-def test_no_principal_without_identity_uri() -> None:
+def test_certificate_without_identity_uri_does_not_authenticate_a_principal() -> None:
     assert principal_of({}, "shop") is None
     assert principal_of({"subjectAltName": (("DNS", "quorate://shop/peer/a"),)}, "shop") is None
 

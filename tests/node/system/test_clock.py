@@ -5,7 +5,7 @@ import time
 from quorate.node.system.clock import BootClock, seeded_entropy
 
 
-def test_monotonic_uses_boot_time() -> None:
+def test_monotonic_clock_uses_clock_boottime() -> None:
     clock = BootClock()
     first, second = clock.monotonic(), clock.monotonic()
     assert 0 < first <= second
@@ -16,5 +16,5 @@ def test_wall_clock_returns_unix_milliseconds() -> None:
     assert abs(BootClock().wall_ms() - time.time() * 1000) < 1000
 
 
-def test_generators_are_seeded_independently() -> None:
+def test_each_random_number_generator_gets_a_different_seed() -> None:
     assert seeded_entropy().getrandbits(128) != seeded_entropy().getrandbits(128)

@@ -10,7 +10,7 @@ from quorate.node.system.plugins import STRATEGIES, PluginError, load, load_entr
 
 class Method:
     def ask(self, _one: object) -> None:
-        """Accept one argument and do nothing."""
+        """Do nothing. The tests use this as the method of a dummy plugin."""
 
 
 def good(_request: object, _candidates: object, _weights: object) -> list[str]:
@@ -46,7 +46,7 @@ def test_identical_entry_points_are_deduplicated() -> None:
     assert load_entry_points(STRATEGIES, [point("mine", "good"), point("mine", "good")]) == {"mine": good}
 
 
-def test_plugin_kind_can_require_a_method() -> None:
+def test_plugin_without_required_method_is_rejected() -> None:
     kind = STRATEGIES._replace(method="ask", parameters=("one",), description="a policy")
     assert load_entry_points(kind, [point("mine", "METHOD")]) == {"mine": METHOD}
     with pytest.raises(PluginError, match="an object with the method 'ask'"):

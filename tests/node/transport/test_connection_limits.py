@@ -16,7 +16,7 @@ def test_per_address_limit_evicts_oldest_connection() -> None:
     assert len(limiter) == MAX_PER_ADDRESS
 
 
-def test_unknown_addresses_cannot_evict_peers() -> None:
+def test_connections_from_unknown_addresses_cannot_evict_connections_from_peers() -> None:
     limiter, evicted = HandshakeLimiter(lambda address: address == "peer"), list[str]()
     for _ in range(MAX_PER_PEER_ADDRESS):
         limiter.acquire("peer", lambda: evicted.append("peer"))
@@ -26,7 +26,7 @@ def test_unknown_addresses_cannot_evict_peers() -> None:
     assert len(limiter) == MAX_UNKNOWN + MAX_PER_PEER_ADDRESS
 
 
-def test_release_is_idempotent() -> None:
+def test_releasing_a_connection_slot_twice_is_harmless() -> None:
     limiter, evicted = HandshakeLimiter(lambda _: False), list[int]()
     held = [limiter.acquire("1.2.3.4", lambda: evicted.append(1)) for _ in range(MAX_PER_ADDRESS)]
     limiter.release(held[0])

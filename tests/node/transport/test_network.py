@@ -170,7 +170,10 @@ async def test_on_hello_callback_can_reject_peer(ports: dict[str, int]) -> None:
 
 
 async def test_peer_connects_during_connection_flood(ports: dict[str, int]) -> None:
-    """The flood comes from the peer's own address. The handshake timeout is long, so only eviction frees slots."""
+    """Idle connections flood the port from the same IP address as the real peer.
+
+    They do not time out during the test, so the real peer can connect only if the server evicts them.
+    """
     a, b = TransportHarness("a", ports), TransportHarness("b", ports, hello_s=60.0)
     async with running(b):
         silent = [await connect(ports["b"]) for _ in range(1000)]

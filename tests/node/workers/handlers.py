@@ -112,7 +112,7 @@ def stage_bare_isolated() -> str:
 
 @task("t.effects_isolated", isolation="process")
 def effects_isolated() -> list[Any]:
-    """Exercise reads, checkpoints and staged effects from a child process."""
+    """Read values, use checkpoints and stage side effects from a handler that runs in a child process."""
     context = current()
     before, (value, version) = context.restored, context.get("k")
     number = context.checkpoint({"far": 1})
@@ -140,7 +140,7 @@ def cheat_isolated() -> None:
 
 @task("t.gate")
 def gate(name: str) -> str:
-    """Block until the gate opens, ignoring cancellation."""
+    """Block until the test sets the named event in `GATES`, ignoring cancellation."""
     GATES[name].wait()
     return name
 

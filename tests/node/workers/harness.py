@@ -17,7 +17,10 @@ from tests.polling import eventually_async
 
 
 class PoolHarness:
-    """Wraps a pool. `outcomes` lists every reported outcome by task ID and fencing token."""
+    """Wraps a worker pool.
+
+    `outcomes` holds every attempt outcome that the pool reported, by task ID and fencing token.
+    """
 
     pool: WorkerPool
 
@@ -50,7 +53,11 @@ class PoolHarness:
         return await self.outcome(self.start(handler, args, **fields))
 
     async def wait_until_started(self, *attempts: Attempt) -> None:
-        """Wait until the handlers are running. A job that is only dequeued can still be cancelled before it starts."""
+        """Wait until the handlers of these attempts are running.
+
+        Waiting for an empty queue is not enough, because a dequeued attempt can still be cancelled before its handler
+        starts.
+        """
         jobs = [self.pool._jobs[(attempt.task, attempt.fence)] for attempt in attempts]
         await self.wait_until(lambda: all(job.started_at is not None for job in jobs), "the handlers run")
 

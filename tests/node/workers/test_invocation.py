@@ -54,7 +54,7 @@ def test_signature_mismatch_fails_attempt(registry: HandlerRegistry, args: Any, 
     assert named in outcome.error.message
 
 
-def test_result_references_are_resolved(registry: HandlerRegistry) -> None:
+def test_arguments_that_refer_to_results_of_other_tasks_are_resolved(registry: HandlerRegistry) -> None:
     reference = {"$result": PARENT, "path": "items.1"}
     outcome = run(registry, "t.show", {"value": [reference]}, results={PARENT: {"items": [7, 8]}})
     assert value_of(outcome) == [8]
@@ -103,7 +103,7 @@ def test_async_handler_has_context(registry: HandlerRegistry) -> None:
     assert (task, fence) == (attempt.task, attempt.fence)
 
 
-def test_outcome_includes_staged_tasks_with_stable_ids(registry: HandlerRegistry) -> None:
+def test_outcome_includes_tasks_submitted_by_handler_with_deterministic_ids(registry: HandlerRegistry) -> None:
     outcome = run(registry, "t.stage", {"many": 3})
     assert isinstance(outcome, Succeeded)
     assert [task.id for task in outcome.staged] == value_of(outcome)

@@ -34,8 +34,8 @@ async def test_unknown_handler_fails_asynchronously() -> None:
         assert error_type(await harness.outcome(attempt)) == "UnknownHandler"
 
 
-async def test_unknown_handler_version_is_requeued() -> None:
-    """The cluster may have an outdated list of this peer's handler versions."""
+async def test_attempt_for_unknown_handler_version_is_requeued() -> None:
+    """The task must not fail, because it may have been assigned using an outdated list of handler versions."""
     async with pool_harness() as harness:
         outcome = await harness.run("t.add", {"a": 1}, version="7")
         assert outcome == Returned("this peer has no version 7 of t.add")
@@ -130,7 +130,9 @@ async def test_queue_time_does_not_count_toward_timeout() -> None:
         assert error_type(await harness.outcome(overdue)) == "TimeoutError"
 
 
-async def test_too_many_abandoned_threads_saturate_pool(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_pool_refuses_work_while_too_many_timed_out_handlers_are_still_running(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr("quorate.node.workers.pool.MAX_ABANDONED_THREADS", 2)
     async with pool_harness(threads=(2, 2)) as harness:
         gate = close_gate("stuck")
@@ -153,7 +155,7 @@ async def test_cancellation_is_not_a_failure() -> None:
         assert await harness.outcome(attempt) == Returned("cancelled")
 
 
-async def test_cancel_ignores_other_fencing_token() -> None:
+async def test_cancel_with_different_fencing_token_does_not_affect_attempt() -> None:
     async with pool_harness() as harness:
         attempt = harness.start("t.nap", {"seconds": 0.1})
         harness.pool.cancel(attempt.task, attempt.fence + 1)
@@ -186,7 +188,7 @@ async def test_async_handler_receives_asyncio_cancellation() -> None:
         assert await harness.outcome(attempt) == Returned("cancelled")
 
 
-async def test_lost_session_signals_handlers_and_still_reports_results() -> None:
+async def test_handlers_are_notified_of_lease_loss_and_their_results_are_still_reported() -> None:
     async with pool_harness(threads=(2, 2)) as harness:
         attempts = [harness.start("t.wait_lost") for _ in range(2)]
         await harness.wait_until_started(*attempts)
@@ -195,7 +197,7 @@ async def test_lost_session_signals_handlers_and_still_reports_results() -> None
             assert value_of(await harness.outcome(attempt)) == "finished all the same"
 
 
-async def test_take_queued_removes_attempts_without_reporting_them() -> None:
+async def test_attempts_taken_back_from_pool_queue_report_no_outcome() -> None:
     async with pool_harness(threads=(1, 1)) as harness:
         gate = close_gate("first")
         first = harness.start("t.gate", {"name": "first"})
@@ -221,7 +223,7 @@ async def test_queued_attempts_run_by_priority_then_fifo() -> None:
         assert list(harness.outcomes) == [(attempt.task, attempt.fence) for attempt in order]
 
 
-async def test_prefetched_attempts_are_requeued_when_pool_stalls() -> None:
+async def test_prefetched_attempts_are_requeued_when_all_threads_stay_busy() -> None:
     async with pool_harness(threads=(1, 2)) as harness:
         gate = close_gate("long")
         long = [harness.start("t.gate", {"name": "long"}) for _ in range(2)]

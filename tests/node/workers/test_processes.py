@@ -24,7 +24,7 @@ pytestmark = pytest.mark.timeout(120)
 ROOT = Path(__file__).resolve().parents[3]
 
 
-async def test_isolated_handler_has_context_and_reuses_child() -> None:
+async def test_isolated_handler_gets_task_context_and_its_child_process_is_reused() -> None:
     async with pool_harness() as harness:
         parent = "01J00000000000000000000009"
         attempt = harness.start("t.facts_isolated", results={parent: [1]}, timeout_s=60)
@@ -37,13 +37,13 @@ async def test_isolated_handler_has_context_and_reuses_child() -> None:
         assert again["pid"] == facts["pid"], "the child must be reused for the next attempt"
 
 
-async def test_isolated_handler_sees_schedule_occurrence() -> None:
+async def test_handler_in_child_process_sees_its_scheduled_time() -> None:
     async with pool_harness() as harness:
         facts = value_of(await harness.run("t.facts_isolated", schedule="shop/report", occurrence_ms=1_767_225_600_500))
         assert (facts["schedule"], facts["occurrence"]) == ("shop/report", "2026-01-01T00:00:00.500000+00:00")
 
 
-async def test_isolated_handler_can_stage_tasks() -> None:
+async def test_handler_in_child_process_can_submit_tasks() -> None:
     async with pool_harness() as harness:
         outcome = await harness.run("t.stage_isolated")
         assert isinstance(outcome, Succeeded)
@@ -53,7 +53,7 @@ async def test_isolated_handler_can_stage_tasks() -> None:
         ]
 
 
-async def test_isolated_handler_calls_peer_through_parent() -> None:
+async def test_handler_in_child_process_sends_requests_to_peer_through_parent_process() -> None:
     requests: list[RpcRequest] = []
     responses: list[RpcResponse] = [ValueReply(b"41", 7), Done(["3"]), Refused("stale_fence", "another has it")]
 
@@ -93,7 +93,7 @@ async def test_isolated_handler_consumes_work_queue() -> None:
     assert requests == [(attempt.task, attempt.fence, done) for done in (0, 1, 1, 2, 0)]
 
 
-async def test_parent_rejects_unauthorized_effects_from_child() -> None:
+async def test_parent_process_rejects_unauthorized_side_effects_from_child() -> None:
     rules = StagingSettings(principals={"ann": Permissions(frozenset(["shop"]))})
     async with pool_harness(rules=rules) as harness:
         outcome = await harness.run("t.cheat_isolated")
@@ -128,7 +128,7 @@ async def test_isolated_handler_receives_cancellation() -> None:
         assert outcome == Returned("cancelled") or value_of(outcome) == "cancelled"
 
 
-async def test_isolated_handler_receives_lost_signal() -> None:
+async def test_handler_in_child_process_is_notified_of_lease_loss() -> None:
     async with pool_harness() as harness:
         # Start the child first so that the second attempt begins promptly.
         await harness.run("t.print_isolated")
@@ -149,7 +149,7 @@ async def test_child_that_ignores_cancellation_is_killed() -> None:
 
 
 @pytest.mark.slow
-async def test_timed_out_child_is_killed_without_abandoning_thread() -> None:
+async def test_timed_out_child_process_is_killed_and_its_worker_thread_is_freed() -> None:
     async with pool_harness(processes=1) as harness:
         await harness.run("t.print_isolated")
         assert error_type(await harness.run("t.hog_isolated", timeout_s=0.1)) == "TimeoutError"

@@ -6,7 +6,7 @@ from quorate.node.http.cluster.dashboard import render_page
 from tests.node.http.conftest import Site
 
 
-async def test_dashboard_shows_leader_commit_partitions_and_running_tasks(site: Site) -> None:
+async def test_dashboard_shows_leader_commit_index_unreachable_peers_and_running_tasks(site: Site) -> None:
     running = site.peer.put(handler="shop.ship")
     site.peer.start(running)
     async with site.http.get("/ui") as response:

@@ -8,7 +8,7 @@ from tests.node.http.conftest import Site
 PATH = "/v1/cluster/peers"
 
 
-async def test_new_voter_starts_as_learner(site: Site) -> None:
+async def test_peer_added_as_voter_starts_as_learner(site: Site) -> None:
     assert await site.post(PATH, {"id": "d", "raft": "10.0.0.4:7101"}) == (200, {"id": "d", "role": "learner"})
     assert await site.post(PATH, {"id": "e", "role": "nonvoter"}) == (200, {"id": "e", "role": "nonvoter"})
     assert site.peer.membership.changes == [ConfChange("d", "voter", "10.0.0.4:7101"), ConfChange("e", "nonvoter")]

@@ -23,7 +23,7 @@ async def test_leadership_transfer_succeeds_or_explains_rejection(site: Site) ->
     assert (status, data["field"]) == (400, "who")
 
 
-async def test_feature_level_rises_only_to_level_all_voters_support(site: Site) -> None:
+async def test_cluster_feature_level_cannot_be_raised_beyond_what_all_voters_support(site: Site) -> None:
     site.peer.machine._store.now.level = site.peer.machine.level = 1  # The state after an upgrade.
     assert (await site.get("/v1/cluster"))[1]["level"] == 1
     status, data = await site.post("/v1/cluster/level", {"to": 3})
@@ -36,7 +36,7 @@ async def test_feature_level_rises_only_to_level_all_voters_support(site: Site) 
     assert (status, data["field"]) == (400, "to")
 
 
-async def test_drain_is_committed_and_lasts_until_resume(site: Site) -> None:
+async def test_peer_drain_is_committed_to_log_and_lasts_until_peer_is_resumed(site: Site) -> None:
     status, data = await site.post("/v1/peers/a/drain", {"grace_period": 2.5, "reason": "new disk"})
     assert (status, data["id"]) == (200, "a")
     (pause,) = site.peer.called

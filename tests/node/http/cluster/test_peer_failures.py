@@ -8,7 +8,7 @@ from tests.node.http.conftest import Site
 from tests.node.http.fake_peer import HANDLERS, ME
 
 
-async def test_peer_failure_has_assessment_plan_and_result(site: Site) -> None:
+async def test_peer_failure_report_includes_impact_recovery_plan_and_progress(site: Site) -> None:
     assert await site.get("/v1/failures") == (200, {"failures": []})
     task = site.peer.put()
     site.peer.start(task)

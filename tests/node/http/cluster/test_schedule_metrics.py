@@ -18,7 +18,7 @@ def stamped(changes: list[ApplyResult]) -> list[IndexedEvent]:
     ]
 
 
-def test_metric_counts_occurrences_by_outcome() -> None:
+def test_metric_counts_scheduled_runs_by_outcome() -> None:
     metrics, registry = OccurrenceMetrics(), CollectorRegistry()
     registry.register(metrics)
     fires = ScheduleDriver("skip")
@@ -34,7 +34,7 @@ def test_metric_counts_occurrences_by_outcome() -> None:
     assert counted == {"fired": 1, "triggered": 1, "skipped": 1, "missed": 11}
 
 
-def test_occurrence_event_has_schedule_time_and_count() -> None:
+def test_event_for_scheduled_run_includes_schedule_name_time_and_count() -> None:
     name, data = encode_event(OccurrenceEvent("missed", "shop", "report", START_MS, 3, START_MS << 16))
     assert name == b"occurrence"
     assert msgspec.json.decode(data) == {

@@ -58,8 +58,11 @@ async def test_barrier_timeout_fails_all_parties(site: Site) -> None:
         assert "2 of 3 parties arrived before the timeout" in problem["detail"]
 
 
-async def test_request_that_waits_for_full_timeout_gets_final_outcome(site: Site) -> None:
-    """The timeout is committed just after the request's own deadline, and the response must wait for it."""
+async def test_request_that_waits_until_barrier_times_out_returns_409(site: Site) -> None:
+    """The cluster commits the barrier's timeout slightly after the requested wait has elapsed.
+
+    The server must delay its response until that commit, so that it can report the final outcome.
+    """
     alone = asyncio.create_task(post(site, "barriers/gate/arrive", party="a", parties=2, timeout=0.001))
     await wait_for_arrivals(site, 1)
     assert (await site.get("/v1/barriers/gate"))[1]["state"] == "open"

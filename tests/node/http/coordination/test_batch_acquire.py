@@ -35,7 +35,7 @@ def proposal_count(site: Site) -> int:
     return sum(isinstance(command, Acquire) for command in site.peer.called)
 
 
-async def test_batch_streams_initial_status_and_later_grants(site: Site) -> None:
+async def test_batch_response_streams_initial_status_and_then_each_lock_acquisition(site: Site) -> None:
     session = await open_session(site)
     batch = asyncio.create_task(
         acquire_batch(
@@ -128,8 +128,13 @@ async def test_client_batches_many_waiters_into_few_requests(site: Site, monkeyp
     assert sum(path.endswith("/acquire") for path in requests) <= 5
 
 
-async def test_disconnect_before_response_leaks_no_listener(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Clients retry against a slow peer, so each retry would otherwise leak a listener."""
+async def test_client_disconnect_before_response_removes_server_side_listener(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Clients disconnect and retry when a peer is slow.
+
+    Without cleanup, each retry would leak a listener on the server.
+    """
     session = await open_session(site)
     await acquire_batch(site, session, lock_request("door", "a"))
     late: list[tuple[Any, ...]] = []

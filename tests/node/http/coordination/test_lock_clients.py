@@ -41,7 +41,7 @@ async def wait_for_waiters(client: AsyncClient, name: str, count: int = 1) -> No
     await eventually_async(count_reached, 5)
 
 
-async def test_lock_is_held_inside_block_and_fence_increases(site: Site, client: AsyncClient) -> None:
+async def test_lock_is_held_inside_with_block_and_fencing_token_increases(site: Site, client: AsyncClient) -> None:
     async with client.lock("door") as first:
         assert (holder_count(site), first.lost) == (1, False)
         assert first.trusted_until > session.boottime_s()
@@ -96,7 +96,9 @@ async def test_multiple_locks_are_acquired_in_sorted_order(site: Site, client: A
     assert site.peer.machine.coordination.count == 0
 
 
-async def test_cancelled_acquire_leaves_wait_queue(site: Site, client: AsyncClient, other: AsyncClient) -> None:
+async def test_cancelled_acquire_is_removed_from_wait_queue(
+    site: Site, client: AsyncClient, other: AsyncClient
+) -> None:
     async with client.lock("door"):
         task = asyncio.create_task(other.lock("door").acquire())
         await wait_for_waiters(client, "door", 1)
@@ -133,7 +135,7 @@ async def test_acquire_that_would_deadlock_across_clients_is_rejected(client: As
     await task
 
 
-async def test_grant_is_lost_when_local_clock_passes_lease_deadline(
+async def test_client_treats_lock_as_lost_when_local_clock_passes_lease_deadline(
     client: AsyncClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     grant = await client.lock("door", ttl=10).acquire()
@@ -148,7 +150,7 @@ async def test_grant_is_lost_when_local_clock_passes_lease_deadline(
         await grant.release()
 
 
-async def test_expired_session_raises_lease_lost_on_exit(site: Site, client: AsyncClient) -> None:
+async def test_leaving_lock_block_raises_lease_lost_if_session_expired(site: Site, client: AsyncClient) -> None:
 
     async def lose(error: type[Exception] | None) -> None:
         async with client.lock("door", ttl=10):
@@ -175,8 +177,11 @@ async def test_forced_release_is_detected_at_next_renewal(client: AsyncClient, o
     await eventually_async(is_lost, 3)
 
 
-async def test_abandoned_request_applied_late_is_withdrawn(site: Site, client: AsyncClient) -> None:
-    """A frozen peer can apply a request late, and only this client can release the resulting grant."""
+async def test_client_releases_lock_acquired_by_delayed_duplicate_request(site: Site, client: AsyncClient) -> None:
+    """A peer that was frozen can forward an old acquire request after the client has released the lock.
+
+    The client's session then holds the lock again, so the client must notice this and release it.
+    """
     grant = await client.lock("door", ttl=1).acquire()
     (command,) = [item for item in site.peer.called if type(item).__name__ == "Acquire"]
     await grant.release()
@@ -295,7 +300,7 @@ async def test_observe_reports_each_membership_change_once(client: AsyncClient, 
     await seen.aclose()
 
 
-def test_owner_of_reassigns_only_keys_of_removed_member() -> None:
+def test_rendezvous_hashing_reassigns_only_keys_of_removed_member() -> None:
     members = [HolderInfo("s", name, 1, None, 0, datetime.now(UTC), "") for name in ("a", "b", "c")]
     before = {key: owner_of(key, members) for key in map(str, range(300))}
     after = {key: owner_of(key, members[:2]) for key in before}

@@ -86,7 +86,7 @@ async def test_retry_with_same_key_keeps_queue_position(site: Site) -> None:
     late.cancel()
 
 
-async def test_short_long_poll_returns_queue_position(site: Site) -> None:
+async def test_long_poll_that_ends_before_lock_is_acquired_returns_queue_position(site: Site) -> None:
     await post(site, "locks/door/acquire", owner="me", ttl=10)
     body = {"owner": "you", "ttl": 10, "wait": 60}
     for _ in range(2):
@@ -96,7 +96,7 @@ async def test_short_long_poll_returns_queue_position(site: Site) -> None:
     assert (status, response["ahead"]) == (202, 1)
 
 
-async def test_expired_wait_returns_conflict(site: Site) -> None:
+async def test_acquire_returns_conflict_when_wait_times_out(site: Site) -> None:
     await post(site, "locks/door/acquire", owner="me", ttl=100)
     late = asyncio.create_task(post(site, "locks/door/acquire", owner="you", ttl=100, wait=20))
     await wait_for_waiters(site, "locks/door", 1)
@@ -129,7 +129,7 @@ async def test_polling_while_queued_appends_no_log_entries(site: Site) -> None:
     assert status == 503, "a partitioned peer must make the waiter fail over"
 
 
-async def test_open_request_keeps_waiter_session_alive(site: Site) -> None:
+async def test_pending_acquire_request_keeps_session_of_waiting_client_alive(site: Site) -> None:
     await post(site, "locks/door/acquire", owner="me", ttl=100)
     late = asyncio.create_task(post(site, "locks/door/acquire", owner="you", ttl=1, wait=60))
     await wait_for_waiters(site, "locks/door", 1)
@@ -140,7 +140,7 @@ async def test_open_request_keeps_waiter_session_alive(site: Site) -> None:
     assert (await late)[0] == 200
 
 
-async def test_same_key_is_idempotent_and_new_key_reenters_lock(site: Site) -> None:
+async def test_acquire_is_deduplicated_with_same_idempotency_key_and_reentrant_with_new_key(site: Site) -> None:
     mine = {"session": await open_session(site), "owner": "thread 1"}
     grants = [(await post(site, "locks/door/acquire", key, **mine))[1] for key in ("a", "a", "b")]
     assert len({grant["fence"] for grant in grants}) == 1
@@ -209,7 +209,7 @@ async def test_semaphore_grants_permits_up_to_limit(site: Site) -> None:
     assert (response["limit"], [item["permits"] for item in response["holders"]]) == (3, [2, 1])
 
 
-async def test_leader_updates_value_and_resigns(site: Site) -> None:
+async def test_election_winner_can_update_its_published_value_and_resign(site: Site) -> None:
     _, grant = await post(site, "elections/head/campaign", owner="x", ttl=10, value={"at": "host:1"})
     mine = {"owner": "x", "fence": grant["fence"]}
     assert (await site.get("/v1/elections/head"))[1]["holders"][0]["value"] == {"at": "host:1"}

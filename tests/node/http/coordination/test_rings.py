@@ -1,4 +1,4 @@
-"""Tests for token rings."""
+"""Tests for token rings, in which members take turns holding an exclusive token for a limited time."""
 
 import asyncio
 
@@ -41,7 +41,7 @@ async def test_holder_sees_expiry_before_cluster_reassigns_token(site: Site) -> 
             await grant.release()
 
 
-async def test_expires_in_is_capped_by_hold_time(site: Site) -> None:
+async def test_reported_ring_token_expiry_never_exceeds_maximum_hold_time(site: Site) -> None:
     _, response = await post(site, "rings/round/take", owner="a", ttl=60, hold=2)
     assert 1 < response["expires_in"] <= 2
     site.peer.advance_time(1)
@@ -57,8 +57,8 @@ async def test_forced_release_passes_token_to_next_waiter(site: Site) -> None:
     assert (await post(site, "rings/round/pass", owner="a", fence=first["fence"]))[0] == 409
 
 
-async def test_ring_is_not_reentrant(site: Site) -> None:
-    """A reentrant holder would not know when its hold time started."""
+async def test_holder_of_ring_token_cannot_acquire_it_again(site: Site) -> None:
+    """The token may be held only for a limited time, and a nested acquisition would not know when that time started."""
     async with AsyncClient(f"127.0.0.1:{site.port}", timeout=5) as client:
         ring = client.ring("round")
         async with ring:

@@ -6,8 +6,8 @@ from tests.node.http.conftest import Site
 KEYED = {"Idempotency-Key": "mine"}
 
 
-async def test_open_with_same_key_renews_existing_session(site: Site) -> None:
-    """The client counts its lease from the retry, so the retry must renew the session."""
+async def test_opening_session_again_with_same_idempotency_key_renews_it(site: Site) -> None:
+    """A client measures the session's TTL from its latest retry, so the server must restart the TTL too."""
     _, first = await site.post("/v1/sessions", {"ttl": 10}, **KEYED)
     site.peer.called.clear()
     status, again = await site.post("/v1/sessions", {"ttl": 10}, **KEYED)

@@ -43,7 +43,7 @@ async def election_info(client: AsyncClient) -> PrimitiveInfo:
 
 
 async def depose_leader(client: AsyncClient) -> None:
-    """Force the leader to resign. It notices at its next renewal."""
+    """Force the active instance out of its leadership. It notices the loss when it next renews its session."""
 
     async def broken() -> bool:
         return bool(await client.election(NAME).force_release("drill"))
@@ -74,7 +74,9 @@ async def test_standby_takes_over_when_active_instance_finishes(client: AsyncCli
     assert len(worked) == 3
 
 
-async def test_standby_derives_ttl_from_interval_and_publishes_process_label(site: Site, client: AsyncClient) -> None:
+async def test_standby_derives_session_ttl_from_its_interval_and_publishes_process_identity(
+    site: Site, client: AsyncClient
+) -> None:
     async with make_standby(client) as leadership:
         (holder,) = (await election_info(client)).holders
         assert holder.fence == leadership.fence
@@ -171,7 +173,7 @@ async def test_nested_standby_block_is_rejected(client: AsyncClient) -> None:
         assert not leadership.lost
 
 
-async def test_external_cancellation_propagates_and_resigns(client: AsyncClient) -> None:
+async def test_cancelling_active_instance_propagates_cancellation_and_resigns_leadership(client: AsyncClient) -> None:
     async with asyncio.timeout(10):
         with pytest.raises(TimeoutError):
             async with asyncio.timeout(0.5), make_standby():
@@ -195,7 +197,9 @@ async def test_function_restarts_after_leadership_is_regained(client: AsyncClien
     assert fences[0] < fences[1]
 
 
-async def test_unrelated_error_propagates_and_resigns(client: AsyncClient, threads_client: Client) -> None:
+async def test_lease_lost_error_from_another_lock_propagates_and_leadership_is_resigned(
+    client: AsyncClient, threads_client: Client
+) -> None:
     @make_standby(threads_client)
     def serve(leadership: quorate.Leadership) -> None:
         raise quorate.LeaseLostError("another lock")

@@ -31,7 +31,7 @@ async def test_vote_result_reaches_waiting_and_later_readers(site: Site) -> None
     assert [item["name"] for item in (await site.get("/v1/votes"))[1]["items"]] == ["plan"]
 
 
-async def test_close_decides_vote_from_ballots_cast(site: Site) -> None:
+async def test_closing_a_vote_decides_it_from_the_ballots_cast_so_far(site: Site) -> None:
     await post(site, "votes/plan/propose", value=1, voters=VOTERS, quorum=1, veto=["c"])
     await post(site, "votes/plan/cast", voter="a", choice="yes")
     assert (await post(site, "votes/plan/close"))[1]["state"] == "accepted"
@@ -69,7 +69,7 @@ async def test_value_that_json_parsers_may_not_accept_is_rejected(site: Site, va
     assert site.peer.called == []
 
 
-async def test_both_clients_propose_cast_and_read_result(site: Site) -> None:
+async def test_sync_and_async_clients_can_start_a_vote_cast_ballots_and_read_result(site: Site) -> None:
     async with AsyncClient(f"127.0.0.1:{site.port}", timeout=5) as client:
         vote = client.vote("plan")
         await vote.propose({"go": True}, {"a": 3, "b": 1}, rule="weighted")

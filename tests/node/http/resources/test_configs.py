@@ -23,7 +23,7 @@ async def put(site: Site, name: str, body: dict[str, Any], **headers: str) -> tu
         return response.status, await response.json(content_type=None)
 
 
-async def test_config_put_get_list_and_delete(site: Site) -> None:
+async def test_task_config_can_be_created_read_listed_and_deleted(site: Site) -> None:
     status, data = await put(site, "nightly", NIGHTLY)
     assert status == 200
     assert {name: data[name] for name in NIGHTLY} == NIGHTLY

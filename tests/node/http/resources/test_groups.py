@@ -98,7 +98,7 @@ async def test_group_key_is_idempotent_and_rejects_different_body(site: Site) ->
     assert task["key"] is None
 
 
-async def test_key_of_purged_group_is_rejected(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_reusing_idempotency_key_of_purged_group_is_rejected(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(groups, "MAX_ENDED_GROUPS", 0)
     body = {"mode": "parallel", "tasks": [STEP], "key": "k"}
     first = await submit_group(site, body)
@@ -204,7 +204,7 @@ async def test_tasks_can_be_added_until_group_is_closed(site: Site) -> None:
     assert (status, data["field"]) == (409, "group")
 
 
-async def test_group_with_max_parallel_rejects_added_task_with_throttle(site: Site) -> None:
+async def test_task_with_own_throttle_cannot_be_added_to_group_with_max_parallel(site: Site) -> None:
     data = await submit_group(site, {"mode": "parallel", "tasks": [STEP], "open": True, "max_parallel": 2})
     status, data = await site.post(f"/v1/groups/{data['id']}/tasks", {"tasks": [STEP, THROTTLED]})
     assert (status, data["field"]) == (400, "tasks[1].throttle")
@@ -289,7 +289,9 @@ BAD: list[tuple[dict[str, Any], str]] = [
 
 
 @pytest.mark.parametrize(("body", "field"), BAD)
-async def test_invalid_group_is_rejected_before_the_log(site: Site, body: dict[str, Any], field: str) -> None:
+async def test_invalid_group_is_rejected_without_writing_to_raft_log(
+    site: Site, body: dict[str, Any], field: str
+) -> None:
     status, data = await site.post("/v1/groups", body)
     assert 400 <= status < 500, data
     assert data["field"] == field, data

@@ -79,7 +79,7 @@ async def test_kv_delete_is_idempotent_without_precondition(site: Site) -> None:
         ("/v1/kv/k", {}, b'"' + b"x" * 262_144 + b'"', 413, "value"),
     ],
 )
-async def test_invalid_kv_request_is_rejected_before_the_log(
+async def test_invalid_kv_request_is_rejected_without_writing_to_raft_log(
     site: Site, path: str, headers: dict[str, str], body: bytes, status: int, field: str
 ) -> None:
     headers = {"Content-Type": "application/json", **headers}

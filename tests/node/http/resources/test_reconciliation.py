@@ -1,4 +1,4 @@
-"""Tests of `/v1/reconciliations` and `/v1/conflicts`, which report on work done during a partition."""
+"""Tests of `/v1/reconciliations` and `/v1/conflicts`, which report on tasks that ran during a network partition."""
 
 import asyncio
 from typing import Any
@@ -16,7 +16,10 @@ from tests.node.http.conftest import OpenSite, Site
 
 
 def heal(site: Site, rule: str = "ask") -> TaskId:
-    """Upload two offline results from peer b: one conflicts with the cluster's result and one is new."""
+    """Upload two task results that peer b produced during a network partition.
+
+    One conflicts with the result that the majority committed, and the other is new to the cluster.
+    """
     options = with_rule(rule)  # type: ignore[arg-type]
     task = site.peer.put(key="k", options=options, handler="shop.ship")
     site.peer.succeed(task, b'"cluster"')
@@ -43,7 +46,7 @@ async def test_reconciliation_reports_counts_and_phase_durations(site: Site) -> 
     assert (await site.get("/v1/reconciliations?peer=a"))[1]["reconciliations"] == []
 
 
-async def test_peer_reports_blocked_upload_and_open_conflict_metric(site: Site) -> None:
+async def test_peer_reports_rejected_result_upload_and_number_of_unresolved_conflicts(site: Site) -> None:
     heal(site)
     site.peer.uploader.last_rejection = "too_many_conflicts: settle some"
     _, data = await site.get("/v1/reconciliations")
@@ -112,7 +115,9 @@ async def test_unknown_conflict_returns_404_without_proposal(site: Site) -> None
     assert not any(isinstance(command, ResolveConflict) for command in site.peer.called)
 
 
-async def test_cli_list_warns_about_blocked_upload(site: Site, capsys: pytest.CaptureFixture[str]) -> None:
+async def test_cli_warns_when_results_from_network_partition_cannot_be_uploaded(
+    site: Site, capsys: pytest.CaptureFixture[str]
+) -> None:
     site.peer.http = f"http://127.0.0.1:{site.port}"
     site.peer.uploader.last_rejection = "too_many_conflicts: settle some"
     argv = ["--endpoints", site.peer.http, "island", "reconciliation", "list", "--consistency", "stale"]

@@ -12,7 +12,7 @@ async def put(site: Site, name: str, body: dict[str, Any]) -> tuple[int, Any]:
         return response.status, await response.json(content_type=None)
 
 
-async def test_old_version_defaults_to_currently_active_version(site: Site) -> None:
+async def test_rollout_starts_from_currently_active_version_by_default(site: Site) -> None:
     async def old_and_new(body: dict[str, Any]) -> tuple[str, str]:
         status, data = await put(site, "shop.ship", body)
         assert status == 200, data
@@ -30,7 +30,7 @@ async def test_old_version_defaults_to_currently_active_version(site: Site) -> N
     assert await old_and_new({"new": "5", "old": "4"}) == ("4", "5")
 
 
-async def test_flag_and_strategy_rollouts_have_default_versions(site: Site) -> None:
+async def test_feature_flag_and_placement_strategy_rollouts_fill_in_omitted_versions(site: Site) -> None:
     status, data = await put(site, "new-tax", {"kind": "flag", "percent": 0.5, "peers": ["a"]})
     assert (status, data["old"], data["new"], data["percent"]) == (200, "off", "on", 0.5)
     status, data = await put(site, "cheap", {"kind": "strategy", "new": "cost"})

@@ -25,7 +25,7 @@ async def put(site: Site, path: str, body: object) -> tuple[int, Any]:
         return response.status, await response.json(content_type=None)
 
 
-async def test_schedule_create_get_and_update(site: Site) -> None:
+async def test_schedule_can_be_created_read_and_updated(site: Site) -> None:
     status, data = await put(site, "/v1/schedules/nightly?namespace=shop", NIGHTLY)
     assert (status, data["namespace"], data["name"]) == (201, "shop", "nightly")
     for field in ("rule", "zone", "jitter", "overlap", "catch_up", "catch_up_window", "deadline_after"):
@@ -40,7 +40,7 @@ async def test_schedule_create_get_and_update(site: Site) -> None:
 
 
 async def test_upcoming_occurrences_flag_daylight_saving_changes(site: Site) -> None:
-    """Any 366 days in Berlin include one daylight-saving gap and one overlap."""
+    """In Berlin, any period of 366 days includes a change to daylight-saving time and a change back."""
     await put(site, "/v1/schedules/nightly", NIGHTLY)
     _, data = await site.get("/v1/schedules/nightly/next?n=366")
     assert len({item["at"] for item in data["occurrences"]}) == 366
@@ -53,7 +53,7 @@ async def test_upcoming_occurrences_flag_daylight_saving_changes(site: Site) -> 
         assert item in moved or item["local"][10:19] == "T02:30:00"
 
 
-async def test_schedule_pause_resume_trigger_and_delete(site: Site) -> None:
+async def test_schedule_can_be_paused_resumed_triggered_and_deleted(site: Site) -> None:
     await put(site, "/v1/schedules/nightly", {**NIGHTLY, "overlap": "skip"})
     status, data = await site.post("/v1/schedules/nightly/pause", {})
     assert (status, data["paused"], data["next"]) == (200, True, None)
@@ -96,7 +96,9 @@ async def test_schedule_pause_resume_trigger_and_delete(site: Site) -> None:
         ({"surprise": 1}, "surprise"),
     ],
 )
-async def test_invalid_schedule_is_rejected_before_the_log(site: Site, change: dict[str, Any], field: str) -> None:
+async def test_invalid_schedule_is_rejected_without_writing_to_raft_log(
+    site: Site, change: dict[str, Any], field: str
+) -> None:
     status, problem = await put(site, "/v1/schedules/nightly", {**NIGHTLY, **change})
     assert (status, problem["field"]) == (400, field), problem
     assert not site.peer.called
@@ -136,7 +138,7 @@ async def test_invalid_deadline_options_are_rejected(site: Site, change: dict[st
 
 
 async def test_schedule_requires_existing_task_config(site: Site) -> None:
-    """The config is applied at each occurrence, so the stored task template leaves its options unset."""
+    """A task config's defaults are applied each time the schedule fires, so they are not copied into the schedule."""
     named = {**NIGHTLY, "task": {"handler": "shop.charge", "args": {"all": True}, "config": "slow", "timeout": 90}}
     status, data = await put(site, "/v1/schedules/nightly", named)
     assert (status, data["field"]) == (400, "task.config")

@@ -51,7 +51,7 @@ async def test_dry_run_returns_count_and_sample_without_changes(site: Site) -> N
 
 
 async def test_bulk_retry_processes_oldest_task_first(site: Site) -> None:
-    """This order retries dependencies before their dependents."""
+    """A dependency is older than the tasks that depend on it, so going from oldest to newest retries it first."""
     failed = [site.peer.put() for _ in range(3)]
     for task in failed:
         site.peer.fail(task)
@@ -75,7 +75,7 @@ async def test_bulk_purge_frees_idempotency_key(site: Site) -> None:
     assert states(site, [live]) == ["ready"]
 
 
-async def test_bulk_purge_rejects_dependency_of_live_task(site: Site) -> None:
+async def test_bulk_purge_refuses_task_that_an_unfinished_task_depends_on(site: Site) -> None:
     dependency = site.peer.put()
     dependent = site.peer.put(after=(dependency,), held=True)
     site.peer.succeed(dependency)
@@ -100,7 +100,7 @@ async def test_bulk_stops_at_limit_and_resumes_from_cursor(site: Site) -> None:
     assert states(site, [later]) == ["ready"]
 
 
-async def test_large_bulk_operation_reads_once_per_batch(site: Site) -> None:
+async def test_large_bulk_operation_does_a_linearizable_read_for_each_batch(site: Site) -> None:
     count = 2 * bulk.BATCH_SIZE + 1
     for _ in range(count):
         site.peer.put()
@@ -118,7 +118,7 @@ async def test_rejected_task_does_not_stop_bulk_operation(site: Site) -> None:
     assert (summary["refused"], summary["stopped"]) == (2, "")
 
 
-async def test_bulk_stops_with_cursor_on_unknown_outcome(site: Site) -> None:
+async def test_bulk_operation_stops_and_returns_resume_cursor_when_write_outcome_is_unknown(site: Site) -> None:
     tasks = [site.peer.put() for _ in range(bulk.BATCH_SIZE + 1)]
     site.peer.lossy = True
     async with site.http.post(
@@ -160,7 +160,9 @@ BAD: list[tuple[dict[str, object], str]] = [
 
 
 @pytest.mark.parametrize(("body", "field"), BAD, ids=lambda value: str(value)[:50])
-async def test_invalid_bulk_request_is_rejected_before_the_log(site: Site, body: dict[str, object], field: str) -> None:
+async def test_invalid_bulk_request_is_rejected_without_writing_to_raft_log(
+    site: Site, body: dict[str, object], field: str
+) -> None:
     site.peer.put()
     status, data = await site.post("/v1/tasks/bulk", body)
     assert (status, data.get("field"), data["outcome"]) == (400, field, "refused"), data
@@ -174,7 +176,7 @@ async def test_cursor_from_different_action_is_rejected(site: Site) -> None:
     assert (status, data["field"]) == (400, "cursor")
 
 
-async def test_bulk_retries_batch_after_stale_history_lookup(site: Site) -> None:
+async def test_bulk_operation_resends_batch_rejected_for_using_outdated_task_history(site: Site) -> None:
     task = site.peer.put()
     site.peer.succeed(task)
     site.peer.reject_once = Refused("stale_lookup", "look again")
@@ -206,7 +208,7 @@ async def test_task_list_supports_label_error_and_time_filters(site: Site) -> No
         assert (status, data["field"]) == (400, field)
 
 
-async def test_filter_matches_blocking_reason(site: Site) -> None:
+async def test_tasks_can_be_filtered_by_the_reason_they_are_waiting(site: Site) -> None:
     lost, fine = site.peer.put(handler="shop.gone"), site.peer.put()
     for task_filter in ({"reason": "no_suitable_peer"}, {"reason": "no_suitable_peer", "ids": [lost, fine]}):
         _, data = await site.post("/v1/tasks/bulk", {"action": "cancel", "filter": task_filter, "dry_run": True})
@@ -216,7 +218,10 @@ async def test_filter_matches_blocking_reason(site: Site) -> None:
 
 
 async def test_retried_tasks_do_not_hide_remaining_failed_tasks(site: Site) -> None:
-    """The history still has rows for retried tasks. A batch of only such rows must not end the scan."""
+    """The task history keeps the old `failed` row of a retried task, and a search for failed tasks skips such rows.
+
+    The search must continue even if it has skipped every row in a batch.
+    """
     failed = [site.peer.put() for _ in range(bulk.BATCH_SIZE + 5)]
     for task in failed:
         site.peer.fail(task)

@@ -37,7 +37,7 @@ def open_session(site: Site, peer: str = ME, *, slots: int = 4, **info: Any) -> 
 # --- held -------------------------------------------------------------------------------------------------------------
 
 
-async def test_explains_task_submitted_as_held(site: Site) -> None:
+async def test_explains_that_task_was_submitted_on_hold(site: Site) -> None:
     task = site.peer.put(held=True, principal="alice")
     data = await explain(site, task)
     assert (data["state"], data["reason"]) == ("held", None)
@@ -86,7 +86,7 @@ async def test_explains_pending_retry_with_last_error(site: Site) -> None:
     assert data["until"] == data["expected_start"]
 
 
-async def test_explains_snooze_without_reporting_failure(site: Site) -> None:
+async def test_task_postponed_by_its_handler_is_not_explained_as_a_failure(site: Site) -> None:
     task = site.peer.put()
     site.peer._apply(Finish(task, site.peer.start(task), (SnoozeAttempt(30_000, "not open yet"),)))
     data = await explain(site, task)
@@ -165,7 +165,7 @@ async def test_explains_insufficient_free_resources(site: Site) -> None:
     assert data["peers"] == [{"peer": ME, "blocked_by": "no_free_peer", "missing": ["gpu 1: 0.5 of 2 is free"]}]
 
 
-async def test_explains_capacity_reservation(site: Site) -> None:
+async def test_explains_that_a_peer_is_reserving_capacity_for_the_waiting_task(site: Site) -> None:
     open_session(site, resources={"gpu": 2_000})
     site.peer.start(site.peer.put(options=TaskOptions(requires={"gpu": 1_500})))
     task = site.peer.put(options=TaskOptions(requires={"gpu": 1_000}))
@@ -176,7 +176,7 @@ async def test_explains_capacity_reservation(site: Site) -> None:
     assert f"{ME} is reserving capacity for the task" in data["explanation"]
 
 
-async def test_explains_pause_with_principal_and_reason(site: Site) -> None:
+async def test_explanation_of_paused_task_says_who_paused_it_and_why(site: Site) -> None:
     task = site.peer.put(queue="slow")
     site.peer._apply(Pause("queue", "default/slow", "the printer burns", "alice"))
     data = await explain(site, task)

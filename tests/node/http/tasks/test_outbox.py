@@ -9,14 +9,16 @@ from tests.node.http.fake_peer import START_MS
 TASK = {"handler": "shop.charge"}
 
 
-async def test_accept_local_submits_normally_with_quorum(site: Site) -> None:
+async def test_submission_that_allows_local_storage_is_committed_normally_with_quorum(site: Site) -> None:
     status, data = await site.post("/v1/tasks?accept=local", TASK)
     assert (status, data["state"]) == (201, "ready")
     assert (await site.get("/v1/outbox"))[1] == {"waiting": 0, "entries": [], "cursor": None}
 
 
 @pytest.mark.parametrize("partition_detected", [True, False])
-async def test_accept_local_returns_202_without_quorum(site: Site, partition_detected: bool) -> None:
+async def test_submission_that_allows_local_storage_returns_202_without_quorum(
+    site: Site, partition_detected: bool
+) -> None:
     site.peer.quorum, site.peer.isolated_s = False, 9.0 if partition_detected else 0.0
     headers = {"Quorate-Timeout": "0.2"}
     async with site.http.post("/v1/tasks?accept=local", json={"tasks": [TASK, TASK]}, headers=headers) as response:
@@ -28,7 +30,7 @@ async def test_accept_local_returns_202_without_quorum(site: Site, partition_det
         assert response.status == 503, "the outbox requires accept=local"
 
 
-async def test_partitioned_peer_reports_offline_results_and_island_header(
+async def test_peer_without_quorum_reports_local_results_and_lists_reachable_peers_in_header(
     site: Site,
 ) -> None:
     site.peer.quorum, site.peer.isolated_s, site.peer.island.members = False, 9.0, ("a", "c")
@@ -62,8 +64,8 @@ async def test_outbox_list_is_paginated(site: Site) -> None:
     assert seen == [[1, 2], [3, 4], [5]]
 
 
-async def test_accept_local_enforces_batch_size_limit(site: Site) -> None:
-    """Otherwise the outbox would accept a request that the cluster later rejects."""
+async def test_outbox_enforces_batch_size_limit(site: Site) -> None:
+    """Without this check, a peer without quorum would store a batch that the cluster later rejects."""
     site.peer.quorum, site.peer.isolated_s = False, 9.0
     status, data = await site.post("/v1/tasks?accept=local", {"tasks": [TASK] * 10_001})
     assert (status, data["field"]) == (413, "tasks")

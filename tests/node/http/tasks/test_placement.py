@@ -83,7 +83,7 @@ async def test_only_geographic_strategy_records_origin_region(open_site: OpenSit
         ({"strategy": "missing-strategy"}, "strategy"),
     ],
 )
-async def test_invalid_placement_option_is_rejected_before_the_log(
+async def test_invalid_placement_option_is_rejected_without_writing_to_raft_log(
     site: Site, payload: dict[str, Any], field: str
 ) -> None:
     status, data = await site.post("/v1/tasks", TASK | payload)
@@ -142,7 +142,7 @@ async def test_placement_lists_unmet_requirements_until_suitable_peer_joins(site
     assert placement["expected_start"] is not None
 
 
-async def test_placement_is_empty_without_live_peers(site: Site) -> None:
+async def test_placement_report_lists_no_peers_when_none_is_live(site: Site) -> None:
     site.peer._apply(CloseSession(ME, 1))
     _, data = await site.post("/v1/tasks", TASK)
     status, placement = await site.get(f"/v1/tasks/{data['id']}/placement")

@@ -162,7 +162,10 @@ class Busy(FakePeer):
 
 
 async def test_task_retried_during_listing_is_included(open_site: OpenSite) -> None:
-    """The task is not yet live when live tasks are read, and is no longer finished when the history is read."""
+    """A listing reads unfinished tasks first and finished tasks second.
+
+    A failed task that is retried between the two reads belongs to neither set, but must still be listed.
+    """
     peer = Busy()
     site = await open_site(peer=peer)
     tasks = [peer.put() for _ in range(3)]
@@ -191,7 +194,7 @@ async def test_task_list_page_has_byte_limit(open_site: OpenSite) -> None:
     assert (seen, page["cursor"]) == (tasks[::-1], None)
 
 
-async def test_task_list_filters(site: Site) -> None:
+async def test_task_list_returns_only_tasks_that_match_filters(site: Site) -> None:
     plain = site.peer.put()
     other = site.peer.put(handler="shop.ship", namespace="team", queue="vip")
     ended = site.peer.put(queue="vip")
@@ -211,7 +214,7 @@ async def test_task_list_filters(site: Site) -> None:
     assert await ids("state=held&queue=vip") == []
 
 
-async def test_ready_cancel_and_retry_check_task_state(site: Site) -> None:
+async def test_ready_cancel_and_retry_endpoints_act_according_to_current_task_state(site: Site) -> None:
     task = site.peer.put(held=True)
     status, data = await site.post(f"/v1/tasks/{task}/ready", {"not_before": "2035-01-01T00:00:00Z"})
     assert (status, data["state"]) == (200, "scheduled")
@@ -249,7 +252,10 @@ async def test_task_action_with_idempotency_key_applies_once(site: Site) -> None
 
 
 async def test_actions_on_finished_task_fall_back_to_history(site: Site) -> None:
-    """The state machine drops a finished task within seconds, but the response must stay the same."""
+    """Within seconds, a finished task leaves the state machine and remains only in the history database.
+
+    An action on the task must get the same response before and after that.
+    """
     cancelled, failed = site.peer.put(), site.peer.put()
     await site.post(f"/v1/tasks/{cancelled}/cancel", {})
     site.peer.fail(failed)

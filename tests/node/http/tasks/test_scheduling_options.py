@@ -152,7 +152,7 @@ async def test_pause_is_listed_until_resumed_and_resume_is_idempotent(site: Site
     assert (await site.get("/v1/pauses"))[1] == {"pauses": []}
 
 
-async def test_peer_pause_and_resume(site: Site) -> None:
+async def test_peer_can_be_paused_and_resumed(site: Site) -> None:
     status, data = await site.post("/v1/peers/a/pause", {"reason": "disk"})
     assert (status, data["kind"], data["name"]) == (200, "peer", "a")
     async with site.http.post("/v1/peers/a/resume") as response:
@@ -180,7 +180,7 @@ async def test_invalid_pause_request_is_rejected(site: Site, body: dict[str, str
     assert not [command for command in site.peer.called if isinstance(command, Pause | Resume)]
 
 
-async def test_ready_task_reports_blocking_reason(site: Site) -> None:
+async def test_ready_task_reports_why_it_has_not_started(site: Site) -> None:
     await site.post("/v1/pauses", {"kind": "namespace", "name": "shop"})
     _, task = await site.post("/v1/tasks", {"handler": "builtin.noop", "namespace": "shop"})
     assert (task["state"], task["reason"]) == ("ready", "paused")

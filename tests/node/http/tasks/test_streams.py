@@ -74,7 +74,9 @@ async def test_ndjson_line_can_depend_only_on_earlier_lines(site: Site) -> None:
     assert site.peer.machine.tasks[lines[1]["id"]].after == (lines[0]["id"],)
 
 
-async def test_ndjson_catches_up_before_rejecting_unknown_config(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_lagging_peer_catches_up_with_leader_before_rejecting_unknown_task_config(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
     read = site.peer.read
 
     def catch_up_then_read(deadline: float, reply: Callable[[int | None], None]) -> None:
@@ -110,7 +112,7 @@ async def test_ndjson_results_arrive_before_request_ends(site: Site) -> None:
         assert json.loads(await asyncio.wait_for(response.content.readline(), 2.0))["line"] == 2
 
 
-async def test_ndjson_rejects_prefer_wait(site: Site) -> None:
+async def test_ndjson_submission_rejects_prefer_wait_header(site: Site) -> None:
     async with site.http.post(
         "/v1/tasks", data=b'{"handler":"shop.ship"}', headers=NDJSON | {"Prefer": "wait=5"}
     ) as response:
@@ -209,7 +211,7 @@ async def test_event_stream_is_ordered_and_resumable(site: Site) -> None:
         assert await _events(response, 2) == events[1:]
 
 
-async def test_resuming_before_retained_events_reports_gap(open_site: OpenSite) -> None:
+async def test_resuming_event_stream_from_discarded_position_reports_missed_events(open_site: OpenSite) -> None:
     site = await open_site(peer=FakePeer(retained_events=3))
     for _ in range(10):
         site.peer.put()
@@ -219,15 +221,18 @@ async def test_resuming_before_retained_events_reports_gap(open_site: OpenSite) 
     assert "id" not in events[0]
 
 
-async def test_resuming_ahead_of_restored_log_reports_gap(site: Site) -> None:
-    """After a restore the log index is lower. Without the gap event, the subscriber would wait for its old index."""
+async def test_resuming_event_stream_from_index_beyond_end_of_log_sends_gap_event(site: Site) -> None:
+    """Restoring a backup can move the log index below a subscriber's last position.
+
+    Without a `gap` event, the subscriber would receive nothing until the log reached that position again.
+    """
     async with site.http.get("/v1/events", headers={"Last-Event-ID": "90000.0"}) as response:
         site.peer.put()
         events = await _events(response, 2)
     assert [event["event"] for event in events] == ["gap", "task"]
 
 
-async def test_snapshot_install_reports_gap_to_subscribers(site: Site) -> None:
+async def test_snapshot_install_notifies_subscribers_of_missed_events(site: Site) -> None:
     async with site.http.get("/v1/events") as response:
         site.peer.put()
         first = (await _events(response, 1))[0]
@@ -252,7 +257,7 @@ async def test_resuming_on_lagging_peer_does_not_repeat_events(site: Site) -> No
     assert tuple(map(int, data["id"].split("."))) > tuple(map(int, ahead.split(".")))
 
 
-async def test_event_stream_filters(site: Site) -> None:
+async def test_event_stream_sends_only_events_that_match_filters(site: Site) -> None:
     async with site.http.get("/v1/events?handler=shop.ship&state=succeeded") as response:
         site.peer.succeed(site.peer.put())
         task = site.peer.put(handler="shop.ship")

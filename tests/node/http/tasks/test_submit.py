@@ -88,7 +88,7 @@ async def test_every_task_field_is_stored_and_returned(site: Site) -> None:
     assert data["compensate"]["args"] == {"refund": {"$result": data["id"], "path": "id", "or": None}}
 
 
-async def test_partition_options_default_from_handler_and_queue(
+async def test_network_partition_options_default_to_handler_and_queue_settings(
     open_site: OpenSite,
 ) -> None:
     declared = Declaration("mine.add", idempotent=True, islands=IslandRule(on_partition="finish"))
@@ -116,7 +116,7 @@ async def test_submit_applies_documented_defaults(site: Site) -> None:
     assert (data["result"], data["error"], data["started_at"], data["ended_at"]) == (None, None, None, None)
 
 
-async def test_batch_is_one_proposal_and_refs_resolve_to_ids(site: Site) -> None:
+async def test_batch_is_one_raft_proposal_and_references_between_its_tasks_become_ids(site: Site) -> None:
     tasks = [
         {
             "handler": "shop.ship",
@@ -157,7 +157,7 @@ async def test_repeated_batch_returns_original_ids(site: Site) -> None:
     assert len(site.peer.machine.tasks) == 2
 
 
-async def test_prefer_wait_returns_finished_task(site: Site) -> None:
+async def test_submit_with_prefer_wait_header_returns_finished_task(site: Site) -> None:
     async def submit_and_wait() -> dict[str, Any]:
         async with site.http.post(
             "/v1/tasks", json={"handler": "shop.ship"}, headers={"Prefer": "respond-async, wait=5"}
@@ -175,13 +175,13 @@ async def test_prefer_wait_returns_finished_task(site: Site) -> None:
     assert site.server._service.waiters.waiting == 0
 
 
-async def test_expired_prefer_wait_returns_current_state(site: Site) -> None:
+async def test_submit_with_prefer_wait_header_returns_current_state_on_timeout(site: Site) -> None:
     status, data = await site.post("/v1/tasks", {"handler": "shop.ship"}, Prefer="wait=0.05")
     assert (status, data["state"]) == (201, "ready")
     assert site.peer.reactor.waiting == 0
 
 
-async def test_prefer_wait_waits_for_whole_batch(site: Site) -> None:
+async def test_submit_with_prefer_wait_header_waits_for_whole_batch(site: Site) -> None:
     pending = asyncio.create_task(
         site.post("/v1/tasks", {"tasks": [{"handler": "shop.ship"}, {"handler": "shop.ship"}]}, Prefer="wait=5")
     )
@@ -215,7 +215,7 @@ async def test_disabled_shell_handler_error_names_the_setting(site: Site) -> Non
     assert not site.peer.submitted
 
 
-async def test_local_handler_is_usable_before_session_opens(open_site: OpenSite) -> None:
+async def test_peer_accepts_tasks_for_its_own_handlers_before_announcing_them_to_cluster(open_site: OpenSite) -> None:
     """A program that embeds a peer can submit immediately, and the handler's declared defaults apply."""
     declared = Declaration("mine.first", Signature(), Retry(max=5), timeout_ms=30_000)
     site = await open_site(HttpSettings(handlers={"mine.first": declared}))
@@ -238,7 +238,7 @@ async def test_submit_without_quorum_returns_503_within_deadline(site: Site) -> 
     assert asyncio.get_running_loop().time() - started < 1.0
 
 
-async def test_unacknowledged_proposal_returns_504_unknown(site: Site) -> None:
+async def test_unacknowledged_proposal_returns_504_with_unknown_outcome(site: Site) -> None:
     site.peer.lossy = True
     status, data = await site.post("/v1/tasks", {"handler": "shop.ship"}, Quorate_Timeout="0.1")
     assert (status, data["outcome"]) == (504, "unknown")
