@@ -100,7 +100,7 @@ def text_files() -> list[Path]:
 
 
 def dotted_name(node: ast.expr) -> str:
-    """Return the dotted name of an expression, or its trailing attributes if it does not start with a name."""
+    """Return the dotted name of an expression, such as "a.b.c" for `a.b.c` and ".c" for `f().c`."""
     if isinstance(node, ast.Attribute):
         return f"{dotted_name(node.value)}.{node.attr}"
     return node.id if isinstance(node, ast.Name) else ""
@@ -212,7 +212,7 @@ def test_every_module_has_a_docstring() -> None:
     assert not silent, f"no docstring: {silent}"
 
 
-def test_problem_types_are_snake_case() -> None:
+def test_http_error_type_names_are_snake_case() -> None:
     wrong = [
         f"{relative(path)}:{call.lineno} {kind.value!r}"
         for path in code_files("node/http")
@@ -282,7 +282,7 @@ def test_queues_are_bounded() -> None:
     ],
     ids=["words", "paths"],
 )
-def test_text_has_no_environment_details(pattern: re.Pattern[str], why: str) -> None:
+def test_repository_files_contain_no_details_of_the_development_machine(pattern: re.Pattern[str], why: str) -> None:
     found = [
         f"{relative(path)}:{number} {line.strip()[:80]}"
         for path in text_files()
@@ -293,7 +293,7 @@ def test_text_has_no_environment_details(pattern: re.Pattern[str], why: str) -> 
 
 
 @pytest.mark.parametrize("layer", LAYERS)
-def test_layer_is_linked_into_package(layer: str) -> None:
+def test_each_top_level_source_directory_is_symlinked_into_quorate_package(layer: str) -> None:
     link = ROOT / "quorate" / layer
     assert link.is_symlink(), (
         f"{relative(link)} must be a link to ../{layer} (on Windows: git config core.symlinks true)"

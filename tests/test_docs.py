@@ -77,7 +77,7 @@ def test_commands_and_pages_named_in_source_code_exist() -> None:
     assert not missing, "\n".join(missing)
 
 
-def test_every_requirement_has_code_test_and_command() -> None:
+def test_feature_table_lists_source_file_and_test_and_command_for_every_requirement() -> None:
     rows = FEATURE_ROW.findall(read("docs/features.md"))
     expected = [f"{letter}{n}" for letter, count in REQUIREMENT_COUNTS.items() for n in range(1, count + 1)]
     assert [number for number, *_ in rows] == expected
@@ -102,7 +102,7 @@ def test_documented_transitions_match_state_machine() -> None:
     assert sorted(arrows) == sorted(transitions)
 
 
-def test_every_guarantee_has_a_documented_test_and_mutant() -> None:
+def test_docs_list_a_test_and_an_injected_bug_for_every_guarantee() -> None:
     rows = re.findall(r"^\| (\d)[^|]* \| (.*) \| (.*) \|$", read("docs/concepts/simulation.md"), re.MULTILINE)
     sources = [*(ROOT / "tests/mutation").rglob("*.py"), ROOT / "tests/node/http/test_mutants.py"]
     existing = set().union(*map(definitions, sources))

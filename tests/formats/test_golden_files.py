@@ -47,7 +47,10 @@ def diverging_tables(path: Path) -> list[str]:
 
 @pytest.mark.parametrize("path", LOGS, ids=name_of)
 def test_golden_log_replays_to_same_state(path: Path) -> None:
-    """Otherwise, peers of different versions would diverge. A change to `apply` requires a new feature level."""
+    """Peers of different versions must reach the same state from the same log.
+
+    Any change to how log entries are applied therefore requires a new feature level.
+    """
     log = msgspec.msgpack.decode(path.read_bytes(), type=RecordedLog)
     assert log.entries
     assert malformed_in(log.entries) == log.malformed
@@ -55,7 +58,9 @@ def test_golden_log_replays_to_same_state(path: Path) -> None:
     assert not was_released or not diverging_tables(path)
 
 
-def test_golden_files_detect_change_to_apply(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_golden_files_detect_change_in_how_log_entries_are_applied(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(files, "GOLDEN_DIR", tmp_path)
     monkeypatch.setattr(files, "SEEDS", (1,))
     files.write("1.0")

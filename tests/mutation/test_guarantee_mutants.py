@@ -77,21 +77,21 @@ MUTANTS = [
     Mutant(
         "1",
         bugs.commit_unverified_entries,
-        test_follower.test_new_leader_resets_verified_index,
+        test_follower.test_follower_commits_only_entries_verified_against_new_leaders_log,
     ),
     Mutant(
         "1",
         bugs.grant_two_votes_in_a_term,
-        test_pysyncobj_votes.test_l3_quorate_resends_vote_only_to_same_candidate,
+        test_pysyncobj_votes.test_quorate_resends_vote_only_to_same_candidate,
     ),
-    Mutant("1", bugs.skip_log_up_to_date_check, test_leader.test_pre_vote_is_denied_to_outdated_log),
+    Mutant("1", bugs.skip_log_up_to_date_check, test_leader.test_pre_vote_is_denied_to_candidate_with_outdated_log),
     Mutant(
         "1",
         bugs.let_a_wiped_disk_vote,
         test_guarantees.test_wiped_peer_does_not_vote_until_readmitted,
     ),
-    Mutant("1", bugs.let_a_wiped_disk_vote, test_bootstrap.test_vote_from_unknown_disk_is_not_counted),
-    Mutant("1", bugs.install_outdated_snapshot, test_pysyncobj_replication.test_s8_quorate_ignores_old_snapshot),
+    Mutant("1", bugs.let_a_wiped_disk_vote, test_bootstrap.test_vote_from_peer_with_unknown_disk_id_is_not_counted),
+    Mutant("1", bugs.install_outdated_snapshot, test_pysyncobj_replication.test_quorate_ignores_old_snapshot),
     Mutant(
         "2",
         bugs.skip_fence_check,
@@ -102,7 +102,7 @@ MUTANTS = [
     Mutant(
         "2",
         bugs.commit_result_without_staged_tasks,
-        test_submit.test_rejected_staged_task_fails_attempt_and_creates_nothing,
+        test_submit.test_rejected_child_task_fails_parent_attempt_and_creates_nothing,
     ),
     Mutant("2", bugs.release_a_dependent_early, test_dependencies.test_task_is_blocked_until_all_dependencies_end),
     Mutant(
@@ -143,14 +143,14 @@ MUTANTS = [
     Mutant(
         "6",
         bugs.ignore_live_idempotency_keys,
-        test_submit.test_repeated_key_returns_original_task_even_after_it_ends,
+        test_submit.test_repeated_idempotency_key_returns_original_task_even_after_it_ends,
     ),
     Mutant("6", bugs.ignore_idempotency_keys_in_history, SAME_KEY),
     Mutant("6", bugs.skip_body_check_on_key_reuse, SAME_KEY),
     Mutant(
         "6",
         bugs.accept_stale_history_lookup,
-        test_submit.test_stale_history_lookup_is_rejected,
+        test_submit.test_submission_based_on_outdated_read_of_task_history_is_rejected,
     ),
     Mutant(
         "6",
@@ -175,7 +175,7 @@ MUTANTS = [
     Mutant(
         "7",
         bugs.treat_one_rejection_as_final,
-        test_proposer.test_outcome_stays_unknown_if_earlier_leader_may_have_operation,
+        test_proposer.test_outcome_stays_unknown_if_earlier_leader_may_have_received_operation,
     ),
     Mutant(
         "8",

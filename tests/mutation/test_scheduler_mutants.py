@@ -76,7 +76,7 @@ class Mutant(NamedTuple):
 MUTANTS = [
     Mutant(
         unbounded_run_time,
-        test_ready_queue.test_run_time_is_capped_after_clock_jump,
+        test_ready_queue.test_estimated_handler_run_time_is_capped_after_wall_clock_jump,
     ),
     Mutant(
         report_paused_if_any_peer_is,
@@ -86,7 +86,7 @@ MUTANTS = [
     Mutant(ignore_group_keys_in_history, check_group_key_reuse),
     Mutant(
         reserve_capacity_on_every_peer,
-        test_capacity_reservation.test_exactly_one_peer_reserves_capacity,
+        test_capacity_reservation.test_exactly_one_peer_reserves_capacity_for_starved_task,
     ),
 ]
 

@@ -40,7 +40,7 @@ def request_removal(incarnation: int, replies: list[Outcome]) -> tuple[Membershi
     return membership, message
 
 
-def test_reply_to_previous_incarnation_is_ignored() -> None:
+def test_membership_reply_addressed_to_peer_before_its_restart_is_ignored() -> None:
     replies: list[Outcome] = []
     _, before = request_removal(7, replies)
     membership, now = request_removal(8, replies)
@@ -50,7 +50,7 @@ def test_reply_to_previous_incarnation_is_ignored() -> None:
     assert len(replies) == 1
 
 
-def test_new_leader_deletes_pause_of_removed_peer_after_commit() -> None:
+def test_new_leader_deletes_pause_record_of_removed_peer_once_removal_commits() -> None:
     proposed: list[Any] = []
     raft = SimpleNamespace(config=config(0, ""), applied_index=1, ready_to_serve=False)
     replica: Any = SimpleNamespace(

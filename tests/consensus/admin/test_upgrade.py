@@ -16,7 +16,11 @@ VOTERS = ("a", "b", "c")
 
 
 class FakeLeader:
-    """Leader a of a cluster at feature level `level`. Its version supports the range `levels`."""
+    """A stub of the leader, peer `a`.
+
+    `level` is the cluster's current feature level, and `levels` is the range of feature levels that the leader's
+    software supports.
+    """
 
     def __init__(self, level: int = 1, levels: tuple[int, int] = (1, 2), *, automatic: bool = True) -> None:
         settings = PeerSettings(me="a", voters=VOTERS, cluster="t", levels=levels, auto_raise_level=automatic)
@@ -64,7 +68,7 @@ class FakeLeader:
         return outcome
 
 
-def test_level_rises_automatically_when_all_voters_support_it() -> None:
+def test_feature_level_rises_automatically_when_all_voters_support_it() -> None:
     leader = FakeLeader()
     leader.connect("b", (1, 2))
     leader.upgrades.step(0.0)
@@ -76,7 +80,7 @@ def test_level_rises_automatically_when_all_voters_support_it() -> None:
     assert len(leader.proposed) == 1
 
 
-def test_level_stays_with_old_voter_or_in_manual_mode() -> None:
+def test_feature_level_does_not_rise_with_outdated_voter_or_in_manual_upgrade_mode() -> None:
     older, manual = FakeLeader(), FakeLeader(automatic=False)
     for leader, newest in ((older, 1), (manual, 2)):
         leader.connect("b", (1, 2))
@@ -87,7 +91,7 @@ def test_level_stays_with_old_voter_or_in_manual_mode() -> None:
     assert manual.proposed == [RaiseLevel(2)]
 
 
-def test_level_stays_while_old_learner_is_connected() -> None:
+def test_feature_level_does_not_rise_while_outdated_learner_is_connected() -> None:
     leader = FakeLeader()
     leader.members["d"] = RaftMember("", "learner", "")
     for peer, newest in (("b", 2), ("c", 2), ("d", 1)):
@@ -142,7 +146,7 @@ def test_incompatible_version_is_rejected_with_advice(
     assert FakeLeader(1, (1, 2)).connect("b", (1, 1), 1) is None
 
 
-def test_peer_stops_applying_at_unsupported_level() -> None:
+def test_peer_stops_applying_log_entries_at_unsupported_feature_level() -> None:
     leader = FakeLeader(levels=(1, 1))
     for level in (1, 2):
         leader.machine.level = level

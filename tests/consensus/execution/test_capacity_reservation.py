@@ -36,7 +36,7 @@ class Cluster:
             self.log.done(OpenSession(peer, 1, TTL_MS * 1_000, info), peer)
 
     def step(self, rng: Random) -> list[TaskId]:
-        """Finish due attempts, let each peer claim and advance the time. Return the granted tasks."""
+        """Finish due attempts, let each peer claim tasks, and advance the clock. Return the claimed tasks."""
         log, granted = self.log, []
         for ended in [task_id for task_id, at in self.ends.items() if at <= self.now]:
             del self.ends[ended]
@@ -79,7 +79,10 @@ def test_large_task_starts_within_bounded_time(seed: int, peers: int) -> None:
 
 
 def cluster_with_starved_task(*peers: str, **more: int) -> Cluster:
-    """Return a cluster with one small task on each peer and a large task that qualifies for a reservation."""
+    """Return a cluster in which a large task has waited long enough for a peer to reserve capacity for it.
+
+    Each peer is running one small task.
+    """
     cluster = Cluster(*peers)
     for number, peer in enumerate(peers, 100):
         where = (Constraint("peer", "=", (peer,)),)
@@ -101,7 +104,7 @@ def submit_small(cluster: Cluster, *numbers: int, **more: int) -> list[TaskId]:
     return sorted(chosen)
 
 
-def test_no_reservation_before_delay_or_if_task_fits_elsewhere() -> None:
+def test_capacity_is_reserved_only_after_task_has_waited_and_fits_on_no_peer() -> None:
     cluster = Cluster("a")
     cluster.log.submit(new(100, options=TaskOptions(requires={"cpu": 1_000})))
     cluster.log.claim(100)
@@ -115,7 +118,7 @@ def test_no_reservation_before_delay_or_if_task_fits_elsewhere() -> None:
     assert submit_small(cluster, 4) == [id_of(2), id_of(3), id_of(4)], "the task fits on b, so a reserves nothing"
 
 
-def test_exactly_one_peer_reserves_capacity() -> None:
+def test_exactly_one_peer_reserves_capacity_for_starved_task() -> None:
     cluster = cluster_with_starved_task("a", "b", "c")
     reserving_peer = cluster.log.machine.reserving_peer(cluster.log.task(BIG))
     submit_small(cluster, *range(2, 14))
@@ -124,7 +127,7 @@ def test_exactly_one_peer_reserves_capacity() -> None:
         assert bool(chosen) is (peer != reserving_peer)
 
 
-def test_reservation_allows_higher_priority_and_unrelated_tasks() -> None:
+def test_reserved_capacity_does_not_block_tasks_with_higher_priority_or_no_resource_needs() -> None:
     cluster = cluster_with_starved_task("a")
     assert submit_small(cluster, 2, priority=5) == [id_of(2)]
     cluster.log.submit(new(3))

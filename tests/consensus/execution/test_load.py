@@ -23,7 +23,7 @@ def test_idle_peer_reports_empty_load() -> None:
 
 @given(st.lists(st.tuples(st.floats(0, 5), st.sampled_from([DONE, FAILED, HANDED_BACK])), max_size=40))
 def test_load_matches_reference_model(steps: list[tuple[float, Ran]]) -> None:
-    """The model stores every attempt and weights it by age."""
+    """The reference model stores every task attempt and weights it by its age."""
     meter, now = LoadMeter(0.0), 0.0
     attempts: list[tuple[float, Succeeded | Failed]] = []
     for pause_s, outcome in steps:
@@ -46,7 +46,7 @@ def test_load_matches_reference_model(steps: list[tuple[float, Ran]]) -> None:
     assert load.mean_ms == pytest.approx(ran_ms / total, abs=0.51)
 
 
-def test_host_usage_is_clamped() -> None:
+def test_reported_host_usage_is_clamped_to_valid_range() -> None:
     meter = LoadMeter(0.0)
     meter.record_host_usage(1.7, -0.2)
     assert meter.load(1.0) == PeerLoad(cpu=1_000, memory=0)

@@ -45,7 +45,7 @@ def submit(log: LogHarness, count: int, **options: Any) -> list[TaskId]:
     return ids
 
 
-def test_plain_tasks_are_assigned_to_one_peer_by_affinity() -> None:
+def test_tasks_without_placement_options_are_assigned_by_rendezvous_hash() -> None:
     log = cluster(a={}, b={}, c={})
     tasks = submit(log, 12)
     assigned = {peer: chosen(log.machine, peer) for peer in "abc"}
@@ -83,7 +83,7 @@ def test_tasks_that_do_not_fit_do_not_block_later_tasks() -> None:
     assert chosen(log.machine, "a") == [id_of(200)]
 
 
-def test_cheapest_peer_claims_first_and_others_after_steal_delay() -> None:
+def test_cheapest_peer_claims_task_first_and_other_peers_only_after_a_delay() -> None:
     log = cluster(a={"cost": 5_000}, b={"cost": 1_000}, c={"cost": 9_000})
     tasks = submit(log, 3, strategy="cost")
     assert chosen(log.machine, "b") == tasks
@@ -94,7 +94,7 @@ def test_cheapest_peer_claims_first_and_others_after_steal_delay() -> None:
         assert [task.id for task in planner.choose(log.machine, (), 10, rank * PATIENCE_S)] == tasks
 
 
-def test_prefetch_is_limited_by_slots_for_handler() -> None:
+def test_planner_claims_no_more_tasks_than_their_handler_has_worker_slots() -> None:
     log = cluster(a={})
     slots = {"h": 10}
     planner = Planner("a", PATIENCE_S, PlacementPolicy(), lambda handler: slots[handler])
@@ -107,7 +107,7 @@ def test_prefetch_is_limited_by_slots_for_handler() -> None:
     assert planner.choose(log.machine, (tasks[0], tasks[1]), 8, 0.0) == []
 
 
-def test_planner_wakes_when_each_steal_delay_ends() -> None:
+def test_planner_wakes_up_when_it_may_steal_a_task_assigned_to_another_peer() -> None:
     log = cluster(a={"cost": 5_000}, b={"cost": 1_000})
     options = TaskOptions(strategy="cost")
     log.submit(new(1, options=options))
@@ -120,7 +120,7 @@ def test_planner_wakes_when_each_steal_delay_ends() -> None:
     assert planner.due == 0.6 * PATIENCE_S + PATIENCE_S
 
 
-def test_planner_skips_pass_when_inputs_are_unchanged(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_planner_does_not_plan_again_when_its_inputs_are_unchanged(monkeypatch: pytest.MonkeyPatch) -> None:
     log = cluster(a={"cost": 5_000}, b={"cost": 1_000})
     submit(log, 2, strategy="cost")
     scans: list[int] = []
@@ -168,7 +168,7 @@ def reversed_names(_wanted: PlacementRequest, candidates: Sequence[Candidate], _
     return sorted((candidate.peer for candidate in candidates), reverse=True)
 
 
-def test_custom_default_strategy_applies_and_disables_immediate_claims() -> None:
+def test_custom_default_placement_strategy_is_used_and_disables_claiming_at_submission() -> None:
     log = cluster(a={}, b={})
     policy = PlacementPolicy("last", plugins={"last": reversed_names})
     tasks = submit(log, 4)
@@ -181,7 +181,7 @@ def test_custom_default_strategy_applies_and_disables_immediate_claims() -> None
     )
 
 
-def test_strategy_rollout_applies_to_its_share_until_rolled_back() -> None:
+def test_placement_strategy_rollout_affects_its_percentage_of_tasks_until_rolled_back() -> None:
     log = cluster(a={"cost": 5_000}, b={"cost": 1_000})
     tasks = submit(log, 10)
     by_affinity_a = chosen(log.machine, "a")

@@ -17,7 +17,7 @@ def precompute(task: NewTask, **strategies: StubStrategy) -> tuple[PrecomputedRe
     return () if annotated.options is None else annotated.options.precomputed_recovery
 
 
-def test_decision_and_strategy_name_are_stored_in_task_options() -> None:
+def test_recovery_decision_and_strategy_name_are_stored_in_task_options() -> None:
     strategy = StubStrategy(RecoveryDecision("retry", 500))
     assert precompute(new(1), peer_lost=strategy) == (PrecomputedRecovery("peer_lost", "retry", "own", 500, 500),)
     assert (strategy.cases[0].failure, strategy.cases[0].attempt, strategy.cases[0].error.type) == (
@@ -27,7 +27,7 @@ def test_decision_and_strategy_name_are_stored_in_task_options() -> None:
     )
 
 
-def test_strategy_is_called_only_for_possible_failures() -> None:
+def test_recovery_is_precomputed_only_for_failure_types_that_can_affect_the_task() -> None:
     strategies = {failure: StubStrategy(RecoveryDecision("hold")) for failure in (*PRECOMPUTED_ACTIONS, "timeout")}
     assert [item.failure for item in precompute(new(1), **strategies)] == ["peer_lost", "poison"]
     assert [item.failure for item in precompute(new(1, after=(2,), options=LIMITED), **strategies)] == list(
@@ -36,7 +36,7 @@ def test_strategy_is_called_only_for_possible_failures() -> None:
     assert strategies["timeout"].cases == [], "timeouts are decided when they happen"
 
 
-def test_task_is_unchanged_without_strategies() -> None:
+def test_task_is_unchanged_if_no_recovery_strategies_are_configured() -> None:
     assert RecoveryPrecomputer({}).annotate([new(1)], LogHarness().machine) == (new(1),)
 
 
@@ -47,7 +47,7 @@ INVALID_CASES: list[tuple[FailureType, object]] = [
 
 
 @pytest.mark.parametrize(("failure", "decision"), INVALID_CASES)
-def test_faulty_strategy_falls_back_to_built_in_rule(failure: FailureType, decision: object) -> None:
+def test_faulty_recovery_strategy_falls_back_to_built_in_rule(failure: FailureType, decision: object) -> None:
     (item,) = precompute(new(1, options=LIMITED), **{failure: StubStrategy(decision)})
     assert item.action == ""
     assert item.strategy.startswith("built-in (")

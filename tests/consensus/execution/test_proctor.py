@@ -12,7 +12,7 @@ from quorate.consensus.replica.settings import PeerSettings
 from quorate.consensus.replica.ticker import Ticker
 
 
-def test_descriptor_is_resent_if_feature_level_rises_while_session_opens() -> None:
+def test_peer_resends_its_metadata_if_feature_level_rises_while_its_session_is_opening() -> None:
     proposed: list[tuple[Command, Reply]] = []
     replica: Any = SimpleNamespace(
         ticker=Ticker(),

@@ -34,7 +34,7 @@ def running() -> LogHarness:
     return log
 
 
-def test_plan_contains_decision_and_strategy_name() -> None:
+def test_recovery_plan_contains_decision_and_strategy_name() -> None:
     log, strategy = running(), StubStrategy(RecoveryDecision("retry", 500))
     planned = RecoveryPlanner({"resources": strategy}).plan(log.machine, log.task(1), FAILED)
     assert (planned.failure, planned.action, planned.strategy, planned.delay_ms) == ("resources", "retry", "own", 500)

@@ -60,7 +60,10 @@ class LogHarness:
         self.numbers: dict[tuple[str, int], int] = {}
 
     def op(self, command: Command, peer: str = "client", incarnation: int = 1) -> msgspec.Raw:
-        """Encode a command as the proposer's next operation, acknowledging all earlier ones."""
+        """Wrap a command in the next numbered operation from `peer`, and encode it.
+
+        The operation also acknowledges the results of that peer's earlier operations.
+        """
         number = self.numbers[peer, incarnation] = self.numbers.get((peer, incarnation), 0) + 1
         return msgspec.Raw(encode(Op(peer, incarnation, number, number, encode(command))))
 
@@ -76,7 +79,7 @@ class LogHarness:
         return change
 
     def do(self, command: Command, peer: str = "client", incarnation: int = 1) -> Applied:
-        """Apply a command in its own entry and return the result."""
+        """Apply a command in its own log entry and return the result."""
         change = self.entry([self.op(command, peer, incarnation)])
         return change.results[0][3]
 
@@ -97,7 +100,7 @@ class LogHarness:
         return outcome
 
     def wait(self, ms: int) -> ApplyResult:
-        """Advance both clocks and apply an empty entry."""
+        """Advance the wall clock and the monotonic clock, and apply an empty log entry."""
         self.elapsed += ms
         self.wall_ms += ms
         return self.entry([])
@@ -139,11 +142,11 @@ class LogHarness:
         return str(task.state if task is not None else self.machine.tombstones[id_of(number)].state)
 
     def tasks_of(self, kind: str) -> list[TaskId]:
-        """Return the tasks for which the last entry emitted an event of this kind."""
+        """Return the tasks for which the last log entry emitted an event of the given kind."""
         return [event.task for event in self.changes[-1].events if isinstance(event, TaskEvent) and event.kind == kind]
 
     def kinds(self) -> list[str]:
-        """Return the kinds of the events that the last entry emitted."""
+        """Return the kinds of the events that the last log entry emitted."""
         return [event.kind for event in self.changes[-1].events]
 
 
@@ -164,7 +167,10 @@ def copy_of(machine: StateMachine, limit_bytes: int = 500) -> StateMachine:
 
 
 def queued_tombstones(machine: StateMachine, queue: str) -> list[TaskId]:
-    """Return the tombstones in a housekeeping queue, ignoring stale and overdue entries."""
+    """Return the IDs of the tombstones (records of ended tasks) that wait in the named cleanup queue.
+
+    Queue items are skipped if their tombstone was deleted or replaced, or has already expired.
+    """
     now = machine.elapsed if queue == "tombstone_expiry" else 0
     entries = [(machine.tombstones.get(entry[-2]), entry[-1]) for entry in getattr(machine._store, queue)]
     return [

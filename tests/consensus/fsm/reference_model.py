@@ -162,7 +162,7 @@ class Model:
         self.begin(task, held=False)
 
     def pass_time(self) -> None:
-        """Expire sessions and fire timers, as housekeeping does at the end of each entry."""
+        """Expire sessions and fire timers, as the state machine does at the end of each log entry."""
         due = sorted((s.expires, peer) for peer, s in self.sessions.items() if s.expires <= self.elapsed)
         for _, peer in due:
             self.lose(peer)

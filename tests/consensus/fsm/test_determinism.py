@@ -52,7 +52,7 @@ def test_replica_restored_from_snapshot_behaves_identically(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_events_follow_transition_table(seed: int) -> None:
+def test_task_events_follow_state_transition_table(seed: int) -> None:
     states: dict[TaskId, State] = {}
     fences: list[int] = []
     results: Counter[TaskId] = Counter()
@@ -75,7 +75,7 @@ def test_events_follow_transition_table(seed: int) -> None:
 
 
 @pytest.mark.slow
-def test_random_traffic_covers_all_transitions_and_main_rejections() -> None:
+def test_random_commands_cover_all_task_transitions_and_main_rejection_reasons() -> None:
     kinds: set[str] = set()
     reasons: set[str] = set()
     for seed in range(30):
@@ -92,7 +92,7 @@ def test_random_traffic_covers_all_transitions_and_main_rejections() -> None:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_random_traffic_produces_each_outcome_frequently(seed: int) -> None:
+def test_random_commands_produce_each_task_outcome_frequently(seed: int) -> None:
     outcomes = Counter(event.kind for change in traffic(seed).log.changes for event in change.events)
     assert outcomes["succeeded"] >= 15, outcomes
     assert outcomes["failed"] >= 15, outcomes
@@ -100,7 +100,7 @@ def test_random_traffic_produces_each_outcome_frequently(seed: int) -> None:
     assert outcomes["retrying"] + outcomes["requeued"] >= 15, outcomes
 
 
-def test_random_traffic_covers_all_blocking_reasons() -> None:
+def test_random_commands_cover_every_reason_why_a_task_cannot_start() -> None:
     waited: Counter[str] = Counter()
     for seed in range(10):
         generator = Traffic(seed)

@@ -23,7 +23,7 @@ def test_repeated_key_returns_first_result() -> None:
     check_invariants(log.machine)
 
 
-def test_rejection_does_not_consume_key() -> None:
+def test_rejected_command_does_not_consume_its_idempotency_key() -> None:
     log = LogHarness()
     log.rejected(put("k", b"1", expect=9), "version_mismatch", "expect")
     log.done(put("other", b"1"))
@@ -49,7 +49,7 @@ def test_nested_idempotent_command_is_rejected() -> None:
     log.rejected(packed, "malformed")
 
 
-def test_retry_is_idempotent_despite_different_lookup_index() -> None:
+def test_repeated_manual_retry_is_deduplicated_even_if_prepared_at_different_log_index() -> None:
     log = LogHarness()
     log.open()
     log.submit(new(1), new(2))

@@ -14,7 +14,11 @@ from tests.consensus.fsm.harness import LogHarness
 
 @pytest.mark.parametrize("name", ["Zürich", "\U0001fa77", "\U0001fae9", "\U00050000"])
 def test_quoting_is_independent_of_unicode_version(name: str) -> None:
-    """The characters are known to all Python versions, since 3.12, since 3.14, and to none."""
+    """Python versions ship different Unicode tables, which must not affect how a name is quoted.
+
+    The cases use a character that every supported Python version knows, one added in 3.12, one added in 3.14, and one
+    that no version knows.
+    """
     rejection = LogHarness().do(CastVote("default", name, "x", "yes", ""))
     assert isinstance(rejection, Refused)
     assert (rejection.text, rejection.arguments) == ("", {"name": name})
@@ -33,8 +37,9 @@ def test_quoting_matches_repr_for_latin1_and_control_characters(name: str) -> No
 
 
 def test_schema_hash_is_stable() -> None:
-    """Update the expected value when you add a table or field.
+    """Update the expected hash when you add a table or field.
 
-    If anything else changed the hash, peers of the same release would silently stop comparing their states.
+    Peers compare their states only if their schema hashes match. If the hash depended on anything else, such as the
+    Python version, peers of the same release would silently stop checking for divergence.
     """
     assert schema_hash().hex() == "492ba0f2"

@@ -37,9 +37,10 @@ RULE = Retry(max=1, schedule=(1,))
 
 
 class ModelComparison(RuleBasedStateMachine):
-    """Applies each rule as one log entry to both the state machine and the model.
+    """Applies each Hypothesis rule as one log entry to both the state machine and the reference model.
 
-    Sessions do not register the handler, so measured run times cannot affect the task order.
+    The state machine uses the measured run times of registered handlers to order tasks, but the model does not. The
+    peers in this test therefore do not register the handler.
     """
 
     def __init__(self) -> None:

@@ -32,7 +32,7 @@ def test_cached_rejection_prevents_late_duplicate_from_succeeding() -> None:
     assert id_of(2) not in log.machine.tasks
 
 
-def test_acknowledged_operation_is_ignored() -> None:
+def test_duplicate_operation_is_ignored_after_proposer_acknowledged_its_result() -> None:
     log = LogHarness()
     log.entry([op(1), op(2, Submit((new(2),)), floor=2)])
     assert log.machine.recorded("a", 1, 1) == Done([id_of(1)]), "the outcomes of one entry are dropped together"
@@ -44,7 +44,7 @@ def test_acknowledged_operation_is_ignored() -> None:
     check_invariants(log.machine)
 
 
-def test_operation_beyond_window_is_rejected_and_not_cached() -> None:
+def test_operation_numbered_beyond_deduplication_window_is_rejected_and_not_cached() -> None:
     log = LogHarness()
     (result,) = log.entry([op(WINDOW)]).results
     assert isinstance(result[3], Refused)
@@ -61,7 +61,7 @@ def test_dedup_table_drops_acknowledged_results() -> None:
     check_invariants(log.machine)
 
 
-def test_operation_of_old_incarnation_is_rejected() -> None:
+def test_operation_proposed_before_peer_restarted_is_rejected() -> None:
     log = LogHarness()
     log.entry([op(1, OpenSession("a", 2, TTL_MS, PeerDescriptor("", 1, ())), incarnation=2)])
     before, cached = content(log.machine), dict(log.machine._store.proposal_results.records)
@@ -72,7 +72,7 @@ def test_operation_of_old_incarnation_is_rejected() -> None:
     assert log.machine._store.proposal_results.records == cached
 
 
-def test_new_incarnation_clears_cached_results() -> None:
+def test_peer_restart_clears_cached_results_of_its_proposals() -> None:
     log = LogHarness()
     log.entry([op(1)])
     log.entry([op(1, Submit((new(2),)), incarnation=2)])
@@ -81,7 +81,7 @@ def test_new_incarnation_clears_cached_results() -> None:
     check_invariants(log.machine)
 
 
-def test_incarnation_can_change_within_one_entry() -> None:
+def test_operation_from_restarted_peer_fences_off_its_old_process_within_same_log_entry() -> None:
     log = LogHarness()
     results = log.entry([op(1), op(1, Submit((new(2),)), incarnation=2), op(2)]).results
     assert [type(result[3]) for result in results] == [Done, Done, Refused]

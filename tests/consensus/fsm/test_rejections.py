@@ -29,7 +29,7 @@ def state_hashes() -> list[bytes]:
     return hashes
 
 
-def test_codes_and_arguments_match_message_table() -> None:
+def test_rejection_codes_and_arguments_match_message_templates() -> None:
     used = {
         (ast.literal_eval(call.args[0]), frozenset(keyword.arg for keyword in call.keywords if keyword.arg != "field"))
         for call in calls_to("reject")
@@ -41,7 +41,7 @@ def test_codes_and_arguments_match_message_table() -> None:
     assert used == defined
 
 
-def test_state_machine_builds_no_text_rejections() -> None:
+def test_state_machine_rejects_commands_with_codes_instead_of_free_text() -> None:
     assert not calls_to("Refused")
 
 
@@ -52,7 +52,7 @@ def test_rewording_messages_does_not_change_state(monkeypatch: pytest.MonkeyPatc
     assert state_hashes() == expected
 
 
-def test_detail_uses_message_table_then_code_or_local_text() -> None:
+def test_rejection_message_comes_from_template_or_falls_back_to_code_or_given_text() -> None:
     rejection = reject("not_found.config", name="{nightly}")
     assert (rejection.reason, rejection.detail) == ("not_found", "config '{nightly}' does not exist")
     assert reject("not_found.from_newer_version").detail == "not_found.from_newer_version"
@@ -60,23 +60,23 @@ def test_detail_uses_message_table_then_code_or_local_text() -> None:
 
 
 @pytest.mark.parametrize("value", ["", "plain", "o'clock", "'\", x='1')", "{key} \\n\\", "\n\0\u202e\ufeff Zürich"])
-def test_every_stored_summary_expands_to_its_message(value: str) -> None:
+def test_every_rejection_stored_in_compact_form_expands_to_its_full_message(value: str) -> None:
     for code, message in rejections.MESSAGES.items():
         rejection = reject(code, **{name: value for _, name, _, _ in Formatter().parse(message) if name})
         assert rejections.expand_summary(summarize(rejection)) == f"{rejection.reason}: {rejection.detail}"
 
 
-def test_nested_summary_is_expanded() -> None:
+def test_stored_rejection_nested_in_another_expands_to_its_full_message() -> None:
     rejection = reject("impossible.replace", cause=summarize(reject("not_found.config", name="nightly")))
     stored = f"the cluster's result was kept: {summarize(rejection)}"
     assert rejections.expand_message(stored).endswith("result: not_found: config 'nightly' does not exist")
 
 
 @pytest.mark.parametrize("tail", ["cycle (cycle='trunc", "cycle (other='1')", "newer_code (a='1')", "quota: is full"])
-def test_unrecognized_summary_is_unchanged(tail: str) -> None:
+def test_text_that_is_not_a_stored_rejection_is_not_expanded(tail: str) -> None:
     text = f"a staged value was rejected: {tail}"
     assert rejections.expand_message(text) == text
 
 
-def test_forged_summary_cannot_produce_a_surrogate() -> None:
+def test_expanding_forged_rejection_text_cannot_produce_a_unicode_surrogate() -> None:
     assert rejections.expand_summary(r"cycle (cycle='\ud800')").isascii()

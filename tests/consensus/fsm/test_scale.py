@@ -15,7 +15,7 @@ BUDGET = 1_000
 
 
 @pytest.mark.parametrize("kind", ["retries", "starts", "attempts", "tombstones"])
-def test_housekeeping_stays_within_budget_per_entry(kind: str) -> None:
+def test_cleanup_work_per_log_entry_is_bounded(kind: str) -> None:
     log = LogHarness()
     count = 2_500
     prepare: dict[str, Callable[[], object]] = {

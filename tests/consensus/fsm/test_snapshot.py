@@ -71,7 +71,7 @@ def test_empty_state_can_be_snapshotted() -> None:
     assert restored(chunks_of(StateMachine())).dump() == StateMachine().dump()
 
 
-def test_only_one_snapshot_runs_and_close_releases_copies() -> None:
+def test_only_one_snapshot_runs_at_a_time_and_closing_it_frees_copied_records() -> None:
     log = LogHarness()
     log.submit(new(1))
     writer = log.machine.begin_snapshot()

@@ -136,7 +136,7 @@ def test_largest_accepted_numbers_can_be_stored() -> None:
     check_invariants(log.machine)
 
 
-def test_apply_raises_on_repeated_index() -> None:
+def test_applying_same_log_index_twice_raises() -> None:
     machine = StateMachine()
     machine.apply(3, 1, b"")
     with pytest.raises(ValueError, match="in order"):

@@ -69,7 +69,7 @@ def test_each_keepalive_times_out_at_its_own_deadline() -> None:
         assert arrived[f"s{number}"] + timeout_s <= at <= arrived[f"s{number}"] + timeout_s + 2 * STEP_S
 
 
-def test_concurrent_keepalives_share_one_operation() -> None:
+def test_concurrent_keepalives_are_batched_into_one_proposal() -> None:
     peer = IsolatedReplica()
     for number in range(MAX_BATCH + 1):
         peer.renew(f"s{number}")
@@ -92,7 +92,7 @@ def test_keepalives_stay_batched_without_quorum() -> None:
     assert peer.proposer._next - operations <= 3
 
 
-def test_keepalive_is_rejected_only_if_it_cannot_reach_the_log() -> None:
+def test_timed_out_keepalive_is_reported_as_rejected_only_if_it_can_no_longer_commit() -> None:
     peer = IsolatedReplica()
     for session, timeout_s in {"first": 1.0, "never sent": 0.5, "hasty": 2.0, "patient": 5.0}.items():
         peer.renew(session, timeout_s)

@@ -1,4 +1,4 @@
-"""Tests that offline results survive crashes and stay on disk until they are uploaded."""
+"""Tests that results produced during a network partition survive crashes and stay on disk until they are uploaded."""
 
 from collections.abc import Callable, Sequence
 
@@ -53,7 +53,7 @@ def append_results(log: OfflineLog, *numbers: int) -> None:
         log.append(make_result(n), lambda: None)
 
 
-def test_episode_continues_after_restart_and_drops_torn_record() -> None:
+def test_offline_log_continues_after_restart_and_drops_partially_written_record() -> None:
     disk = InstantDisk()
     log = open_log(disk)
     log.begin(5_000)
@@ -69,7 +69,7 @@ def test_episode_continues_after_restart_and_drops_torn_record() -> None:
     assert [item.ops for item in episode.results] == [make_result(1).ops, make_result(3).ops]
 
 
-def test_new_partition_starts_new_episode_even_if_clock_went_back() -> None:
+def test_each_network_partition_gets_its_own_log_even_if_clock_went_back() -> None:
     disk = InstantDisk()
     log = open_log(disk)
     log.begin(5_000)
@@ -84,7 +84,7 @@ def test_new_partition_starts_new_episode_even_if_clock_went_back() -> None:
     }
 
 
-def test_duplicate_result_is_stored_once_and_delete_removes_episode() -> None:
+def test_offline_log_stores_duplicate_result_once_and_can_be_deleted() -> None:
     disk = InstantDisk()
     log = open_log(disk)
     log.begin(5_000)
@@ -95,7 +95,7 @@ def test_duplicate_result_is_stored_once_and_delete_removes_episode() -> None:
     assert (log.results, log.episodes, disk.files) == ({}, {}, {})
 
 
-def test_episode_without_results_creates_no_file() -> None:
+def test_network_partition_without_task_results_creates_no_log_file() -> None:
     disk = InstantDisk()
     log = open_log(disk)
     log.begin(5_000)
@@ -104,7 +104,7 @@ def test_episode_without_results_creates_no_file() -> None:
     assert disk.files == {}
 
 
-def test_episode_id_is_never_reused_after_clock_goes_back() -> None:
+def test_id_of_network_partition_is_never_reused_after_clock_goes_back() -> None:
     log = open_log(InstantDisk(), heard_ms=5_000)
     assert log.begin(4_000).started_ms == 5_001
     assert open_log(InstantDisk(), heard_ms=5_000).begin(6_000).started_ms == 6_000

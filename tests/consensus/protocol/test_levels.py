@@ -25,7 +25,7 @@ from tests.formats.files import GOLDEN_DIR
 VOCABULARIES = sorted(GOLDEN_DIR.rglob(NAME))
 
 
-def test_every_command_has_one_level() -> None:
+def test_every_command_belongs_to_exactly_one_feature_level() -> None:
     listed = [kind for level in LEVELS.values() for kind in level.commands]
     assert len(listed) == len(set(listed))
     assert set(Command.__args__) - set(listed) == set()
@@ -34,7 +34,7 @@ def test_every_command_has_one_level() -> None:
 
 @pytest.mark.parametrize("path", VOCABULARIES, ids=lambda path: str(path.parent.name))
 def test_recorded_command_schemas_match_their_feature_level(path: Path) -> None:
-    """New commands and fields need a higher level. Existing ones must not be renamed, reordered or removed."""
+    """New commands and fields need a higher feature level. Existing ones must not be renamed, reordered or removed."""
     recorded = msgspec.json.decode(path.read_bytes(), type=CommandSchema)
     current = command_schema(recorded.level)
     for name in sorted(recorded.fields.keys() | current.fields.keys()):
@@ -47,7 +47,7 @@ def session(*declared: Declaration) -> OpenSession:
     return OpenSession("a", 1, 5_000, PeerDescriptor("", 4, ("h",), declared=declared))
 
 
-def test_unset_new_fields_are_omitted_at_older_level() -> None:
+def test_unset_new_fields_are_omitted_when_encoding_for_older_feature_level() -> None:
     plain = session(Declaration("h", retry=Retry(max=2)))
     older = encode(plain, 1)
     assert b"idempotent" not in older
@@ -57,7 +57,7 @@ def test_unset_new_fields_are_omitted_at_older_level() -> None:
     assert msgspec.msgpack.decode(encode(tasks, 1), type=Command) == tasks
 
 
-def test_new_command_is_rejected_at_older_level() -> None:
+def test_new_command_cannot_be_encoded_for_older_feature_level() -> None:
     new = RevokeJoinToken("summer")
     for command in (new, IdempotentCommand("k", encode(new, NEWEST))):
         with pytest.raises(FeatureLevelError) as raised:
@@ -66,7 +66,7 @@ def test_new_command_is_rejected_at_older_level() -> None:
         assert msgspec.msgpack.decode(encode(command, 2), type=Command) == command
 
 
-def test_set_new_field_is_rejected_at_older_level(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_command_that_uses_new_field_cannot_be_encoded_for_older_feature_level(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(levels, "_FIELDS", {Cancel: {"reason": 2}})
     levels._has_newer_fields.cache_clear()
     assert msgspec.msgpack.decode(encode(Cancel(TaskId("0" * 26)), 1)) == ["cancel", "0" * 26]
@@ -75,14 +75,14 @@ def test_set_new_field_is_rejected_at_older_level(monkeypatch: pytest.MonkeyPatc
     levels._has_newer_fields.cache_clear()
 
 
-def test_hint_is_omitted_at_older_level() -> None:
-    """Otherwise an upgraded peer could not open a session until all peers were upgraded."""
+def test_new_advisory_field_is_dropped_when_encoding_for_older_feature_level() -> None:
+    """If the new field caused a rejection, an upgraded peer could not open a session until all peers were upgraded."""
     new, plain = Declaration("h", queue="q", idempotent=True), Declaration("h", queue="q")
     assert msgspec.msgpack.decode(encode(session(new), 1), type=Command) == session(plain)
     assert msgspec.msgpack.decode(encode(session(new), 2), type=Command) == session(new)
 
 
-def test_wrapped_command_is_encoded_at_same_level() -> None:
+def test_nested_command_is_encoded_for_same_feature_level_as_its_wrapper() -> None:
     inner = Cancel(TaskId("0" * 26), "enough")
     once = msgspec.msgpack.decode(encode(IdempotentCommand("k", encode(inner, NEWEST)), 1), type=IdempotentCommand)
     assert msgspec.msgpack.decode(once.command, type=Command) == inner

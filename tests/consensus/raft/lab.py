@@ -27,7 +27,7 @@ SMALL = RaftSettings(
     chunk_bytes=300,
     inflight_chunks=2,
 )
-"""Limits low enough that a run reaches each of them within seconds."""
+"""Raft settings with limits so low that a simulation reaches each limit within seconds."""
 
 
 NAMES = [*"abcdefgh", *(f"p{number}" for number in range(8, 40))]

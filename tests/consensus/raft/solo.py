@@ -39,7 +39,7 @@ class SoloRaft:
         self.poison = b""
         self.apply_s = 0.0
         self.stalls: list[float] = []
-        """Process stalls in seconds, consumed from the end of the list by the next clock reads."""
+        """Simulated process pauses, in seconds. Each clock read pops the last one and advances time by that much."""
         self.raft = Raft(
             me="a",
             listed=self.voters,
@@ -149,7 +149,11 @@ class SoloRaft:
         assert self.raft.role == "leader"
 
     def acknowledge(self, sender: str, match: int, *, term: int | None = None, epoch: int | None = None) -> None:
-        """Deliver a follower's acknowledgement. `epoch` defaults to the latest one sent to that follower."""
+        """Deliver a follower's successful AppendEntries reply.
+
+        `epoch` is the counter that the leader uses to recognize outdated replies. It defaults to the latest value sent
+        to that follower.
+        """
         if epoch is None:
             epoch = max(
                 message.epoch for to, message in self.sent if to == sender and isinstance(message, AppendEntries)

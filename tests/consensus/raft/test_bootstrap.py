@@ -30,8 +30,8 @@ def test_bootstrap_waits_for_all_listed_peers() -> None:
     assert len({node.r.hello().bootstrap_id for node in world.up()}) == 1
 
 
-def test_bootstrap_waits_until_disk_ids_agree() -> None:
-    """A peer that saw a different disk ID could otherwise bootstrap a second cluster."""
+def test_bootstrap_waits_until_all_peers_report_the_same_disk_ids() -> None:
+    """Peers that disagree about the ID of a member's disk could bootstrap two separate clusters."""
     solo = SoloRaft()
     disks = {"a": solo.raft.disk_id, "b": "disk of b", "c": "disk of c"}
     for peer, reported in (("b", {**disks, "c": "an older disk of c"}), ("c", disks)):
@@ -45,7 +45,7 @@ def test_bootstrap_waits_until_disk_ids_agree() -> None:
     assert solo.raft.config.voters == disks
 
 
-def test_peer_joins_as_voter_if_bootstrap_names_its_disk() -> None:
+def test_peer_joins_as_voter_if_cluster_was_bootstrapped_with_its_disk_id() -> None:
     solo = SoloRaft()
     disks = {"a": solo.raft.disk_id, "b": "disk of b", "c": "disk of c"}
     assert solo.raft.on_hello(Hello(1, "lab", "founding", "b", "disk of b", 1, disks, 0)) is None
@@ -84,7 +84,7 @@ def test_single_peer_bootstraps_and_leads_immediately() -> None:
     assert world.acked == {b"x": 3}
 
 
-def test_wiped_peer_cannot_vote_until_its_new_disk_is_committed() -> None:
+def test_wiped_peer_cannot_vote_until_its_new_disk_id_is_committed() -> None:
     world = LabCluster(5).start()
     leader = world.wait_for_leader()
     lost, third = (peer for peer in world.voters if peer != leader.peer)
@@ -139,7 +139,7 @@ def test_learner_neither_grants_nor_requests_votes() -> None:
     assert solo.all(PreVote) == []
 
 
-def test_vote_from_unknown_disk_is_not_counted() -> None:
+def test_vote_from_peer_with_unknown_disk_id_is_not_counted() -> None:
     solo = SoloRaft().bootstrapped()
     disks = solo.raft.config.voters
     hello = Hello(1, "lab", solo.raft.hello().bootstrap_id, "b", "another disk", 1, disks, 0)
@@ -176,14 +176,14 @@ def test_invalid_handshake_is_rejected_with_reason(hello: Hello, reason: str) ->
     assert solo.raft.hello() == before
 
 
-def test_only_a_voters_own_disk_can_mark_cluster_abandoned() -> None:
+def test_report_of_forced_new_cluster_is_accepted_only_from_voter_with_known_disk_id() -> None:
     solo = SoloRaft().bootstrapped()
     for disk, abandoned_by in (("a new disk of b", ""), (solo.raft.config.voters["b"], "b")):
         assert solo.raft.on_hello(Hello(1, "lab", "recovered-1", "b", disk, 2, {}, 0)) is not None
         assert solo.raft.abandoned_by == abandoned_by
 
 
-def test_incarnation_increases_and_is_durable_before_handshake() -> None:
+def test_restart_counter_increases_and_is_flushed_before_handshake() -> None:
     disk = LabDisk(LabCluster(0).rng)
     solo = SoloRaft(disk=disk)
     first = solo.raft.hello().incarnation
@@ -204,7 +204,7 @@ def _unflushed(disk: LabDisk) -> Raft:
     return world.nodes["a"].r
 
 
-def test_foreign_data_directory_is_rejected_and_unchanged() -> None:
+def test_foreign_data_directory_is_rejected_without_being_modified() -> None:
     solo = SoloRaft().bootstrapped()
     before = {name: bytes(data) for name, data in solo.disk.files.items()}
 

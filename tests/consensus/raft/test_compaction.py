@@ -11,7 +11,7 @@ from tests.consensus.raft.toy import ToySnapshot
 SLICE_S = 0.002
 
 
-def test_snapshot_uses_a_fifth_of_the_time_and_finishes_when_idle(
+def test_snapshot_writer_uses_a_fifth_of_event_loop_time_and_finishes_on_idle_peer(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     chunk_times: list[float] = []

@@ -15,7 +15,7 @@ def follower_with_entries(count: int) -> SoloRaft:
     return solo
 
 
-def test_new_leader_resets_verified_index() -> None:
+def test_follower_commits_only_entries_verified_against_new_leaders_log() -> None:
     solo = follower_with_entries(9)
     solo.append("c", 2, (3, 1), [], commit=10)
     solo.settle()
@@ -26,8 +26,8 @@ def test_new_leader_resets_verified_index() -> None:
     assert solo.applied == [b"0", b"1", b"2", b"3"]
 
 
-def test_applying_slow_entries_yields_after_one_heartbeat() -> None:
-    """Otherwise a follower that is catching up would miss heartbeats and start elections."""
+def test_follower_interrupts_applying_slow_entries_after_one_heartbeat_interval() -> None:
+    """A follower that applied its whole backlog without a break would miss heartbeats and start elections."""
     solo = follower_with_entries(50)
     solo.apply_s = SMALL.heartbeat_s / 4
     solo.append("b", 1, (51, 1), [], commit=51)
@@ -49,7 +49,7 @@ def test_entries_after_truncation_are_acknowledged_only_once_flushed() -> None:
     assert solo.take(AppendEntriesReply, "c")[-1].match == 10
 
 
-def test_flush_in_progress_does_not_cover_entries_after_truncation() -> None:
+def test_flush_started_before_log_truncation_does_not_mark_replacement_entries_durable() -> None:
     solo = SoloRaft().bootstrapped()
     solo.append("b", 1, (1, 0), [b"%d" % number for number in range(9)])
     solo.step()
@@ -63,7 +63,7 @@ def test_flush_in_progress_does_not_cover_entries_after_truncation() -> None:
 
 
 def test_term_is_acknowledged_only_once_flushed() -> None:
-    """Otherwise a restart would lose the term, and an older leader could truncate acknowledged entries."""
+    """If a restart lost the unflushed term, a leader of an older term could truncate acknowledged entries."""
     solo = follower_with_entries(3)
     solo.append("c", 2, (4, 1), [])
     solo.step()
@@ -72,7 +72,7 @@ def test_term_is_acknowledged_only_once_flushed() -> None:
     assert solo.take(AppendEntriesReply, "c")[-1].term == 2
 
 
-def test_read_probe_is_echoed_during_flush() -> None:
+def test_follower_answers_read_index_heartbeat_without_waiting_for_disk_flush() -> None:
     solo = follower_with_entries(3)
     solo.append("b", 1, (4, 1), [b"x"], probe=7)
     solo.step()
@@ -82,7 +82,7 @@ def test_read_probe_is_echoed_during_flush() -> None:
     assert solo.take(AppendEntriesReply)[-1].match == 5
 
 
-def test_slow_disk_answers_heartbeats_with_flushed_index() -> None:
+def test_follower_with_slow_disk_answers_heartbeats_with_last_flushed_index() -> None:
     solo = follower_with_entries(3)
     solo.append("b", 1, (4, 1), [b"x"])
     solo.step()
@@ -96,7 +96,7 @@ def test_slow_disk_answers_heartbeats_with_flushed_index() -> None:
     assert solo.take(AppendEntriesReply)[-1].match == 5
 
 
-def test_rejection_points_to_commit_index_or_end_of_log() -> None:
+def test_rejected_append_tells_leader_to_resume_from_commit_index_or_end_of_log() -> None:
     solo = follower_with_entries(9)
     solo.append("b", 1, (10, 1), [], commit=4)
     solo.settle()

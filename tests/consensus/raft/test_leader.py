@@ -44,7 +44,7 @@ def test_pre_vote_is_denied_while_leader_is_active() -> None:
     assert solo.raft.term == 1, "a pre-vote must not change the term"
 
 
-def test_pre_vote_is_denied_to_outdated_log() -> None:
+def test_pre_vote_is_denied_to_candidate_with_outdated_log() -> None:
     solo = SoloRaft().bootstrapped()
     solo.append("b", 3, (1, 0), [b"x"])
     solo.settle()
@@ -91,7 +91,7 @@ def test_leader_without_quorum_steps_down_within_election_timeout() -> None:
 
 
 @pytest.mark.parametrize("peers", [2, 3, 4, 5])
-def test_leader_stays_exactly_while_majority_responds(peers: int) -> None:
+def test_leader_keeps_leadership_if_and_only_if_majority_responds(peers: int) -> None:
     rng = random.Random(peers)
     for _ in range(10):
         solo = SoloRaft(peers).bootstrapped()
@@ -136,7 +136,7 @@ def test_leadership_transfer_waits_for_target_to_catch_up() -> None:
     assert solo.raft.propose(b"y"), "proposals resume after the transfer times out"
 
 
-def test_peer_that_stood_down_votes_but_does_not_campaign() -> None:
+def test_peer_that_gave_up_leadership_votes_but_does_not_campaign() -> None:
     world = LabCluster(4).start()
     first = world.wait_for_leader()
     first.r.stand_down()
@@ -227,7 +227,7 @@ def test_snapshot_transfer_resumes_after_reconnect() -> None:
 # --- reads
 
 
-def test_read_index_requires_probe_sent_after_read_began() -> None:
+def test_read_index_is_confirmed_only_by_heartbeat_sent_after_read_began() -> None:
     solo = make_leader()
     results: list[int | None] = []
     solo.acknowledge("b", solo.raft.last_index, epoch=_epoch(solo))
@@ -327,7 +327,7 @@ def test_leader_collects_state_hashes_from_majority() -> None:
         assert len(set(hashes.values())) == 1
 
 
-def test_non_raft_writes_share_the_flush_order() -> None:
+def test_history_write_is_flushed_in_same_batch_after_pending_wal_writes() -> None:
     solo = make_leader()
     done: list[str] = []
     assert solo.raft.propose(b"x")
@@ -342,7 +342,7 @@ def test_non_raft_writes_share_the_flush_order() -> None:
     assert solo.raft.flushed_index == solo.raft.last_index
 
 
-def test_propose_appends_synchronously_despite_process_stall() -> None:
+def test_proposal_is_appended_before_propose_returns_even_if_process_stalls() -> None:
     solo = make_leader()
     before = solo.raft.last_index
     solo.stalls = [5.0, 1e-6]

@@ -1,6 +1,6 @@
 """Defects of PySyncObj 0.3.17 in applying entries. Each is reproduced and then shown to be fixed in Quorate.
 
-The labels in the test names refer to the table in `consensus/DESIGN.md`.
+A comment in each test gives the ID of its defect in the table in `consensus/DESIGN.md`.
 """
 
 import pytest
@@ -10,7 +10,8 @@ from tests.consensus.raft.solo import SoloRaft
 from tests.consensus.raft.stock import StockPeer
 
 
-def test_s6_pysyncobj_accepts_reply_meant_for_previous_process() -> None:
+def test_pysyncobj_accepts_reply_meant_for_previous_process() -> None:
+    # See defect S6 in consensus/DESIGN.md.
     before = StockPeer()
     before.append("b", term=1, previous=(1, 0), items=[])
     before.sync.put("A")
@@ -30,7 +31,8 @@ def test_s6_pysyncobj_accepts_reply_meant_for_previous_process() -> None:
     assert answers == [0], "B was reported as successful but never applied"
 
 
-def test_s6_quorate_ignores_reply_meant_for_previous_process() -> None:
+def test_quorate_ignores_reply_meant_for_previous_process() -> None:
+    # See defect S6 in consensus/DESIGN.md.
     ours = SoloRaft().bootstrapped()
     ours.append("b", 1, (1, 0), [])
     ours.settle()
@@ -57,7 +59,8 @@ def test_s6_quorate_ignores_reply_meant_for_previous_process() -> None:
     assert answers == [1]
 
 
-def test_s9_pysyncobj_reapplies_failing_command_forever() -> None:
+def test_pysyncobj_reapplies_failing_command_forever() -> None:
+    # See defect S9 in consensus/DESIGN.md.
     stock = StockPeer(peers=1)
     stock.tick(5.0)
     stock.sync.fail()
@@ -69,7 +72,8 @@ def test_s9_pysyncobj_reapplies_failing_command_forever() -> None:
     assert stock.sync.items == ["half of it"] * 5
 
 
-def test_s9_quorate_stops_instead_of_reapplying_entry() -> None:
+def test_quorate_stops_instead_of_reapplying_entry() -> None:
+    # See defect S9 in consensus/DESIGN.md.
     ours = SoloRaft().bootstrapped()
     ours.poison = b"bad"
     ours.append("b", 1, (1, 0), [b"good", b"bad", b"after it"], commit=4)
@@ -81,7 +85,8 @@ def test_s9_quorate_stops_instead_of_reapplying_entry() -> None:
     assert ours.applied == [b"good", b"bad"]
 
 
-def test_s10_pysyncobj_applies_twice_when_callback_raises() -> None:
+def test_pysyncobj_applies_twice_when_callback_raises() -> None:
+    # See defect S10 in consensus/DESIGN.md.
     def broken(_result: object, _error: object) -> None:
         raise RuntimeError("the caller has gone")
 
@@ -95,7 +100,8 @@ def test_s10_pysyncobj_applies_twice_when_callback_raises() -> None:
     assert stock.sync.items == ["once", "once"]
 
 
-def test_s10_quorate_applies_once_when_callback_raises() -> None:
+def test_quorate_applies_once_when_callback_raises() -> None:
+    # See defect S10 in consensus/DESIGN.md.
     def broken(_index: int | None) -> None:
         raise RuntimeError("the caller has gone")
 
@@ -112,7 +118,8 @@ def test_s10_quorate_applies_once_when_callback_raises() -> None:
     assert ours.applied == [b"once", b"twice"]
 
 
-def test_s11_pysyncobj_applies_entries_after_unknown_version_twice() -> None:
+def test_pysyncobj_applies_entries_twice_if_they_follow_an_unknown_code_version() -> None:
+    # See defect S11 in consensus/DESIGN.md.
     stock = StockPeer()
     version = b"\x03" + stock.module.pickle.dumps(99)
     entries = [(version, 2, 1), (stock.command("x"), 3, 1)]
@@ -123,7 +130,8 @@ def test_s11_pysyncobj_applies_entries_after_unknown_version_twice() -> None:
     assert stock.sync.items == ["x", "x"]
 
 
-def test_s11_quorate_ignores_version_entries() -> None:
+def test_quorate_ignores_pysyncobj_code_version_entries() -> None:
+    # See defect S11 in consensus/DESIGN.md.
     ours = SoloRaft().bootstrapped()
     entries = [(b"\x03anything", 2, 1), (b"\x00x", 3, 1), (b"\x07", 4, 1)]
     ours.deliver("b", AppendEntries(1, 1, 0, 4, 0, 0, entries))
@@ -132,7 +140,8 @@ def test_s11_quorate_ignores_version_entries() -> None:
     assert ours.raft.applied_index == 4
 
 
-def test_l4_pysyncobj_raises_after_queueing_command() -> None:
+def test_pysyncobj_raises_during_burst_of_commands_although_command_was_queued() -> None:
+    # See defect L4 in consensus/DESIGN.md.
     stock = StockPeer(appendEntriesUseBatch=False)
     queue = stock.private("commandsQueue")._FastQueue__queue
 
@@ -147,7 +156,8 @@ def test_l4_pysyncobj_raises_after_queueing_command() -> None:
 
 
 @pytest.mark.slow
-def test_l4_quorate_accepts_many_proposals_between_steps() -> None:
+def test_quorate_accepts_burst_of_proposals() -> None:
+    # See defect L4 in consensus/DESIGN.md.
     ours = SoloRaft(peers=1)
     ours.settle()
     first = ours.raft.last_index

@@ -1,6 +1,6 @@
 """Storage defects of PySyncObj 0.3.17. Each is reproduced and then shown to be fixed in Quorate.
 
-The labels in the test names refer to the table in `consensus/DESIGN.md`.
+A comment in each test gives the ID of its defect in the table in `consensus/DESIGN.md`.
 """
 
 import os
@@ -33,7 +33,8 @@ def _kill(*_anything: object) -> None:
 # --- unmodified PySyncObj
 
 
-def test_s3_pysyncobj_loses_entries_after_snapshot(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_pysyncobj_loses_entries_after_snapshot(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    # See defect S3 in consensus/DESIGN.md.
     files: dict[str, Any] = {
         "journalFile": str(tmp_path / "journal"),
         "fullDumpFile": str(tmp_path / "dump"),
@@ -66,7 +67,8 @@ def test_s3_pysyncobj_loses_entries_after_snapshot(tmp_path: Path, monkeypatch: 
     restarted.close()
 
 
-def test_s4_pysyncobj_loses_entries_on_crash_during_compaction(tmp_path: Path) -> None:
+def test_pysyncobj_loses_entries_on_crash_during_compaction(tmp_path: Path) -> None:
+    # See defect S4 in consensus/DESIGN.md.
     class Dying(FileJournal):  # type: ignore[misc]  # PySyncObj is untyped.
         added = 0
 
@@ -88,7 +90,8 @@ def test_s4_pysyncobj_loses_entries_on_crash_during_compaction(tmp_path: Path) -
     restarted._destroy()
 
 
-def test_s12_pysyncobj_votes_and_acknowledges_without_fsync(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_pysyncobj_votes_and_acknowledges_without_fsync(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    # See defect S12 in consensus/DESIGN.md.
     flushes: list[str] = []
     monkeypatch.setattr(os, "fsync", lambda _fd: flushes.append("fsync"))
     monkeypatch.setattr(os, "fdatasync", lambda _fd: flushes.append("fdatasync"))
@@ -101,7 +104,8 @@ def test_s12_pysyncobj_votes_and_acknowledges_without_fsync(tmp_path: Path, monk
     stock.close()
 
 
-def test_s12_pysyncobj_does_not_detect_corruption(tmp_path: Path) -> None:
+def test_pysyncobj_does_not_detect_corruption(tmp_path: Path) -> None:
+    # See defect S12 in consensus/DESIGN.md.
     path = tmp_path / "journal"
     journal = FileJournal(str(path))
     journal.add(b"pay 1 to bob", 1, 1)
@@ -112,7 +116,8 @@ def test_s12_pysyncobj_does_not_detect_corruption(tmp_path: Path) -> None:
     restarted._destroy()
 
 
-def test_s13_pysyncobj_without_dump_file_loses_data_on_restart(tmp_path: Path) -> None:
+def test_pysyncobj_without_dump_file_loses_data_on_restart(tmp_path: Path) -> None:
+    # See defect S13 in consensus/DESIGN.md.
     files: dict[str, Any] = {"journalFile": str(tmp_path / "journal"), "logCompactionMinEntries": 20}
     stock = StockPeer(peers=1, **files)
     stock.tick(5.0)
@@ -130,7 +135,8 @@ def test_s13_pysyncobj_without_dump_file_loses_data_on_restart(tmp_path: Path) -
     restarted.close()
 
 
-def test_l5_pysyncobj_starts_empty_with_corrupt_dump(tmp_path: Path) -> None:
+def test_pysyncobj_starts_empty_with_corrupt_dump(tmp_path: Path) -> None:
+    # See defect L5 in consensus/DESIGN.md.
     dump = tmp_path / "dump"
     files: dict[str, Any] = {"journalFile": str(tmp_path / "journal"), "fullDumpFile": str(dump), "useFork": False}
     stock = StockPeer(peers=1, **files)
@@ -203,7 +209,8 @@ def crash_points(disk: LabDisk, settings: RaftSettings) -> Iterator[tuple[SoloRa
 
 
 @pytest.mark.slow
-def test_s3_s4_quorate_survives_every_crash_point_of_compaction() -> None:
+def test_quorate_survives_every_crash_point_of_compaction() -> None:
+    # See defects S3 and S4 in consensus/DESIGN.md.
     settings = RaftSettings(keep_entries=2, segment_bytes=2_048, snapshot_step_bytes=200)
     first = SoloRaft(peers=1, settings=settings)
     for number in range(15):
@@ -221,7 +228,8 @@ def test_s3_s4_quorate_survives_every_crash_point_of_compaction() -> None:
     assert removed_segments > 5, "some runs must reach compaction"
 
 
-def test_s12_quorate_votes_and_acknowledges_only_after_fsync() -> None:
+def test_quorate_votes_and_acknowledges_only_after_fsync() -> None:
+    # See defect S12 in consensus/DESIGN.md.
     ours = SoloRaft().bootstrapped()
     ours.deliver("b", RequestVote(3, 1, 0))
     ours.step()
@@ -240,7 +248,8 @@ def test_s12_quorate_votes_and_acknowledges_only_after_fsync() -> None:
     assert ours.applied == [b"x"]
 
 
-def test_s12_quorate_requests_votes_only_after_flushing_its_own() -> None:
+def test_quorate_requests_votes_only_after_flushing_its_own_vote() -> None:
+    # See defect S12 in consensus/DESIGN.md.
     ours = SoloRaft().bootstrapped()
     ours.now += 5.0
     ours.step()
@@ -253,7 +262,8 @@ def test_s12_quorate_requests_votes_only_after_flushing_its_own() -> None:
     assert len(ours.take(RequestVote)) == 2
 
 
-def test_s12_quorate_leader_commits_only_flushed_entries() -> None:
+def test_quorate_leader_commits_only_flushed_entries() -> None:
+    # See defect S12 in consensus/DESIGN.md.
     ours = SoloRaft().bootstrapped()
     ours.become_leader()
     ours.acknowledge("b", ours.raft.last_index)
@@ -270,7 +280,8 @@ def test_s12_quorate_leader_commits_only_flushed_entries() -> None:
     assert ours.raft.commit_index == before + 1
 
 
-def test_s12_quorate_detects_corruption() -> None:
+def test_quorate_detects_corruption() -> None:
+    # See defect S12 in consensus/DESIGN.md.
     ours = SoloRaft().bootstrapped()
     ours.append("b", 1, (1, 0), [b"pay 1 to bob"], commit=2)
     ours.settle()
@@ -281,7 +292,8 @@ def test_s12_quorate_detects_corruption() -> None:
         SoloRaft(disk=ours.disk)
 
 
-def test_s13_quorate_keeps_data_after_compaction_and_restart() -> None:
+def test_quorate_keeps_data_after_compaction_and_restart() -> None:
+    # See defect S13 in consensus/DESIGN.md.
     ours = SoloRaft(peers=1, settings=SMALL)
     for number in range(300):
         assert ours.raft.propose(b"%d" % number)
@@ -295,7 +307,8 @@ def test_s13_quorate_keeps_data_after_compaction_and_restart() -> None:
     assert restarted.applied == [b"%d" % number for number in range(300)]
 
 
-def test_l5_quorate_refuses_to_start_with_corrupt_snapshot() -> None:
+def test_quorate_refuses_to_start_with_corrupt_snapshot() -> None:
+    # See defect L5 in consensus/DESIGN.md.
     ours = SoloRaft(peers=1, settings=SMALL)
     for number in range(300):
         assert ours.raft.propose(b"%d" % number)

@@ -1,6 +1,6 @@
 """Replication defects of PySyncObj 0.3.17. Each is reproduced and then shown to be fixed in Quorate.
 
-The labels in the test names refer to the table in `consensus/DESIGN.md`.
+A comment in each test gives the ID of its defect in the table in `consensus/DESIGN.md`.
 """
 
 from quorate.consensus.protocol.messages import AppendEntries, AppendEntriesReply, SnapshotChunk, SnapshotReply
@@ -10,7 +10,8 @@ from tests.consensus.raft.stock import StockPeer
 DEAD = [b"dead 1", b"dead 2"]
 
 
-def test_s1_pysyncobj_commits_stale_entries_on_snapshot_message() -> None:
+def test_pysyncobj_commits_stale_entries_on_snapshot_message() -> None:
+    # See defect S1 in consensus/DESIGN.md.
     stock = StockPeer()
     stock.append("b", term=1, previous=(1, 0), items=["dead 1", "dead 2"])
     stock.deliver("c", type="append_entries", term=2, commit_index=50, serialized=None)
@@ -18,7 +19,8 @@ def test_s1_pysyncobj_commits_stale_entries_on_snapshot_message() -> None:
     assert stock.sync.items == ["dead 1", "dead 2"], "uncommitted entries were applied"
 
 
-def test_s1_quorate_commits_nothing_on_snapshot_chunk() -> None:
+def test_quorate_commits_nothing_on_snapshot_chunk() -> None:
+    # See defect S1 in consensus/DESIGN.md.
     ours = SoloRaft().bootstrapped()
     ours.append("b", 1, (1, 0), DEAD)
     ours.settle()
@@ -31,7 +33,8 @@ def test_s1_quorate_commits_nothing_on_snapshot_chunk() -> None:
     assert ours.applied == []
 
 
-def test_s2_pysyncobj_truncates_acknowledged_entries_on_resend() -> None:
+def test_pysyncobj_truncates_acknowledged_entries_on_resend() -> None:
+    # See defect S2 in consensus/DESIGN.md.
     stock = StockPeer()
     items = list(range(8))
     stock.append("b", term=1, previous=(1, 0), items=items)
@@ -42,7 +45,8 @@ def test_s2_pysyncobj_truncates_acknowledged_entries_on_resend() -> None:
     assert stock.last_index == 5, "acknowledged entries were truncated"
 
 
-def test_s2_quorate_keeps_matching_entries_on_resend() -> None:
+def test_quorate_keeps_matching_entries_on_resend() -> None:
+    # See defect S2 in consensus/DESIGN.md.
     ours = SoloRaft().bootstrapped()
     items = [b"%d" % number for number in range(8)]
     ours.append("b", 1, (1, 0), items)
@@ -74,7 +78,8 @@ def _stock_snapshot(upto: int) -> bytes:
     return bytes(data)
 
 
-def test_s8_pysyncobj_rolls_back_to_old_snapshot() -> None:
+def test_pysyncobj_rolls_back_to_old_snapshot() -> None:
+    # See defect S8 in consensus/DESIGN.md.
     old = _stock_snapshot(5)
     stock = StockPeer()
     stock.append("b", term=1, previous=(1, 0), items=list(range(20)), commit=21)
@@ -87,7 +92,8 @@ def test_s8_pysyncobj_rolls_back_to_old_snapshot() -> None:
     assert stock.last_index < 21
 
 
-def test_s8_quorate_ignores_old_snapshot() -> None:
+def test_quorate_ignores_old_snapshot() -> None:
+    # See defect S8 in consensus/DESIGN.md.
     ours = SoloRaft().bootstrapped()
     ours.append("b", 1, (1, 0), [b"%d" % number for number in range(20)], commit=21)
     ours.settle()
@@ -102,7 +108,8 @@ def test_s8_quorate_ignores_old_snapshot() -> None:
     assert ours.installs == 0
 
 
-def test_s8_quorate_keeps_matching_entries_after_snapshot() -> None:
+def test_quorate_keeps_matching_entries_after_snapshot() -> None:
+    # See defect S8 in consensus/DESIGN.md.
     ours = SoloRaft().bootstrapped()
     ours.append("b", 1, (1, 0), [b"%d" % number for number in range(9)])
     ours.settle()
@@ -117,7 +124,8 @@ def test_s8_quorate_keeps_matching_entries_after_snapshot() -> None:
     assert ours.applied == [b"%d" % number for number in range(9)]
 
 
-def test_s8_quorate_discards_corrupt_snapshot() -> None:
+def test_quorate_discards_corrupt_snapshot() -> None:
+    # See defect S8 in consensus/DESIGN.md.
     ours = SoloRaft().bootstrapped()
     good = snapshot_file(30, 1, [(at, 1, b"%d" % at) for at in range(2, 31)], ours.raft.hello().disks)
     for offset in (0, 20, len(good) // 2, len(good) - 1):
@@ -133,7 +141,8 @@ def test_s8_quorate_discards_corrupt_snapshot() -> None:
     assert (ours.installs, ours.raft.applied_index) == (1, 30)
 
 
-def test_s14_pysyncobj_accepts_acknowledgement_from_old_term() -> None:
+def test_pysyncobj_accepts_acknowledgement_from_old_term() -> None:
+    # See defect S14 in consensus/DESIGN.md.
     stock = StockPeer()
     stock.append("b", term=1, previous=(1, 0), items=list(range(8)))
     stock.become_leader()
@@ -143,7 +152,8 @@ def test_s14_pysyncobj_accepts_acknowledgement_from_old_term() -> None:
     assert stock.index_of("b", "MatchIndex") == 8, "an acknowledgement from an old term was accepted"
 
 
-def test_s14_quorate_drops_acknowledgement_from_old_term_or_connection() -> None:
+def test_quorate_drops_acknowledgement_from_old_term_or_connection() -> None:
+    # See defect S14 in consensus/DESIGN.md.
     ours = SoloRaft().bootstrapped()
     ours.append("b", 1, (1, 0), [b"%d" % number for number in range(8)])
     ours.settle()
@@ -163,7 +173,8 @@ def test_s14_quorate_drops_acknowledgement_from_old_term_or_connection() -> None
     assert ours.raft.commit_index == 10
 
 
-def test_s14_quorate_ignores_match_index_beyond_its_log() -> None:
+def test_quorate_ignores_match_index_beyond_its_log() -> None:
+    # See defect S14 in consensus/DESIGN.md.
     ours = SoloRaft().bootstrapped()
     ours.become_leader()
     ours.acknowledge("b", 1_000)
@@ -171,7 +182,8 @@ def test_s14_quorate_ignores_match_index_beyond_its_log() -> None:
     assert ours.raft.commit_index == 1
 
 
-def test_l1_pysyncobj_late_rejection_overwrites_next_index() -> None:
+def test_pysyncobj_late_rejection_overwrites_next_index() -> None:
+    # See defect L1 in consensus/DESIGN.md.
     stock = StockPeer()
     stock.append("b", term=1, previous=(1, 0), items=list(range(80)))
     stock.become_leader()
@@ -182,7 +194,8 @@ def test_l1_pysyncobj_late_rejection_overwrites_next_index() -> None:
     assert stock.index_of("b", "NextIndex") == 60, "the late rejection overwrote the correction"
 
 
-def test_l1_quorate_corrects_next_index_once_per_epoch() -> None:
+def test_quorate_does_not_let_late_append_rejection_overwrite_next_index() -> None:
+    # See defect L1 in consensus/DESIGN.md.
     ours = SoloRaft().bootstrapped()
     ours.append("b", 1, (1, 0), [b"%d" % number for number in range(80)])
     ours.settle()
@@ -197,7 +210,8 @@ def test_l1_quorate_corrects_next_index_once_per_epoch() -> None:
     assert ours.raft.counters["corrections"] == 1
 
 
-def test_l2_pysyncobj_does_not_answer_stale_leader() -> None:
+def test_pysyncobj_does_not_answer_stale_leader() -> None:
+    # See defect L2 in consensus/DESIGN.md.
     stock = StockPeer()
     stock.append("b", term=5, previous=(1, 0), items=[])
     stock.outbox.sent.clear()
@@ -205,7 +219,8 @@ def test_l2_pysyncobj_does_not_answer_stale_leader() -> None:
     assert stock.outbox.sent == [], "the stale leader receives no reply"
 
 
-def test_l2_quorate_makes_stale_leader_step_down() -> None:
+def test_quorate_makes_stale_leader_step_down() -> None:
+    # See defect L2 in consensus/DESIGN.md.
     ours = SoloRaft().bootstrapped()
     ours.append("b", 5, (1, 0), [])
     ours.settle()

@@ -50,7 +50,8 @@ def malicious_pickle(directory: Path) -> bytes:
     return b"cos\nmkdir\n(V%s\ntR." % str(directory).encode()
 
 
-def test_j_pysyncobj_executes_code_from_unauthenticated_connection(tmp_path: Path) -> None:
+def test_pysyncobj_executes_code_from_unauthenticated_connection(tmp_path: Path) -> None:
+    # See defect "j" in consensus/DESIGN.md.
     with socket.create_server(("127.0.0.1", 0)) as probe:
         port = probe.getsockname()[1]
     stock = SyncObj(f"127.0.0.1:{port}", [], SyncObjConf(autoTick=False))
@@ -68,7 +69,8 @@ def test_j_pysyncobj_executes_code_from_unauthenticated_connection(tmp_path: Pat
     stock.destroy()
 
 
-def test_j_quorate_never_unpickles(tmp_path: Path) -> None:
+def test_quorate_never_unpickles(tmp_path: Path) -> None:
+    # See defect "j" in consensus/DESIGN.md.
     target = tmp_path / "created by an attacker"
     bad = malicious_pickle(target)
     with audit_events() as seen:
@@ -93,7 +95,8 @@ def test_j_quorate_never_unpickles(tmp_path: Path) -> None:
     assert not target.exists()
 
 
-def test_k_pysyncobj_forks_for_snapshot(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_pysyncobj_forks_for_snapshot(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    # See defect "k" in consensus/DESIGN.md.
     forks: list[int] = []
 
     def fork() -> int:
@@ -111,7 +114,8 @@ def test_k_pysyncobj_forks_for_snapshot(tmp_path: Path, monkeypatch: pytest.Monk
     assert forks == [1]
 
 
-def test_k_quorate_takes_snapshots_without_forking() -> None:
+def test_quorate_takes_snapshots_without_forking() -> None:
+    # See defect "k" in consensus/DESIGN.md.
     with audit_events() as seen:
         world = LabCluster(3).start()
         world.wait_for_leader()
@@ -122,7 +126,8 @@ def test_k_quorate_takes_snapshots_without_forking() -> None:
     assert seen == []
 
 
-def test_n_pysyncobj_grants_held_lock_to_client_with_fast_clock() -> None:
+def test_pysyncobj_grants_held_lock_to_client_with_fast_clock() -> None:
+    # See defect "n" in consensus/DESIGN.md.
     locks = batteries._ReplLockManagerImpl(10.0)
     assert locks.acquire("door", "slow", 100.0, _doApply=True)
     assert locks.isAcquired("door", "slow", 100.0)
@@ -131,7 +136,8 @@ def test_n_pysyncobj_grants_held_lock_to_client_with_fast_clock() -> None:
 
 
 @pytest.mark.slow
-def test_n_quorate_imports_only_three_pysyncobj_classes() -> None:
+def test_quorate_imports_only_three_pysyncobj_classes() -> None:
+    # See defect "n" in consensus/DESIGN.md.
     imported = set()
     for directory in ("consensus", "node", "netsim", "scheduling", "quorate"):
         for path in (ROOT / directory).rglob("*.py"):

@@ -1,6 +1,6 @@
 """Election and membership defects of PySyncObj 0.3.17. Each is reproduced and then shown to be fixed in Quorate.
 
-The labels in the test names refer to the table in `consensus/DESIGN.md`.
+A comment in each test gives the ID of its defect in the table in `consensus/DESIGN.md`.
 """
 
 from pathlib import Path
@@ -18,7 +18,8 @@ from tests.consensus.raft.stock import StockPeer
 pytestmark = pytest.mark.filterwarnings("ignore::ResourceWarning", "ignore::pytest.PytestUnraisableExceptionWarning")
 
 
-def test_s15_pysyncobj_counts_duplicate_vote() -> None:
+def test_pysyncobj_counts_duplicate_vote() -> None:
+    # See defect S15 in consensus/DESIGN.md.
     stock = StockPeer(peers=5)
     stock.tick(5.0)
     for _ in range(2):
@@ -26,7 +27,8 @@ def test_s15_pysyncobj_counts_duplicate_vote() -> None:
     assert stock.sync._isLeader(), "the peer was elected by two of five voters"
 
 
-def test_s15_quorate_ignores_duplicate_vote() -> None:
+def test_quorate_ignores_duplicate_vote() -> None:
+    # See defect S15 in consensus/DESIGN.md.
     ours = SoloRaft(peers=5).bootstrapped()
     ours.now += 5.0
     ours.step()
@@ -43,7 +45,8 @@ def test_s15_quorate_ignores_duplicate_vote() -> None:
     assert ours.raft.role == "leader"
 
 
-def test_s15_quorate_ignores_duplicate_pre_vote() -> None:
+def test_quorate_ignores_duplicate_pre_vote() -> None:
+    # See defect S15 in consensus/DESIGN.md.
     ours = SoloRaft(peers=5).bootstrapped()
     ours.now += 5.0
     ours.step()
@@ -54,7 +57,8 @@ def test_s15_quorate_ignores_duplicate_pre_vote() -> None:
     assert (ours.raft.role, ours.raft.term) == ("follower", 0), "the peer must not campaign"
 
 
-def test_l3_pysyncobj_does_not_resend_lost_vote() -> None:
+def test_pysyncobj_does_not_resend_lost_vote() -> None:
+    # See defect L3 in consensus/DESIGN.md.
     stock = StockPeer()
     request = {"type": "request_vote", "term": 3, "last_log_index": 1, "last_log_term": 0}
     stock.deliver("b", **request)
@@ -62,7 +66,8 @@ def test_l3_pysyncobj_does_not_resend_lost_vote() -> None:
     assert len(stock.sent("response_vote")) == 1
 
 
-def test_l3_quorate_resends_vote_only_to_same_candidate() -> None:
+def test_quorate_resends_vote_only_to_same_candidate() -> None:
+    # See defect L3 in consensus/DESIGN.md.
     ours = SoloRaft().bootstrapped()
     for _ in range(2):
         ours.deliver("b", RequestVote(3, 1, 0))
@@ -73,7 +78,8 @@ def test_l3_quorate_resends_vote_only_to_same_candidate() -> None:
     assert ours.take(RequestVoteReply, "c") == [RequestVoteReply(3, granted=False)]
 
 
-def test_s5_pysyncobj_allows_concurrent_membership_changes() -> None:
+def test_pysyncobj_allows_concurrent_membership_changes() -> None:
+    # See defect S5 in consensus/DESIGN.md.
     stock = StockPeer(dynamicMembershipChange=True)
     stock.become_leader()
     stock.tick(0.2)
@@ -88,7 +94,8 @@ def test_s5_pysyncobj_allows_concurrent_membership_changes() -> None:
     assert stock.sync.raftCommitIndex < stock.last_index - 1
 
 
-def test_s5_quorate_allows_one_membership_change_at_a_time() -> None:
+def test_quorate_allows_one_membership_change_at_a_time() -> None:
+    # See defect S5 in consensus/DESIGN.md.
     world = LabCluster(5, peers=5).start()
     world.wait_for_leader()
     lost = [peer for peer in world.voters if peer != world.wait_for_leader().peer][:2]
@@ -111,7 +118,8 @@ def test_s5_quorate_allows_one_membership_change_at_a_time() -> None:
     assert max_uncommitted == 1
 
 
-def test_s7_pysyncobj_ignores_logged_configuration_after_restart(tmp_path: Path) -> None:
+def test_pysyncobj_ignores_logged_configuration_after_restart(tmp_path: Path) -> None:
+    # See defect S7 in consensus/DESIGN.md.
     journal = str(tmp_path / "journal")
     stock = StockPeer(dynamicMembershipChange=True, journalFile=journal)
     change = b"\x02" + stock.module.pickle.dumps(["add", "d", stock.nodes["d"]])
@@ -127,7 +135,8 @@ def test_s7_pysyncobj_ignores_logged_configuration_after_restart(tmp_path: Path)
     restarted.close()
 
 
-def test_s7_quorate_uses_latest_logged_configuration_after_restart() -> None:
+def test_quorate_uses_latest_logged_configuration_after_restart() -> None:
+    # See defect S7 in consensus/DESIGN.md.
     ours = SoloRaft().bootstrapped()
     disks = {**ours.raft.config.voters, "b": "new disk of b"}
     ours.deliver("b", _append_config(disks))
@@ -140,7 +149,8 @@ def test_s7_quorate_uses_latest_logged_configuration_after_restart() -> None:
     assert restarted.raft.config == RaftConfig(2, _members(disks))
 
 
-def test_s7_quorate_reverts_truncated_configuration() -> None:
+def test_quorate_reverts_truncated_configuration() -> None:
+    # See defect S7 in consensus/DESIGN.md.
     ours = SoloRaft().bootstrapped()
     initial = ours.raft.config
     ours.deliver("b", _append_config({**initial.voters, "b": "new disk of b"}))

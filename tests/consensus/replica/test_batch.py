@@ -1,9 +1,9 @@
-"""Tests for the bounds and fairness of the leader's batch."""
+"""Tests for the size limits and fairness of the buffer in which the leader batches operations into log entries."""
 
 from quorate.consensus.replica.batch import ENTRY_BYTES, ENTRY_OPS, OpBatch, QueuedOp
 
 
-def test_continuous_completions_do_not_starve_large_submission() -> None:
+def test_steady_stream_of_task_completions_does_not_starve_large_submission() -> None:
     batch = OpBatch()
     large = b"s" * ENTRY_BYTES
     assert batch.add(QueuedOp("a", 1, large))
@@ -14,7 +14,7 @@ def test_continuous_completions_do_not_starve_large_submission() -> None:
     raise AssertionError("the submission never reached an entry")
 
 
-def test_entry_includes_submission_despite_many_completions() -> None:
+def test_log_entry_includes_task_submission_despite_many_queued_task_completions() -> None:
     batch = OpBatch()
     assert batch.add(QueuedOp("a", 1, b"submission"))
     for number in range(2 * ENTRY_OPS):
@@ -22,7 +22,7 @@ def test_entry_includes_submission_despite_many_completions() -> None:
     assert batch.take()[-1] == b"submission"
 
 
-def test_take_frees_capacity() -> None:
+def test_taking_operations_from_full_batch_makes_room_for_new_ones() -> None:
     batch = OpBatch()
     for round_ in range(10):
         for number in range(3):

@@ -16,7 +16,10 @@ VOTERS = {"a": "1", "b": "2", "c": "3"}
 
 
 def quarantine_reason(*hashes: bytes) -> str:
-    """Return why leader a quarantines itself, or "", given the hashes of peers a, b and c."""
+    """Return the reason why leader `a` quarantines itself, given the state hashes of peers `a`, `b` and `c`.
+
+    The result is empty if the leader does not quarantine itself.
+    """
     raft: Any = SimpleNamespace(
         config=SimpleNamespace(voters=VOTERS, members={peer: RaftMember(disk) for peer, disk in VOTERS.items()}),
         stand_down=lambda: None,
@@ -31,7 +34,7 @@ def quarantine_reason(*hashes: bytes) -> str:
     return divergence.quarantined
 
 
-def test_peer_is_quarantined_unless_it_matches_a_majority() -> None:
+def test_peer_is_quarantined_unless_its_state_hash_matches_a_majority() -> None:
     assert not quarantine_reason(OURS + b"1", OURS + b"1", OURS + b"2")
     assert "majority's" in quarantine_reason(OURS + b"2", OURS + b"1", OURS + b"1")
     assert "no majority" in quarantine_reason(OURS + b"1", OURS + b"2", OURS + b"3")

@@ -1,4 +1,4 @@
-"""Tests for the history backfill."""
+"""Tests for fetching missing rows of the task history from other peers."""
 
 from types import SimpleNamespace
 from typing import cast
@@ -82,21 +82,21 @@ def row(end: int) -> Task:
     )  # fmt: skip
 
 
-def test_rows_after_a_missing_tombstone_are_requested() -> None:
+def test_history_rows_that_cannot_be_rebuilt_from_tombstones_are_requested_from_peers() -> None:
     replica = FakeReplica(ends=20, rows=10, tombstones=[11, 18, 19, 20])
     assert not replica.backfill.complete
     replica.backfill.step(0.0)
     assert replica.sent == [HistoryRequest(11, 20)]
 
 
-def test_consecutive_tombstones_complete_the_history() -> None:
+def test_history_is_rebuilt_locally_if_every_missing_row_has_a_tombstone() -> None:
     replica = FakeReplica(ends=13, rows=10, tombstones=[11, 12, 13])
     assert replica.backfill.complete
     assert replica.ports.history.last_end() == 13
 
 
-def test_lagging_peer_replies_only_up_to_its_last_row() -> None:
-    """Otherwise the requester would assume that the remaining rows were pruned."""
+def test_lagging_peer_reports_only_the_range_of_history_rows_that_it_has() -> None:
+    """If the reply claimed the whole requested range, the requester would assume that the missing rows were pruned."""
     lagging = FakeReplica(ends=15, rows=15, tombstones=[])
     lagging.backfill.on_request("b", HistoryRequest(10, 20))
     reply = lagging.sent[0]
@@ -107,7 +107,7 @@ def test_lagging_peer_replies_only_up_to_its_last_row() -> None:
     assert lagging.sent[1:] == []
 
 
-def test_backfilled_row_wakes_task_waiter() -> None:
+def test_history_row_fetched_from_peer_wakes_request_waiting_for_that_task() -> None:
     replica = FakeReplica(ends=20, rows=10, tombstones=[])
     woken: list[Task] = []
     replica.reactor.wait(TaskId("t15"), woken.append)

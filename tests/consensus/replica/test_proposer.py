@@ -29,7 +29,7 @@ def test_unsent_operation_is_rejected_on_timeout() -> None:
     assert [type(outcome) for outcome in outcomes.seen] == [Refused]
 
 
-def test_sent_operation_is_unknown_on_timeout() -> None:
+def test_sent_operation_has_unknown_outcome_on_timeout() -> None:
     proposer = Proposer("a", 1, 10, lambda: NEWEST)
     outcomes = propose(proposer)
     proposer.set_leader("b", 1)
@@ -39,8 +39,8 @@ def test_sent_operation_is_unknown_on_timeout() -> None:
     assert [type(outcome) for outcome in outcomes.seen] == [Unknown]
 
 
-def test_expire_requests_keeps_completions() -> None:
-    """A removed peer that dropped a completion would run the task again after rejoining."""
+def test_expiring_pending_requests_keeps_pending_task_completions() -> None:
+    """If a peer dropped a task's result when removed from the cluster, it would run the task again after rejoining."""
     proposer = Proposer("a", 1, 10, lambda: NEWEST)
     regular, completed = propose(proposer), Outcomes()
     proposer.propose_reserved(Cancel(TaskId("t")), 3600.0, completed)
@@ -50,7 +50,7 @@ def test_expire_requests_keeps_completions() -> None:
     assert [pending.reserved for pending in proposer.unsent(0.0)] == [True]
 
 
-def test_operation_rejected_by_leader_is_rejected_on_timeout() -> None:
+def test_operation_refused_by_busy_leader_is_reported_as_overloaded_on_timeout() -> None:
     proposer = Proposer("a", 1, 10, lambda: NEWEST)
     outcomes = propose(proposer)
     proposer.set_leader("b", 1)
@@ -62,7 +62,7 @@ def test_operation_rejected_by_leader_is_rejected_on_timeout() -> None:
     assert outcomes.seen[0].reason == "overloaded"
 
 
-def test_outcome_stays_unknown_if_earlier_leader_may_have_operation() -> None:
+def test_outcome_stays_unknown_if_earlier_leader_may_have_received_operation() -> None:
     proposer = Proposer("a", 1, 10, lambda: NEWEST)
     outcomes = propose(proposer)
     for leader, term in (("b", 1), ("c", 2)):
@@ -74,7 +74,7 @@ def test_outcome_stays_unknown_if_earlier_leader_may_have_operation() -> None:
     assert [type(outcome) for outcome in outcomes.seen] == [Unknown]
 
 
-def test_reply_is_called_once() -> None:
+def test_reply_callback_is_called_only_once_per_proposal() -> None:
     proposer = Proposer("a", 1, 10, lambda: NEWEST)
     outcomes = propose(proposer)
     proposer.on_applied(1, Done(), 7)
@@ -104,7 +104,7 @@ def test_unanswered_operation_is_resent() -> None:
     assert [pending.number for pending in proposer.unsent(RESEND_S * 2.1)] == [1]
 
 
-def test_backpressure_rejects_requests_but_not_completions() -> None:
+def test_backpressure_rejects_client_requests_but_not_task_completions() -> None:
     proposer = Proposer("a", 1, 2, lambda: NEWEST)
     propose(proposer)
     propose(proposer)
@@ -115,7 +115,7 @@ def test_backpressure_rejects_requests_but_not_completions() -> None:
     assert len(proposer) == 3
 
 
-def test_oversized_operation_is_rejected_without_using_a_number() -> None:
+def test_oversized_operation_is_rejected_without_consuming_a_sequence_number() -> None:
     proposer = Proposer("a", 1, 10, lambda: NEWEST)
     outcomes = Outcomes()
     proposer.propose(Cancel(TaskId("t"), "x" * (MAX_OP_BYTES + 1)), 10.0, outcomes)
@@ -131,7 +131,7 @@ def _due(proposer: Proposer) -> list[PendingOp]:
     return proposer.unsent(0.0)
 
 
-def test_resends_back_off() -> None:
+def test_delay_between_resends_of_unanswered_operation_grows() -> None:
     proposer = Proposer("a", 1, 10, lambda: NEWEST)
     propose(proposer, deadline=60.0)
     proposer.set_leader("b", 1)

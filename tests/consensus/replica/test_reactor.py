@@ -40,7 +40,7 @@ def test_resuming_on_lagging_replica_delivers_no_duplicates() -> None:
     assert [(indexed.at, indexed.n) for indexed in received] == [(3, 2), (4, 0), (4, 1), (4, 2)]
 
 
-def test_snapshot_install_signals_gap_to_affected_subscribers() -> None:
+def test_installing_snapshot_notifies_only_subscribers_that_missed_events() -> None:
     reactor = Reactor(100)
     batches: list[list[int]] = []
     ahead: list[list[int]] = []

@@ -15,8 +15,8 @@ class Leader:
         self.requests.append(reply)
 
 
-def test_read_does_not_join_request_in_flight() -> None:
-    """The earlier request's index may predate a write that was acknowledged before this read began."""
+def test_new_read_does_not_reuse_read_index_request_already_in_flight() -> None:
+    """A ReadIndex request that was sent earlier may miss a write that was acknowledged before the new read began."""
     leader = Leader()
     results: list[tuple[str, int | None]] = []
     reads = LinearizableReads(leader.read_index, 100)
@@ -61,7 +61,7 @@ def test_read_fails_at_deadline_without_leader() -> None:
     assert reads.open == 0
 
 
-def test_concurrent_reads_share_one_request() -> None:
+def test_concurrent_reads_share_one_read_index_request() -> None:
     leader = Leader()
     results: list[int | None] = []
     reads = LinearizableReads(leader.read_index, 10_000)
@@ -74,7 +74,7 @@ def test_concurrent_reads_share_one_request() -> None:
     assert results == [3] * 1_000
 
 
-def test_read_beyond_limit_fails_immediately() -> None:
+def test_read_fails_immediately_when_too_many_reads_are_pending() -> None:
     results: list[int | None] = []
     reads = LinearizableReads(Leader().read_index, 1)
     reads.add(10.0, results.append)
@@ -82,7 +82,7 @@ def test_read_beyond_limit_fails_immediately() -> None:
     assert results == [None]
 
 
-def test_no_requests_or_retry_timers_without_leader() -> None:
+def test_reads_send_no_requests_and_set_no_retry_timers_while_there_is_no_leader() -> None:
     leader = Leader()
     results: list[int | None] = []
     reads = LinearizableReads(leader.read_index, 100)

@@ -85,7 +85,7 @@ def test_oversized_frame_is_rejected_before_buffering() -> None:
         parser.feed(bytes(data))
 
 
-def test_snapshot_index_ignores_other_file_names() -> None:
+def test_log_index_is_parsed_only_from_snapshot_file_names() -> None:
     assert snapshot_index(snapshot_name(700)) == 700
     for name in (snapshot_name(700) + ".tmp", "snapshot-12", "wal-00000000000002bc", "snapshot-zzzzzzzzzzzzzzzz"):
         assert snapshot_index(name) is None

@@ -208,7 +208,7 @@ def test_any_flipped_bit_is_detected() -> None:
             copy.read()
 
 
-def test_zeroed_sector_in_flushed_data_is_corruption() -> None:
+def test_zeroed_sector_in_flushed_data_is_reported_as_corruption() -> None:
     fixture = flushed_in_batches()
     for name in [name for name in fixture.disk.names() if any(fixture.disk.read(name))]:
         last = name == segment_name(len(fixture.wal.segments))
@@ -228,7 +228,7 @@ def test_missing_middle_segment_is_detected() -> None:
     assert fixture.read().base_index > 1, "the caller detects the gap from the base index"
 
 
-def test_zero_payload_is_not_mistaken_for_torn_write() -> None:
+def test_entry_consisting_of_zero_bytes_is_not_mistaken_for_torn_write() -> None:
     fixture = WalFixture().append(2, 3)
     fixture.wal.append(4, 1, bytes(3_000))
     fixture.flush()

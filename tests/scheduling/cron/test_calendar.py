@@ -22,7 +22,10 @@ CHANGES = {
     "Pacific/Chatham": ("2026-04-04T14:00:00Z", "2026-09-26T14:00:00Z"),
     "UTC": ("2026-01-01T00:00:00Z", "2028-02-28T23:00:00Z"),
 }
-"""Time zones and their offset transitions: one hour, half an hour, a whole day, at midnight, and permanent."""
+"""Time zones, each with dates on which its UTC offset changes.
+
+They cover shifts of an hour, half an hour and a whole day, a shift at midnight, and a permanent shift.
+"""
 
 
 def matches(rule: str, at: datetime) -> bool:
@@ -107,7 +110,7 @@ def test_occurrences_match_reference_model(rule: str, where: tuple[str, str], ho
 
 
 def local_occurrences(rule: str, name: str, after: str, count: int) -> list[tuple[str, DstAnomaly]]:
-    """Return the next occurrences as local times, each with its daylight saving anomaly."""
+    """Return the next occurrences as local times, each with a flag for how a daylight saving change affects it."""
     zone, parsed = ZoneInfo(name), parse_rule(rule)
     moments = calendar.first_occurrences(parsed, zone, hlc.parse_rfc3339(after), count)
     return [
@@ -119,7 +122,7 @@ def local_occurrences(rule: str, name: str, after: str, count: int) -> list[tupl
     ]
 
 
-def test_skipped_time_fires_at_end_of_gap() -> None:
+def test_time_skipped_by_dst_fires_right_after_clock_change() -> None:
     assert local_occurrences("30 2 * * *", "Europe/Berlin", "2026-03-28T00:00:00Z", 3) == [
         ("03-28 02:30 +0100", DstAnomaly.NONE),
         ("03-29 03:00 +0200", DstAnomaly.MOVED),
@@ -127,7 +130,7 @@ def test_skipped_time_fires_at_end_of_gap() -> None:
     ]
 
 
-def test_skipped_times_in_one_gap_fire_once() -> None:
+def test_several_times_skipped_by_one_dst_change_fire_only_once() -> None:
     assert [at for at, _ in local_occurrences("*/20 2,3 * * *", "Europe/Berlin", "2026-03-29T00:00:00Z", 3)] == [
         "03-29 03:00 +0200",
         "03-29 03:20 +0200",
@@ -135,14 +138,14 @@ def test_skipped_times_in_one_gap_fire_once() -> None:
     ]
 
 
-def test_repeated_time_fires_on_first_pass() -> None:
+def test_time_repeated_by_dst_fires_only_the_first_time() -> None:
     assert local_occurrences("30 2 * * *", "Europe/Berlin", "2026-10-24T12:00:00Z", 2) == [
         ("10-25 02:30 +0200", DstAnomaly.FIRST_OF_TWO),
         ("10-26 02:30 +0100", DstAnomaly.NONE),
     ]
 
 
-def test_hourly_rule_follows_clock_through_transitions() -> None:
+def test_hourly_rule_fires_every_real_hour_across_dst_changes() -> None:
     assert local_occurrences("30 * * * *", "Europe/Berlin", "2026-10-25T00:00:00Z", 3) == [
         ("10-25 02:30 +0200", DstAnomaly.FIRST_OF_TWO),
         ("10-25 02:30 +0100", DstAnomaly.SECOND_OF_TWO),
@@ -154,7 +157,7 @@ def test_hourly_rule_follows_clock_through_transitions() -> None:
     ]
 
 
-def test_hourly_rule_fires_twice_in_repeated_last_hour_of_day() -> None:
+def test_hourly_rule_fires_twice_when_dst_repeats_last_hour_of_day() -> None:
     """Cairo sets its clocks back at midnight, so the last hour of the matching day is repeated."""
     assert [at for at, _ in local_occurrences("30 * 29 10 *", "Africa/Cairo", "2026-10-29T19:00:00Z", 3)] == [
         "10-29 22:30 +0300",
@@ -163,7 +166,7 @@ def test_hourly_rule_fires_twice_in_repeated_last_hour_of_day() -> None:
     ]
 
 
-def test_skipped_day_fires_once_at_end_of_gap() -> None:
+def test_day_skipped_by_time_zone_change_fires_once_right_after_the_change() -> None:
     assert local_occurrences("0 9 * * *", "Pacific/Apia", "2011-12-29T10:00:00Z", 3) == [
         ("12-29 09:00 -1000", DstAnomaly.NONE),
         ("12-31 00:00 +1400", DstAnomaly.MOVED),
@@ -171,13 +174,13 @@ def test_skipped_day_fires_once_at_end_of_gap() -> None:
     ]
 
 
-def test_half_hour_gap_moves_occurrence() -> None:
+def test_time_skipped_by_half_hour_dst_change_fires_right_after_the_change() -> None:
     assert local_occurrences("15 2 * * *", "Australia/Lord_Howe", "2026-10-03T00:00:00Z", 1) == [
         ("10-04 02:30 +1100", DstAnomaly.MOVED)
     ]
 
 
-def test_day_of_month_or_day_of_week_matches() -> None:
+def test_rule_fires_when_either_day_of_month_or_day_of_week_matches() -> None:
     assert [at for at, _ in local_occurrences("0 0 13 * fri", "UTC", "2026-02-12T12:00:00Z", 3)] == [
         "02-13 00:00 +0000",
         "02-20 00:00 +0000",
@@ -193,7 +196,9 @@ def test_leap_day_rule_skips_non_leap_century() -> None:
 
 
 @given(st.integers(1, 10**7), st.integers(0, 10**10), st.integers(0, 10**13))
-def test_interval_fires_at_multiples_from_anchor(every_s: int, anchor_s: int, after_ms: int) -> None:
+def test_interval_rule_fires_at_whole_intervals_after_its_anchor_time(
+    every_s: int, anchor_s: int, after_ms: int
+) -> None:
     anchor = (datetime(1970, 1, 1, tzinfo=UTC) + timedelta(seconds=anchor_s)).strftime("%Y-%m-%dT%H:%M:%SZ")
     at_ms = calendar.next_ms(parse_rule(f"every {every_s}s from {anchor}"), UTC, after_ms)
     assert at_ms is not None
@@ -259,5 +264,5 @@ def test_jitter_is_bounded_and_deterministic(schedule: str, at_ms: int, max_ms: 
         ("0 * 30 * *", "Pacific/Apia", "2011-12-29T00:00:00Z", "01-30 00:00 +1400"),
     ],
 )
-def test_next_occurrence_in_edge_case(rule: str, zone: str, after: str, expected: str) -> None:
+def test_next_occurrence_is_correct_in_calendar_edge_cases(rule: str, zone: str, after: str, expected: str) -> None:
     assert local_occurrences(rule, zone, after, 1)[0][0] == expected

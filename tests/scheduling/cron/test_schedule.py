@@ -74,7 +74,7 @@ def test_occurrence_within_grace_period_is_not_missed() -> None:
     assert decide(spec, rule, UTC, due_ms, due_ms + MISFIRE_GRACE_MS + 1) == FireDecision(0, due_ms + 3_600_000, 1)
 
 
-def test_year_long_outage_takes_one_decision_and_caps_missed_count() -> None:
+def test_schedule_catches_up_on_year_long_outage_in_one_step_and_caps_count_of_missed_runs() -> None:
     rule = parse_rule("* * * * *")
     due_ms = calendar.first_occurrences(rule, UTC, START_MS, 1)[0]
     now_ms = due_ms + 366 * 24 * 3_600_000

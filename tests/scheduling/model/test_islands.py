@@ -17,7 +17,7 @@ from quorate.scheduling.model.options import Compensation, IslandOptions
 UNDO = Compensation("refund", b"{}")
 
 
-def test_default_options_are_not_stored() -> None:
+def test_default_network_partition_options_are_not_stored_on_task() -> None:
     assert resolve_island_options(EMPTY_ISLAND_RULE, (), None, idempotent=True) is None
     assert (
         resolve_island_options(IslandRule(on_partition="stop"), (IslandRule(island="wait"),), None, idempotent=False)
@@ -25,14 +25,14 @@ def test_default_options_are_not_stored() -> None:
     )
 
 
-def test_precedence_is_task_then_handler_then_queue() -> None:
+def test_task_options_override_handler_options_which_override_queue_options() -> None:
     task, handler = IslandRule(on_partition="finish"), IslandRule(on_partition="stop", on_conflict="ask")
     queue = IslandRule(on_partition="continue", on_conflict="keep_first", island="run")
     options = resolve_island_options(task, (handler, queue), None, idempotent=True)
     assert options == IslandOptions("finish", run=True, on_conflict="ask")
 
 
-def test_running_on_island_requires_idempotency_or_compensation() -> None:
+def test_running_in_minority_partition_requires_idempotency_or_compensation() -> None:
     run = IslandRule(island="run")
     with pytest.raises(InvalidIslandRuleError, match="not declared idempotent") as raised:
         resolve_island_options(run, (), None, idempotent=False)
@@ -62,7 +62,7 @@ def test_incomplete_conflict_options_are_rejected(rule: dict[str, Any], field: s
         Handler("orders.add", print, islands=IslandRule(**rule))
 
 
-def test_handler_must_be_idempotent_to_run_on_island() -> None:
+def test_handler_must_be_idempotent_to_run_in_minority_partition() -> None:
     with pytest.raises(ValueError, match="island of handler"):
         Handler("orders.add", print, islands=IslandRule(island="run"))
     Handler("orders.add", print, idempotent=True, islands=IslandRule(island="run"))

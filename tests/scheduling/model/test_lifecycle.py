@@ -16,12 +16,12 @@ def test_all_states_are_reachable_and_unfinished_tasks_can_be_cancelled() -> Non
         assert is_valid_transition(state, "cancelled", State.CANCELLED)
 
 
-def test_terminal_states_allow_only_retry_or_reconciliation() -> None:
+def test_task_leaves_terminal_state_only_by_retry_or_network_partition_reconciliation() -> None:
     assert set(TRANSITIONS[State.SUCCEEDED]) == {"reconciled"}
     assert set(TRANSITIONS[State.FAILED]) == set(TRANSITIONS[State.CANCELLED]) == {"retried", "reconciled"}
 
 
-def test_only_ready_or_reconciled_tasks_start_running() -> None:
+def test_only_ready_tasks_start_running_except_when_reconciling_a_network_partition() -> None:
     before = {
         (state, event)
         for state in TRANSITIONS

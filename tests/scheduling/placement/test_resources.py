@@ -48,7 +48,7 @@ def test_invalid_amount_is_rejected(name: str, amount: object) -> None:
 
 
 @given(AMOUNTS, AMOUNTS, AMOUNTS)
-def test_requirements_fit_only_without_shortfall(
+def test_requirements_fit_only_if_enough_of_every_resource_is_available(
     requires: dict[str, int], total: dict[str, int], held: dict[str, int]
 ) -> None:
     free = free_resources(total, held)

@@ -129,14 +129,14 @@ NAMES = st.lists(st.sampled_from(["eu", "us", "west", "north", "1", "2"]), max_s
 
 
 def naive_similarity(item: str, other: str) -> float:
-    """Return the number of leading name parts in common, relative to the longer name."""
+    """Return the fraction of leading parts that two region names share, such as 2/3 for eu-west-1 and eu-west-2."""
     ours, theirs = item.split("-"), other.split("-")
     common = [n for n in range(1, 5) if ours[:n] == theirs[:n] and n <= min(len(ours), len(theirs))]
     return max(common, default=0) / max(len(ours), len(theirs)) if item and other else 0
 
 
 @given(REQUESTS, st.lists(NAMES, min_size=1, max_size=6), NAMES, NAMES, NAMES)
-def test_geographic_uses_preferred_then_required_then_origin_region(
+def test_geographic_strategy_targets_preferred_region_else_required_else_origin_region(
     request: PlacementRequest, regions: list[str], preferred: str, required: str, origin: str
 ) -> None:
     peers = [Candidate(str(n), region, (), {}, {}, {}, 0, 1, 0, PeerLoad()) for n, region in enumerate(regions)]
@@ -152,7 +152,7 @@ def test_geographic_uses_preferred_then_required_then_origin_region(
 
 
 @given(REQUESTS, candidates(), st.sampled_from(sorted(BUILT_IN)))
-def test_preferences_take_precedence_over_strategy(
+def test_peers_matching_more_task_preferences_rank_first_under_every_strategy(
     request: PlacementRequest, peers: list[Candidate], strategy: str
 ) -> None:
     by_id = {candidate.peer: candidate for candidate in peers}
@@ -187,7 +187,7 @@ def test_region_similarity_uses_common_prefix() -> None:
 
 
 @given(REQUESTS, candidates(), st.lists(st.sampled_from(["a", "b", "zz", 7])))
-def test_faulty_plugin_still_ranks_each_candidate_once(
+def test_each_peer_is_ranked_exactly_once_even_if_strategy_plugin_is_faulty(
     request: PlacementRequest, peers: list[Candidate], returned: list[str]
 ) -> None:
     request = msgspec.structs.replace(request, prefer=())

@@ -69,7 +69,7 @@ def test_nested_references_are_found_and_rewritten() -> None:
     assert rewrite_results(renamed, {"01J": "pay"}) == ARGS
 
 
-def test_results_are_filled_in_by_path() -> None:
+def test_result_reference_is_replaced_by_value_at_its_path() -> None:
     results: dict[str, Json] = {"pay": {"receipt": {"lines": [1, 2]}}, "ship": None}
     filled = fill_results(ARGS, results)
     assert filled == {"a": 2, "b": [None, {"receipt": {"lines": [1, 2]}}], "c": 1}
@@ -107,7 +107,7 @@ def test_fallback_replaces_missing_result_or_path() -> None:
     assert fill_results([{"$result": "a", "path": "m", "or": 0}, {"$result": "b", "or": None}], results) == [0, None]
 
 
-def test_results_reference_expands_in_dependency_order() -> None:
+def test_reference_to_all_results_expands_to_list_in_dependency_order() -> None:
     results: dict[str, Json] = {"b": 2, "a": 1}
     assert fill_results({"all": {"$results": "after"}}, results) == {"all": [2, 1]}
     assert result_names([{"$results": "after"}, {"$result": "a"}]) == ["a"]

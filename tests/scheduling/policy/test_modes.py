@@ -92,7 +92,7 @@ def test_pipeline_never_exceeds_its_buffer(items: int, stages: int, buffer: int,
 
 
 @given(st.integers(1, 9), st.integers(0, 4), st.data())
-def test_combine_and_reduce_wait_for_their_inputs(items: int, chunk: int, data: st.DataObject) -> None:
+def test_combine_and_reduce_tasks_wait_for_their_inputs(items: int, chunk: int, data: st.DataObject) -> None:
     def may_run(member: PlannedTask, ended: dict[str, bool]) -> bool:
         if member.stage == "map":
             return True

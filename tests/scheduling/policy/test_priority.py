@@ -1,4 +1,4 @@
-"""Tests for priority offsets and their bounds."""
+"""Tests for priority offsets: the bounded head start, in milliseconds, that a task gets in the ready queue."""
 
 import pytest
 from hypothesis import given
@@ -39,7 +39,9 @@ def inputs(**more: int) -> PriorityInputs:
 
 
 @given(INPUTS, INPUTS)
-def test_offset_difference_is_bounded(task: PriorityInputs, other: PriorityInputs) -> None:
+def test_priority_offsets_of_any_two_tasks_differ_by_a_bounded_amount(
+    task: PriorityInputs, other: PriorityInputs
+) -> None:
     assert (
         abs(DEFAULT_PRIORITY_POLICY.priority_offset_ms(task) - DEFAULT_PRIORITY_POLICY.priority_offset_ms(other))
         <= MAX_OVERTAKE_MS
@@ -47,7 +49,7 @@ def test_offset_difference_is_bounded(task: PriorityInputs, other: PriorityInput
 
 
 @given(INPUTS)
-def test_each_priority_level_adds_a_fixed_offset(task: PriorityInputs) -> None:
+def test_each_priority_level_moves_task_ahead_in_queue_by_a_fixed_time(task: PriorityInputs) -> None:
     if task.priority < 100:
         higher = replace(task, priority=task.priority + 1)
         assert (
@@ -57,7 +59,7 @@ def test_each_priority_level_adds_a_fixed_offset(task: PriorityInputs) -> None:
 
 
 @given(st.integers(1, 1 << 40), st.integers(1, 1 << 40), st.integers(0, 1 << 30))
-def test_earlier_deadline_never_gets_a_smaller_offset(first: int, second: int, run_ms: int) -> None:
+def test_earlier_deadline_never_moves_task_back_in_queue(first: int, second: int, run_ms: int) -> None:
     near, far = sorted((NOW_MS + first, NOW_MS + second))
     starts = [
         DEFAULT_PRIORITY_POLICY.priority_offset_ms(inputs(deadline_ms=deadline, run_ms=run_ms))
@@ -81,11 +83,11 @@ def test_earlier_deadline_never_gets_a_smaller_offset(first: int, second: int, r
         ({"failures": 1_000_000}, -30_000),
     ],
 )
-def test_each_input_contributes_its_documented_offset(more: dict[str, int], expected_ms: int) -> None:
+def test_each_task_attribute_changes_priority_offset_as_documented(more: dict[str, int], expected_ms: int) -> None:
     assert DEFAULT_PRIORITY_POLICY.priority_offset_ms(inputs(**more)) == expected_ms
 
 
-def test_latest_start_uses_the_earlier_limit() -> None:
+def test_latest_start_time_satisfies_both_own_and_inherited_deadline() -> None:
     assert latest_start_ms(0, 0, 9) == 0
     assert latest_start_ms(100, 0, 9) == 91
     assert latest_start_ms(0, 50, 9) == 50

@@ -73,10 +73,10 @@ def test_default_recovery_retries_then_runs_failure_handler_then_fails(
     requested_ms=st.none() | st.integers(0, 60_000),
     handling=st.booleans(),
 )
-def test_delay_follows_retry_after_then_schedule_then_backoff(
+def test_retry_uses_requested_delay_else_retry_schedule_else_exponential_backoff(
     failures: int, schedule: tuple[int, ...], requested_ms: int | None, handling: bool
 ) -> None:
-    """A failure handler ignores the task's retry schedule."""
+    """Retries of a task's failure handler do not use the retry schedule of the task itself."""
     context = msgspec.structs.replace(
         CASE,
         failures=failures,

@@ -37,7 +37,7 @@ def test_backoff_is_deterministic() -> None:
     assert [retry_delay_ms(Retry(max=9), TASK, nth) for nth in (1, 2, 12)] == [1951, 3863, 284718]
 
 
-def test_schedule_gives_delays_in_order_and_repeats_the_last() -> None:
+def test_retry_schedule_gives_delays_in_order_and_repeats_the_last_delay() -> None:
     rows = Retry(max=9, schedule=(0.5, 2, 7))
     assert [retry_delay_ms(rows, TASK, nth) for nth in (1, 2, 3, 4, 99)] == [500, 2_000, 7_000, 7_000, 7_000]
 
@@ -47,13 +47,13 @@ def test_extreme_schedule_delays_are_clamped(row_s: float) -> None:
     assert 0 <= retry_delay_ms(Retry(max=1, schedule=(row_s,)), TASK, 1) <= 366 * 24 * 3_600_000
 
 
-def test_on_filter_selects_retryable_errors() -> None:
+def test_only_errors_listed_in_retry_policy_are_retried() -> None:
     assert is_retryable(Retry(max=1, on=("GatewayDown",)), TaskError("GatewayDown", ""))
     assert not is_retryable(Retry(max=1, on=("GatewayDown",)), TaskError("ValueError", ""))
     assert is_retryable(Retry(max=1), TaskError("ValueError", ""))
 
 
-def test_max_counts_retries_not_attempts() -> None:
+def test_retry_limit_does_not_count_the_first_attempt() -> None:
     retry = Retry(max=2, schedule=(1,))
     assert [next_retry_ms(retry, TASK, failures, E) for failures in (1, 2, 3)] == [1_000, 1_000, None]
     assert next_retry_ms(None, TASK, 1, E) is None
@@ -78,7 +78,7 @@ def test_presets_have_documented_delays(preset: str, minutes: list[float]) -> No
     assert waits == [*[round(row * 60_000) for row in minutes], None]
 
 
-def test_preset_allows_custom_max_but_not_custom_schedule() -> None:
+def test_retry_preset_allows_custom_retry_limit_but_not_custom_delays() -> None:
     assert resolve_retry(Retry(max=2, preset="online", on=("E",))).max == 2
     assert resolve_retry(resolve_retry(Retry(preset="online"))) == resolve_retry(Retry(preset="online"))
     with pytest.raises(ValueError, match="schedule"):
@@ -87,7 +87,7 @@ def test_preset_allows_custom_max_but_not_custom_schedule() -> None:
         resolve_retry(Retry(preset="weekend"))
 
 
-def test_max_defaults_to_schedule_length() -> None:
+def test_retry_limit_defaults_to_number_of_delays_in_schedule() -> None:
     assert resolve_retry(Retry(schedule=(1, 2, 3))).max == 3
     assert resolve_retry(Retry(max=9, schedule=(1, 2, 3))).max == 9
 
@@ -106,7 +106,7 @@ CODES = st.sampled_from(("", "1", "x:y"))
     ancestors=st.lists(NAMES, max_size=2),
     code=CODES,
 )
-def test_on_filter_matches_class_base_classes_and_code(
+def test_retry_error_filter_matches_exception_class_or_base_class_and_error_code(
     on: list[tuple[str, str]], kind: str, ancestors: list[str], code: str
 ) -> None:
     rule = Retry(max=1, on=tuple(f"{name}:{wanted}" if wanted else name for name, wanted in on))

@@ -30,7 +30,10 @@ def log() -> LogHarness:
 
 
 def arrive_command(party: str, parties: int = 3, key: str = "1", **overrides: Any) -> Arrive:
-    """Build an `Arrive` command that uses the party's name as its session and a ten-minute timeout."""
+    """Build the command with which a party arrives at a barrier.
+
+    By default, the session ID is the party's name and the timeout is ten minutes.
+    """
     return Arrive(
         overrides.pop("kind", "barrier"),
         "default",
@@ -46,7 +49,7 @@ def arrive_command(party: str, parties: int = 3, key: str = "1", **overrides: An
 
 
 def arrive(log: LogHarness, party: str, parties: int = 3, key: str = "1", **overrides: Any) -> tuple[int, str]:
-    """Arrive at the barrier, and return the generation's number and state."""
+    """Arrive at the barrier, and return the number and state of the generation (round) that the party joined."""
     outcome = log.do(arrive_command(party, parties, key, **overrides))
     assert isinstance(outcome, Done), outcome
     return int(outcome.value[0]), outcome.value[1]
@@ -58,13 +61,13 @@ def leave(log: LogHarness, party: str, key: str = "out") -> tuple[int, str]:
 
 
 def present(log: LogHarness, kind: str = "barrier") -> list[str]:
-    """Return the parties that have arrived in the current generation."""
+    """Return the parties that have arrived in the barrier's current generation (round)."""
     coordination = log.machine.coordination
     current = coordination.current_generation((kind, "default", "gate"))
     return [] if current is None else [arrival.party for arrival in coordination.arrivals(current.number, 100)]
 
 
-def test_barrier_passes_in_entry_of_last_arrival(log: LogHarness) -> None:
+def test_barrier_releases_parties_in_same_log_entry_as_last_arrival(log: LogHarness) -> None:
     first, state = arrive(log, "a")
     assert (state, arrive(log, "b")) == ("open", (first, "open"))
     assert arrive(log, "c") == (first, "passed")
@@ -72,7 +75,7 @@ def test_barrier_passes_in_entry_of_last_arrival(log: LogHarness) -> None:
     check_invariants(log.machine)
 
 
-def test_repeated_arrival_does_not_count_for_next_generation(log: LogHarness) -> None:
+def test_retried_arrival_does_not_count_towards_next_round_of_barrier(log: LogHarness) -> None:
     for party in "abc":
         arrive(log, party)
     after, _ = arrive(log, "a", key="2")
@@ -83,7 +86,7 @@ def test_repeated_arrival_does_not_count_for_next_generation(log: LogHarness) ->
     assert arrive(log, "a", key="2") == (after, "open")
 
 
-def test_restarted_party_takes_over_its_arrival(log: LogHarness) -> None:
+def test_restarted_party_keeps_its_place_at_the_barrier(log: LogHarness) -> None:
     arrive(log, "a", 2)
     begin(log, "d")
     assert arrive(log, "a", 2, key="again", lease="d")[1] == "open"
@@ -93,7 +96,7 @@ def test_restarted_party_takes_over_its_arrival(log: LogHarness) -> None:
     check_invariants(log.machine)
 
 
-def test_lost_party_breaks_barrier(log: LogHarness) -> None:
+def test_barrier_breaks_when_waiting_party_loses_its_session(log: LogHarness) -> None:
     arrive(log, "a")
     number, _ = arrive(log, "b")
     end(log, "a")
@@ -106,7 +109,7 @@ def test_lost_party_breaks_barrier(log: LogHarness) -> None:
     check_invariants(log.machine)
 
 
-def test_shrinking_barrier_passes_without_lost_party(log: LogHarness) -> None:
+def test_barrier_with_shrink_policy_stops_waiting_for_party_that_lost_its_session(log: LogHarness) -> None:
     arrive(log, "a", on_death="shrink")
     end(log, "a")
     assert arrive(log, "b", on_death="shrink")[1] == "open"
@@ -145,7 +148,7 @@ def test_arrival_with_different_settings_is_rejected(log: LogHarness) -> None:
     log.rejected(arrive_command("b", lease="unknown"), "no_session", "session")
 
 
-def test_one_shot_barrier_stays_passed_until_cleared(log: LogHarness) -> None:
+def test_one_shot_barrier_lets_late_parties_through_until_operator_resets_it(log: LogHarness) -> None:
     for party in "ab":
         arrive(log, party, 2, style="once")
     assert arrive(log, "c", 2, style="once")[1] == "passed"
@@ -195,7 +198,7 @@ def test_double_barrier_parties_leave_together(log: LogHarness) -> None:
     assert arrive(log, "a", key="2", style="double")[1] == "open"
 
 
-def test_party_lost_inside_double_barrier_breaks_exit(log: LogHarness) -> None:
+def test_double_barrier_breaks_if_party_loses_its_session_between_entering_and_leaving(log: LogHarness) -> None:
     number = enter_all(log)
     exit_generation, _ = leave(log, "a")
     end(log, "b")
@@ -207,7 +210,7 @@ def test_party_lost_inside_double_barrier_breaks_exit(log: LogHarness) -> None:
     assert not log.machine._store.generations.records
 
 
-def test_shrinking_double_barrier_exits_without_lost_party(log: LogHarness) -> None:
+def test_double_barrier_with_shrink_policy_lets_survivors_leave_after_a_party_dies(log: LogHarness) -> None:
     enter_all(log, on_death="shrink")
     leave(log, "a")
     end(log, "a")  # Party a has already left.
@@ -231,15 +234,15 @@ def test_latch_counts_each_party_once(log: LogHarness) -> None:
     check_invariants(log.machine)
 
 
-def test_operator_can_force_barrier_to_pass(log: LogHarness) -> None:
+def test_operator_can_force_barrier_to_release_waiting_parties(log: LogHarness) -> None:
     number, _ = arrive(log, "a")
     log.done(ResolveBarrier("barrier", "default", "gate", "passed", "c is on holiday", "ann"))
     assert arrive(log, "a") == (number, "passed")
     log.rejected(ResolveBarrier("barrier", "default", "gate", "broken", "", "ann"), "not_found", "name")
 
 
-def test_empty_double_barrier_has_no_exit_phase(log: LogHarness) -> None:
-    """An exit phase without parties would block the barrier's name for a week."""
+def test_double_barrier_that_no_party_entered_can_be_reused_immediately(log: LogHarness) -> None:
+    """If the barrier waited for parties to leave although none had entered, it would be unusable for a week."""
     arrive(log, "a", style="double", on_death="shrink")
     end(log, "a")
     log.done(ResolveBarrier("barrier", "default", "gate", "passed", "", "ann"))
@@ -247,7 +250,7 @@ def test_empty_double_barrier_has_no_exit_phase(log: LogHarness) -> None:
     check_invariants(log.machine)
 
 
-def test_arrival_is_removed_when_its_attempt_ends(log: LogHarness) -> None:
+def test_party_is_removed_from_barrier_when_its_task_attempt_ends(log: LogHarness) -> None:
     log.open()
     log.submit(new(1))
     log.claim(1)
@@ -259,7 +262,7 @@ def test_arrival_is_removed_when_its_attempt_ends(log: LogHarness) -> None:
     check_invariants(log.machine)
 
 
-def test_large_barrier_passes_at_once_and_is_deleted_in_batches(log: LogHarness) -> None:
+def test_large_barrier_releases_all_parties_at_once_and_is_deleted_in_batches(log: LogHarness) -> None:
     parties = 10_000
     for start in range(0, parties, 1_000):
         log.entry([log.op(arrive_command(f"p{n}", parties, lease="")) for n in range(start, start + 1_000)])
@@ -274,8 +277,8 @@ def test_large_barrier_passes_at_once_and_is_deleted_in_batches(log: LogHarness)
     assert not log.machine._store.generations.records
 
 
-def test_closed_session_remains_until_its_arrivals_are_removed(log: LogHarness) -> None:
-    """Otherwise, reusing the session ID would revive the arrivals."""
+def test_record_of_closed_session_is_kept_until_it_is_removed_from_all_barriers(log: LogHarness) -> None:
+    """If the record were deleted earlier, a new session with the same ID would inherit the barrier arrivals."""
     for n in range(1_200):
         arrive(log, f"p{n}", name=f"n{n}", lease="a")
     end(log, "a")

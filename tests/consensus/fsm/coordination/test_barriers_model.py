@@ -18,18 +18,18 @@ class Model:
     def __init__(self, on_death: str, style: str) -> None:
         self.on_death, self.style = on_death, style
         self.states: list[str] = []
-        """State of each generation, including the exit generations of double barriers."""
+        """State of each generation (round) of the barrier. Leaving a double barrier is a separate generation."""
         self.arrivals: dict[str, list[tuple[str, int]]] = {name: [] for name in NAMES}
-        """(idempotency key, generation) of each party's arrivals."""
+        """For each party, the idempotency key and the barrier generation (round) of each of its arrivals."""
         self.present: set[str] = set()
         self.dead: set[str] = set()
         self.loose: set[str] = set()
-        """Parties whose arrival has outlived their session."""
+        """Parties that still count as arrived although the session with which they arrived has ended."""
         self.inside: set[str] = set()
         self.outside = 0
         """Number of parties that have left the double barrier."""
         self.exits: dict[str, int] = {}
-        """Exit generation of each party that has entered the double barrier."""
+        """For each party that entered the double barrier, the generation (round) in which it leaves."""
         self.since = 0
 
     def arrive(self, name: str, key: str, now: int) -> str:

@@ -41,7 +41,7 @@ def log() -> LogHarness:
     return log
 
 
-def test_release_grants_lock_to_next_waiter_in_same_entry(log: LogHarness) -> None:
+def test_release_grants_lock_to_next_waiter_in_same_log_entry(log: LogHarness) -> None:
     _, first = acquire(log, "a", "door")
     assert len(acquire(log, "b", "door")) == 1
     assert (held(log, "door"), waiting(log, "door")) == (["a"], ["b"])
@@ -81,7 +81,7 @@ def test_lock_is_reentrant_for_same_owner(log: LogHarness) -> None:
     assert log.machine.coordination.count == 0
 
 
-def test_release_rejects_stale_fence(log: LogHarness) -> None:
+def test_release_rejects_stale_fencing_token(log: LogHarness) -> None:
     _, fence = acquire(log, "a", "door")
     release(log, "a", "door")
     acquire(log, "a", "door", key="again")
@@ -108,14 +108,14 @@ def test_waiting_writer_blocks_new_readers(log: LogHarness) -> None:
     check_invariants(log.machine)
 
 
-def test_reader_cannot_upgrade_but_writer_can_read(log: LogHarness) -> None:
+def test_read_lock_cannot_be_upgraded_but_write_lock_holder_can_take_read_lock(log: LogHarness) -> None:
     acquire(log, "a", "book", share=1)
     log.rejected(acquire_command("a", "book", key="more"), "cannot_upgrade", "shared")
     granted = acquire(log, "b", "other")
     assert acquire(log, "b", "other", key="read", share=1) == granted
 
 
-def test_semaphore_permits_add_up(log: LogHarness) -> None:
+def test_semaphore_counts_permits_of_all_acquisitions_towards_its_limit(log: LogHarness) -> None:
     pool: dict[str, Any] = {"kind": "semaphore", "limit": 3}
     acquire(log, "a", "pool", share=1, key="1", **pool)
     acquire(log, "a", "pool", share=1, key="2", **pool)
@@ -137,7 +137,7 @@ def test_waiters_are_ordered_by_priority_then_arrival(log: LogHarness) -> None:
 
 
 def test_holder_inherits_priority_of_waiter(log: LogHarness) -> None:
-    """Without inheritance, c would wait indirectly for d, which has a much lower priority."""
+    """High-priority session `c` waits for a lock held by `b`, so `b` overtakes `d` in another lock's queue."""
     acquire(log, "a", "inner")
     acquire(log, "b", "outer")
     acquire(log, "d", "inner", priority=3)
@@ -148,7 +148,7 @@ def test_holder_inherits_priority_of_waiter(log: LogHarness) -> None:
     check_invariants(log.machine)
 
 
-def test_inherited_priority_applies_to_later_requests(log: LogHarness) -> None:
+def test_lock_holder_uses_priority_inherited_from_waiter_when_requesting_other_locks(log: LogHarness) -> None:
     acquire(log, "a", "inner")
     acquire(log, "b", "outer")
     acquire(log, "c", "outer", priority=9)
@@ -183,14 +183,14 @@ def test_expired_session_releases_lock_after_lock_delay(log: LogHarness) -> None
     assert log.done(RenewClientSessions(("a", "b"))) == ["a"]
 
 
-def test_closed_session_skips_lock_delay(log: LogHarness) -> None:
+def test_gracefully_closed_session_frees_its_lock_without_delay(log: LogHarness) -> None:
     acquire(log, "a", "door", delay_ms=3_000)
     acquire(log, "b", "door")
     end(log, "a")
     assert held(log, "door") == ["b"]
 
 
-def test_withdraw_removes_waiter_or_holder(log: LogHarness) -> None:
+def test_withdrawing_lock_request_removes_it_whether_waiting_or_granted(log: LogHarness) -> None:
     acquire(log, "a", "door")
     acquire(log, "b", "door")
     log.done(Withdraw("lock", "default", ("door",), "b", "", "k"))
@@ -222,7 +222,7 @@ def test_locks_acquired_together_are_released_individually(log: LogHarness) -> N
 
 
 def test_deadlock_check_uses_inherited_priority(log: LogHarness) -> None:
-    """Regression test: checking with the requested priority made `apply` raise."""
+    """Regression test: the state machine raised an exception when deadlock detection ignored inherited priority."""
     acquire(log, "b", "inner")
     acquire(log, "a", "outer")
     acquire(log, "c", "shared", share=1)
@@ -231,7 +231,7 @@ def test_deadlock_check_uses_inherited_priority(log: LogHarness) -> None:
     log.rejected(acquire_command("a", "shared", "inner", share=1, key="both"), "deadlock", "name")
 
 
-def test_multi_lock_timeout_releases_partial_grants(log: LogHarness) -> None:
+def test_multi_lock_request_releases_already_acquired_locks_on_timeout(log: LogHarness) -> None:
     acquire(log, "a", "y")
     acquire(log, "b", "x", "y", "z", wait_ms=100)
     acquire(log, "c", "x")
@@ -284,7 +284,7 @@ def test_deadlock_search_skips_semaphore_with_many_holders(log: LogHarness, monk
     assert len(acquire(log, "a", "s", kind="semaphore", share=1, limit=2)) == 1
 
 
-def test_lock_delay_applies_only_to_lost_attempts(log: LogHarness) -> None:
+def test_lock_of_task_attempt_is_freed_with_delay_only_if_its_peer_crashed(log: LogHarness) -> None:
     log.open()
     log.submit(new(1))
     log.claim(1)
@@ -313,7 +313,7 @@ def test_locks_per_attempt_are_limited(log: LogHarness) -> None:
     log.rejected(acquire_command(lease, "one more", key="2"), "too_many_held", "names")
 
 
-def test_staged_release_commits_atomically_with_result(log: LogHarness) -> None:
+def test_lock_release_staged_by_handler_commits_atomically_with_task_result(log: LogHarness) -> None:
     log.open()
     for number, is_broken in ((1, False), (2, True)):
         log.submit(new(number))

@@ -41,7 +41,7 @@ def test_token_follows_ring_order_not_request_order(log: LogHarness) -> None:
     check_invariants(log.machine)
 
 
-def test_overdue_holder_loses_token_to_next_member(log: LogHarness) -> None:
+def test_member_that_holds_token_too_long_loses_it_to_next_member(log: LogHarness) -> None:
     request_token(log, "ab")
     (ticket,) = holders(log, "round", "ring")
     log.wait(4_990)
@@ -62,7 +62,7 @@ def test_ring_skips_members_with_closed_sessions(log: LogHarness) -> None:
     check_invariants(log.machine)
 
 
-def test_ring_position_ignores_priority_inheritance(log: LogHarness) -> None:
+def test_priority_inherited_through_a_lock_does_not_change_order_of_token_ring(log: LogHarness) -> None:
     acquire(log, "b", "door")
     request_token(log, "ab")
     acquire(log, "c", "door", priority=99)
@@ -71,7 +71,7 @@ def test_ring_position_ignores_priority_inheritance(log: LogHarness) -> None:
 
 @given(st.lists(st.sampled_from("abcABC"), max_size=30))
 def test_ring_matches_reference_model(actions: list[str]) -> None:
-    """A lowercase letter requests the token for that member, and an uppercase letter releases it."""
+    """Each input letter names a ring member, which requests the token (lowercase) or releases it (uppercase)."""
     log = LogHarness()
     begin(log, *POSITIONS, ttl_ms=HOUR_MS)
     current, last, wait = "", "", set[str]()

@@ -59,7 +59,7 @@ def test_weighted_rule_uses_voter_weights(log: LogHarness) -> None:
     assert cast(log, "a", "no") == "rejected"
 
 
-def test_single_no_rejects_unanimous_vote(log: LogHarness) -> None:
+def test_single_no_ballot_rejects_proposal_that_requires_unanimity(log: LogHarness) -> None:
     propose(log, rule="unanimous")
     assert [cast(log, "a"), cast(log, "b", "no")] == ["open", "rejected"]
 
@@ -75,7 +75,7 @@ def test_vote_stays_open_until_veto_holder_votes(log: LogHarness) -> None:
     assert cast(log, "e", "no") == "rejected"
 
 
-def test_unused_veto_is_ignored_at_timeout(log: LogHarness) -> None:
+def test_proposal_is_accepted_at_timeout_if_veto_holder_has_not_voted(log: LogHarness) -> None:
     propose(log, "abcde", veto="e")
     for name in "abcd":
         cast(log, name)
@@ -98,7 +98,7 @@ def test_vote_without_quorum_is_undecided(log: LogHarness) -> None:
     check_invariants(log.machine)
 
 
-def test_decision_is_readable_during_retention(log: LogHarness) -> None:
+def test_vote_result_is_readable_until_retention_period_ends(log: LogHarness) -> None:
     propose(log)
     cast(log, "a")
     cast(log, "b")
@@ -124,7 +124,9 @@ CHOICES = ("yes", "no", "abstain")
     st.lists(st.sampled_from([*CHOICES, ""]), min_size=1, max_size=6),
     st.integers(0, 6),
 )
-def test_early_decision_agrees_with_all_possible_outcomes(rule: VoteRule, votes: list[str], quorum: int) -> None:
+def test_vote_is_decided_early_only_if_missing_ballots_cannot_change_the_result(
+    rule: VoteRule, votes: list[str], quorum: int
+) -> None:
     total = len(votes)
     quorum = min(quorum, total) or default_quorum(rule, total)
 

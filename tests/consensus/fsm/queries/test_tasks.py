@@ -16,7 +16,7 @@ def five() -> LogHarness:
     return log
 
 
-def test_select_applies_filters_in_both_orders() -> None:
+def test_task_listing_applies_filters_in_oldest_first_and_newest_first_order() -> None:
     machine = five().machine
     for task_filter, numbers in (
         (TaskFilter(), [1, 2, 3, 4, 5]),
@@ -31,7 +31,7 @@ def test_select_applies_filters_in_both_orders() -> None:
         assert [task.id for task in newest] == [id_of(number) for number in reversed(numbers)]
 
 
-def test_select_returns_cursor_at_result_or_scan_limit() -> None:
+def test_task_listing_returns_cursor_when_page_is_full_or_scan_limit_is_reached() -> None:
     machine = five().machine
     first = machine.select(TaskFilter(), 0, 2)
     assert [task.seq for task in first.tasks] == [1, 2]
@@ -44,7 +44,9 @@ def test_select_returns_cursor_at_result_or_scan_limit() -> None:
 
 
 @given(st.lists(st.tuples(st.integers(-100, 100), st.sampled_from("ghi"), st.integers(0, 400_000)), max_size=30))
-def test_ready_head_is_ordered_across_handlers(requests: list[tuple[int, str, int]]) -> None:
+def test_ready_tasks_of_different_handlers_are_returned_in_one_priority_order(
+    requests: list[tuple[int, str, int]],
+) -> None:
     log = LogHarness()
     keys = []
     for number, (priority, handler, gap_ms) in enumerate(requests, start=1):
@@ -75,7 +77,7 @@ def test_next_due_reports_earliest_timers() -> None:
     )
 
 
-def test_key_lookup_works_until_tombstone_expires() -> None:
+def test_task_can_be_found_by_idempotency_key_until_its_tombstone_expires() -> None:
     log = LogHarness()
     log.submit(new(1, key="k"))
     assert log.machine.by_key("default", "k") == id_of(1)

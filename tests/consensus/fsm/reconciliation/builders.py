@@ -16,7 +16,7 @@ FAILED = SetError(TaskError("Broken", "it broke there"), None)
 
 
 def stamp(ms: int) -> int:
-    """Return the HLC timestamp `ms` milliseconds after the start of the log."""
+    """Return the hybrid logical clock timestamp `ms` milliseconds after the start of the log."""
     return START_MS + ms << 16
 
 
@@ -27,7 +27,11 @@ def with_rule(rule: OnConflict, **overrides: object) -> TaskOptions:
 def offline_result(
     task: int | NewTask, *ops: FinishOp, fence: int = 0, ended: int = 50, peer: str = "b", attempts: int = 1
 ) -> OfflineResult:
-    """Build an offline result for an outbox task or, given a task number, for an attempt granted through the log."""
+    """Build the result of a task that ran on a peer that was cut off from the majority.
+
+    `task` is either a task submitted during the network partition, or the number of a task that the peer claimed before
+    the partition.
+    """
     name, new_task = (id_of(task), None) if isinstance(task, int) else (task.id, task)
     return OfflineResult(
         name, new_task, fence, peer, attempts, stamp(ended - 10), stamp(ended), ops or (SetResult(b'"island"'),)
@@ -41,10 +45,10 @@ def episode(peer: str = "b", offset_ms: int = 10) -> PartitionEpisode:
 def upload(
     log: LogHarness, *results: OfflineResult, first: int = 0, last: bool = True, of: PartitionEpisode | None = None
 ) -> list[str]:
-    """Upload offline results, and return the outcome code of each."""
+    """Upload results produced during a network partition, and return the cluster's outcome code for each."""
     return log.done(Reconcile(of or episode(), first, results, last, log.machine.index))
 
 
 def outbox_task(number: int, **overrides: object) -> NewTask:
-    """Build a task with an idempotency key, as the outbox would accept it."""
+    """Build a task with an idempotency key, like one that a peer stores locally while it has no quorum."""
     return new(number, **{"key": f"k{number}", "digest": b"same", **overrides})

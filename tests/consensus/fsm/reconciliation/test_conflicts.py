@@ -1,4 +1,8 @@
-"""Tests for resolving conflicts between offline results and the cluster under each policy."""
+"""Tests for the policies that resolve conflicts after a network partition.
+
+A conflict arises when an offline result (one produced on the minority side) competes with the majority's state of the
+same task.
+"""
 
 from itertools import permutations
 
@@ -48,7 +52,7 @@ def with_task(options: TaskOptions, state: str) -> LogHarness:
 
 
 def heal(log: LogHarness, options: TaskOptions, *ops: object, ended: int = EARLY) -> ConflictRecord:
-    """Upload an offline result with the same idempotency key as task 1, and return the conflict."""
+    """Upload a result from a minority partition that has task 1's idempotency key, and return the conflict."""
     new_task = outbox_task(2, key="k1", options=options)
     assert upload(log, offline_result(new_task, *ops, ended=ended)) == ["conflict"]  # type: ignore[arg-type]
     check_invariants(log.machine)
@@ -65,7 +69,7 @@ def result(log: LogHarness, number: int = 1) -> bytes | None:
 
 
 def resolution_task(log: LogHarness) -> Task:
-    """Return the merge or compensation task of the only conflict."""
+    """Return the merge or compensation task that was created to resolve the test's single conflict."""
     return log.machine.tasks[only_conflict(log).awaits]
 
 
@@ -79,7 +83,9 @@ def finish(log: LogHarness, task: TaskId, outcome: SetResult | SetError) -> None
 @pytest.mark.parametrize("state", ["succeeded", "failed", "cancelled", "running"])
 @pytest.mark.parametrize("rule", ["keep_first", "keep_latest"])
 @pytest.mark.parametrize("ended", [EARLY, LATE])
-def test_keep_first_and_keep_latest_choose_by_time_and_prefer_success(rule: str, ended: int, state: str) -> None:
+def test_keep_first_and_keep_latest_policies_prefer_success_then_compare_end_times(
+    rule: str, ended: int, state: str
+) -> None:
     options = with_rule(rule)  # type: ignore[arg-type]
     log = with_task(options, state)
     conflict = heal(log, options, ended=ended)
@@ -96,7 +102,7 @@ def test_keep_first_and_keep_latest_choose_by_time_and_prefer_success(rule: str,
     check_invariants(log.machine)
 
 
-def test_keep_first_fences_off_running_attempt() -> None:
+def test_keep_first_policy_adopts_offline_result_and_invalidates_running_attempt() -> None:
     options = with_rule("keep_first")
     log = with_task(options, "running")
     fence = log.task(1).fence
@@ -104,7 +110,7 @@ def test_keep_first_fences_off_running_attempt() -> None:
     log.rejected(Finish(id_of(1), fence, (SetResult(CLUSTER),)), "stale_fence", "fence")
 
 
-def test_replaced_outcome_is_purged_from_history() -> None:
+def test_task_outcome_replaced_by_offline_result_is_purged_from_history() -> None:
     options = with_rule("keep_first")
     log = with_task(options, "succeeded")
     first = log.machine.tombstones[id_of(1)].end_seq
@@ -127,7 +133,7 @@ def test_merge_handler_combines_both_results() -> None:
     assert (only_conflict(log).outcome, result(log)) == ("merged", b'"both"')
 
 
-def test_merge_waits_for_running_attempt() -> None:
+def test_merging_conflicting_results_waits_until_running_attempt_finishes() -> None:
     options = with_rule("merge", merge="merge")
     log = with_task(options, "running")
     assert heal(log, options).phase == "waiting"
@@ -136,8 +142,8 @@ def test_merge_waits_for_running_attempt() -> None:
     check_invariants(log.machine)
 
 
-def test_conflict_settles_if_awaited_task_is_purged_in_same_entry() -> None:
-    """Otherwise the conflict would stay due forever and starve other housekeeping."""
+def test_conflict_is_resolved_if_its_task_finishes_and_is_purged_in_one_log_entry() -> None:
+    """A conflict that kept waiting for a purged task would be rechecked forever and starve other cleanup work."""
     options = with_rule("keep_latest")
     log = with_task(options, "running")
     heal(log, options)
@@ -148,7 +154,7 @@ def test_conflict_settles_if_awaited_task_is_purged_in_same_entry() -> None:
     check_invariants(log.machine)
 
 
-def test_merge_reruns_if_cluster_result_changed() -> None:
+def test_merge_handler_runs_again_if_cluster_result_changed_during_merge() -> None:
     options = with_rule("merge", merge="merge")
     log = with_task(options, "succeeded")
     for number in (2, 3):
@@ -167,7 +173,7 @@ def test_merge_reruns_if_cluster_result_changed() -> None:
 
 
 @pytest.mark.parametrize("state", ["succeeded", "failed", "cancelled", "running"])
-def test_compensation_receives_offline_result(state: str) -> None:
+def test_compensation_task_receives_result_from_minority_partition_as_input(state: str) -> None:
     options = with_rule("compensate", compensation=UNDO)
     log = with_task(options, state)
     args = UNDO.args.replace(id_of(1).encode(), id_of(2).encode())
@@ -223,7 +229,7 @@ def test_impossible_resolution_is_rejected() -> None:
     log.rejected(ResolveConflict(number, "island"), "impossible", "keep")
 
 
-def test_failed_offline_attempt_loses_conflict() -> None:
+def test_attempt_that_failed_in_minority_partition_does_not_replace_cluster_outcome() -> None:
     for rule in ("keep_first", "keep_latest", "ask", "compensate"):
         options = with_rule(rule, compensation=UNDO)
         log = with_task(options, "succeeded")
@@ -236,7 +242,9 @@ def test_timed_out_offline_attempt_is_compensated() -> None:
     assert heal(log, options, SetError(TaskError("TimeoutError", "too slow"), None)).phase == "compensating"
 
 
-def test_upload_pauses_at_open_conflict_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_upload_of_offline_results_pauses_when_too_many_conflicts_are_unresolved(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(conflicts, "CONFLICTS_MAX", 2)
     options = with_rule("ask")
     log = LogHarness()
@@ -266,7 +274,10 @@ SIDES = st.lists(st.tuples(st.sampled_from("abcd"), st.integers(1, 5), st.boolea
 def test_result_is_independent_of_partition_healing_order(
     sides: list[tuple[str, int, bool]], rule: str, state: str
 ) -> None:
-    """Each side is (peer, end time, success) for the same idempotency key. The merge handler adds the results."""
+    """Several disconnected peers run the same task and upload their results in every possible order.
+
+    Each item of `sides` describes one run as (peer, end time, success). The merge handler sums the results.
+    """
     options = with_rule(rule, merge="merge" if rule == "merge" else "")  # type: ignore[arg-type]
     done = {(peer, ended): (n, ok) for n, (peer, ended, ok) in enumerate(sides)}
     outcomes = set()
@@ -295,7 +306,7 @@ def test_result_is_independent_of_partition_healing_order(
 
 
 @pytest.mark.parametrize("rule", ["ask", "merge"])
-def test_second_conflict_is_resolvable_after_tombstone_expires(rule: str) -> None:
+def test_second_conflict_on_same_task_can_be_resolved_after_task_tombstone_expires(rule: str) -> None:
     options = with_rule(rule, merge="merge")  # type: ignore[arg-type]
     log = with_task(options, "succeeded")
     for number in (2, 3):

@@ -35,7 +35,7 @@ def partitioned(**overrides: object) -> LogHarness:
     return log
 
 
-def test_unknown_task_is_created_with_offline_result() -> None:
+def test_uploading_offline_result_of_unknown_task_creates_the_task() -> None:
     log = LogHarness()
     assert upload(log, offline_result(outbox_task(1, labels={"a": "1"}))) == ["imported"]
     (row,) = log.changes[-1].ended
@@ -46,7 +46,7 @@ def test_unknown_task_is_created_with_offline_result() -> None:
     check_invariants(log.machine)
 
 
-def test_offline_task_is_accepted_over_quota_and_counted() -> None:
+def test_task_run_offline_is_imported_despite_full_quota_and_counted_as_over_quota() -> None:
     log = LogHarness()
     log.done(SetNamespace("default", live=1))
     log.submit(new(9))
@@ -65,7 +65,7 @@ def test_offline_result_completes_requeued_task() -> None:
 
 
 @pytest.mark.parametrize("overrides", [{"held": True}, {"after": (8,)}, {"not_before_ms": 1 << 45}, {}])
-def test_offline_result_completes_waiting_task_with_same_key(overrides: dict[str, object]) -> None:
+def test_offline_result_completes_waiting_task_with_same_idempotency_key(overrides: dict[str, object]) -> None:
     log = LogHarness()
     log.submit(new(8), outbox_task(1, **overrides))
     assert upload(log, offline_result(outbox_task(2, key="k1"))) == ["adopted"]
@@ -74,7 +74,7 @@ def test_offline_result_completes_waiting_task_with_same_key(overrides: dict[str
     check_invariants(log.machine)
 
 
-def test_offline_result_with_current_fence_finishes_normally() -> None:
+def test_offline_result_with_still_valid_fencing_token_finishes_task_normally() -> None:
     log = LogHarness()
     log.open("b")
     log.submit(new(1))
@@ -102,14 +102,14 @@ def test_offline_failure_follows_retry_policy() -> None:
     assert log.state(1) == "ready"
 
 
-def test_offline_effects_commit_with_result() -> None:
+def test_side_effects_staged_during_network_partition_commit_with_uploaded_result() -> None:
     log = partitioned()
     upload(log, offline_result(1, StageTasks((new(5),), log.machine.index), SetResult(b"1"), fence=1))
     assert log.state(5) == "ready"
     check_invariants(log.machine)
 
 
-def test_rejected_offline_effect_fails_attempt() -> None:
+def test_uploaded_attempt_fails_if_its_staged_side_effect_is_rejected() -> None:
     log = partitioned()
     upload(log, offline_result(1, StageTasks((new(5, after=(77,)),), log.machine.index), SetResult(b"1"), fence=1))
     (row,) = log.changes[-1].ended
@@ -132,7 +132,7 @@ def test_upload_is_idempotent_and_resumable() -> None:
     check_invariants(log.machine)
 
 
-def test_duplicate_results_are_detected_across_episodes() -> None:
+def test_duplicate_results_are_detected_across_separate_network_partitions() -> None:
     log = partitioned()
     results = offline_result(outbox_task(2)), offline_result(1, fence=1)
     assert upload(log, *results) == ["imported", "adopted"]
@@ -140,7 +140,7 @@ def test_duplicate_results_are_detected_across_episodes() -> None:
     assert len(log.machine.tombstones) == 2
 
 
-def test_result_committed_before_partition_is_duplicate() -> None:
+def test_uploading_result_already_committed_before_network_partition_reports_duplicate() -> None:
     log = LogHarness()
     log.open("b")
     log.submit(new(1))
@@ -153,7 +153,7 @@ CAUSES = ("running", "ended", "cancelled", "deadline", "key_reused", "gone")
 
 
 @pytest.mark.parametrize("cause", CAUSES)
-def test_default_policy_keeps_cluster_outcome_and_records_both_sides(cause: str) -> None:
+def test_default_conflict_policy_keeps_majority_outcome_and_records_both_outcomes(cause: str) -> None:
     log = partitioned(deadline_ms=START_MS + 60_000, options=TaskOptions(at_deadline="cancel"))
     done = offline_result(1, fence=1)
     if cause == "deadline":
@@ -190,7 +190,7 @@ def test_default_policy_keeps_cluster_outcome_and_records_both_sides(cause: str)
     check_invariants(log.machine)
 
 
-def test_upload_uses_supplied_history_record() -> None:
+def test_upload_detects_conflict_with_task_that_exists_only_in_history() -> None:
     log = partitioned()
     log.claim(1, "a")
     log.succeed(1, b'"cluster"')
@@ -245,7 +245,7 @@ def test_out_of_range_attempt_count_is_rejected() -> None:
     log.rejected(Reconcile(episode(), 0, (offline_result(1, attempts=1 << 48),), True, log.machine.index), "malformed")
 
 
-def test_new_conflict_reopens_closed_episode() -> None:
+def test_record_of_network_partition_is_kept_until_late_conflict_is_resolved() -> None:
     log = LogHarness()
     log.open()
     options = with_rule("ask")
@@ -263,7 +263,7 @@ def test_new_conflict_reopens_closed_episode() -> None:
     assert not log.machine.reconciliation.episodes()
 
 
-def test_settled_conflicts_and_episodes_expire_by_age_and_count(
+def test_records_of_resolved_conflicts_and_network_partitions_expire_by_age_and_count(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(conflicts, "CONFLICTS_MAX", 2)

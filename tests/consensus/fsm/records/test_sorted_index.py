@@ -13,7 +13,7 @@ HIGHEST = 60
 
 @pytest.mark.parametrize("seed", range(20))
 def test_sorted_index_matches_sorted_list(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A tiny head list forces values to move between head and tail frequently."""
+    """The index stores its values in a head and a tail. A tiny head makes values move between the two often."""
     monkeypatch.setattr(sorted_index, "MAX_HEAD_SIZE", 6)
     monkeypatch.setattr(sorted_index, "REFILL_SIZE", 3)
     random = Random(seed)

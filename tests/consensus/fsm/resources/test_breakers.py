@@ -164,7 +164,7 @@ TestHandlerBreakerMatchesModel.settings = settings(stateful_step_count=60)
 
 
 class Peers:
-    """A harness with several peers and a peer breaker rule."""
+    """A test harness with several peers and per-peer circuit breakers enabled."""
 
     def __init__(self, rule: BreakerRule | None, names: str = "ab") -> None:
         self.log = LogHarness()
@@ -216,7 +216,11 @@ class NaivePeers:
                 self.open(now, peer)
 
     def is_at_fault(self, now: int, peer: str) -> bool:
-        """Return whether the peer exceeds the failure threshold while the other peers stay below half of it."""
+        """Return whether this peer fails often enough to open its circuit breaker while the other peers are healthy.
+
+        The other peers are healthy if they have enough successes and their combined failure rate is below half of the
+        breaker's threshold.
+        """
         slot_ms = RULE.window_ms // WINDOW_BUCKETS
         recent = [
             (at, good) for ended_ms, at, good in self.ends if ended_ms // slot_ms > now // slot_ms - WINDOW_BUCKETS
@@ -297,7 +301,7 @@ def test_failing_peer_is_blocked_except_for_probes() -> None:
     assert [peers.is_granted("a") for _ in range(3)] == [True, True, False]
 
 
-def test_peer_breaker_opens_again_after_recovery() -> None:
+def test_peer_circuit_breaker_can_open_a_second_time_after_peer_recovered() -> None:
     peers = Peers(RULE)
     peers.run("b", False, *[True] * 9)
     peers.run("a", False, False, False)
@@ -308,7 +312,7 @@ def test_peer_breaker_opens_again_after_recovery() -> None:
     assert peers.state("a") == "open"
 
 
-def test_failures_on_all_peers_open_no_peer_breaker() -> None:
+def test_no_peer_circuit_breaker_opens_if_tasks_fail_on_all_peers() -> None:
     peers = Peers(RULE)
     for _ in range(10):
         peers.run("a", False)
@@ -316,7 +320,7 @@ def test_failures_on_all_peers_open_no_peer_breaker() -> None:
     assert (peers.state("a"), peers.state("b")) == ("closed", "closed")
 
 
-def test_breaker_of_only_active_peer_stays_closed() -> None:
+def test_peer_circuit_breaker_stays_closed_if_no_other_peer_runs_tasks() -> None:
     peers = Peers(RULE)
     peers.run("a", *[False] * 20)
     assert peers.state("a") == "closed"

@@ -30,7 +30,7 @@ def test_token_enforces_use_limit() -> None:
     check_invariants(log.machine)
 
 
-def test_repeated_join_returns_same_id_after_token_expires() -> None:
+def test_retried_join_returns_original_peer_id_even_after_token_expires() -> None:
     log = LogHarness()
     create_token(log)
     first = log.done(join_command("first", "d"))

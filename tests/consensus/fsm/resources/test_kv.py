@@ -52,7 +52,7 @@ class Model:
         return False
 
     def _fits(self, before: dict[tuple[str, str], tuple[bytes, int]]) -> bool:
-        """Check the limits, which apply only to growth."""
+        """Return whether the key count and the total size are each within their limit or no larger than before."""
         for namespace in {namespace for namespace, _ in self.values}:
             count, old = (len([1 for name, _ in these if name == namespace]) for these in (self.values, before))
             if count > max(LIMITS.kv_keys, old):
@@ -115,7 +115,7 @@ def test_version_is_not_reused_after_delete() -> None:
     log.rejected(ChangeValue(PutValue("default", "k", b"2", int(first))), "version_mismatch", "expect")
 
 
-def test_entry_records_writing_task_and_principal() -> None:
+def test_kv_entry_records_which_task_and_principal_wrote_it() -> None:
     log = LogHarness()
     log.done(ChangeValue(PutValue("default", "outside", b"1"), "ann"))
     log.open()
@@ -134,7 +134,7 @@ def test_entries_survive_snapshot() -> None:
     assert [value.key for value in copy.kv.values("default", "", "", 9)] == ["a", "b", "c"]
 
 
-def test_delete_and_shrink_are_allowed_over_limit() -> None:
+def test_store_over_its_limit_still_allows_deleting_keys_and_shrinking_values() -> None:
     log = LogHarness()
     for key in "abc":
         log.done(ChangeValue(PutValue("default", key, b'"12345"')))
@@ -166,7 +166,7 @@ def test_increment_requires_integer_within_range(log: LogHarness) -> None:
     log.rejected(ChangeValue(add), "out_of_range", "delta")
 
 
-def test_entry_expires_unless_rewritten(log: LogHarness) -> None:
+def test_key_with_ttl_expires_unless_rewritten(log: LogHarness) -> None:
     log.done(ChangeValue(PutValue("default", "k", b"1", ttl_ms=1_000)))
     log.wait(900)
     log.done(ChangeValue(PutValue("default", "k", b"2", ttl_ms=1_000)))
@@ -178,7 +178,7 @@ def test_entry_expires_unless_rewritten(log: LogHarness) -> None:
     assert not stored(log)
 
 
-def test_entry_is_deleted_with_its_session(log: LogHarness) -> None:
+def test_key_is_deleted_when_session_that_owns_it_ends(log: LogHarness) -> None:
     log.rejected(ChangeValue(PutValue("default", "k", b"1", session="a")), "no_session", "session")
     log.done(OpenClientSession("a", 5_000))
     for key in ("k", "l"):
@@ -191,7 +191,7 @@ def test_entry_is_deleted_with_its_session(log: LogHarness) -> None:
     check_invariants(log.machine)
 
 
-def test_increment_does_not_rescue_entry_of_closed_session(log: LogHarness) -> None:
+def test_key_owned_by_closed_session_is_deleted_even_if_it_is_incremented(log: LogHarness) -> None:
     log.done(OpenClientSession("s", 1_000))
     log.done(ChangeValue(PutValue("default", "n", b"1", session="s")))
     log.entry([log.op(CloseClientSession("s")), log.op(ChangeValue(IncrementValue("default", "n", 1)))])
@@ -200,14 +200,14 @@ def test_increment_does_not_rescue_entry_of_closed_session(log: LogHarness) -> N
     check_invariants(log.machine)
 
 
-def test_session_owning_an_entry_is_not_idle(log: LogHarness) -> None:
+def test_session_that_owns_a_key_is_not_closed_as_idle(log: LogHarness) -> None:
     log.done(OpenClientSession("s", 1_000))
     log.done(ChangeValue(PutValue("default", "n", b"1", session="s")))
     log.done(CloseClientSession("s", only_idle=True))
     assert log.machine.kv.value("default", "n") is not None
 
 
-def test_entry_is_deleted_with_its_attempt(log: LogHarness) -> None:
+def test_key_is_deleted_when_task_attempt_that_owns_it_ends(log: LogHarness) -> None:
     log.open()
     log.submit(new(1))
     fence = log.claim(1)

@@ -17,7 +17,7 @@ from tests.consensus.fsm.harness import LogHarness, check_invariants, id_of, new
 from tests.consensus.fsm.store.test_ready_queue import head, open_peer
 
 WHICH = st.integers(0, 5)
-"""Position of a live task, counted back from the newest."""
+"""Selects an unfinished task by its position, counting back from the most recently submitted task."""
 SUBMIT = st.tuples(st.just("submit"), st.lists(WHICH, max_size=2, unique=True), st.integers(-9, 9))
 CANCEL = st.tuples(st.just("cancel"), WHICH)
 PRIORITY = st.tuples(st.just("priority"), WHICH, st.integers(-9, 9))
@@ -52,7 +52,7 @@ def test_effective_priority_is_maximum_over_live_dependents(steps: list[Any]) ->
     check_invariants(log.machine)
 
 
-def test_cancelling_dependent_removes_inherited_deadline() -> None:
+def test_cancelling_task_removes_deadline_that_its_dependency_inherited() -> None:
     log = LogHarness()
     open_peer(log)
     soon = log.wall_ms + 60_000
@@ -64,7 +64,7 @@ def test_cancelling_dependent_removes_inherited_deadline() -> None:
 
 @pytest.fixture
 def visits(monkeypatch: pytest.MonkeyPatch) -> Counter[str]:
-    """Count the tasks whose urgency is evaluated."""
+    """Count the tasks that the state machine visits while it recomputes inherited priorities."""
     visits = Counter[str]()
 
     def counted(store: Store, task: Task) -> Urgency:
@@ -75,7 +75,7 @@ def visits(monkeypatch: pytest.MonkeyPatch) -> Counter[str]:
     return visits
 
 
-def test_shared_dependency_is_recomputed_once_when_dependents_end(visits: Counter[str]) -> None:
+def test_priority_of_shared_dependency_is_recomputed_once_when_dependents_end(visits: Counter[str]) -> None:
     log = LogHarness()
     open_peer(log)
     log.submit(*[new(n) for n in range(1, 12)])
@@ -88,7 +88,7 @@ def test_shared_dependency_is_recomputed_once_when_dependents_end(visits: Counte
     assert visits["tasks"] <= 2 * len(shared)
 
 
-def test_shared_dependency_is_recomputed_once_when_priorities_change(visits: Counter[str]) -> None:
+def test_priority_of_shared_dependency_is_recomputed_once_when_dependents_change_priority(visits: Counter[str]) -> None:
     log = LogHarness()
     shared = tuple(range(1, 11))
     log.submit(*[new(n) for n in shared])

@@ -127,7 +127,7 @@ def others_go_first(log: LogHarness, keys: dict[int, str], seq: int) -> bool:
     )
 
 
-def test_timer_admits_throttled_task() -> None:
+def test_throttled_task_becomes_claimable_when_rate_window_has_passed() -> None:
     log = opened()
     options = TaskOptions(throttle=Throttle("k", starts=1, per_ms=1_000))
     log.submit(new(1, options=options), new(2, options=options))
@@ -159,7 +159,7 @@ def test_throttle_rate_uses_sliding_window() -> None:
     log.claim(3)
 
 
-def test_submission_exceeding_throttle_count_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_submission_is_rejected_if_it_would_create_too_many_throttles(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(throttles, "THROTTLES_MAX", 3)
     log = opened()
     week_ms = 7 * 24 * 3600 * 1000
@@ -173,7 +173,7 @@ def test_submission_exceeding_throttle_count_is_rejected(monkeypatch: pytest.Mon
     log.submit(two_more[0], new(4, options=TaskOptions(throttle=Throttle("k1", running=1))))
 
 
-def test_alternating_limits_never_exceed_the_highest() -> None:
+def test_tasks_sharing_a_throttle_with_different_rates_never_exceed_the_highest_rate() -> None:
     log = opened()
     number, starts, began = 0, 0, log.elapsed
     for _ in range(6):
@@ -300,7 +300,7 @@ def test_pause_blocks_claims_but_not_running_attempts() -> None:
         check_invariants(log.machine)
 
 
-def test_drain_applies_only_to_peers_and_survives_repeated_pause() -> None:
+def test_only_peers_can_be_drained_and_pausing_again_keeps_drain_deadline() -> None:
     log = opened()
     log.rejected(Pause("queue", "t/q", drain_ms=5), "malformed", "kind")
     assert not log.machine.pauses

@@ -45,7 +45,7 @@ def claim_version(log: LogHarness, number: int, peer: str) -> str:
     return runtime.version if fence and runtime is not None else ""
 
 
-def test_increasing_share_only_adds_tasks_to_new_version() -> None:
+def test_increasing_rollout_percentage_never_moves_tasks_back_to_old_version() -> None:
     chosen: list[set[int]] = []
     for percent in (0, 5, 30, 100):
         log = cluster(a=("1", "2"))
@@ -60,7 +60,7 @@ def test_increasing_share_only_adds_tasks_to_new_version() -> None:
     assert len(chosen[3]) == 800
 
 
-def test_same_key_gets_same_version() -> None:
+def test_tasks_with_same_idempotency_key_get_same_handler_version() -> None:
     for key in ("order-1", "order-2", "order-3", "order-4"):
         got = set()
         for number in (7, 8):
@@ -83,7 +83,7 @@ def test_tasks_with_unavailable_version_do_not_block_queue(monkeypatch: pytest.M
     assert 100 <= log.machine.ready_count <= 200
 
 
-def test_task_is_granted_only_to_peer_with_its_version() -> None:
+def test_task_can_be_claimed_only_by_peer_that_has_its_handler_version() -> None:
     log = cluster(a=("1",), b=("2",))
     log.done(rollout(5))
     log.submit(*[new(number) for number in range(1, 201)])
@@ -144,7 +144,10 @@ def test_rollout_is_limited_to_listed_namespaces_and_peers() -> None:
 
 
 def run(log: LogHarness, count: int, fails: dict[str, int]) -> Counter[tuple[str, bool]]:
-    """Run tasks sequentially, failing every `fails[version]`-th one. Return counts by (version, success)."""
+    """Run `count` tasks one at a time, and return how many ended with each (handler version, success) pair.
+
+    If `fails` maps a version to n, every nth task on that version fails.
+    """
     ended: Counter[tuple[str, bool]] = Counter()
     last = log.machine.last_seq
     for number in range(last + 1, last + count + 1):
@@ -197,7 +200,7 @@ def test_no_rollback_below_failure_threshold() -> None:
     assert log.machine.rollouts["h"].state == "in_progress"
 
 
-def test_lost_attempts_count_against_version_but_requeued_ones_do_not() -> None:
+def test_rollout_counts_lost_attempts_as_failures_but_not_requeued_attempts() -> None:
     log = cluster(a=("1", "2"), b=("1", "2"))
     log.done(rollout(100, rule=RULE))
     log.submit(*[new(number) for number in range(1, 7)])
@@ -210,7 +213,7 @@ def test_lost_attempts_count_against_version_but_requeued_ones_do_not() -> None:
     assert (rolled.new_stats.lost, rolled.state) == (3, "rolled_back")
 
 
-def test_statistics_survive_share_change_and_reset_on_version_change() -> None:
+def test_rollout_statistics_survive_percentage_change_but_reset_on_version_change() -> None:
     log = cluster(a=("1", "2", "3"))
     log.done(rollout(100))
     run(log, 5, {})

@@ -94,7 +94,7 @@ def test_closing_session_frees_resources() -> None:
     assert claim(log, 1, "a")
 
 
-def test_renewal_updates_peer_load() -> None:
+def test_session_renewal_updates_reported_peer_load() -> None:
     log = LogHarness()
     open_peer(log, "a")
     load = PeerLoad(cpu=300, memory=500, per_minute=60, failed=10, mean_ms=12)

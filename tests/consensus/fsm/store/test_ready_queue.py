@@ -27,7 +27,10 @@ def paths(namespace: str, queue: str) -> tuple[tuple[str, ...], tuple[str, ...]]
 
 
 class FairShareModel:
-    """A brute-force fair scheduler that picks the member with the least weighted service since it became active."""
+    """A brute-force reference model of weighted fair scheduling.
+
+    It picks the competitor that has been served least, relative to its weight, since it last became active.
+    """
 
     def __init__(self, weights: dict[str, int]) -> None:
         self.weights = weights
@@ -132,7 +135,7 @@ def test_queue_is_ordered_by_ready_time_and_priority(requests: list[tuple[int, i
     assert head(log.machine) == [id_of(number) for number in expected]
 
 
-def test_single_queue_stores_no_virtual_time() -> None:
+def test_no_fair_share_state_is_stored_when_only_one_queue_has_tasks() -> None:
     log = LogHarness()
     open_peer(log)
     for number in range(1, 40):
@@ -142,7 +145,7 @@ def test_single_queue_stores_no_virtual_time() -> None:
     assert not log.machine._store.shares.records
 
 
-def test_new_tenant_waits_at_most_one_grant_per_other_tenant() -> None:
+def test_new_tenant_waits_for_at_most_one_task_of_each_other_tenant() -> None:
     log = LogHarness()
     open_peer(log)
     for first in range(1, 3_001, 1_000):
@@ -192,7 +195,7 @@ def test_dependencies_inherit_priority_of_blocked_task() -> None:
     check_invariants(log.machine)
 
 
-def test_earliest_own_or_inherited_deadline_goes_first() -> None:
+def test_task_with_earliest_own_or_inherited_deadline_runs_first() -> None:
     log = LogHarness()
     open_peer(log)
     soon, later = log.wall_ms + 60_000, log.wall_ms + 300_000
@@ -202,7 +205,7 @@ def test_earliest_own_or_inherited_deadline_goes_first() -> None:
     check_invariants(log.machine)
 
 
-def test_run_time_is_capped_after_clock_jump() -> None:
+def test_estimated_handler_run_time_is_capped_after_wall_clock_jump() -> None:
     log = LogHarness()
     log.open()
     log.submit(new(1))
@@ -227,7 +230,7 @@ def test_task_with_longer_dependent_chain_goes_first() -> None:
     check_invariants(log.machine)
 
 
-def test_failed_attempt_lowers_queue_position() -> None:
+def test_failed_attempt_moves_task_back_in_ready_queue() -> None:
     log = LogHarness()
     open_peer(log)
     log.submit(new(1, retry=Retry(max=3)))
@@ -250,7 +253,7 @@ def test_low_priority_task_is_overtaken_only_for_bounded_time(priorities: list[i
     assert head(log.machine)[0] == id_of(1)
 
 
-def test_policy_offset_overrides_priority() -> None:
+def test_offset_from_priority_policy_overrides_task_priority_in_queue_order() -> None:
     log = LogHarness()
     open_peer(log)
     log.submit(new(1, priority=100), new(2, options=TaskOptions(priority_offset_ms=2_000_000)), new(3))

@@ -1,4 +1,7 @@
-"""Checks that `touch` precedes every change to a record. Otherwise a concurrent snapshot would be corrupt."""
+"""Checks that the state machine calls `touch` on a record before changing it.
+
+`touch` preserves the old value for a snapshot in progress, which would otherwise be inconsistent.
+"""
 
 from collections.abc import Hashable
 
@@ -9,11 +12,11 @@ from tests.consensus.fsm.harness import hash_of, hash_of_all
 from tests.consensus.fsm.traffic.generator import Traffic
 
 ALWAYS_TOUCHED = "counters"
-"""This table is touched at the start of every entry."""
+"""The state machine calls `touch` on this table at the start of every log entry."""
 
 
 @pytest.mark.parametrize("seed", range(6))
-def test_records_are_touched_before_they_change(seed: int) -> None:
+def test_touch_is_called_on_every_record_before_it_is_modified(seed: int) -> None:
     traffic = Traffic(seed)
     changed_before: list[tuple[str, Hashable]] = []
     for table in traffic.log.machine._store.all():

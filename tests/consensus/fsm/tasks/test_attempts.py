@@ -45,14 +45,14 @@ def test_only_one_of_two_competing_claims_is_granted() -> None:
     assert log.task(1).peer == "b"
 
 
-def test_claim_rejects_stale_attempt() -> None:
+def test_claim_with_outdated_attempt_number_is_rejected() -> None:
     log = running()
     log.done(Finish(id_of(1), 1, (Requeue("full"),)))
     assert log.done(Claim("a", 1, ((id_of(1), 0),))) == [""]
     assert log.done(Claim("a", 1, ((id_of(1), 1),))) == ["2"]
 
 
-def test_claim_decides_each_task_independently() -> None:
+def test_batch_claim_grants_or_denies_each_task_independently() -> None:
     log = LogHarness()
     log.open()
     log.submit(new(1), new(2, held=True), new(3))
@@ -108,7 +108,7 @@ def test_duplicate_finish_is_rejected() -> None:
 
 
 @pytest.mark.parametrize("fence", [0, 2])
-def test_finish_requires_current_fence(fence: int) -> None:
+def test_finishing_task_requires_current_fencing_token(fence: int) -> None:
     running().rejected(Finish(id_of(1), fence, (SetResult(b"2"),)), "stale_fence", "fence")
 
 
@@ -156,7 +156,7 @@ def test_non_retryable_error_fails_task_immediately() -> None:
     assert log.state(1) == "failed"
 
 
-def test_retry_without_delay_is_ready_in_same_entry() -> None:
+def test_task_retried_without_delay_becomes_ready_in_same_log_entry() -> None:
     log = running(retry=Retry(max=1))
     log.fail(1, retry_ms=0)
     assert log.kinds() == ["retrying", "ready"]
@@ -187,7 +187,7 @@ def test_attempt_without_timeout_runs_while_session_lives() -> None:
 
 
 @pytest.mark.parametrize("state", ["held", "scheduled", "blocked", "ready", "running"])
-def test_cancel_works_in_every_live_state(state: str) -> None:
+def test_task_can_be_cancelled_in_every_unfinished_state(state: str) -> None:
     log = LogHarness()
     log.open()
     options: dict[str, dict[str, Any]] = {
@@ -208,7 +208,7 @@ def test_cancel_works_in_every_live_state(state: str) -> None:
     check_invariants(log.machine)
 
 
-def test_cancel_is_idempotent_but_rejects_other_ended_tasks() -> None:
+def test_cancel_can_be_repeated_but_is_rejected_for_task_that_ended_without_cancellation() -> None:
     log = LogHarness()
     log.open()
     log.submit(new(1), new(2))
@@ -225,7 +225,7 @@ def test_finish_is_rejected_after_cancel() -> None:
     log.rejected(Finish(id_of(1), 1, (SetResult(b"2"),)), "stale_fence", "fence")
 
 
-def test_released_task_respects_start_time_and_dependencies() -> None:
+def test_task_released_from_hold_still_waits_for_start_time_and_dependencies() -> None:
     log = LogHarness()
     log.submit(new(1, held=True), new(2, held=True), new(3, held=True, after=(1,)))
     log.done(MakeReady(id_of(1)))
@@ -237,7 +237,7 @@ def test_released_task_respects_start_time_and_dependencies() -> None:
     check_invariants(log.machine)
 
 
-def test_release_rejects_task_that_is_not_held() -> None:
+def test_release_is_rejected_for_task_that_is_not_on_hold() -> None:
     log = LogHarness()
     log.submit(new(1), new(2))
     log.cancel(2)
@@ -259,14 +259,14 @@ def test_timeline_keeps_last_64_events_and_total_count() -> None:
     check_invariants(log.machine)
 
 
-def test_limits_are_set_through_the_log() -> None:
+def test_set_limits_command_changes_cluster_limits() -> None:
     log = LogHarness()
     log.done(SetLimits(Limits(live_tasks=7)))
     assert log.machine.limits.live_tasks == 7
     check_invariants(log.machine)
 
 
-def test_history_floor_follows_row_and_age_limits() -> None:
+def test_history_pruning_cutoff_follows_row_and_age_limits() -> None:
     log = running()
     log.succeed(1)
     log.submit(new(2), new(3))

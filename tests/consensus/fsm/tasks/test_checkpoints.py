@@ -56,7 +56,7 @@ def test_recent_checkpoints_are_offered_newest_first() -> None:
     check_invariants(log.machine)
 
 
-def test_checkpoint_commands_reject_stale_fence() -> None:
+def test_checkpoint_commands_reject_stale_fencing_token() -> None:
     log = running()
     save(log, 1)
     old = log.task(1).fence
@@ -65,7 +65,7 @@ def test_checkpoint_commands_reject_stale_fence() -> None:
     log.rejected(RejectCheckpoint(id_of(1), old, 1, "checksum"), "stale_fence", "fence")
 
 
-def test_rejected_checkpoint_is_skipped() -> None:
+def test_task_does_not_resume_from_checkpoint_reported_as_corrupt() -> None:
     log = running()
     save(log, 1)
     save(log, 2)
@@ -76,7 +76,7 @@ def test_rejected_checkpoint_is_skipped() -> None:
     assert resume_candidates(log) == [1]
 
 
-def test_running_event_names_resume_checkpoint() -> None:
+def test_task_start_event_reports_which_checkpoint_the_attempt_resumes_from() -> None:
     log = running()
     save(log, 1)
     log.fail(1, retry_ms=0)
@@ -86,7 +86,7 @@ def test_running_event_names_resume_checkpoint() -> None:
     assert details == ["from checkpoint 1"]
 
 
-def test_restored_checkpoint_overrides_later_saves_of_running_attempt() -> None:
+def test_next_attempt_resumes_from_restored_checkpoint_even_if_newer_ones_were_saved() -> None:
     log = running()
     for n in range(3):
         save(log, n)

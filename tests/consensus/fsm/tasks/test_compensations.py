@@ -26,7 +26,7 @@ def test_step_is_compensated_if_any_attempt_timed_out() -> None:
 
 
 def test_compensation_inherits_priority_and_labels() -> None:
-    """If the step has no labels, the compensation uses those of the group."""
+    """If the saga step has no labels, its compensation task uses the labels of the saga's task group."""
     for own, expected in (({"vip": "yes"}, {"vip": "yes"}), (None, {"day": "1"})):
         log = ready_log()
         step = member(1, compensation=Compensation("h", b"{}", (id_of(1),), 0), stage="step", priority=7, labels=own)

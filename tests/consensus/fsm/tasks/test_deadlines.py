@@ -58,7 +58,7 @@ def plans(task: Task) -> list[tuple[str, str, str]]:
     return [(plan.failure, plan.action, plan.outcome) for plan in task.runtime.plans]
 
 
-def test_deadline_and_total_timeout_record_recovery_plans() -> None:
+def test_exceeding_deadline_or_total_timeout_records_recovery_action_on_task() -> None:
     log = in_every_state()
     handled = TaskOptions(total_timeout_ms=SOON_MS, on_failure=HandlerCall("h", b"{}"))
     log.submit(total(6, SOON_MS, held=True), new(7, options=handled), due(8, "cancel", retry=Retry(1)))
@@ -73,7 +73,7 @@ def test_deadline_and_total_timeout_record_recovery_plans() -> None:
     check_invariants(log.machine)
 
 
-def test_housekeeping_is_due_at_deadline() -> None:
+def test_state_machine_schedules_timer_for_task_deadline() -> None:
     log = in_every_state()
     _, by_wall = log.machine.next_due()
     assert by_wall == START_MS + SOON_MS

@@ -39,7 +39,7 @@ def test_cancelled_dependency_counts_as_failed() -> None:
     assert [log.state(number) for number in (2, 3, 4)] == ["failed", "failed", "ready"]
 
 
-def test_run_after_failure_receives_only_successful_results() -> None:
+def test_task_allowed_to_run_after_failed_dependency_receives_only_successful_results() -> None:
     log = LogHarness()
     log.open()
     log.submit(new(1), new(2), new(3, after=(1, 2), run_after_failure=True))
@@ -96,7 +96,7 @@ def test_many_dependents_are_unblocked_in_ordered_batches() -> None:
     check_invariants(log.machine)
 
 
-def test_restored_state_resumes_notifying_dependents() -> None:
+def test_unblocking_dependents_continues_after_snapshot_restore() -> None:
     log = wide(2_500)
     log.succeed(1)
     log.submit(new(9_000, after=(1,)))
@@ -108,7 +108,7 @@ def test_restored_state_resumes_notifying_dependents() -> None:
     assert log.machine.ready_count == 2_501
 
 
-def test_dependent_submitted_during_notification_is_unblocked() -> None:
+def test_dependent_submitted_while_other_dependents_are_being_unblocked_is_also_unblocked() -> None:
     log = wide(1_500)
     log.succeed(1)
     log.submit(new(9_000, after=(1,)))
@@ -117,7 +117,7 @@ def test_dependent_submitted_during_notification_is_unblocked() -> None:
     check_invariants(log.machine)
 
 
-def test_retry_during_failure_propagation_keeps_remaining_dependents_blocked() -> None:
+def test_retrying_failed_task_stops_its_failure_from_spreading_to_remaining_dependents() -> None:
     log = wide(1_500)
     log.fail(1)
     log.done(RetryTask(id_of(1)))
@@ -129,8 +129,8 @@ def test_retry_during_failure_propagation_keeps_remaining_dependents_blocked() -
     check_invariants(log.machine)
 
 
-def test_restored_state_uses_housekeeping_budget_identically() -> None:
-    """The original queues contain stale entries that the restored queues do not have."""
+def test_replica_restored_from_snapshot_does_same_cleanup_per_log_entry_as_original() -> None:
+    """A snapshot omits stale items of the cleanup queues, so those items must not affect how fast cleanup proceeds."""
     log = LogHarness()
     log.open()
     log.submit(*[new(number) for number in range(1, 1_201)])
@@ -159,8 +159,8 @@ def test_rejected_submission_registers_no_dependents() -> None:
     assert list(log.machine.dependents_of(id_of(1))) == []
 
 
-def test_dependent_retried_during_notification_is_not_blocked() -> None:
-    """Notification has already passed this task, so waiting for it would block the task forever."""
+def test_dependent_retried_while_other_dependents_are_being_unblocked_becomes_ready() -> None:
+    """Dependents are unblocked in batches, once each. If the retry blocked this task again, it would never run."""
     log = LogHarness()
     log.open()
     log.submit(new(1), *[new(number, after=(1,)) for number in range(2, 8 * BUDGET)])

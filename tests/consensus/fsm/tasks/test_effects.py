@@ -1,4 +1,4 @@
-"""Checks that staged effects commit atomically with the attempt's result."""
+"""Checks that the side effects that a handler stages, such as key-value writes, commit atomically with its result."""
 
 from random import Random
 
@@ -76,7 +76,7 @@ def finish(log: LogHarness, *staged: FinishOp) -> Finish:
 
 
 def untouched(log: LogHarness) -> object:
-    """Return the tables that effects can change, excluding task 1 itself."""
+    """Return the tables that a handler's staged side effects can change, excluding the running task itself."""
     _, tables = content(log.machine)
     return {
         name: [row for row in rows if row[0] != id_of(1)]
@@ -85,7 +85,7 @@ def untouched(log: LogHarness) -> object:
     }
 
 
-def test_all_effects_commit_with_result() -> None:
+def test_all_staged_side_effects_commit_with_task_result() -> None:
     log = started()
     assert log.done(finish(log, *GOOD)) == []
     kv = log.machine.kv
@@ -105,7 +105,7 @@ def test_all_effects_commit_with_result() -> None:
 
 
 @pytest.mark.parametrize("reason", BAD)
-def test_invalid_effect_fails_attempt_and_applies_nothing(reason: str) -> None:
+def test_invalid_staged_side_effect_fails_attempt_and_applies_nothing(reason: str) -> None:
     log = started()
     before = untouched(log)
     assert log.done(finish(log, *GOOD, BAD[reason])) == ["staged_refused", reason]
@@ -124,7 +124,7 @@ def test_invalid_effect_fails_attempt_and_applies_nothing(reason: str) -> None:
     st.sampled_from(sorted(BAD)),
     st.integers(0, 100),
 )
-def test_invalid_effect_at_any_position_applies_nothing(good: list[FinishOp], bad: str, seed: int) -> None:
+def test_no_staged_side_effect_is_applied_if_any_one_is_invalid(good: list[FinishOp], bad: str, seed: int) -> None:
     log = started()
     staged = list(good)
     staged.insert(Random(seed).randrange(len(staged) + 1), BAD[bad])
@@ -133,7 +133,7 @@ def test_invalid_effect_at_any_position_applies_nothing(good: list[FinishOp], ba
     assert untouched(log) == before
 
 
-def test_stale_lookup_rejects_finish_command() -> None:
+def test_finish_is_rejected_if_duplicate_check_for_its_child_task_is_outdated() -> None:
     log = started()
     log.run(2)
     log.wait(60_000)
@@ -146,17 +146,17 @@ def test_stale_lookup_rejects_finish_command() -> None:
 
 
 @pytest.mark.parametrize("outcome", [SetError(TaskError("Broken", "it broke"), None), Requeue("full")])
-def test_effects_require_successful_outcome(outcome: FinishOp) -> None:
+def test_staged_side_effects_require_successful_attempt(outcome: FinishOp) -> None:
     log = started()
     log.rejected(Finish(id_of(1), log.task(1).fence, (GOOD[1], outcome)), "malformed", "ops")
 
 
-def test_stale_fence_commits_no_effects() -> None:
+def test_attempt_with_stale_fencing_token_commits_no_side_effects() -> None:
     log = started()
     log.rejected(Finish(id_of(1), log.task(1).fence - 1, (*GOOD, SetResult(b"1"))), "stale_fence", "fence")
 
 
-def test_expected_versions_refer_to_state_before_commit() -> None:
+def test_staged_conditional_writes_all_compare_against_key_version_before_commit() -> None:
     log = started()
     existing = log.machine.kv.value("default", "there")
     assert existing is not None
@@ -168,7 +168,7 @@ def test_expected_versions_refer_to_state_before_commit() -> None:
     assert (after.value, after.version > version) == (b"2", True)
 
 
-def test_interim_checkpoint_survives_rejected_effects() -> None:
+def test_interim_checkpoint_is_kept_when_staged_side_effects_are_rejected() -> None:
     log = started()
     assert log.done(SaveCheckpoint(id_of(1), log.task(1).fence, checkpoint())) == ["1"]
     log.done(finish(log, *GOOD, BAD["version_mismatch"]))

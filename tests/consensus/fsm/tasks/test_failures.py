@@ -102,7 +102,7 @@ def test_failure_handling_matches_reference_model(outcomes: list[str], *, has_ha
     check_invariants(log.machine)
 
 
-def test_snooze_counts_only_towards_snooze_limit(
+def test_snoozing_task_counts_towards_snooze_limit_but_not_retry_limit(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(failures, "SNOOZES_MAX", 2)
@@ -128,7 +128,7 @@ def test_task_can_be_cancelled_during_failure_handler() -> None:
     assert log.state(1) == "cancelled"
 
 
-def test_manual_retry_runs_main_handler() -> None:
+def test_manual_retry_runs_task_handler_instead_of_failure_handler() -> None:
     log = log_with_running_task(options=HANDLED)
     log.claim(1)
     log.fail(1)
@@ -154,7 +154,7 @@ def test_failed_dependency_starts_failure_handler_immediately() -> None:
     check_invariants(log.machine)
 
 
-def test_unfinished_attempt_records_timeout_plan() -> None:
+def test_timed_out_attempt_starts_failure_handler_and_records_that_decision() -> None:
     log = log_with_running_task(timeout_ms=100, options=HANDLED)
     log.claim(1)
     log.machine.sessions["a"].expires_elapsed = 1 << 40
@@ -165,7 +165,7 @@ def test_unfinished_attempt_records_timeout_plan() -> None:
     assert [(entry.failure, entry.action) for entry in task.runtime.plans] == [("timeout", "failure_handler")]
 
 
-def test_recent_recovery_plans_record_outcomes() -> None:
+def test_task_keeps_its_latest_recovery_decisions_with_their_outcomes() -> None:
     log = log_with_running_task(retry=Retry(max=9, schedule=(0,)))
     log.submit(new(2, after=(1,)))
     for _ in range(5):
@@ -183,7 +183,7 @@ def test_recent_recovery_plans_record_outcomes() -> None:
     ]
 
 
-def test_lost_attempt_records_plan_without_using_a_retry() -> None:
+def test_attempt_lost_with_its_peer_is_recorded_and_requeued_without_using_a_retry() -> None:
     log = log_with_running_task()
     log.claim(1)
     log.wait(10_000)
@@ -193,7 +193,7 @@ def test_lost_attempt_records_plan_without_using_a_retry() -> None:
     assert [(entry.failure, entry.action) for entry in task.runtime.plans] == [("peer_lost", "retry")]
 
 
-def test_latest_handler_declaration_wins() -> None:
+def test_latest_declaration_is_used_when_peers_declare_different_handler_options() -> None:
     log = LogHarness()
     for peer, timeout_ms in (("a", 1_000), ("b", 2_000)):
         info = PeerDescriptor("", 1, ("h",), declared=(Declaration("h", timeout_ms=timeout_ms),))

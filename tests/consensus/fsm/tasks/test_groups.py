@@ -55,7 +55,7 @@ def test_invalid_member_rejects_whole_group() -> None:
     assert log.machine.groups.get(gid()) is None
 
 
-def test_open_groups_without_live_tasks_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_number_of_open_groups_without_unfinished_tasks_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(groups, "MAX_LIVE_GROUPS", 2)
     monkeypatch.setattr(groups, "MAX_LIVE_MEMBERS", 3)
     log = ready_log()
@@ -81,7 +81,9 @@ def test_group_submission_is_idempotent_by_key() -> None:
     log.rejected(other, "key_reused", "key")
 
 
-def test_key_of_purged_group_does_not_create_duplicate(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_resubmitting_idempotency_key_of_purged_group_does_not_create_duplicate(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(groups, "MAX_ENDED_GROUPS", 0)
     log = ready_log()
     submit(log, [member(1), member(2)], key="k", digest=b"1")
@@ -198,7 +200,7 @@ def test_retry_group_reruns_failed_and_cancelled_members() -> None:
     assert "reopened" in kinds(log)
 
 
-def test_failed_after_any_dependency_does_not_fail_task() -> None:
+def test_task_still_runs_if_dependency_that_is_allowed_to_fail_fails() -> None:
     log = ready_log()
     submit(log, [member(1), member(2), member(3, after=(1, 2), after_any=(1,))], tolerance_percent=100)
     run(log, id_of(1), "Broken")
@@ -206,7 +208,7 @@ def test_failed_after_any_dependency_does_not_fail_task() -> None:
     assert log.state(3) == "ready"
 
 
-def test_lost_attempt_counts_as_group_failover() -> None:
+def test_attempt_lost_with_its_peer_increments_failover_count_of_group() -> None:
     log = ready_log()
     group = submit(log, [member(1)])
     log.claim(1)
@@ -243,7 +245,7 @@ def test_failed_step_compensates_earlier_steps_in_reverse() -> None:
     check_groups(log.machine)
 
 
-def test_compensation_receives_result_after_tombstone_expires() -> None:
+def test_compensation_receives_result_of_saga_step_even_after_step_tombstone_expires() -> None:
     log = ready_log()
     group = saga(log, 2)
     run(log, id_of(1))
@@ -282,7 +284,7 @@ def test_step_cancelled_between_retries_is_not_compensated() -> None:
     assert (group.phase, group.outcome, group.compensated) == ("ended", "compensated", 0)
 
 
-def test_step_with_lost_attempt_is_compensated() -> None:
+def test_saga_step_is_compensated_if_its_attempt_was_lost_with_its_peer() -> None:
     log = ready_log()
     group = saga(log, 1)
     log.claim(1)
@@ -349,7 +351,7 @@ def test_saga_cannot_be_retried() -> None:
     log.rejected(RetryTask(id_of(1)), "in_saga")
 
 
-def test_expired_group_is_purged_and_frees_its_key() -> None:
+def test_expired_group_is_purged_and_frees_its_idempotency_key() -> None:
     log = ready_log()
     group = submit(log, [member(1), member(2)], key="k")
     run(log, id_of(1))
@@ -391,7 +393,7 @@ def test_history_row_records_group() -> None:
     assert row.options.group == gid()
 
 
-def test_member_throttle_is_rejected_with_max_parallel() -> None:
+def test_group_with_max_parallel_rejects_member_that_has_its_own_throttle() -> None:
     log = ready_log()
     own = member(2)
     assert own.options is not None

@@ -78,7 +78,7 @@ def test_new_leader_renews_all_peer_sessions() -> None:
     assert not log.machine.sessions
 
 
-def test_new_incarnation_replaces_session_and_requeues_tasks() -> None:
+def test_restarted_peer_replaces_its_session_and_its_tasks_are_requeued() -> None:
     log = three()
     log.open("a", 2)
     assert log.kinds() == ["requeued", "replaced", "opened", "assessed", "returned"]
@@ -120,7 +120,7 @@ def test_tasks_are_requeued_in_submission_order() -> None:
     assert log.tasks_of("requeued") == [id_of(number) for number in range(1, 6)]
 
 
-def test_isolated_peer_failure_counts_against_its_tasks() -> None:
+def test_crash_of_single_peer_counts_towards_poison_limit_of_its_running_tasks() -> None:
     log = three()
     lose(log, "a")
     assert [log.task(number).peer_failures for number in (1, 2, 3)] == [1, 0, 0]
@@ -128,7 +128,7 @@ def test_isolated_peer_failure_counts_against_its_tasks() -> None:
     check_invariants(log.machine)
 
 
-def test_simultaneous_peer_failures_are_not_counted() -> None:
+def test_simultaneous_peer_crashes_do_not_count_towards_poison_task_limit() -> None:
     log = three()
     log.wait(TTL_MS)
     assert [log.task(number).peer_failures for number in (1, 2, 3)] == [0, 0, 0]
@@ -136,7 +136,7 @@ def test_simultaneous_peer_failures_are_not_counted() -> None:
     check_invariants(log.machine)
 
 
-def test_correlated_failures_detected_separately_are_not_counted() -> None:
+def test_shared_outage_does_not_count_towards_poison_limit_if_sessions_expire_one_by_one() -> None:
     log = three()
     log.wait(1_000)
     renew(log, "b")
@@ -152,7 +152,7 @@ def test_correlated_failures_detected_separately_are_not_counted() -> None:
     assert log.task(3).peer_failures == 1, "c renewed its session, so its failure is independent"
 
 
-def test_full_cluster_restart_is_not_counted() -> None:
+def test_full_cluster_restart_does_not_count_towards_poison_task_limit() -> None:
     log = three()
     for incarnation in range(2, 20):
         log.entry([], first_of_term=True)
@@ -165,7 +165,7 @@ def test_full_cluster_restart_is_not_counted() -> None:
             log.claim(number, peer, incarnation)
 
 
-def test_poison_task_is_quarantined_at_limit() -> None:
+def test_poison_task_is_quarantined_after_crashing_too_many_peers() -> None:
     log = three()
     log.done(SetLimits(Limits(poison_limit=3)))
     for failures, peer in enumerate(("a", "b", "c"), start=1):
@@ -182,7 +182,7 @@ def test_poison_task_is_quarantined_at_limit() -> None:
     assert (log.state(1), log.task(1).peer_failures, log.task(1).reason) == ("ready", 0, "")
 
 
-def test_quarantine_is_lifted_when_failure_proves_correlated() -> None:
+def test_suspected_poison_task_is_released_if_another_peer_crashed_at_the_same_time() -> None:
     log = three()
     log.done(SetLimits(Limits(poison_limit=1)))
     log.open("a", 2)
@@ -193,7 +193,7 @@ def test_quarantine_is_lifted_when_failure_proves_correlated() -> None:
     check_invariants(log.machine)
 
 
-def test_claim_between_failures_makes_them_independent() -> None:
+def test_two_peer_crashes_count_as_unrelated_if_second_peer_claimed_a_task_in_between() -> None:
     log = three(4)
     log.open("a", 2)
     log.claim(4, "b")
@@ -202,7 +202,7 @@ def test_claim_between_failures_makes_them_independent() -> None:
 
 
 @pytest.mark.parametrize("slots", [1, 999])
-def test_session_expiry_fits_in_one_entry(slots: int) -> None:
+def test_expiring_fully_loaded_peers_emits_bounded_number_of_events_per_log_entry(slots: int) -> None:
     log = LogHarness()
     log.open("a", slots=slots)
     log.open("b", slots=slots)

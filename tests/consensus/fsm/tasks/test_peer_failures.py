@@ -16,7 +16,10 @@ def failure_events(log: LogHarness) -> list[str]:
 
 
 def after_losing_peer_a() -> LogHarness:
-    """Return a harness in which peer a was lost with two attempts, one of which has a dependent. Peer b is alive."""
+    """Return a harness in which peer `a` failed while running two tasks, and peer `b` is alive.
+
+    A third task depends on one of the two interrupted tasks.
+    """
     log = LogHarness()
     log.open("a")
     log.open("b")
@@ -39,7 +42,7 @@ def test_session_expiry_records_impact_and_failover_plan() -> None:
     check_invariants(log.machine)
 
 
-def test_failure_is_recovered_when_all_lost_tasks_restart_or_end() -> None:
+def test_peer_failure_is_marked_recovered_when_all_interrupted_tasks_restart_or_end() -> None:
     log = after_losing_peer_a()
     log.claim(1, "b")
     assert failure_events(log) == []
@@ -53,7 +56,7 @@ def test_failure_is_recovered_when_all_lost_tasks_restart_or_end() -> None:
     check_invariants(log.machine)
 
 
-def test_report_lists_handlers_without_remaining_peer() -> None:
+def test_failure_report_lists_handlers_that_no_remaining_peer_can_run() -> None:
     log = LogHarness()
     log.open("a")
     log.submit(new(1))

@@ -75,7 +75,7 @@ def test_precomputed_action_is_applied_for_each_failure_type(failure: str, actio
 
 
 @pytest.mark.parametrize("failure", list(PRECOMPUTED_ACTIONS))
-def test_held_task_runs_after_release(failure: str) -> None:
+def test_task_put_on_hold_by_recovery_decision_runs_after_release(failure: str) -> None:
     log = after_failure(failure, "hold")
     log.wait(2 * TOTAL_MS)
     assert log.state(1) == "held"
@@ -113,7 +113,7 @@ def test_lost_attempt_is_retried_after_precomputed_delay() -> None:
     assert log.state(1) == "ready"
 
 
-def test_failure_handler_ignores_precomputed_decisions() -> None:
+def test_precomputed_recovery_decisions_do_not_apply_while_failure_handler_runs() -> None:
     log = after_failure("peer_lost", "failure_handler")
     log.claim(1)
     log.wait(TTL_MS)

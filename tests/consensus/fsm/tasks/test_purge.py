@@ -15,7 +15,7 @@ TOMBSTONE_GONE_MS = 20_000
 
 
 def ended(log: LogHarness, *numbers: int, key: str = "") -> dict[int, int]:
-    """Run tasks to success, and return the `end_seq` of each by task number."""
+    """Run tasks to success, and map each task's number to its position in the history (`end_seq`)."""
     for number in numbers:
         log.submit(new(number, key=key))
         log.run(number)
@@ -57,7 +57,7 @@ def test_purge_is_idempotent() -> None:
     assert log.changes[-1].purged == []
 
 
-def test_purge_skips_live_needed_changed_and_unknown_tasks() -> None:
+def test_purge_skips_tasks_that_are_unfinished_or_depended_on_or_retried_or_unknown() -> None:
     log = started()
     ends = ended(log, 1, 2, 5)
     log.submit(new(3), new(4, after=(2,), held=True), new(6))
@@ -72,7 +72,7 @@ def test_purge_skips_live_needed_changed_and_unknown_tasks() -> None:
     check_invariants(log.machine)
 
 
-def test_purge_rejects_stale_history_lookup() -> None:
+def test_purge_based_on_outdated_read_of_task_history_is_rejected() -> None:
     log = started()
     ends = ended(log, 1)
     lookup_index = log.machine.index - 3
@@ -109,7 +109,7 @@ def test_manual_retry_purges_previous_outcome() -> None:
     check_invariants(log.machine)
 
 
-def test_purged_ranges_survive_snapshot() -> None:
+def test_record_of_purged_history_rows_survives_snapshot() -> None:
     log = started()
     ends = ended(log, *range(1, 30))
     purge(log, *[(number, ends[number]) for number in (3, 4, 5, 29)])
@@ -119,7 +119,7 @@ def test_purged_ranges_survive_snapshot() -> None:
     assert other.next_due() == log.machine.next_due()
 
 
-def test_purge_bitmap_drops_blocks_outside_retention() -> None:
+def test_bitmap_of_purged_rows_drops_blocks_older_than_history_retention() -> None:
     log = started()
     log.done(SetLimits(Limits(history_rows=10)))
     rows = 2 * PURGED_BLOCK_SIZE
@@ -134,7 +134,7 @@ def test_purge_bitmap_drops_blocks_outside_retention() -> None:
 
 
 @given(st.lists(st.sets(st.integers(1, 60), max_size=12), max_size=6))
-def test_purge_bitmap_matches_set(batches: list[set[int]]) -> None:
+def test_bitmap_of_purged_rows_behaves_like_a_python_set(batches: list[set[int]]) -> None:
     log = started()
     ends = ended(log, *range(1, 61))
     model: set[int] = set()
@@ -150,7 +150,7 @@ def test_purge_bitmap_matches_set(batches: list[set[int]]) -> None:
 
 
 @given(st.sets(st.integers(0, 40)))
-def test_spans_cover_exactly_the_input_numbers(numbers: set[int]) -> None:
+def test_merging_numbers_into_ranges_covers_exactly_those_numbers(numbers: set[int]) -> None:
     spans = list(spans_of(sorted(numbers)))
     assert [n for first, last in spans for n in range(first, last + 1)] == sorted(numbers)
     assert all(after[0] > before[1] + 1 for before, after in itertools.pairwise(spans))

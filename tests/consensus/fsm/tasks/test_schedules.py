@@ -107,12 +107,12 @@ def test_relative_deadline_is_capped_at_maximum_time() -> None:
     check_invariants(driver.log.machine)
 
 
-def test_early_fire_is_rejected() -> None:
+def test_firing_schedule_before_it_is_due_is_rejected() -> None:
     driver = ScheduleDriver()
     driver.log.rejected(driver.fire(), "too_early")
 
 
-def test_fire_for_outdated_schedule_is_rejected() -> None:
+def test_firing_outdated_version_of_schedule_is_rejected() -> None:
     driver = ScheduleDriver()
     driver.log.wait(EVERY_MS)
     old = driver.fire()
@@ -208,7 +208,7 @@ def test_queue_policy_runs_occurrences_in_order_up_to_limit() -> None:
     check_invariants(driver.log.machine)
 
 
-def test_trigger_is_idempotent_and_respects_overlap_unless_forced() -> None:
+def test_manual_trigger_is_idempotent_and_respects_overlap_policy_unless_forced() -> None:
     driver = ScheduleDriver("skip")
     (task,) = driver.log.done(driver.trigger(key="k"))
     assert driver.log.done(driver.trigger(key="k")) == [task]
@@ -226,7 +226,7 @@ def test_forced_trigger_is_rejected_at_live_task_limit(overlap: Overlap) -> None
     assert len(driver.live()) == MAX_LIVE
 
 
-def test_rejected_occurrence_stays_due() -> None:
+def test_schedule_does_not_advance_if_creating_its_task_is_rejected() -> None:
     from quorate.consensus.protocol.commands import Limits, SetLimits
 
     driver = ScheduleDriver()

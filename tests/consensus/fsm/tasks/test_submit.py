@@ -35,7 +35,7 @@ def test_initial_state_follows_task_options() -> None:
     check_invariants(log.machine)
 
 
-def test_repeated_key_returns_original_task_even_after_it_ends() -> None:
+def test_repeated_idempotency_key_returns_original_task_even_after_it_ends() -> None:
     log = LogHarness()
     log.open()
     log.submit(new(1, key="k", digest=b"x"))
@@ -63,7 +63,7 @@ def test_duplicate_key_in_one_request_creates_one_task() -> None:
     assert list(log.machine.tasks) == [id_of(1)]
 
 
-def test_dependency_on_duplicate_resolves_to_original() -> None:
+def test_dependency_on_deduplicated_task_resolves_to_original_task() -> None:
     log = LogHarness()
     log.open()
     log.submit(new(1, key="k"))
@@ -105,7 +105,7 @@ def test_dependency_may_appear_later_in_request() -> None:
     assert log.state(1) == "ready"
 
 
-def test_live_tasks_and_bytes_are_limited() -> None:
+def test_number_and_total_size_of_unfinished_tasks_are_limited() -> None:
     log = LogHarness()
     log.done(SetLimits(Limits(live_tasks=2, live_bytes=100)))
     log.submit(new(1))
@@ -130,7 +130,7 @@ def ended_long_ago(number: int = 1, **overrides: object) -> LogHarness:
     return log
 
 
-def test_stale_history_lookup_is_rejected() -> None:
+def test_submission_based_on_outdated_read_of_task_history_is_rejected() -> None:
     log = ended_long_ago(key="k")
     floor = log.machine.lookup_floor
     assert 0 < floor < log.machine.index
@@ -139,7 +139,7 @@ def test_stale_history_lookup_is_rejected() -> None:
     log.done(Submit((new(2, key="k"),), floor))
 
 
-def test_self_contained_submission_needs_no_history_lookup() -> None:
+def test_submission_without_idempotency_keys_or_outside_dependencies_needs_no_history_lookup() -> None:
     log = ended_long_ago()
     log.done(Submit((new(2), new(3, after=(2,))), 0))
 
@@ -166,7 +166,7 @@ def test_failed_dependency_from_history_fails_task_immediately() -> None:
     check_invariants(log.machine)
 
 
-def test_unfinished_dependency_from_history_is_rejected() -> None:
+def test_submission_is_rejected_if_history_record_of_dependency_is_not_in_a_final_state() -> None:
     log = LogHarness()
     log.rejected(
         Submit((new(2, after=(1,)),), 1, (FinishedDependency(id_of(1), State.RUNNING, None),)),
@@ -180,7 +180,7 @@ def test_empty_submission_succeeds() -> None:
     assert log.done(Submit(())) == []
 
 
-def test_staged_tasks_commit_with_result() -> None:
+def test_child_tasks_staged_by_handler_commit_with_its_result() -> None:
     log = LogHarness()
     log.open()
     log.submit(new(1))
@@ -193,7 +193,7 @@ def test_staged_tasks_commit_with_result() -> None:
     check_invariants(log.machine)
 
 
-def test_rejected_staged_task_fails_attempt_and_creates_nothing() -> None:
+def test_rejected_child_task_fails_parent_attempt_and_creates_nothing() -> None:
     log = LogHarness()
     log.open()
     log.submit(new(1))
@@ -208,7 +208,7 @@ def test_rejected_staged_task_fails_attempt_and_creates_nothing() -> None:
     assert not log.machine.tasks
 
 
-def test_stale_lookup_for_staged_task_leaves_attempt_running() -> None:
+def test_parent_attempt_keeps_running_if_history_lookup_for_child_task_is_outdated() -> None:
     log = ended_long_ago()
     log.open()
     log.submit(new(2))
@@ -226,7 +226,7 @@ def failed_once() -> LogHarness:
     return log
 
 
-def test_manual_retry_keeps_id_seq_and_attempt_count() -> None:
+def test_manual_retry_keeps_task_id_and_sequence_number_and_attempt_count() -> None:
     log = failed_once()
     log.done(RetryTask(id_of(1)))
     task = log.task(1)
@@ -252,7 +252,7 @@ def test_manual_retry_works_from_history_record() -> None:
 @pytest.mark.parametrize(
     "change", [{"id": id_of(2)}, {"seq": 99}, {"seq": 0}, {"fence": 99}, {"attempt": 9}, {"event_count": 1 << 40}]
 )
-def test_manual_retry_rejects_implausible_record(change: dict[str, object]) -> None:
+def test_manual_retry_rejects_malformed_history_record(change: dict[str, object]) -> None:
     log = failed_once()
     record = log.changes[-1].ended[0]
     log.wait(16_000)

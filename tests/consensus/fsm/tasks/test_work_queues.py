@@ -38,7 +38,7 @@ def take(log: LogHarness, worker: int, done: int = 0) -> list[str]:
     return log.done(TakeItem(id_of(worker), log.task(worker).fence, done))
 
 
-def test_item_is_complete_when_worker_takes_the_next() -> None:
+def test_work_item_is_marked_complete_when_its_worker_takes_the_next_item() -> None:
     log = ready_log()
     group = pool(log, 2, 3)
     log.claim(1)
@@ -73,14 +73,14 @@ def test_item_is_requeued_when_worker_is_lost_or_fails() -> None:
     check_groups(log.machine)
 
 
-def test_pool_fails_if_items_remain_without_workers() -> None:
+def test_worker_pool_fails_if_items_remain_but_no_workers_do() -> None:
     log = ready_log()
     group = pool(log, 1, 2)
     log.run(1)
     assert (group.outcome, group.cause) == ("failed", "2 items remain, but all workers have ended")
 
 
-def test_open_pool_accepts_items_and_workers_wait() -> None:
+def test_worker_pool_accepts_new_items_and_idle_workers_wait_until_it_is_closed() -> None:
     log = ready_log()
     group = pool(log, 1, 0, open=True)
     log.claim(1)
@@ -140,7 +140,7 @@ def test_work_queue_matches_reference_model(moves: list[tuple[str, int]]) -> Non
     check_groups(log.machine)
 
 
-def test_ended_pools_are_evicted_when_live_bytes_exceed_half_the_limit() -> None:
+def test_finished_worker_pools_are_evicted_when_task_storage_is_more_than_half_full() -> None:
     log = ready_log()
     limits = msgspec.structs.replace(log.machine.limits, live_bytes=1_000)
     log.done(SetLimits(limits))
@@ -159,7 +159,7 @@ def test_ended_pools_are_evicted_when_live_bytes_exceed_half_the_limit() -> None
     check_groups(log.machine)
 
 
-def test_evicted_pool_is_purged_completely() -> None:
+def test_evicted_worker_pool_is_purged_completely() -> None:
     log = ready_log()
     log.done(SetLimits(msgspec.structs.replace(log.machine.limits, live_bytes=8_000)))
     group = pool(log, 1, 1_500)

@@ -39,20 +39,23 @@ from tests.consensus.fsm.traffic.schedules import schedule_command
 PEERS = ("a", "b", "c", "d")
 TTLS = (1_000, 2_000, 5_000)
 UNBLOCK_PROBABILITY = 0.04
-"""Chance per step of unblocking all tasks. It lets most tasks run, while every blocking reason still occurs."""
+"""Probability per step of removing all pauses, quotas, circuit breakers and rollouts.
+
+It is high enough that most tasks get to run, and low enough that every reason for blocking a task still occurs.
+"""
 
 
 class Traffic:
-    """Generates each entry from the current state, as peers would, but with deliberate mistakes."""
+    """Generates random log entries from the current state, as peers would, and mixes in invalid commands."""
 
     def __init__(self, seed: int) -> None:
         self.log = LogHarness()
         self.rng = Random(seed)
         self.lock_rng = Random(~seed)
-        """A separate random stream, so that lock traffic does not change task traffic."""
+        """A separate random number generator, so that lock commands do not alter the sequence of task commands."""
         self.island_rng = Random(seed ^ 0x15_1A_4D)
         self.rollout_rng = Random(~seed * 3)
-        """A separate random stream for rollouts."""
+        """A separate random number generator for rollout commands."""
         self.last = 0
         self.incarnations = dict.fromkeys(PEERS, 1)
 

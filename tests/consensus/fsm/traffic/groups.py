@@ -33,7 +33,11 @@ MODES: tuple[Mode, ...] = ("parallel", "sequential", "saga", "saga", "worker_poo
 def group_command(
     rng: Random, machine: StateMachine, tasks: Callable[[], tuple[NewTask, ...]], running: list[Task]
 ) -> Command:
-    """Return a random command. `tasks` creates new tasks, and `running` lists those that may take work items."""
+    """Return a random command for a task group, a work queue or a task config.
+
+    `tasks` is a function that creates new tasks. `running` lists the running tasks, which may take items from a work
+    queue.
+    """
     known = [group.id for group in machine.groups.newest(1 << 60)][:5]
     group = rng.choice(known) if known and rng.random() < 0.95 else _id(len(machine.groups) + 1)
     parked = [other.id for other in machine.groups.newest(1 << 60) if other.phase == "parked"]

@@ -89,7 +89,7 @@ def _take_token(rng: Random, lease: str) -> Acquire:
 
 
 def _value(rng: Random, client: str) -> Command:
-    """Return a command for an expiring entry, a session-owned entry, a counter or a rate limiter."""
+    """Return a command for a key with a TTL, a key owned by a session, a counter or a rate limiter."""
     key = f"e{rng.randrange(4)}"
     if rng.random() < 0.2:
         return ReservePermits("default", key, rng.choice((1, 2)), 3, 1_000, 3, rng.choice((0, 900)))
@@ -101,7 +101,7 @@ def _value(rng: Random, client: str) -> Command:
 
 
 def _ticket_command(rng: Random, kind: str, ticket: LockTicket) -> Command:
-    """Return a command for an existing ticket, usually with the correct fencing token."""
+    """Return a command for an existing lock holder or waiter, usually with the correct fencing token."""
     fence = ticket.fence - (rng.random() < 0.1 and ticket.fence > 0)
     address = (ticket.kind, ticket.namespace, ticket.name)
     if kind == "w":

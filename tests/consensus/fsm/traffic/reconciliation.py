@@ -1,4 +1,4 @@
-"""Generates random uploads of offline results, including duplicates and conflicts."""
+"""Generates random uploads of results produced during a network partition, including duplicates and conflicts."""
 
 from random import Random
 
@@ -36,7 +36,7 @@ def reconcile_command(rng: Random, machine: StateMachine, last: int) -> Reconcil
 
 
 def _offline_result(rng: Random, machine: StateMachine, last: int, nth: int) -> OfflineResult:
-    """Return a result for a recent cluster task or for a task that was accepted offline."""
+    """Return a result from a minority partition, for a recent existing task or one submitted during the partition."""
     peer, ended = rng.choice("abc"), rng.randrange(100_000)
     ops = _ops(rng, machine, last, nth)
     name = id_of(rng.randrange(max(0, last - 20), last + 1))
