@@ -60,7 +60,8 @@ class Patch:
 def override_instance_attribute(patch: Patcher, cls: type, name: str, replacement: property) -> None:
     """Replace an attribute that `cls.__init__` assigns with a property.
 
-    The attribute does not exist on the class, so `setattr` cannot detect a rename. This function checks instead.
+    Raises `AttributeError` if `__init__` does not set that name, so renaming the attribute cannot silently disable a
+    mutant.
     """
     instructions = dis.get_instructions(vars(cls)["__init__"])
     if not any(op.opname == "STORE_ATTR" and op.argval == name for op in instructions):

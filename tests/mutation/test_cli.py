@@ -38,7 +38,7 @@ def searches(monkeypatch: pytest.MonkeyPatch) -> list[object]:
     return calls
 
 
-def test_survivor_is_named_and_exits_with_7(searches: list[object]) -> None:
+def test_undetected_mutant_is_named_in_output_and_command_exits_with_7(searches: list[object]) -> None:
     result = CliRunner().invoke(cli.main, "--jobs 1")
     assert result.exit_code == 7
     assert "1 of 2 mutants survived: skip_fence_check." in result.stderr

@@ -52,10 +52,10 @@ class Mutant(NamedTuple):
     raises: type[Exception] = AssertionError
 
 
-FLUSHED = test_guarantees.test_guarantee_1_no_acknowledgement_before_majority_flush
-POWER_LOSS = test_guarantees.test_guarantee_1_acknowledged_task_survives_power_loss_of_all_peers
-SAME_KEY = test_guarantees.test_guarantee_6_same_key_returns_same_task_after_full_restart
-LEASE_SAFETY = test_guarantees.test_guarantee_4_holder_detects_lease_loss_before_reassignment
+FLUSHED = test_guarantees.test_submission_is_not_acknowledged_before_majority_has_flushed_it
+POWER_LOSS = test_guarantees.test_acknowledged_task_survives_power_loss_of_all_peers
+SAME_KEY = test_guarantees.test_same_idempotency_key_returns_same_task_after_cluster_restart
+LEASE_SAFETY = test_guarantees.test_peer_detects_its_lease_expiry_before_its_task_is_reassigned
 
 
 def check_hash_checkpoints() -> None:
@@ -69,7 +69,7 @@ MUTANTS = [
     Mutant(
         "1",
         bugs.count_an_unflushed_leader,
-        test_guarantees.test_guarantee_1_leader_does_not_count_its_own_unflushed_log,
+        test_guarantees.test_leader_does_not_count_its_own_unflushed_log_towards_quorum,
     ),
     Mutant("1", bugs.commit_without_quorum, FLUSHED),
     Mutant("1", bugs.acknowledge_before_commit, FLUSHED),
@@ -95,7 +95,7 @@ MUTANTS = [
     Mutant(
         "2",
         bugs.skip_fence_check,
-        test_guarantees.test_guarantee_2_stale_result_does_not_end_newer_attempt,
+        test_guarantees.test_stale_result_does_not_end_newer_attempt,
         "has ended the task",
     ),
     Mutant("2", bugs.claim_without_attempt_check, test_attempts.test_only_one_of_two_competing_claims_is_granted),
@@ -108,7 +108,7 @@ MUTANTS = [
     Mutant(
         "3",
         bugs.reuse_attempt_fencing_token,
-        test_guarantees.test_guarantee_2_and_3_frozen_worker_has_lower_fence_and_cannot_commit,
+        test_guarantees.test_frozen_worker_has_lower_fencing_token_and_cannot_commit,
     ),
     Mutant("4", bugs.trust_the_session_twice_as_long, with_parameter(LEASE_SAFETY, 0.001)),
     Mutant("4", bugs.ignore_the_clock_rate_bound, with_parameter(LEASE_SAFETY, 0.001)),
@@ -117,29 +117,29 @@ MUTANTS = [
     Mutant(
         "4",
         bugs.count_leases_by_the_wall_clock,
-        with_parameter(test_guarantees.test_guarantee_4_wall_clock_jump_expires_no_lease, 3_600_000),
+        with_parameter(test_guarantees.test_wall_clock_jump_expires_no_lease, 3_600_000),
     ),
     Mutant(
         "5",
         bugs.read_without_confirming_leadership,
-        test_guarantees.test_guarantee_5_partitioned_leader_serves_no_linearizable_read,
+        test_guarantees.test_partitioned_leader_serves_no_linearizable_read,
     ),
     Mutant(
         "5",
         bugs.read_at_local_commit_index,
-        test_guarantees.test_guarantee_5_partitioned_follower_serves_no_linearizable_read,
+        test_guarantees.test_partitioned_follower_serves_no_linearizable_read,
     ),
     Mutant(
         "5",
         bugs.read_before_index_is_applied,
-        test_guarantees.test_guarantee_5_lagging_replica_catches_up_before_read,
+        test_guarantees.test_lagging_replica_catches_up_before_read,
     ),
     Mutant(
         "5",
         bugs.read_before_first_commit_of_term,
         test_leader.test_read_index_waits_for_commit_in_current_term,
     ),
-    Mutant("5", bugs.report_zero_staleness, test_guarantees.test_guarantee_5_stale_read_reports_its_age),
+    Mutant("5", bugs.report_zero_staleness, test_guarantees.test_stale_read_reports_its_age),
     Mutant(
         "6",
         bugs.ignore_live_idempotency_keys,
@@ -160,17 +160,17 @@ MUTANTS = [
     Mutant(
         "7",
         bugs.report_unknown_as_rejected,
-        test_guarantees.test_guarantee_7_partitioned_leader_reports_unknown_outcome,
+        test_guarantees.test_partitioned_leader_reports_unknown_outcome,
     ),
     Mutant(
         "7",
         bugs.report_rejected_as_success,
-        test_guarantees.test_guarantee_7_state_machine_rejection_reaches_client,
+        test_guarantees.test_state_machine_rejection_reaches_client,
     ),
     Mutant(
         "7",
         bugs.drop_reply_on_timeout,
-        test_guarantees.test_guarantee_7_partitioned_follower_rejects_by_deadline,
+        test_guarantees.test_partitioned_follower_rejects_submission_by_request_deadline,
     ),
     Mutant(
         "7",
@@ -190,31 +190,33 @@ MUTANTS = [
     Mutant(
         "9",
         bugs.raise_on_undecodable_entry,
-        with_parameter(test_guarantees.test_guarantee_9_malformed_log_entry_stops_no_peer, b"\xc1"),
+        with_parameter(test_guarantees.test_malformed_log_entry_stops_no_peer, b"\xc1"),
         None,
         msgspec.DecodeError,
     ),
     Mutant(
         "regression",
         bugs.reset_incarnation_after_wipe,
-        test_regressions.test_wiped_peer_does_not_get_cached_results_of_earlier_incarnation,
+        test_regressions.test_wiped_peer_does_not_get_cached_results_of_proposals_from_before_the_wipe,
     ),
     Mutant("regression", bugs.report_hash_for_unapplied_index, check_hash_checkpoints),
     Mutant(
         "regression",
         bugs.skip_snapshot_grants_while_finishing,
-        test_regressions.test_attempt_granted_in_snapshot_starts_while_another_result_is_pending,
+        test_regressions.test_task_assigned_via_snapshot_starts_while_result_of_another_task_is_uncommitted,
     ),
     Mutant(
         "regression",
         bugs.let_a_claim_overtake_its_submission,
-        test_regressions.test_idle_cluster_claims_task_together_with_its_submission,
+        test_regressions.test_idle_cluster_assigns_task_in_the_same_commit_as_its_submission,
     ),
 ]
 
 
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda m: f"{m.guarantee}-{m.apply.__name__}-{m.check.__name__[:40]}")
-def test_named_test_fails_when_guarantee_is_broken(mutant: Mutant, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_each_bug_that_breaks_a_guarantee_fails_the_test_paired_with_it(
+    mutant: Mutant, monkeypatch: pytest.MonkeyPatch
+) -> None:
     mutant.apply(monkeypatch)
     with pytest.raises(mutant.raises, match=mutant.message):
         mutant.check()

@@ -13,9 +13,9 @@ from tests.mutation.scenarios.harness import SETUP, require
 
 SAFETY_DEFECTS = {f"S{number}" for number in range(1, 16)}
 KNOWN_SEEDS = sorted({known for mutant in MUTANTS.values() if not mutant.scenarios for known in mutant.seeds})
-"""The known seeds of mutants that have no directed scenario."""
+"""The simulation profiles and seeds that detect the mutants for which no scripted scenario exists."""
 STALE_PATCH = re.compile("AttributeError|NameError|TypeError")
-"""Errors that a mutant raises after a rename or a signature change. They must not count as catching its bug."""
+"""Matches errors that mean a mutant no longer fits the code it patches. They do not count as detecting the bug."""
 
 
 @pytest.fixture(autouse=True)
@@ -43,7 +43,7 @@ def test_unmodified_code_passes_directed_scenario(scenario: str) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("profile", "seed"), KNOWN_SEEDS)
-def test_unmodified_code_passes_known_seed(profile: str, seed: int) -> None:
+def test_unmodified_code_passes_the_seeds_used_to_detect_mutants(profile: str, seed: int) -> None:
     assert run(None, profile, seed) is None
 
 
@@ -70,20 +70,20 @@ def test_every_directed_scenario_catches_a_mutant() -> None:
 def test_undetected_mutant_is_reported_as_survivor(monkeypatch: pytest.MonkeyPatch) -> None:
 
     def harmless(_patch: Patcher) -> None:
-        """It changes nothing."""
+        """Change nothing, so that no check can detect this mutant."""
 
     monkeypatch.setitem(MUTANTS, "harmless", Mutant(harmless, "", ("waiters_on_every_peer",), (("single", 0),)))
     seen: list[MutantResult] = []
     (result,) = search_all(["harmless"], seeds=1, progress=seen.append)
     assert seen == [result]
     assert result.survived
-    assert (result.mutant, result.description, result.runs) == ("harmless", "It changes nothing.", 2)
+    assert (result.mutant, result.description, result.runs) == ("harmless", harmless.__doc__, 2)
 
 
-def test_scenario_setup_failure_does_not_count_as_catch(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_scenario_setup_failure_does_not_count_as_detecting_the_mutant(monkeypatch: pytest.MonkeyPatch) -> None:
 
     def harmless(_patch: Patcher) -> None:
-        """It changes nothing."""
+        """Change nothing, so that no check can detect this mutant."""
 
     monkeypatch.setitem(SCENARIOS, "not_set_up", lambda: require(False, SETUP, "there is no leader"))
     monkeypatch.setitem(MUTANTS, "harmless", Mutant(harmless, "", ("not_set_up",)))

@@ -47,7 +47,7 @@ def resume_schedule_from_now(patch: pytest.MonkeyPatch) -> None:
 
 
 def ignore_group_keys_in_history(patch: pytest.MonkeyPatch) -> None:
-    """Do not look up a new group's idempotency key in the history."""
+    """Do not check a new task group's idempotency key against the records of finished tasks."""
     patch.setattr(groups, "find_group_by_key", always(None))
 
 
@@ -65,7 +65,7 @@ def reserve_capacity_on_every_peer(patch: pytest.MonkeyPatch) -> None:
 
 def check_group_key_reuse() -> None:
     with pytest.MonkeyPatch.context() as patch:
-        test_group_keys.test_key_of_expired_group_is_rejected_until_its_first_task_is_purged(patch)
+        test_group_keys.test_idempotency_key_of_expired_group_is_unusable_until_its_first_task_is_purged(patch)
 
 
 class Mutant(NamedTuple):
@@ -82,7 +82,9 @@ MUTANTS = [
         report_paused_if_any_peer_is,
         test_quotas_throttles_pauses.test_task_is_paused_when_all_suitable_peers_are_paused,
     ),
-    Mutant(resume_schedule_from_now, test_schedules.test_new_leader_that_knows_time_zone_catches_up),
+    Mutant(
+        resume_schedule_from_now, test_schedules.test_stalled_schedule_catches_up_once_new_leader_knows_its_time_zone
+    ),
     Mutant(ignore_group_keys_in_history, check_group_key_reuse),
     Mutant(
         reserve_capacity_on_every_peer,
@@ -92,7 +94,7 @@ MUTANTS = [
 
 
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.apply.__name__)
-def test_named_test_fails_when_scheduling_rule_is_broken(mutant: Mutant, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_each_scheduling_bug_fails_the_test_paired_with_it(mutant: Mutant, monkeypatch: pytest.MonkeyPatch) -> None:
     mutant.apply(monkeypatch)
     with pytest.raises(AssertionError):
         mutant.check()

@@ -27,7 +27,7 @@ class ReplyRecorder:
         return self.outcome is not None
 
     def is_answered(self) -> bool:
-        """Return `answered`. Pass this method to `run_until` in loops, where a lambda would bind late."""
+        """Return whether the reply has arrived. This is a method so that it can be passed to `run_until`."""
         return self.answered
 
     @property

@@ -1,4 +1,4 @@
-"""A fast stand-in for `play` that fails if a scenario has both a kill and a submission."""
+"""A fast fake of the simulation runner that reports a failure if a scenario both kills a peer and submits a task."""
 
 from quorate.netsim.runner.play import RunOutcome, RunReport
 from quorate.netsim.scenario.scenario import Scenario

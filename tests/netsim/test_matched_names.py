@@ -34,7 +34,7 @@ def production_names() -> set[str]:
     return strings_in(nodes_in("consensus", "scheduling")) | {code.partition(".")[0] for code in MESSAGES}
 
 
-def test_listed_codes_exist(production_names: set[str]) -> None:
+def test_error_codes_listed_in_simulator_exist_in_production_code(production_names: set[str]) -> None:
     listed = {
         *PERMANENT_REJECTIONS,
         *TRANSIENT_REJECTIONS,
@@ -47,7 +47,7 @@ def test_listed_codes_exist(production_names: set[str]) -> None:
     assert listed - production_names == set()
 
 
-def test_compared_values_exist(production_names: set[str]) -> None:
+def test_strings_that_simulator_compares_against_exist_in_production_code(production_names: set[str]) -> None:
     compared: set[str] = set()
     for node in nodes_in("netsim/checkers", "netsim/workload"):
         match node:

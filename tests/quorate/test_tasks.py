@@ -41,7 +41,7 @@ async def test_a_decorated_coroutine_function_can_still_be_awaited() -> None:
     assert await write(a="b") == 1
 
 
-def test_request_includes_declared_options() -> None:
+def test_submit_request_includes_options_set_in_task_decorator() -> None:
     assert charge.request("o-1", cents=5) == {
         "handler": "orders.charge",
         "args": {"order": "o-1", "cents": 5},
@@ -52,12 +52,12 @@ def test_request_includes_declared_options() -> None:
     }
 
 
-def test_request_omits_undeclared_options() -> None:
+def test_submit_request_omits_options_not_set_in_task_decorator() -> None:
     assert total.request(1, 2) == {"handler": "orders.sum", "args": [1, 2]}
     assert write.request(a="b") == {"handler": "orders.log", "args": {"a": "b"}}
 
 
-def test_options_override_declared_options() -> None:
+def test_per_call_options_override_task_decorator_options() -> None:
     request = charge.options(priority=50, key="o-1/charge", after=["x"]).request("o-1")
     assert request["priority"] == 50
     assert (request["key"], request["after"], request["queue"]) == ("o-1/charge", ["x"], "money")
@@ -71,12 +71,12 @@ def test_request_rejects_mismatched_arguments() -> None:
     assert move.request("a", "b")["args"] == ["a", "b"]
 
 
-def test_function_submit_requires_handler_context() -> None:
+def test_calling_submit_on_task_function_outside_a_handler_raises() -> None:
     with pytest.raises(NoContextError):
         charge.submit("o-1")
 
 
-def test_retry_policy_copies_mutable_list() -> None:
+def test_retry_policy_keeps_its_own_copy_of_a_list_argument() -> None:
     names = ["A"]
 
     @task("x.y", retry=Retry(max=1, on=names))  # type: ignore[arg-type]  # users often pass lists

@@ -1,4 +1,4 @@
-"""Mutants of leadership transfer, draining, backup and disaster recovery."""
+"""Deliberate bugs in leadership transfer, draining, backup and disaster recovery."""
 
 from collections.abc import Iterable
 
@@ -20,12 +20,12 @@ from tests.mutation.patch import Patcher
 
 
 def ignore_slow_disk(patch: Patcher) -> None:
-    """Report zero disk latency in leader health."""
+    """Report zero disk latency in the health data that decides whether to replace the leader."""
     patch.setattr(TimedDisk, "take_flush_ms", always(0))
 
 
 def ignore_event_loop_lag(patch: Patcher) -> None:
-    """Ignore event-loop lag in leader health."""
+    """Ignore event-loop lag when deciding whether the leader is healthy enough to keep leading."""
     original = TransferPolicy.record_health
 
     def mutated(self: TransferPolicy, peer: PeerId, health: LeaderHealth, now: float) -> None:
@@ -35,7 +35,7 @@ def ignore_event_loop_lag(patch: Patcher) -> None:
 
 
 def ignore_minimum_tenure(patch: Patcher) -> None:
-    """Transfer leadership automatically without waiting for the minimum tenure."""
+    """Transfer leadership automatically before the leader has been in office for the configured minimum time."""
     step = TransferPolicy.step
 
     def mutated(self: TransferPolicy, now: float) -> None:
@@ -75,7 +75,7 @@ def delete_snapshot_during_backup(patch: Patcher) -> None:
 
 
 def back_up_outdated_snapshot(patch: Patcher) -> None:
-    """Back up the latest snapshot even if it predates the request."""
+    """Use the latest existing snapshot as the backup, even if it is older than the backup request."""
     original = BackupService.request
 
     def mutated(self: BackupService, deadline: float, reply: BackupCallback) -> None:
@@ -89,7 +89,7 @@ def _nothing() -> None: ...
 
 
 def accept_peers_of_old_cluster(patch: Patcher) -> None:
-    """Accept any peer with the same cluster name, ignoring its bootstrap ID."""
+    """Accept any peer with the same cluster name, even one from before the cluster was bootstrapped again."""
     original = Bootstrap._record_status
 
     def mutated(self: Bootstrap, peer: PeerId, bootstrap_id: str, disk: str, claimed: dict[PeerId, str]) -> str | None:

@@ -1,4 +1,4 @@
-"""Mutants of startup, recovery, applying entries and replying to proposals."""
+"""Deliberate bugs in startup, recovery, applying entries and replying to proposals."""
 
 from collections.abc import Sequence
 from typing import Any
@@ -25,7 +25,7 @@ from quorate.consensus.storage.snapshot import SnapshotParser
 from tests.mutation.mutants.replication import always
 from tests.mutation.patch import Patcher
 
-# --- startup (S3, S6, S12, L5) ---
+# --- startup ---
 
 
 def discard_wal_on_startup(patch: Patcher) -> None:
@@ -41,17 +41,17 @@ def discard_wal_on_startup(patch: Patcher) -> None:
 
 
 def discard_wal_after_snapshot(patch: Patcher) -> None:
-    """Ignore the WAL at startup if a snapshot exists (S3)."""
+    """Ignore the WAL at startup if a snapshot exists."""
     patch.setattr(recovery, "_continues", always(False))
 
 
 def skip_wal_checksums(patch: Patcher) -> None:
-    """Disable the checksums of WAL records (S12)."""
+    """Disable the checksums of WAL records."""
     patch.setattr(wal_format, "crc32", always(0))
 
 
 def skip_snapshot_verification(patch: Patcher) -> None:
-    """Disable all three snapshot checks: frame checksums, the file digest and the state hash (L5)."""
+    """Disable all three snapshot checks: frame checksums, the file digest and the state hash."""
     take = SnapshotParser._frame
 
     def mutated(self: SnapshotParser, kind: int, payload: bytes, chunks: list[bytes]) -> None:
@@ -76,7 +76,7 @@ class _IgnoredError(Exception):
 
 
 def reuse_incarnation_after_restart(patch: Patcher) -> None:
-    """Keep the incarnation across a restart, so that proposal numbers repeat (S6)."""
+    """Do not increment the peer's incarnation (restart counter), so new proposals look like earlier ones."""
     original = components._next_identity
 
     def same(found: Any, given: Any) -> Any:
@@ -87,15 +87,15 @@ def reuse_incarnation_after_restart(patch: Patcher) -> None:
 
 
 def reset_incarnation_after_wipe(patch: Patcher) -> None:
-    """Start every empty data directory at incarnation 1."""
+    """Reset the peer's incarnation (restart counter) to 1 whenever its data directory is empty."""
     patch.setattr(components, "_first_incarnation", always(1))
 
 
-# --- applying (S9, S10, S11) ---
+# --- applying ---
 
 
 def reapply_entry_after_error(patch: Patcher) -> None:
-    """Advance the applied index only on success, and keep running after an error (S9, S10)."""
+    """Keep running when applying a log entry raises, and apply the same entry a second time."""
 
     def run(self: Applier, command: bytes, index: int, term: int) -> None:
         if command[:1] == REGULAR:
@@ -113,7 +113,7 @@ def reapply_entry_after_error(patch: Patcher) -> None:
 
 
 def skip_entry_without_advancing_index(patch: Patcher) -> None:
-    """Skip non-command entries without advancing the applied index (S11)."""
+    """Skip non-command entries without advancing the applied index."""
 
     def run(self: Applier, command: bytes, index: int, term: int) -> None:
         if command[:1] == REGULAR:
@@ -129,7 +129,7 @@ def raise_on_undecodable_entry(patch: Patcher) -> None:
 
 
 def report_hash_for_unapplied_index(patch: Patcher) -> None:
-    """After starting from a snapshot, report the current state hash for an earlier index."""
+    """After starting from a snapshot, label the current state hash with an earlier log index."""
     applied = DivergenceDetector.on_applied
 
     def mutated(self: DivergenceDetector, before: int, index: int, machine: StateMachine) -> None:
@@ -147,17 +147,17 @@ def skip_proposal_dedup(patch: Patcher) -> None:
 
 
 def ignore_live_idempotency_keys(patch: Patcher) -> None:
-    """Ignore the idempotency keys of live tasks."""
+    """Create a duplicate task when an unfinished task already has the same idempotency key."""
     patch.setattr(tasks_submit, "_first_with_key", always(None))
 
 
 def ignore_idempotency_keys_in_history(patch: Patcher) -> None:
-    """Ignore the idempotency keys of finished tasks."""
+    """Create a duplicate task when a finished task already has the same idempotency key."""
     patch.setattr(lookup, "_find_by_key", always(None))
 
 
 def skip_body_check_on_key_reuse(patch: Patcher) -> None:
-    """Accept the key of a finished task without comparing the request bodies."""
+    """Treat a request that reuses a finished task's idempotency key as a duplicate, even if its body differs."""
     used_before = lookup._find_by_key
 
     def mutated(peer: Any, task: Any) -> Any:
@@ -168,7 +168,7 @@ def skip_body_check_on_key_reuse(patch: Patcher) -> None:
 
 
 def accept_stale_history_lookup(patch: Patcher) -> None:
-    """Accept a submission however old its history lookup is."""
+    """Accept a submission even if its check for duplicates among finished tasks is out of date."""
     submit = tasks_submit.submit
 
     def mutated(store: Store, command: Submit) -> Applied:
@@ -228,7 +228,7 @@ def drop_reply_on_timeout(patch: Patcher) -> None:
 
 
 def treat_one_rejection_as_final(patch: Patcher) -> None:
-    """Treat one rejection as covering every copy of a resent proposal."""
+    """Report a resent proposal as rejected when one copy is rejected, although another copy may still commit."""
     not_taken = Proposer.on_rejected
 
     def mutated(self: Proposer, numbers: Sequence[int], reason: str, now: float) -> None:

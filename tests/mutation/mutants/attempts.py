@@ -1,4 +1,4 @@
-"""Mutants of attempts, leases, dependencies, history and reads."""
+"""Deliberate bugs in attempts, leases, dependencies, history and reads."""
 
 from typing import Any
 
@@ -50,7 +50,7 @@ def skip_fence_check(patch: Patcher) -> None:
 
 
 def quarantine_on_first_peer_failure(patch: Patcher) -> None:
-    """Quarantine a task the first time that its peer fails."""
+    """Quarantine a task as a suspected cause of crashes the first time that a peer fails while running it."""
     patch.setattr(
         poison,
         "recover_lost_attempt",
@@ -85,7 +85,7 @@ def reuse_attempt_fencing_token(patch: Patcher) -> None:
 
 
 def commit_result_without_staged_tasks(patch: Patcher) -> None:
-    """Commit a result although its staged tasks were rejected."""
+    """Commit a task's result although the new tasks that had to be created atomically with it were rejected."""
     examine = submit.plan_submission
 
     def mutated(*args: Any) -> Any:
@@ -154,7 +154,7 @@ def lose_a_wakeup(patch: Patcher) -> None:
 
 
 def skip_snapshot_grants_while_finishing(patch: Patcher) -> None:
-    """Never start attempts that were granted inside a snapshot if a completion is in flight."""
+    """After a snapshot install, do not start newly assigned tasks if another task's result is not yet committed."""
     compare = AttemptManager.resync
 
     def mutated(self: AttemptManager, machine: StateMachine) -> None:
@@ -165,7 +165,7 @@ def skip_snapshot_grants_while_finishing(patch: Patcher) -> None:
 
 
 def let_a_claim_overtake_its_submission(patch: Patcher) -> None:
-    """Send a claim through the reserved proposal queue, ahead of its submission."""
+    """Send a peer's request to run a task ahead of the submission that creates the task."""
     claim = AttemptManager._claim
 
     def reserved(self: AttemptManager, wanted: list[tuple[TaskId, int]], _offer: Any, *then: Any) -> None:
@@ -247,7 +247,7 @@ def read_without_confirming_leadership(patch: Patcher) -> None:
 
 
 def confirm_read_with_old_reply(patch: Patcher) -> None:
-    """Treat any follower reply as confirmation of the newest leadership probe."""
+    """Confirm leadership for a read with any follower reply, even one that was sent before the read arrived."""
     original = Replication._record_response
 
     def mutated(self: Replication, sender: PeerId, progress: FollowerProgress, *, voter: bool, probe: int) -> None:
@@ -277,7 +277,7 @@ def read_before_first_commit_of_term(patch: Patcher) -> None:
 
 
 def reuse_read_request_ids(patch: Patcher) -> None:
-    """Restart ReadIndex request IDs in each incarnation, so that old replies match new requests (S6)."""
+    """Reuse ReadIndex request IDs after a restart, so that replies to old requests match new requests."""
     original_init = ReadIndexTracker.__init__
 
     def from_one(self: ReadIndexTracker, *args: Any) -> None:
@@ -293,7 +293,7 @@ def report_zero_staleness(patch: Patcher) -> None:
 
 
 def read_with_a_gap_in_history(patch: Patcher) -> None:
-    """Serve reads before the history backfill is complete."""
+    """Serve reads while the peer is still copying missing records of finished tasks from other peers."""
     refresh = HistoryBackfill.refresh
 
     def refresh_and_answer(self: HistoryBackfill) -> None:

@@ -1,4 +1,4 @@
-"""Mutants of locks, client sessions, barriers, votes, rate limiters and counters."""
+"""Deliberate bugs in locks, client sessions, barriers, votes, rate limiters and counters."""
 
 from collections.abc import Callable
 
@@ -77,7 +77,7 @@ def skip_client_renewal_after_election(patch: Patcher) -> None:
 
 
 def release_without_fence_check(patch: Patcher) -> None:
-    """Let a late release free a newer grant of the same owner."""
+    """Let a delayed release request free a lock that the same owner has since acquired again."""
 
     def held(store: Store, command: Release | Proclaim) -> LockTicket | Refused:
         queue = store.lock_index.queues.get((command.kind, command.namespace, command.name))
@@ -154,7 +154,7 @@ def count_duplicate_barrier_arrivals(patch: Patcher) -> None:
 
 
 def open_barrier_exit_early(patch: Patcher) -> None:
-    """Open the exit of a double barrier for the first party that leaves."""
+    """Let the first participant leave a double barrier without waiting for the other participants."""
     original = barriers._open_exit
 
     def mutated(store: Store, entered: BarrierGeneration) -> None:
@@ -174,7 +174,7 @@ def close_vote_at_quorum(patch: Patcher) -> None:
 
 
 def discard_rate_limiter_state(patch: Patcher) -> None:
-    """Discard a rate limiter's state in the entry that used it."""
+    """Discard a rate limiter's state right after each use, so that it forgets the permits it has issued."""
 
     def expire_early(store: Store) -> bool:
         if not store.limiter_expiry:
@@ -188,12 +188,12 @@ def discard_rate_limiter_state(patch: Patcher) -> None:
 
 
 def pass_ring_token_by_priority(patch: Patcher) -> None:
-    """Always pass a ring's token to the member with the highest priority."""
+    """In a token ring, always pass the token to the highest-priority member instead of the next in turn."""
     patch.setattr(wait_queues, "RING", "")
 
 
 def report_partial_multi_lock_grant(patch: Patcher) -> None:
-    """Report a multi-lock request as granted when only its first lock is."""
+    """Report a request for several locks as granted when only the first lock has been acquired."""
     original = wait_queues.emit
 
     def mutated(store: Store, kind: str, ticket: LockTicket, detail: str = "") -> None:
@@ -219,5 +219,5 @@ def emit_lock_loss_twice(patch: Patcher) -> None:
 
 
 def use_latest_keepalive_deadline(patch: Patcher) -> None:
-    """Time out batched keepalives only at the latest of their deadlines."""
+    """Time out every keepalive in a batch at the batch's latest deadline, instead of at its own deadline."""
     patch.setattr(keepalive.KeepaliveBatcher, "wake_at", lambda _self: float("inf"))

@@ -1,4 +1,4 @@
-"""Mutants of staged effects, checkpoints, key-value entries and purging."""
+"""Deliberate bugs in checkpoints, the key-value store, purging, and side effects that commit with a task's result."""
 
 from collections.abc import Sequence
 
@@ -19,7 +19,7 @@ LATE_S = 3.0
 
 
 def apply_kv_writes_of_rejected_attempt(patch: Patcher) -> None:
-    """Apply an attempt's staged key-value writes before validating its other effects."""
+    """Apply a handler's key-value writes before checking that the rest of its atomic commit is valid."""
     commit = effects.commit
 
     def mutated(store: Store, task: Task, staged: list[effects.Operation]) -> Refused | TaskError | None:
@@ -32,7 +32,7 @@ def apply_kv_writes_of_rejected_attempt(patch: Patcher) -> None:
 
 
 def emit_uncommitted_events(patch: Patcher) -> None:
-    """Emit an attempt's staged events even if its commit fails."""
+    """Emit the events that a handler attached to its result, even if the result fails to commit."""
     commit = effects.commit
 
     def mutated(store: Store, task: Task, staged: list[effects.Operation]) -> Refused | TaskError | None:

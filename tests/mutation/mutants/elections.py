@@ -1,4 +1,4 @@
-"""Mutants of elections and Raft configuration recovery."""
+"""Deliberate bugs in elections and Raft configuration recovery."""
 
 from typing import Any
 
@@ -24,7 +24,7 @@ def grant_two_votes_in_a_term(patch: Patcher) -> None:
 
 
 def send_vote_before_flush(patch: Patcher) -> None:
-    """Send a vote before it is flushed to disk (S12)."""
+    """Send a vote before it is flushed to disk."""
     on_request_vote = ElectionManager.on_request_vote
 
     def mutated(self: ElectionManager, sender: str, message: Any) -> None:
@@ -51,7 +51,7 @@ def let_a_wiped_disk_vote(patch: Patcher) -> None:
 
 
 def count_duplicate_votes(patch: Patcher) -> None:
-    """Count vote messages instead of distinct voters (S15)."""
+    """Count vote messages instead of distinct voters."""
 
     def on_vote(self: ElectionManager, _frm: str, message: RequestVoteReply) -> None:
         engine = self._engine
@@ -63,7 +63,7 @@ def count_duplicate_votes(patch: Patcher) -> None:
 
 
 def ignore_logged_config_on_startup(patch: Patcher) -> None:
-    """Ignore the configuration entries in the log at startup (S7)."""
+    """Ignore the configuration entries in the log at startup."""
     original_init = RaftLog.__init__
 
     def mutated(self: RaftLog, wal: Any, state: Any, base: Any, entries: Any, config: Any) -> None:

@@ -1,4 +1,4 @@
-"""Mutants of the event stream and of waiting for tasks."""
+"""Deliberate bugs in the event stream and of waiting for tasks."""
 
 from collections.abc import Callable, Sequence
 from typing import Any
@@ -44,7 +44,7 @@ def redeliver_events_on_resume(patch: Patcher) -> None:
 
 
 def resume_at_the_next_entry(patch: Patcher) -> None:
-    """Skip the remaining events of the log entry in which a subscriber stopped."""
+    """When a subscriber resumes partway through the events of one log entry, skip the rest of those events."""
     subscribe = Reactor.subscribe
 
     def mutated(self: Reactor, after: tuple[int, int] | None, sink: EventSink) -> Subscription:

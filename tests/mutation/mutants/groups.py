@@ -1,4 +1,4 @@
-"""Mutants of task groups: sagas, member counters and work queues."""
+"""Deliberate bugs in task groups: sagas, member counters and work queues."""
 
 from collections.abc import Mapping
 
@@ -84,7 +84,7 @@ def ignore_failed_compensation(patch: Patcher) -> None:
 
 
 def treat_saga_retry_as_resolve(patch: Patcher) -> None:
-    """Treat an operator's retry of a compensation as a manual resolution."""
+    """When an operator retries a failed saga compensation, mark it as resolved instead of running it again."""
 
     def assume(store: Store, command: ResumeSaga) -> Applied:
         return groups.resume_saga(store, replace(command, resolved=True))
@@ -96,7 +96,7 @@ def treat_saga_retry_as_resolve(patch: Patcher) -> None:
 
 
 def failure_tolerance_off_by_one(patch: Patcher) -> None:
-    """Abort a group when its failures reach the tolerance, not when they exceed it."""
+    """Abort a task group when its failures equal the number allowed, instead of when they exceed it."""
 
     def is_reached(failed: int, of: int, tolerance_percent: int) -> bool:
         return failed > 0 and failed * 100 >= tolerance_percent * of
@@ -111,7 +111,7 @@ def ignore_failure_tolerance(patch: Patcher) -> None:
 
 
 def count_retried_member_twice(patch: Patcher) -> None:
-    """Keep a member in the failed and cancelled counts when it is retried."""
+    """Keep counting a task in its group's failed or cancelled total after the task is retried."""
     revive = group_members.revive_member
 
     def keep(store: Store, task: Task) -> None:
@@ -135,7 +135,7 @@ def add_children_to_finished_group(patch: Patcher) -> None:
 
 
 def max_parallel_off_by_one(patch: Patcher) -> None:
-    """Run one member more than `max_parallel` allows."""
+    """Run one more task of a group at a time than `max_parallel` allows."""
 
     def mutated(key: str, running: int) -> Throttle:
         return Throttle(key, running + 1)
@@ -158,7 +158,7 @@ def drop_pending_group_work_on_restore(patch: Patcher) -> None:
 
 
 def count_the_cancelled_as_failed(patch: Patcher) -> None:
-    """Count cancelled members as failed."""
+    """Count the cancelled tasks of a group as failed."""
     count = group_members._count
 
     def mutated(store: Store, group: GroupRecord, member: GroupMember, task: Task) -> None:

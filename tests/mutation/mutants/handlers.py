@@ -1,4 +1,4 @@
-"""Mutants of starting, stopping and passing data to handlers."""
+"""Deliberate bugs in starting, stopping and passing data to handlers."""
 
 from collections.abc import Sequence
 
@@ -21,7 +21,7 @@ from tests.mutation.patch import Patcher
 
 
 def start_attempt_with_expired_session(patch: Patcher) -> None:
-    """Start a granted attempt without checking that the session is still valid."""
+    """Start running an assigned task without checking that the peer's session is still valid."""
     start = AttemptManager._start
 
     def start_without_lease_check(self: AttemptManager, task: Task, fence: int) -> None:
@@ -35,7 +35,7 @@ def start_attempt_with_expired_session(patch: Patcher) -> None:
 
 
 def start_attempt_twice(patch: Patcher) -> None:
-    """Start the handler twice for one grant."""
+    """Start the handler twice for a single attempt of a task."""
     start = AttemptManager._start
 
     def twice(self: AttemptManager, task: Task, fence: int) -> None:

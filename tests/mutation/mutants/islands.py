@@ -1,4 +1,4 @@
-"""Mutants of peer behaviour in an island (a minority partition)."""
+"""Deliberate bugs in peer behaviour in an island (a minority partition)."""
 
 from msgspec.structs import replace
 
@@ -13,12 +13,12 @@ from tests.mutation.patch import Patcher
 
 
 def keep_outbox_in_memory(patch: Patcher) -> None:
-    """Do not write outbox entries to disk."""
+    """Keep the tasks that a peer accepts without a quorum (its outbox) in memory instead of on disk."""
     patch.setattr(outbox, "_write_entry", always([]))
 
 
 def assign_island_work_on_every_peer(patch: Patcher) -> None:
-    """Let each peer of an island assign its own outbox tasks, without a coordinator."""
+    """Let every peer in a minority partition assign the tasks it accepted, instead of using one coordinator."""
 
     def share(self: IslandExchange, _now: float) -> None:
         unassigned = self.assignments.unassigned(self._island.is_runnable)
@@ -29,12 +29,12 @@ def assign_island_work_on_every_peer(patch: Patcher) -> None:
 
 
 def delay_session_loss_in_island(patch: Patcher) -> None:
-    """Do not signal handlers in an island until the full session TTL has passed."""
+    """When a peer loses the quorum, do not notify its running handlers until the full session TTL has passed."""
     patch.setattr(Proctor, "distrust", always(None))
 
 
 def enter_island_mode_early(patch: Patcher) -> None:
-    """Enter island mode after a few missed heartbeats."""
+    """Make a peer conclude that it is in a minority partition after only a few missed heartbeats."""
     original = Island._check_quorum
 
     def mutated(self: Island, now: float) -> None:
@@ -47,7 +47,7 @@ def enter_island_mode_early(patch: Patcher) -> None:
 
 
 def give_island_attempts_a_fence(patch: Patcher) -> None:
-    """Give a fencing token to attempts that were not granted through the log."""
+    """Give a fencing token to attempts that run in a minority partition, although no quorum authorized them."""
     original = OfflineRunner._start
 
     def fenced(self: OfflineRunner, order: OfflineJob) -> None:

@@ -1,4 +1,4 @@
-"""Mutants of cluster membership and quorum calculation."""
+"""Deliberate bugs in cluster membership and quorum calculation."""
 
 from quorate.consensus.admin.membership import VoterReplacer
 from quorate.consensus.fsm.tasks import transitions
@@ -12,7 +12,7 @@ from tests.mutation.patch import Patcher
 
 
 def overlap_membership_changes(patch: Patcher) -> None:
-    """Start a membership change before the previous one is committed (S5)."""
+    """Start a membership change before the previous one is committed."""
     patch.setattr(ConfChanger, "may_change", lambda self, commit_index: commit_index >= self._state.first_of_term)
 
 
@@ -77,5 +77,5 @@ def swap_two_voters_in_one_change(patch: Patcher) -> None:
 
 
 def skip_recovery_tracking(patch: Patcher) -> None:
-    """Never record that a task lost with its peer is running again."""
+    """Never record that a task is running again after the failure of its peer interrupted it."""
     patch.setattr(transitions, "record_recovery", always(None))

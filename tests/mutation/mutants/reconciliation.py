@@ -1,4 +1,4 @@
-"""Mutants of reconciling offline results after a partition."""
+"""Deliberate bugs in how results computed without a quorum are reconciled after a network partition heals."""
 
 from typing import Any
 
@@ -7,7 +7,7 @@ from tests.mutation.patch import Patcher
 
 
 def drop_conflicting_offline_result(patch: Patcher) -> None:
-    """Discard an offline result that conflicts with the cluster's, without recording the conflict."""
+    """Silently discard a result from a minority partition if it conflicts with the majority's result."""
     original = upload._reconcile_one
 
     def mutated(store: Any, episode: Any, result: Any) -> str:
@@ -18,7 +18,7 @@ def drop_conflicting_offline_result(patch: Patcher) -> None:
 
 
 def let_first_upload_win(patch: Patcher) -> None:
-    """Resolve a conflict by upload order instead of completion time."""
+    """Choose between conflicting results of a task by which was uploaded first, not by which finished first."""
 
     def for_the_cluster(store: Any, conflict: Any, *_: Any) -> None:
         conflicts.settle(store, conflict, "cluster")
@@ -27,7 +27,7 @@ def let_first_upload_win(patch: Patcher) -> None:
 
 
 def merge_without_version_check(patch: Patcher) -> None:
-    """Commit a merged result even if the task's result changed during the merge."""
+    """Commit the merge of two conflicting results even if the task's stored result changed in the meantime."""
     commit = conflict_policies._commit_merged
 
     def mutated(store: Any, conflict: Any, merged: Any) -> None:
@@ -39,7 +39,7 @@ def merge_without_version_check(patch: Patcher) -> None:
 
 
 def skip_offline_result_dedup(patch: Patcher) -> None:
-    """Process an offline result again each time it is uploaded."""
+    """Process a result from a minority partition again each time its upload is repeated."""
     original, original_match = upload._reconcile_one, lookup.match_task
 
     def mutated(store: Any, episode: Any, result: Any) -> str:

@@ -1,7 +1,8 @@
-"""The registry of mutants, with the scenarios and seeds that catch each one.
+"""The registry of mutants (deliberate bugs), with the simulations that detect each one.
 
-Every mutant must be caught by at least one directed scenario or profile. If a listed seed no longer catches it, other
-seeds of the same profile are tried.
+Every mutant must be detected by a scripted scenario or by a random simulation, which is identified by a profile (a mix
+of workloads and faults) and a seed. If a listed seed no longer detects the mutant, other seeds of the same profile are
+tried.
 """
 
 from collections.abc import Callable
@@ -28,13 +29,13 @@ from tests.mutation.patch import Patcher
 
 
 class Mutant(NamedTuple):
-    """A deliberate bug and the runs that detect it.
+    """A deliberate bug and the simulations that detect it.
 
     Attributes:
         apply: Installs the bug.
-        defect: IDs of the PySyncObj defects that the mutant reintroduces, such as "S1", or "".
-        scenarios: Names of the directed scenarios that catch it.
-        seeds: Pairs of a profile and a seed that is known to catch it.
+        defect: IDs of the PySyncObj defects that the mutant reintroduces (see `consensus/DESIGN.md`), or "".
+        scenarios: Names of the scripted scenarios that detect the bug.
+        seeds: Pairs of a simulation profile and a random seed that are known to detect the bug.
     """
 
     apply: Callable[[Patcher], None]

@@ -1,4 +1,4 @@
-"""Mutants of log replication, commit and snapshot installation."""
+"""Deliberate bugs in log replication, commit and snapshot installation."""
 
 from collections.abc import Callable
 from typing import Any
@@ -21,7 +21,7 @@ def always(value: Any) -> Callable[..., Any]:
     return lambda *_: value
 
 
-# --- flush before acknowledging (S12) ---
+# --- flush before acknowledging ---
 
 
 def skip_fsync_wait(patch: Patcher) -> None:
@@ -65,7 +65,7 @@ def commit_without_quorum(patch: Patcher) -> None:
     patch.setattr(Replication, "has_more_to_commit", always(True))  # Force the commit rule to run.
 
 
-# --- commit and truncation (S1, S2) ---
+# --- commit and truncation ---
 
 
 def commit_unverified_entries(patch: Patcher) -> None:
@@ -81,7 +81,7 @@ def commit_unverified_entries(patch: Patcher) -> None:
 
 
 def commit_on_snapshot_chunk(patch: Patcher) -> None:
-    """Commit the follower's own entries when a snapshot chunk arrives (S1)."""
+    """Commit the follower's own entries when a snapshot chunk arrives."""
     on_chunk = SnapshotReceiver.on_chunk
 
     def commit_first(self: SnapshotReceiver, sender: str, message: Any) -> None:
@@ -92,7 +92,7 @@ def commit_on_snapshot_chunk(patch: Patcher) -> None:
 
 
 def truncate_matching_entries(patch: Patcher) -> None:
-    """Truncate the log on every append, even if the existing entries match (S2)."""
+    """Truncate the log on every append, even if the existing entries match."""
 
     def take(self: RaftFollower, message: Any) -> bool:
         log = self._log
@@ -107,7 +107,7 @@ def truncate_matching_entries(patch: Patcher) -> None:
     patch.setattr(RaftFollower, "_append_entries", take)
 
 
-# --- snapshots (S4, S8, S13) ---
+# --- snapshots ---
 
 
 class _ZeroCommitState:
@@ -123,7 +123,7 @@ class _ZeroCommitState:
 
 
 def install_outdated_snapshot(patch: Patcher) -> None:
-    """Install a snapshot older than the commit index, skipping the checks on arrival and on completion (S8)."""
+    """Install a snapshot older than the commit index, skipping the checks on arrival and on completion."""
     on_chunk, finish = SnapshotReceiver.on_chunk, SnapshotReceiver._finish
 
     def on_any_chunk(self: SnapshotReceiver, sender: str, message: Any) -> None:
@@ -143,7 +143,7 @@ def install_outdated_snapshot(patch: Patcher) -> None:
 
 
 def discard_log_suffix_on_install(patch: Patcher) -> None:
-    """Discard matching entries that follow an installed snapshot (S8)."""
+    """Discard matching entries that follow an installed snapshot."""
     finish = SnapshotReceiver._finish
 
     def finish_and_drop(self: SnapshotReceiver, incoming: Any, header: Any) -> None:
@@ -155,7 +155,7 @@ def discard_log_suffix_on_install(patch: Patcher) -> None:
 
 
 def trim_before_the_snapshot_is_durable(patch: Patcher) -> None:
-    """Compact the log as soon as a snapshot is started (S4)."""
+    """Compact the log as soon as a snapshot is started."""
     start = Compaction._start
 
     def start_and_drop(self: Compaction) -> None:
@@ -169,7 +169,7 @@ def trim_before_the_snapshot_is_durable(patch: Patcher) -> None:
 
 
 def skip_snapshot_rename(patch: Patcher) -> None:
-    """Compact the log without renaming the snapshot file into place (S13)."""
+    """Compact the log without renaming the snapshot file into place."""
     slice_ = Compaction._write_chunk
 
     def slice_without_rename(self: Compaction, pending_snapshot: Any) -> None:
@@ -181,11 +181,11 @@ def skip_snapshot_rename(patch: Patcher) -> None:
     patch.setattr(Compaction, "_write_chunk", slice_without_rename)
 
 
-# --- acknowledgements (S14, L1) ---
+# --- acknowledgements ---
 
 
 def count_a_stale_acknowledgement(patch: Patcher) -> None:
-    """Accept an append reply from an earlier term, skipping both the term and the epoch check (S14)."""
+    """Make the leader count an AppendEntries reply from an earlier term as if it belonged to the current term."""
     on_append_reply = Replication.on_append_reply
 
     def mutated(self: Replication, sender: str, message: Any) -> bool:

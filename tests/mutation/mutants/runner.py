@@ -87,14 +87,14 @@ def _search_each(
 
 
 def search(name: str, seeds: int) -> MutantResult:
-    """Try each of the mutant's profiles from seed 0, ignoring known seeds, and then its directed scenarios."""
+    """Look for a run that detects the mutant: random simulations from seed 0 upwards, then scripted scenarios."""
     mutant = MUTANTS[name]
     candidates = [(profile, seed) for profile, _ in mutant.seeds for seed in range(seeds)]
     return _run_until_caught(mutant, [*candidates, *((scenario, None) for scenario in mutant.scenarios)])
 
 
 def catch(name: str, seeds: int = SEEDS) -> MutantResult:
-    """Catch a mutant quickly: try its directed scenarios and known seeds before other seeds."""
+    """Look for a run that detects the mutant, starting with the scenarios and seeds that are known to do so."""
     mutant = MUTANTS[name]
     known: list[tuple[str, int | None]] = [(scenario, None) for scenario in mutant.scenarios]
     known += mutant.seeds

@@ -1,4 +1,4 @@
-"""Mutants of task ordering, placement, timers, failure handling and rollouts."""
+"""Deliberate bugs in task ordering, placement, timers, failure handling and rollouts."""
 
 from collections.abc import Callable, Iterator
 from heapq import merge
@@ -40,7 +40,7 @@ def _replace_housekeeping_step(patch: Patcher, old: Step, new: Step) -> None:
 
 
 def skip_fair_share_charge(patch: Patcher) -> None:
-    """Do not advance a namespace's virtual time when it receives a grant."""
+    """Do not count a started task against its namespace's fair share of the workers."""
     patch.setattr(fair_share.FairScheduler, "charge", always(None))
 
 
@@ -54,7 +54,7 @@ def schedule_in_global_fifo_order(patch: Patcher) -> None:
 
 
 def ignore_pauses(patch: Patcher) -> None:
-    """Grant tasks that are paused."""
+    """Assign paused tasks to workers."""
     _remove_eligibility_check(patch, pauses.blocking_reason)
 
 
@@ -64,7 +64,7 @@ def run_more_than_the_quota(patch: Patcher) -> None:
 
 
 def accept_more_than_the_quota(patch: Patcher) -> None:
-    """Leave the submitted tasks out of the namespace quota check."""
+    """Check a namespace's quota without counting the tasks that are being submitted."""
     original = namespaces._check_quota
     patch.setattr(namespaces, "_check_quota", lambda store, space, count: original(store, space, min(count, 0)))
 
@@ -96,7 +96,7 @@ def ignore_throttle_rate(patch: Patcher) -> None:
 
 
 def ignore_placement_constraints(patch: Patcher) -> None:
-    """Ignore constraints and resource capacity in both the planner and the eligibility check."""
+    """Ignore placement constraints and resource capacity, both when choosing a peer and when validating the choice."""
     patch.setattr(capacity, "is_suitable", always(True))
     patch.setattr(placement, "is_suitable", always(True))
 
@@ -209,7 +209,7 @@ def skip_occurrences_missed_during_election(patch: Patcher) -> None:
 
 
 def fire_without_advancing_schedule(patch: Patcher) -> None:
-    """Leave a schedule on the same occurrence after firing it."""
+    """Do not advance a schedule to its next run time after it creates a task."""
     fire = schedules.fire
 
     def mutated(store: Store, command: FireSchedule) -> Applied:
@@ -250,7 +250,7 @@ def fail_without_the_failure_handler(patch: Patcher) -> None:
 
 
 def ignore_precomputed_recovery(patch: Patcher) -> None:
-    """Use the built-in recovery rule instead of the task's precomputed decision."""
+    """Apply the default recovery rule to a task, ignoring the recovery action that was stored at submission."""
 
     def by_rule(_task: Task, failure: FailureType, action: RecoveryAction) -> PlannedRecovery:
         return PlannedRecovery(failure, action, BUILT_IN)
@@ -277,12 +277,12 @@ def never_half_open(patch: Patcher) -> None:
 
 
 def grant_while_a_breaker_is_open(patch: Patcher) -> None:
-    """Grant tasks whose circuit breaker is open."""
+    """Assign tasks to workers although their circuit breaker is open."""
     _remove_eligibility_check(patch, breakers.blocking_reason)
 
 
 def succeed_despite_rejected_effects(patch: Patcher) -> None:
-    """Drop the staged effects and commit the result when one effect is rejected."""
+    """When one of a handler's side effects is rejected, drop them all but still commit the handler's result."""
     commit = effects.commit
 
     def mutated(store: Store, task: Task, staged: list[Any]) -> Refused | TaskError | None:
@@ -296,12 +296,12 @@ def succeed_despite_rejected_effects(patch: Patcher) -> None:
 
 
 def ignore_handler_versions(patch: Patcher) -> None:
-    """Grant a task without checking which handler versions the peer has."""
+    """Assign a task to a peer without checking which handler versions the peer has."""
     patch.setattr(versions, "version_for", always(""))
 
 
 def ignore_rollout_completion(patch: Patcher) -> None:
-    """Keep splitting tasks by percentage after a rollout is promoted or rolled back."""
+    """Keep splitting tasks between the old and new handler version after a rollout is promoted or rolled back."""
 
     def mutated(rollout: Any, task: Any, peer: str) -> str:
         return select_variant(replace(rollout, state="in_progress"), task, peer)

@@ -1,4 +1,4 @@
-"""Mutants of cron schedules."""
+"""Deliberate bugs in cron schedules."""
 
 from quorate.consensus.fsm import dispatch
 from quorate.consensus.fsm.store.store import Store
@@ -8,7 +8,7 @@ from tests.mutation.patch import Patcher
 
 
 def fire_occurrence_on_every_proposal(patch: Patcher) -> None:
-    """Fire a proposed occurrence without checking that it is the schedule's next one."""
+    """Create a task for a scheduled time without checking that this time is the next one due."""
 
     def mutated(store: Store, command: FireSchedule) -> Applied:
         schedule = store.schedules.records.get((command.namespace, command.name))

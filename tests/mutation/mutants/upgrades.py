@@ -1,4 +1,4 @@
-"""Mutants of feature-level handling in mixed-version clusters."""
+"""Deliberate bugs in feature-level handling in mixed-version clusters."""
 
 from typing import Any
 
@@ -11,7 +11,7 @@ from tests.mutation.patch import Patcher
 
 
 def propose_above_feature_level(patch: Patcher) -> None:
-    """Propose new commands without checking the cluster's feature level."""
+    """Propose newly introduced command types without checking that the whole cluster supports them."""
     original_init: Any = Proposer.__init__
 
     def mutated(self: Proposer, *args: Any) -> None:
@@ -21,14 +21,14 @@ def propose_above_feature_level(patch: Patcher) -> None:
 
 
 def raise_level_without_all_voters(patch: Patcher) -> None:
-    """Raise the feature level as soon as one voter supports it."""
+    """Enable a new version's features (raise the cluster's feature level) as soon as one voter supports them."""
     patch.setattr(
         UpgradeManager, "highest_common_level", lambda self: max(newest for _, newest in self.peer_levels.values())
     )
 
 
 def use_new_behaviour_before_level_raise(patch: Patcher) -> None:
-    """Change how the new version applies an entry, without guarding the change by the feature level."""
+    """Make upgraded peers apply a log entry differently before the cluster has enabled the new version's features."""
     apply: Any = Peer.apply
     tombstone_ms = transitions.TOMBSTONE_MS
     patch.setattr(transitions, "TOMBSTONE_MS", tombstone_ms)

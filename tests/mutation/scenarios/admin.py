@@ -22,7 +22,7 @@ SLOW_S = 0.4
 
 
 def _start_with_tenured_leader(seed: int, rules: LeadershipSettings) -> tuple[ScenarioCluster, PeerId]:
-    """Start a cluster and wait until its leader has served the minimum tenure."""
+    """Start a cluster and wait until its leader has been in office long enough to be replaced automatically."""
     cluster = ScenarioCluster(seed, leadership=rules)
     leader = cluster.leader()
     cluster.run(rules.min_tenure_s + 1.0)
@@ -58,7 +58,7 @@ def leader_event_loop_lags() -> None:
 
 
 def every_leader_gets_slow_disk() -> None:
-    """Slow down the disk of each new leader. The minimum tenure must limit how often leadership moves."""
+    """Slow down the disk of each new leader. Each must still lead for the minimum time before it is replaced."""
     cluster, _ = _start_with_tenured_leader(133, LeadershipSettings(min_tenure_s=MIN_TENURE_S))
     first = cluster.peer(cluster.leader()).raft.term
     rounds = 10
@@ -78,7 +78,7 @@ def every_leader_gets_slow_disk() -> None:
 
 
 def preferred_leader_region() -> None:
-    """Put one peer in the preferred region. It must become leader, and again after a restart."""
+    """Put one peer in the region preferred for leaders. It must become leader, and do so again after a restart."""
     cluster, _ = _start_with_tenured_leader(134, LeadershipSettings(min_tenure_s=MIN_TENURE_S, regions=("west",)))
     target = cluster.others(cluster.leader())[0]
     info = replace(cluster.world.info, region="west")
@@ -97,7 +97,10 @@ def preferred_leader_region() -> None:
 
 
 def manual_leadership_transfer() -> None:
-    """Request a transfer through a follower. It must succeed only once the target leads, and fail if it is offline."""
+    """Request a leadership transfer through a follower.
+
+    The request must succeed only after the target peer has become leader, and must fail if the target is offline.
+    """
     cluster = ScenarioCluster(135)
     leader = cluster.leader()
     via, target = cluster.others(leader)

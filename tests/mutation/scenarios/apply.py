@@ -1,4 +1,7 @@
-"""Scenarios for applying entries exactly once and in order, and for reads (PySyncObj defects S6 and S9 to S11)."""
+"""Scenarios for applying entries exactly once and in order, and for reads.
+
+They cover the PySyncObj defects S6 and S9 to S11, which `consensus/DESIGN.md` describes.
+"""
 
 from collections import Counter
 
@@ -27,7 +30,7 @@ class InjectedError(Exception):
 
 
 def exception_during_apply() -> None:
-    """Raise while an entry is applied. The peer must stop and recover from disk, not apply it again (S9)."""
+    """Raise an exception while a log entry is applied. The peer must stop and recover its state from disk."""
     cluster = ScenarioCluster(61)
     victim = cluster.others(cluster.leader())[0]
     state = cluster.peer(victim).machine
@@ -47,7 +50,7 @@ def exception_during_apply() -> None:
 
 
 def exception_in_reply_callback() -> None:
-    """Raise in a reply callback. No entry may be applied twice as a result (S10)."""
+    """Raise in a reply callback. No entry may be applied twice as a result."""
     cluster = ScenarioCluster(62)
     caller = cluster.others(cluster.leader())[0]
     peer = cluster.peer(caller)
@@ -101,7 +104,7 @@ def undecodable_log_entries() -> None:
 
 
 def read_index_reply_for_previous_incarnation() -> None:
-    """Deliver a ReadIndex reply to a follower that has since restarted. It must not use the reply (S6)."""
+    """Deliver a ReadIndex reply to a follower that has since restarted. It must not use the reply."""
     cluster = ScenarioCluster(64)
     interceptor = MessageInterceptor(cluster.world)
     leader = cluster.leader()
@@ -169,7 +172,10 @@ def read_during_pending_read_index() -> None:
 
 
 def read_during_pending_leader_probe() -> None:
-    """Send a second read while the leader is confirming the first. The second read needs its own probe."""
+    """Send a second read while the leader is confirming its leadership for the first.
+
+    The leader must confirm its leadership again before it serves the second read.
+    """
     cluster = ScenarioCluster(95)
     interceptor = MessageInterceptor(cluster.world)
     leader = cluster.leader()
@@ -234,7 +240,10 @@ def _without_entries(message: Message) -> Message:
 
 
 def proposal_committed_inside_snapshot() -> None:
-    """Let a proposer receive its own entry only as part of a snapshot. It must return the cached result."""
+    """Make a peer learn from a snapshot, instead of from the log, that its own proposal was committed.
+
+    The peer must still answer the caller, using the result that is stored in the snapshot.
+    """
     cluster = ScenarioCluster(65, snapshot_entries=20, keep_entries=5)
     interceptor = MessageInterceptor(cluster.world)
     leader = cluster.leader()
@@ -254,7 +263,7 @@ def proposal_committed_inside_snapshot() -> None:
 
 
 def proposals_after_restart_and_wipe() -> None:
-    """Restart and then wipe a peer. Its new proposals must not receive an earlier incarnation's results."""
+    """Restart a peer and then wipe its disk. Its new proposals must not get the cached results of its old ones."""
     cluster = ScenarioCluster(66)
     requester = cluster.others(cluster.leader())[0]
     first = set(cluster.write(requester, 5))

@@ -115,7 +115,7 @@ def _has_failed(cluster: ScenarioCluster, peer: PeerId, task: TaskId) -> bool:
 
 
 def staged_submission_is_rejected() -> None:
-    """Stage invalid tasks with a result. The result must not be committed without them."""
+    """Finish a task whose handler also submits invalid tasks. The commit is atomic, so the result must not commit."""
     cluster = ScenarioCluster(74)
     worker = cluster.leader()
     for peer in cluster.ids:
@@ -352,7 +352,7 @@ def staleness_of_partitioned_peer() -> None:
 
 
 def read_during_history_backfill() -> None:
-    """Wipe a peer's history. It must not report a finished task as missing while it backfills."""
+    """Erase a peer's records of finished tasks. It must not report them as missing while it fetches them again."""
     cluster = ScenarioCluster(84, snapshot_entries=20, keep_entries=5, segment_bytes=4_096)
     leader = cluster.leader()
     reply = cluster.submit(leader, [cluster.new_task(leader)])
@@ -379,7 +379,7 @@ def read_during_history_backfill() -> None:
 
 
 def repeated_idempotency_key() -> None:
-    """Repeat a key on every peer, before and after its task finishes. It must always map to the same task."""
+    """Resubmit an idempotency key on every peer, before and after its task finishes. Each must return that task."""
     cluster = ScenarioCluster(85)
     first = cluster.submit("a", [cluster.new_task("a", key="k")])
     cluster.run_until(first.answered, 10.0, "the first request is answered")
@@ -400,9 +400,9 @@ def repeated_idempotency_key() -> None:
 
 
 def submission_with_stale_history_lookup() -> None:
-    """Delay a submission until a task with the same key has moved to the history.
+    """Delay a submission until another task with the same idempotency key has finished and been archived.
 
-    The peer must look the key up again.
+    The peer's first check for duplicates is then out of date, so it must check again and return the existing task.
     """
     cluster = ScenarioCluster(86)
     interceptor = MessageInterceptor(cluster.world)

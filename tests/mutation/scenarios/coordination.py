@@ -5,7 +5,7 @@ from tests.mutation.scenarios.harness import ReplyRecorder, ScenarioCluster, req
 
 
 def delayed_lock_release() -> None:
-    """Repeat an old release after its owner has reacquired the lock. The new grant must remain."""
+    """Repeat an old release request after the owner has reacquired the lock. The owner must keep the lock."""
     cluster = ScenarioCluster(161)
     leader = cluster.leader()
 

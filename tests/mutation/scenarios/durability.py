@@ -53,7 +53,7 @@ def _require_no_ack(cluster: ScenarioCluster, stalled: list[str], leader: str) -
 
 
 def repeated_kills_during_snapshots() -> None:
-    """Kill a single-peer cluster at every phase of snapshotting and compaction. It must lose nothing (S3, S4)."""
+    """Kill a single-peer cluster at every phase of snapshotting and compaction. It must lose nothing."""
     cluster = ScenarioCluster(54, peers=1, snapshot_entries=8, keep_entries=2, segment_bytes=4_096)
     cluster.host("a").disk.flush_s = (0.001, 0.004)
     for iteration in range(80):
@@ -67,7 +67,7 @@ def repeated_kills_during_snapshots() -> None:
 
 
 def kill_before_snapshot_rename() -> None:
-    """Kill a single-peer cluster just before it renames a snapshot into place. The log must still be complete (S4)."""
+    """Kill a single-peer cluster just before it renames a snapshot into place. The log must still be complete."""
     cluster = ScenarioCluster(59, peers=1, snapshot_entries=8, keep_entries=2, segment_bytes=4_096)
     for _ in range(12):
         reply = []
@@ -82,7 +82,7 @@ def kill_before_snapshot_rename() -> None:
 
 
 def restart_from_snapshot_and_log() -> None:
-    """Restart all peers from a snapshot followed by more log entries. Nothing may be lost (S3, S13)."""
+    """Restart all peers from a snapshot followed by more log entries. Nothing may be lost."""
     cluster = ScenarioCluster(55, snapshot_entries=20, keep_entries=5, segment_bytes=4_096)
     cluster.write(cluster.leader(), 50)
     cluster.run(1.0)
@@ -94,7 +94,7 @@ def restart_from_snapshot_and_log() -> None:
 
 
 def corrupt_wal_record() -> None:
-    """Corrupt a WAL record. The peer must fail to start (S12)."""
+    """Corrupt a WAL record. The peer must fail to start."""
     cluster = ScenarioCluster(56)
     cluster.submit("a", [cluster.new_task("a", key="pay 1 to bob", held=True)])
     cluster.write("a", 5)
@@ -106,7 +106,7 @@ def corrupt_wal_record() -> None:
 
 
 def corrupt_snapshot_file() -> None:
-    """Corrupt a snapshot. The peer must fail to start instead of loading partial state (L5)."""
+    """Corrupt a snapshot. The peer must fail to start instead of loading partial state."""
     cluster = ScenarioCluster(57, snapshot_entries=20, keep_entries=5, segment_bytes=4_096)
     cluster.submit("a", [cluster.new_task("a", key="pay 1 to bob", held=True)])
     cluster.write("a", 50)

@@ -1,4 +1,7 @@
-"""Scenarios for vote persistence, vote counting and configuration changes (PySyncObj defects S5, S7, S15 and L3)."""
+"""Scenarios for vote persistence, vote counting and configuration changes.
+
+They cover the PySyncObj defects S5, S7, S15 and L3, which `consensus/DESIGN.md` describes.
+"""
 
 from collections.abc import Callable
 
@@ -19,7 +22,7 @@ def two_candidates_in_one_term() -> None:
 
 
 def voter_loses_power_after_voting() -> None:
-    """Cut a voter's power before its vote is flushed. No candidate may have received that vote (S12)."""
+    """Cut a voter's power before its vote is flushed. No candidate may have received that vote."""
     for seed in range(42, 46):  # Use several seeds, because an unflushed sector may survive.
         cluster, interceptor, (first, second) = _two_candidates(seed)
         voter = cluster.host(first.target)
@@ -97,7 +100,7 @@ def _heal(cluster: ScenarioCluster, interceptor: MessageInterceptor) -> None:
 
 
 def duplicated_vote_messages() -> None:
-    """Deliver one vote five times in a five-peer cluster. It must be counted once (S15)."""
+    """Deliver one vote five times in a five-peer cluster. It must be counted once."""
     cluster = ScenarioCluster(43, peers=5)
     interceptor = MessageInterceptor(cluster.world)
 
@@ -136,7 +139,10 @@ def candidate_with_outdated_log() -> None:
 
 
 def vote_request_to_wiped_peer() -> None:
-    """Kill one holder of the committed entries and wipe the other. The wiped peer must not elect the lagging peer."""
+    """Of the two peers that store the committed entries, kill one and wipe the other's disk.
+
+    The wiped peer must not help to elect the third peer, which lacks those entries.
+    """
     cluster = ScenarioCluster(45)
     leader = cluster.leader()
     lagging, holder = cluster.others(leader)
@@ -151,7 +157,7 @@ def vote_request_to_wiped_peer() -> None:
 
 
 def restart_after_disk_replacement() -> None:
-    """Restart a peer whose new disk was admitted as a voter. It must form a quorum with one other peer (S7)."""
+    """Restart a peer that became a voter again after a disk replacement. It must still count towards the quorum."""
     cluster = ScenarioCluster(46)
     leader = cluster.leader()
     replaced, other = cluster.others(leader)
@@ -173,7 +179,7 @@ def restart_after_disk_replacement() -> None:
 
 
 def two_disks_replaced_at_once() -> None:
-    """Wipe two of five disks. The peers must be readmitted in separate, sequential configuration changes (S5)."""
+    """Wipe two of five disks. The peers must be readmitted in separate, sequential configuration changes."""
     cluster = ScenarioCluster(47, peers=5)
     interceptor = MessageInterceptor(cluster.world)
     configs: dict[int, set[int]] = {}

@@ -66,7 +66,7 @@ def saga_fails_at_third_step() -> None:
 
 
 def saga_cancelled_during_step() -> None:
-    """Cancel a saga while a step runs. That step must be stopped and compensated, followed by the previous step."""
+    """Cancel a saga while a step runs. The saga must stop and compensate that step, then compensate the one before."""
     cluster = ScenarioCluster(102)
     leader = cluster.leader()
     slow = replace(COMPENSABLE_STEP, run_s=1.5)
@@ -83,7 +83,11 @@ def saga_cancelled_during_step() -> None:
 
 
 def compensation_needs_intervention() -> None:
-    """Fail a compensation repeatedly. The saga must wait, retry on request, and continue only once it is resolved."""
+    """Make a saga's compensation task fail repeatedly.
+
+    The saga must wait for an operator, rerun the compensation on request, and continue only after the operator marks
+    the failure as resolved.
+    """
     cluster = ScenarioCluster(103)
     leader = cluster.leader()
     failing_compensation = replace(COMPENSABLE_STEP, compensation_failures=3)

@@ -24,7 +24,10 @@ def handler_hangs_past_timeout() -> None:
 
 
 def dependent_outlives_result_retention() -> None:
-    """Delay one of two dependencies beyond the tombstone lifetime. The other's result must be retained."""
+    """Let one of a task's two dependencies finish long before the other.
+
+    The early result would normally expire from the state machine, but it must be kept for the dependent task.
+    """
     cluster = ScenarioCluster(92)
     leader = cluster.leader()
     for peer in cluster.ids:
@@ -41,7 +44,7 @@ def dependent_outlives_result_retention() -> None:
 
 
 def claim_granted_to_frozen_peer() -> None:
-    """Grant a claim to a peer that freezes until its session expires. The peer must not start that attempt."""
+    """Assign a task to a peer that freezes until its session expires. On resuming, it must not start the task."""
     cluster = ScenarioCluster(93)
     frozen = cluster.others(cluster.leader())[0]
     for peer in cluster.ids:

@@ -1,8 +1,8 @@
-"""A simulated cluster with helpers for writing directed scenarios.
+"""A simulated cluster with helpers for writing scripted test scenarios.
 
-All checkers of the random runs are active, except the one that requires every task to finish, because scenarios often
-submit held tasks. A scenario normally ends with `finish`, which heals the cluster and checks convergence and
-durability.
+The invariant checkers of the random simulations are active here too, except the one that requires every task to finish,
+because scenarios often submit tasks that stay on hold. A scenario normally ends with `finish`, which removes all faults
+and checks that the replicas converge and that no acknowledged task was lost.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -22,7 +22,7 @@ from quorate.scheduling.model.task import TERMINAL_STATES, NewTask, Task, TaskId
 
 STARTUP_TIMEOUT_S = 15.0
 SETUP = "directed"
-"""The check name for a scenario that failed to reach its intended state. It does not count as catching a mutant."""
+"""The check name that is reported when a scenario's setup fails. Such a failure does not count as detecting a bug."""
 BUSY_LOOP_STEPS = 5_000
 """More steps than this within 100 ms of virtual time indicate a busy loop."""
 
@@ -89,7 +89,7 @@ class ScenarioCluster:
         )
         self.replies: list[ReplyRecorder] = []
         self.record = ClientRecord()
-        """Client-side facts that the checkers cannot observe directly."""
+        """What the clients requested and were answered, which the invariant checkers cannot read from the peers."""
         self._checkers = InvariantMonitor(world, checkers_for_partial_run(world, self.record))
         world.watchers.append(self._checkers.step)
         detect_busy_loop(world)
@@ -162,7 +162,10 @@ class ScenarioCluster:
         )
 
     def submit(self, peer_id: PeerId, tasks: Iterable[NewTask] = (), deadline_s: float = 10.0) -> ReplyRecorder:
-        """Submit tasks without waiting. The default is one held task, which never runs."""
+        """Submit tasks without waiting for the reply.
+
+        By default, submit one task that is on hold and so never runs.
+        """
         reply = ReplyRecorder()
         peer = self.peer(peer_id)
         peer.submit(tuple(tasks) or (self.new_task(peer_id, held=True),), peer.now() + deadline_s, reply)
@@ -171,7 +174,7 @@ class ScenarioCluster:
         return reply
 
     def write(self, peer_id: PeerId, count: int = 1) -> list[TaskId]:
-        """Submit `count` held tasks one at a time, waiting for each acknowledgement."""
+        """Submit `count` tasks that stay on hold, one at a time, waiting for each acknowledgement."""
         tasks = []
         for _ in range(count):
             reply = self.submit(peer_id)
@@ -180,7 +183,7 @@ class ScenarioCluster:
         return tasks
 
     def write_without_waiting(self, peer_id: PeerId, count: int, deadline_s: float = 10.0) -> list[ReplyRecorder]:
-        """Submit `count` held tasks in separate log entries, without waiting for replies."""
+        """Submit `count` tasks that stay on hold, in separate log entries, without waiting for replies."""
         replies = []
         for _ in range(count):
             replies.append(self.submit(peer_id, deadline_s=deadline_s))

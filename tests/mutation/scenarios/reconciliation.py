@@ -17,7 +17,7 @@ TASK_COUNT = 60
 
 
 def islands_reconnect_in_either_order() -> None:
-    """Run the same task on two islands. The earlier result must win, whichever island reconnects first."""
+    """Run the same task in two minority partitions. The earlier result must win, whichever side reconnects first."""
     winners = [_winning_peer(order) for order in ((0, 1), (1, 0))]
     require(
         winners[0] == winners[1],
@@ -27,7 +27,7 @@ def islands_reconnect_in_either_order() -> None:
 
 
 def _winning_peer(order: Sequence[int]) -> PeerId:
-    """Heal the islands in the given order and return the peer whose result wins."""
+    """Reconnect the isolated peers in the given order and return the peer whose task result the cluster keeps."""
     cluster = ScenarioCluster(131, peers=5)
     islands = cluster.others(cluster.leader())[:2]
     partitions = [cluster.isolate(peer) for peer in islands]
@@ -58,7 +58,10 @@ def _winning_peer(order: Sequence[int]) -> PeerId:
 
 
 def offline_upload_is_interrupted() -> None:
-    """Kill and partition a peer while it uploads offline results. No result may be lost or counted twice."""
+    """Kill and disconnect a peer while it uploads the results that it computed without a quorum.
+
+    No result may be lost or counted twice.
+    """
     cluster = ScenarioCluster(132)
     island = cluster.others(cluster.leader())[0]
     links = cluster.isolate(island)
@@ -91,7 +94,10 @@ def offline_upload_is_interrupted() -> None:
 
 
 def concurrent_merges_with_island_restart() -> None:
-    """Reconnect two islands at once and restart one during the merges. Each result must be merged exactly once."""
+    """Reconnect two isolated peers at once, and restart one while their conflicting task results are being merged.
+
+    Each result must be merged exactly once.
+    """
     cluster = ScenarioCluster(133, peers=5)
     leader = cluster.leader()
     islands = cluster.others(leader)[:2]

@@ -1,4 +1,7 @@
-"""Scenarios with late, duplicated or stale replication messages (PySyncObj defects S1, S2, S8 and S14)."""
+"""Scenarios with late, duplicated or stale replication messages.
+
+They cover the PySyncObj defects S1, S2, S8 and S14, which `consensus/DESIGN.md` describes.
+"""
 
 from msgspec.structs import replace
 
@@ -12,7 +15,7 @@ ENTRY_COUNT = 60
 
 
 def snapshot_sent_to_diverged_peer() -> None:
-    """Send a snapshot to a former leader that has uncommitted entries. It must not commit those entries (S1)."""
+    """Send a snapshot to a former leader that has uncommitted entries. It must not commit those entries."""
     cluster = ScenarioCluster(31, snapshot_entries=20, keep_entries=5)
     old_leader = cluster.leader()
     with cluster.partition(old_leader):
@@ -48,7 +51,10 @@ def snapshot_conflicts_with_longer_log() -> None:
 
 
 def heartbeat_to_diverged_follower() -> None:
-    """Send heartbeats to a follower with a diverged log. Their commit index must not commit the unverified entries."""
+    """Send heartbeats to a follower whose log has diverged from the leader's.
+
+    The follower must not use the leader's commit index to commit its own diverged entries.
+    """
     cluster = ScenarioCluster(32, peers=5)
     interceptor = MessageInterceptor(cluster.world)
     old_leader = cluster.leader()
@@ -68,12 +74,12 @@ def heartbeat_to_diverged_follower() -> None:
 
 
 def _without_entries(message: Message) -> Message:
-    """Strip the entries from an append, as a leader does when its window is full."""
+    """Strip the entries from an AppendEntries message, as a leader does when too much data is unacknowledged."""
     return replace(message, entries=[]) if isinstance(message, AppendEntries) else message
 
 
 def redelivered_append_of_matching_entries() -> None:
-    """Redeliver an old append and kill the leader. The follower must keep its later acknowledged entries (S2)."""
+    """Redeliver an old append and kill the leader. The follower must keep its later acknowledged entries."""
     cluster = ScenarioCluster(33)
     interceptor = MessageInterceptor(cluster.world)
     leader = cluster.leader()
@@ -101,7 +107,7 @@ def redelivered_append_of_matching_entries() -> None:
 
 
 def redelivered_old_snapshot() -> None:
-    """Redeliver the chunks of an old snapshot. The follower's state must not move backwards (S8)."""
+    """Redeliver the chunks of an old snapshot. The follower's state must not move backwards."""
     cluster = ScenarioCluster(34, snapshot_entries=20, keep_entries=5)
     interceptor = MessageInterceptor(cluster.world)
     leader = cluster.leader()
@@ -131,7 +137,7 @@ def redelivered_old_snapshot() -> None:
 def snapshot_of_matching_log_prefix() -> None:
     """Install a snapshot of a prefix of a follower's log, and kill the leader.
 
-    The rest of the log must be kept (S8).
+    The rest of the log must be kept.
     """
     cluster = ScenarioCluster(35, snapshot_entries=20, keep_entries=15)
     interceptor = MessageInterceptor(cluster.world)
@@ -171,7 +177,7 @@ def _term_of(cluster: ScenarioCluster, peer_id: PeerId, index: int) -> int:
 
 
 def append_reply_from_earlier_term() -> None:
-    """Deliver append replies from a leader's earlier term. They must not count for its new entries (S14)."""
+    """Deliver append replies from a leader's earlier term. They must not count for its new entries."""
     cluster = ScenarioCluster(36, peers=5)
     interceptor = MessageInterceptor(cluster.world)
     first = cluster.leader()

@@ -18,7 +18,7 @@ from tests.mutation.scenarios.harness import SETUP, ReplyRecorder, ScenarioClust
 
 NAMESPACES, TASKS_PER_NAMESPACE = 30, 15
 MIN_BACKLOG = 200
-"""Minimum number of backlog tasks that must remain when the late task finishes."""
+"""How many backlog tasks must still be unfinished when a task submitted after them finishes, to show fairness."""
 FLOOD_TASKS, PROBE_TASKS = 1_400, 40
 
 
@@ -41,7 +41,10 @@ def late_namespace_behind_backlog() -> None:
 
 
 def single_tasks_during_flood() -> None:
-    """Submit single tasks while another namespace saturates the workers. Each may wait two rounds at most."""
+    """Submit single tasks while another namespace saturates the workers.
+
+    Each task must start within two scheduling rounds. In one round, every peer with a free worker slot claims tasks.
+    """
     cluster = ScenarioCluster(123)
     leader = cluster.leader()
     for peer in cluster.ids:
@@ -123,7 +126,7 @@ def restart_while_holding_resource() -> None:
 
 
 def peer_dies_with_hold_on_loss_task() -> None:
-    """Kill a peer whose task has the precomputed recovery decision "hold". The task must wait for an operator."""
+    """Kill a peer that runs a task configured to go on hold if its peer fails. The task must wait for an operator."""
     cluster = ScenarioCluster(125)
     leader = cluster.leader()
     submitter = cluster.others(leader)[0]

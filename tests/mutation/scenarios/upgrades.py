@@ -12,10 +12,11 @@ FEATURE_LEVEL_CHECK = "feature_level"
 
 
 def one_voter_runs_previous_version() -> None:
-    """Run one voter on the previous version.
+    """Run one voter on the previous version of Quorate.
 
-    New commands and raising the feature level must be rejected until that voter is upgraded, and all replicas must keep
-    the old behaviour. After the level is raised, the previous version must be unable to rejoin.
+    Until that voter is upgraded, the cluster must reject new command types, keep the old behaviour on all replicas, and
+    refuse to raise its feature level (the cluster-wide version that enables new features). After the feature level is
+    raised, a peer with the previous version must be unable to rejoin.
     """
     cluster = ScenarioCluster(75, auto_raise_level=False)
     older, other, *_ = cluster.ids

@@ -207,7 +207,7 @@ def reply_twice(patch: Patch) -> None:
 
 
 def wake_only_first_waiter(patch: Patch) -> None:
-    """Wake waiters only for the first event of each entry."""
+    """When a log entry produces several events, wake only the callers that wait for the first event."""
     wake = Reactor._wake
     patch.setattr(Reactor, "_wake", lambda self, events: wake(self, events[:1]))
 

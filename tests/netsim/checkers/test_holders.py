@@ -1,4 +1,4 @@
-"""Tests of the mutual exclusion checker when one step applies several grants."""
+"""Tests of the mutual exclusion checker when a lock changes hands several times in one simulation step."""
 
 import pytest
 
@@ -17,7 +17,10 @@ def grant(session: str, fence: int) -> LockEvent:
 
 
 def check_grants(*granted: str) -> None:
-    """Check a step with these grants, after which client s2 assumes that its first grant is still valid."""
+    """Run the checker on one simulation step that grants a lock to each of the given sessions in turn.
+
+    After the step, session `s2` believes that it still holds the lock from the first time that it acquired it.
+    """
     event_log, record = MergedEventLog(ProgressTracker()), CoordinationRecord()
     for session in ("s1", "s2"):
         acquisition = ObservedAcquisition("ring", "default", ("round",), 0, 1, 0, session)
@@ -28,16 +31,16 @@ def check_grants(*granted: str) -> None:
     MutualExclusion(event_log, record).step(World(1).hosts["a"])
 
 
-def test_holder_granted_later_in_same_step_is_allowed() -> None:
-    """Delayed replication can let the first hold expire before its peer applies the grant."""
+def test_checker_accepts_lock_passing_between_two_clients_within_one_step() -> None:
+    """With delayed replication, a peer can apply one client's acquisition, its expiry and the next one together."""
     check_grants("s1", "s2")
 
 
-def test_earlier_holder_that_still_assumes_ownership_is_a_violation() -> None:
+def test_checker_fails_when_previous_holder_still_believes_it_holds_the_lock() -> None:
     with pytest.raises(Violation, match="grants ring round to s1, but it is still in use by s2"):
         check_grants("s2", "s1")
 
 
-def test_later_grant_does_not_excuse_stale_ownership() -> None:
+def test_checker_fails_when_client_relies_on_old_fencing_token_after_reacquiring_lock() -> None:
     with pytest.raises(Violation, match="grants ring round to s1, but it is still in use by s2"):
         check_grants("s2", "s1", "s2")

@@ -349,7 +349,7 @@ DIRECTED = {
     "offline_results_accounted": "skip_offline_result_dedup",
     "conflict_resolution": "merge_without_version_check",
 }
-"""Checkers whose mutant is detected only by a directed scenario that delays specific frames."""
+"""Maps checkers to injected bugs that only a scripted scenario, which delays specific messages, can expose."""
 
 
 COORDINATION_CHECKERS = {
@@ -361,7 +361,7 @@ COORDINATION_CHECKERS = {
 
 @pytest.fixture(autouse=True)
 def short_convergence_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Shorten the settling timeout, so that liveness bugs fail sooner."""
+    """Shorten the time that the cluster gets to converge after a run, so that liveness bugs fail sooner."""
     monkeypatch.setattr("quorate.netsim.runner.play.SETTLE_WITHIN_S", 25.0)
 
 
@@ -387,8 +387,8 @@ def test_scenario_passes_without_injected_bug(scenario: Scenario) -> None:
     )
 
 
-def test_stale_writes_are_attempted_and_rejected() -> None:
-    """Guarantee 3: a lock holder freezes until its session expires and then writes."""
+def test_write_with_stale_fencing_token_is_attempted_and_rejected() -> None:
+    """A lock holder freezes until its session expires, and then writes with its outdated fencing token."""
     outcome = play(ONE_LOCK)
     assert outcome.violation is None
     assert outcome.report.stale_writes >= 3
@@ -410,7 +410,7 @@ def test_docs_list_every_checker_with_its_bugs() -> None:
 
 
 @pytest.mark.parametrize("checker", DIRECTED)
-def test_directed_scenario_triggers_checker(checker: str) -> None:
+def test_scripted_scenario_with_injected_bug_fails_the_expected_checker(checker: str) -> None:
     assert catch(DIRECTED[checker]).check == checker
 
 

@@ -1,4 +1,7 @@
-"""Tests of counting scheduling rounds, on logs that are small enough to check by hand."""
+"""Tests of counting how many scheduling rounds a task waits, on logs small enough to check by hand.
+
+A round ends when every peer with a free worker slot has claimed tasks.
+"""
 
 import pytest
 
@@ -10,10 +13,10 @@ FULL = [LoggedTaskEvent(1, n, "running", f"at first {n}", peer) for n, peer in e
 
 
 def log(*entries: str) -> tuple[list[LoggedTaskEvent], list[LoggedTaskEvent]]:
-    """Build the events of a large and a small tenant from one string per log entry.
+    """Build the task events of a large and a small tenant from one string per log entry.
 
-    `a+` is a grant on peer a and `a-` is a completion. `?` submits the small tenant's task, and `a!` grants it on peer
-    a.
+    `a+` starts one of the large tenant's tasks on peer `a`, and `a-` completes one. `?` submits the small tenant's
+    task, and `a!` starts that task on peer `a`.
     """
     large, small = list(FULL), []
     for index, entry in enumerate(entries, 2):
@@ -33,27 +36,27 @@ def waited(*entries: str) -> tuple[int, int]:
     return wait.rounds, wait.grants
 
 
-def test_task_granted_by_next_claim_waits_zero_rounds() -> None:
+def test_task_assigned_at_first_opportunity_waits_zero_scheduling_rounds() -> None:
     assert waited("a- ?", "a!") == (0, 0)
 
 
-def test_round_ends_when_every_peer_with_free_slot_has_claimed() -> None:
+def test_scheduling_round_ends_when_every_peer_with_free_slot_has_claimed_a_task() -> None:
     assert waited("a- a- b- ?", "a+", "b+", "a!") == (1, 2)
 
 
-def test_round_continues_until_peer_with_free_slot_claims() -> None:
+def test_scheduling_round_continues_until_peer_with_free_slot_claims_a_task() -> None:
     assert waited("a- a- b- ?", "a+", "a+ a-", "a+", "b!") == (0, 3)
 
 
-def test_busy_peer_does_not_extend_round() -> None:
+def test_scheduling_round_does_not_wait_for_peer_without_free_slots() -> None:
     assert waited("a- ?", "a+ a-", "a+ a-", "a!") == (2, 2)
 
 
-def test_claims_before_submission_are_ignored() -> None:
+def test_scheduling_rounds_before_task_submission_do_not_count_as_waiting() -> None:
     assert waited("a- b-", "a+ b+ ? b-", "b!") == (0, 0)
 
 
-def test_ungranted_task_is_omitted() -> None:
+def test_task_that_never_started_is_omitted_from_wait_measurements() -> None:
     assert rounds_waited(*log("a- ?", "a+")) == list[RoundsWaited]()
 
 
@@ -75,6 +78,6 @@ def test_stream_events_are_parsed_with_log_positions() -> None:
     ]
 
 
-def test_stream_with_gap_is_rejected() -> None:
+def test_event_stream_with_missing_events_is_rejected() -> None:
     with pytest.raises(RuntimeError, match="gap"):
         parse_events([*STREAM, b"event: gap\n", b"data: {}\n"])

@@ -40,7 +40,7 @@ def recording() -> DiskRecorder:
 
 
 def first_batch() -> list[DiskOp]:
-    """Return the first disk batch of a peer that starts in an empty directory."""
+    """Return the first batch of disk operations that a peer performs when it starts in an empty directory."""
     _, disk, _ = open_peer({}, SETTINGS)
     return disk.submitted
 
@@ -71,7 +71,7 @@ def test_crashes_keep_flushed_data_and_corruption_is_detected() -> None:
         assert counts.repaired == trials // 50
 
 
-def test_recording_covers_rotation_snapshots_and_truncation(recording: DiskRecorder) -> None:
+def test_recorded_disk_operations_include_wal_rotation_truncation_and_snapshots(recording: DiskRecorder) -> None:
     operations = [op for _, batch in recording.recorded_batches() for op in batch.ops]
     kinds = {type(op).__name__ for op in operations}
     assert kinds == {"Create", "Write", "Sync", "Rename", "Remove"}
@@ -92,7 +92,7 @@ def skip_flush_marker(patch: pytest.MonkeyPatch) -> None:
 
 
 def reuse_stale_identity_file(patch: pytest.MonkeyPatch) -> None:
-    """Write the identity over a leftover temporary file without truncating it."""
+    """Write the peer's identity file over a leftover temporary file without truncating that file."""
     for module in (components, voters):
         patch.setattr(module, "write_identity", lambda identity: original_write_identity(identity)[1:])
 
@@ -110,7 +110,7 @@ def write_wal_before_identity(patch: pytest.MonkeyPatch) -> None:
 
 
 def drop_the_tail(patch: pytest.MonkeyPatch) -> None:
-    """Recovery loses the last entry."""
+    """Inject a bug that makes crash recovery lose the last log entry."""
     recover = wal_recovery.recover
 
     def shorter(*args: object) -> object:
@@ -122,7 +122,7 @@ def drop_the_tail(patch: pytest.MonkeyPatch) -> None:
 
 
 def acknowledge_before_the_flush(patch: pytest.MonkeyPatch) -> None:
-    """Mark a WAL segment as flushed before it is."""
+    """Mark a WAL segment as flushed before its data has reached the disk."""
     flush = FlushGate.flush
 
     def early(self: FlushGate) -> None:
@@ -154,15 +154,15 @@ KNOWN: dict[Callable[[pytest.MonkeyPatch], None], tuple[int, int, int, int]] = {
     drop_the_tail: (1, 0, 0, 3),
     acknowledge_before_the_flush: (22, 0, 0, 3),
 }
-"""Campaign arguments (crashes, bit flips, truncations, seed) that are known to expose each bug."""
+"""For each injected bug, the numbers of crashes, bit flips and truncations, and the seed, that expose it."""
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("bug", KNOWN, ids=lambda bug: bug.__name__)
-def test_campaign_catches_storage_mutant(
+def test_crash_and_corruption_trials_detect_injected_storage_bug(
     bug: Callable[[pytest.MonkeyPatch], None], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Try the known arguments first, and fall back to more seeds in case the recordings have changed."""
+    """Try the seed that is known to expose the bug, then other seeds in case the peer's disk writes have changed."""
     bug(monkeypatch)
 
     def run_campaigns() -> None:
@@ -221,14 +221,14 @@ def test_missing_newest_wal_segment_is_rejected(recording: DiskRecorder) -> None
 
 
 def test_truncated_identity_file_is_rejected(recording: DiskRecorder) -> None:
-    """This includes an empty payload, whose checksum is trivially valid."""
+    """One truncation leaves an empty payload, which a checksum alone would accept as valid."""
     files = flushed_files(recording)
     for length in range(len(files["identity"])):
         with pytest.raises(ForeignDataDirError):
             recover_state({**files, "identity": files["identity"][:length]}, SETTINGS)
 
 
-def test_corrupt_snapshot_is_reported_when_wal_covers_it() -> None:
+def test_peer_warns_about_corrupt_snapshot_and_recovers_from_complete_wal() -> None:
     instance = DiskRecorder(11)
     instance.wait_for_catch_up("a")
     instance.world.run_until(lambda: bool(instance.disks["a"].directory.names()) and _has_snapshot(instance), 20.0)
@@ -280,7 +280,7 @@ async def _recover_from_disk(directory: Path, settings: PeerSettings) -> tuple[l
         disk.close()
 
 
-def test_crash_state_recovers_identically_from_real_files(recording: DiskRecorder, tmp_path: Path) -> None:
+def test_recovery_after_crash_is_identical_on_real_and_simulated_files(recording: DiskRecorder, tmp_path: Path) -> None:
     rng = SeededEntropy("real files")
     batches = recording.recorded_batches()
     for number in range(40):
@@ -299,7 +299,7 @@ def test_crash_state_recovers_identically_from_real_files(recording: DiskRecorde
 # --- the directory model
 
 
-def test_unsynced_sectors_survive_independently() -> None:
+def test_power_loss_keeps_or_drops_each_unsynced_sector_independently() -> None:
     inode = Inode(b"a" * 2_048, b"a" * 2_048).with_write(0, b"b" * 2_048)
     seen = {inode.after_power_loss(SeededEntropy(f"{seed}"), 0.5) for seed in range(200)}
     assert len(seen) == 16, "each of four sectors is old or new, in every combination"
@@ -324,7 +324,7 @@ def test_file_name_is_durable_only_after_directory_sync() -> None:
     assert directory.lose_power(SeededEntropy("1"), 0.0, 0.0) == {"f": b"whole"}
 
 
-def test_next_process_does_not_sync_writes_of_killed_process() -> None:
+def test_unsynced_writes_of_killed_process_can_still_be_lost_after_restart() -> None:
     directory = CrashDirectory()
     directory.execute([Write("old", 0, b"old")])
     directory.reopen()

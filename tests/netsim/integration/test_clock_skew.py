@@ -25,7 +25,7 @@ def test_leader_clock_jump_does_not_advance_timestamps() -> None:
 
 
 @pytest.mark.parametrize("can_transfer", [True, False])
-def test_fast_leader_clock_skips_no_occurrence(can_transfer: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_leader_with_fast_clock_skips_no_scheduled_run(can_transfer: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     if not can_transfer:
         monkeypatch.setattr(TransferPolicy, "candidates", lambda _self: [])
     world = cluster(seed=31)
@@ -40,8 +40,11 @@ def test_fast_leader_clock_skips_no_occurrence(can_transfer: bool, monkeypatch: 
     assert world.steps - steps < 3_000, "the skewed clock caused a busy loop"
 
 
-def test_wiped_peer_with_slow_clock_gets_higher_incarnation() -> None:
-    """A new disk derives its incarnation from the wall clock, so the first value is lower than the old disk's."""
+def test_restart_counter_still_increases_after_disk_wipe_with_clock_set_back() -> None:
+    """A peer with an empty disk derives its incarnation (restart counter) from the wall clock.
+
+    With the clock a day behind, that number starts below the one used before the wipe, so the peer must raise it.
+    """
     world = cluster(seed=20)
     wiped = others(world, leader_id(world))[0]
     earlier = running(world, wiped).replica.proposer.incarnation
@@ -59,7 +62,7 @@ def test_wiped_peer_with_slow_clock_gets_higher_incarnation() -> None:
     assert world.start(wiped).replica.proposer.incarnation > peer.replica.proposer.incarnation > earlier
 
 
-def test_outbox_entry_survives_incarnation_change() -> None:
+def test_task_in_outbox_survives_correction_of_peer_restart_counter() -> None:
     faults = (
         Fault(at=2.0, do="clock_jump", on=("c",), amount=-3_000.0),
         Fault(at=2.0, do="partition", on=("c",), for_s=2.0),

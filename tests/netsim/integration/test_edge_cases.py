@@ -60,7 +60,7 @@ def test_read_takes_one_round_trip_without_waiting_for_heartbeat(role: str) -> N
         assert world.run_until(lambda seen=seen: bool(seen), 0.01)  # type: ignore[misc]
 
 
-def test_handler_registered_during_session_renewal_is_advertised() -> None:
+def test_handler_registered_during_session_renewal_is_announced_to_cluster() -> None:
     world = cluster()
     world.network.delay_s = (0.02, 0.03)
     peer_id = others(world, leader_id(world))[0]
@@ -138,7 +138,7 @@ def run_until_archived(world: World, peer_id: str, task: NewTask, state: State =
     assert task.id not in peer.machine.tombstones
 
 
-def test_reference_to_deduplicated_task_resolves_to_original() -> None:
+def test_dependency_on_duplicate_submission_points_to_the_original_task() -> None:
     world = cluster()
     workers_of(world, "a").failure_rate = workers_of(world, "b").failure_rate = workers_of(world, "c").failure_rate = (
         0.0
@@ -157,7 +157,7 @@ def test_reference_to_deduplicated_task_resolves_to_original() -> None:
     assert taken.args == b'{"x":{"$result":"%s"}}' % first.id.encode()
 
 
-def test_failed_dependency_can_be_retried_from_history() -> None:
+def test_failed_dependency_can_be_retried_after_it_is_archived() -> None:
     world = cluster()
     for peer_id in world.ids:
         workers_of(world, peer_id).failure_rate = 1.0
@@ -175,7 +175,7 @@ def test_failed_dependency_can_be_retried_from_history() -> None:
     assert reply.outcome == Done([failed.id])
 
 
-def test_lagging_peer_accepts_dependency_acknowledged_elsewhere() -> None:
+def test_lagging_peer_accepts_dependency_on_task_it_has_not_yet_replicated() -> None:
     world = cluster()
     leader = leader_id(world)
     lagging, other = others(world, leader)
@@ -207,8 +207,8 @@ def test_unknown_dependency_is_rejected_with_its_id() -> None:
 
 
 @pytest.mark.parametrize("same", [True, False])
-def test_staged_task_is_deduplicated_against_history(same: bool) -> None:
-    """The same content maps to the original task, and different content is rejected."""
+def test_task_submitted_by_handler_is_deduplicated_against_archived_tasks(same: bool) -> None:
+    """Reusing an idempotency key returns the original task if the content matches, and is rejected otherwise."""
     world = cluster()
     for peer_id in world.ids:
         workers_of(world, peer_id).failure_rate = 0.0
@@ -236,7 +236,7 @@ def test_staged_task_is_deduplicated_against_history(same: bool) -> None:
 
 @pytest.mark.parametrize("up", [3, 2])
 def test_leader_with_fast_wall_clock_does_not_advance_timestamps(up: int) -> None:
-    """Timestamps never decrease, so one wrong timestamp would start all delayed tasks early."""
+    """Cluster time never moves back, so one timestamp far in the future would start all delayed tasks early."""
     world = cluster(seed=2)
     leader = leader_id(world)
     ahead, correct = others(world, leader)

@@ -1,4 +1,4 @@
-"""Tests of staged effects and checkpoints when peers crash around the commit."""
+"""Tests of checkpoints, and of side effects that commit with a task's result, when peers crash around the commit."""
 
 import pytest
 
@@ -13,7 +13,7 @@ RESULT = b'"with all of it"'
 
 
 def start_attempt(world: World, peer: str) -> tuple[TaskId, int]:
-    """Start a long-running attempt and return its task ID and fence."""
+    """Start a long-running attempt and return its task ID and fencing token."""
     for name in world.ids:
         workers_of(world, name).run_s, workers_of(world, name).failure_rate = (60.0, 61.0), 0.0
     reply = submit(world, peer)
@@ -24,7 +24,7 @@ def start_attempt(world: World, peer: str) -> tuple[TaskId, int]:
 
 
 def end_with_effects(world: World, peer: str, task: TaskId, fence: int) -> TaskId:
-    """Complete an attempt with staged effects and return the ID of the staged task."""
+    """Complete an attempt with side effects that include submitting a new task, and return the new task's ID."""
     child = derive(task, 0)
     outcome = Succeeded(
         RESULT,
@@ -42,8 +42,8 @@ def checkpoint(state: bytes) -> Checkpoint:
 
 
 @pytest.mark.parametrize("victim", ["worker", "leader"])
-def test_guarantee_2_staged_effects_are_atomic_across_crashes(victim: str) -> None:
-    """A peer is killed at several delays after the handler returns. Either all effects commit or none does."""
+def test_handler_side_effects_commit_atomically_despite_peer_crash(victim: str) -> None:
+    """A peer is killed at varying times after the handler returns. Either all side effects commit or none does."""
     outcomes = set()
     for after_ms in (0, 1, 2, 4, 6, 10, 20, 40):
         world = cluster(seed=after_ms + 1)
@@ -84,7 +84,7 @@ def test_checkpoint_reaches_next_attempt_after_peer_crash() -> None:
     assert (attempt.task, attempt.attempt, [saved.state for saved in attempt.checkpoints]) == (task, 2, [b"[7]"])
 
 
-def test_checkpoint_with_stale_fence_is_rejected() -> None:
+def test_checkpoint_with_stale_fencing_token_is_rejected() -> None:
     world = cluster(seed=6)
     worker = others(world, leader_id(world))[0]
     task, fence = start_attempt(world, worker)

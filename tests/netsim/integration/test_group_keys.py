@@ -1,4 +1,4 @@
-"""Tests that a group's idempotency key stays in use while history contains the group's first task."""
+"""Tests that a task group's idempotency key cannot be reused while the record of its first task is retained."""
 
 import pytest
 
@@ -30,7 +30,7 @@ def reason(reply: ReplyRecorder) -> str:
     return reply.outcome.reason
 
 
-def test_key_of_expired_group_is_rejected_until_its_first_task_is_purged(
+def test_idempotency_key_of_expired_group_is_unusable_until_its_first_task_is_purged(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(groups, "MAX_ENDED_GROUPS", 0)

@@ -1,6 +1,6 @@
-"""Tests of the numbered guarantees that need a whole cluster.
+"""Tests of the guarantees in `docs/concepts/guarantees.md` that need a whole cluster.
 
-Each test creates the situation most likely to break one.
+Each test creates the situation that is most likely to break one guarantee.
 """
 
 import pytest
@@ -22,7 +22,7 @@ from tests.netsim.cluster import (
 )
 
 
-def test_guarantee_1_acknowledged_task_survives_power_loss_of_all_peers() -> None:
+def test_acknowledged_task_survives_power_loss_of_all_peers() -> None:
     world = cluster()
     reply = submit(world, "a", held=True)
     assert world.run_until(lambda: reply.answered, 10.0)
@@ -34,7 +34,7 @@ def test_guarantee_1_acknowledged_task_survives_power_loss_of_all_peers() -> Non
     assert world.run_until(lambda: all(p.find(task) is not None for p in map(world.running, world.ids) if p), 15.0)
 
 
-def test_guarantee_1_no_acknowledgement_before_majority_flush() -> None:
+def test_submission_is_not_acknowledged_before_majority_has_flushed_it() -> None:
     world = cluster()
     leader = leader_id(world)
     for peer in others(world, leader):
@@ -44,7 +44,7 @@ def test_guarantee_1_no_acknowledgement_before_majority_flush() -> None:
     assert not isinstance(reply.outcome, Done)
 
 
-def test_guarantee_1_leader_does_not_count_its_own_unflushed_log() -> None:
+def test_leader_does_not_count_its_own_unflushed_log_towards_quorum() -> None:
     world = cluster()
     leader = leader_id(world)
     for peer in (leader, others(world, leader)[0]):
@@ -54,8 +54,8 @@ def test_guarantee_1_leader_does_not_count_its_own_unflushed_log() -> None:
     assert not isinstance(reply.outcome, Done)
 
 
-def test_guarantee_7_partitioned_follower_rejects_by_deadline() -> None:
-    """The request never left the peer, so the rejection is definite."""
+def test_partitioned_follower_rejects_submission_by_request_deadline() -> None:
+    """The follower never forwarded the request, so it can report with certainty that nothing was committed."""
     world = cluster()
     isolated = others(world, leader_id(world))[0]
     with world.partition(isolated):
@@ -66,7 +66,7 @@ def test_guarantee_7_partitioned_follower_rejects_by_deadline() -> None:
         assert reply.outcome.reason == "no_quorum"
 
 
-def test_guarantee_7_partitioned_leader_reports_unknown_outcome() -> None:
+def test_partitioned_leader_reports_unknown_outcome() -> None:
     """The entry is in the leader's log and could still commit. Retrying with the same key is safe."""
     world = cluster()
     leader = leader_id(world)
@@ -81,7 +81,7 @@ def test_guarantee_7_partitioned_leader_reports_unknown_outcome() -> None:
     assert world.run_until(ended_everywhere(world, again.task), 20.0)
 
 
-def test_guarantee_6_same_key_returns_same_task_after_full_restart() -> None:
+def test_same_idempotency_key_returns_same_task_after_cluster_restart() -> None:
     world = cluster()
     first = submit(world, "a", key="k", digest=b"d" * 16)
     assert world.run_until(lambda: first.answered, 10.0)
@@ -102,7 +102,7 @@ def test_guarantee_6_same_key_returns_same_task_after_full_restart() -> None:
     assert reused.outcome.reason == "key_reused"
 
 
-def test_guarantee_2_and_3_frozen_worker_has_lower_fence_and_cannot_commit() -> None:
+def test_frozen_worker_has_lower_fencing_token_and_cannot_commit() -> None:
     world = cluster(seed=3)
     for host in world.hosts.values():
         assert isinstance(host.work, SimWorkers)
@@ -130,7 +130,7 @@ def test_guarantee_2_and_3_frozen_worker_has_lower_fence_and_cannot_commit() -> 
         assert found.fence == attempts[-1][1]
 
 
-def test_guarantee_2_stale_result_does_not_end_newer_attempt() -> None:
+def test_stale_result_does_not_end_newer_attempt() -> None:
     world = cluster(seed=8)
     frozen = others(world, leader_id(world))[0]
     workers_of(world, frozen).run_s, workers_of(world, frozen).failure_rate = (1.0, 1.1), 0.0
@@ -153,8 +153,8 @@ def test_guarantee_2_stale_result_does_not_end_newer_attempt() -> None:
 
 
 @pytest.mark.parametrize("link_s", [0.001, 0.1])
-def test_guarantee_4_holder_detects_lease_loss_before_reassignment(link_s: float) -> None:
-    """The holder's clock is 4% slow. It still hears the leader, so only its own clock reveals the expiry."""
+def test_peer_detects_its_lease_expiry_before_its_task_is_reassigned(link_s: float) -> None:
+    """The lease holder's clock is 4% slow. Heartbeats still arrive, so it must detect the expiry by that clock."""
     for since_s in (0.0, 0.2, 0.4, 0.6, 0.8):
         lost_at, reassigned_at = _expire_lease_with_slow_clock(link_s, since_s)
         assert lost_at < reassigned_at
@@ -190,7 +190,7 @@ def _expire_lease_with_slow_clock(link_s: float, since_s: float) -> tuple[float,
 
 
 @pytest.mark.parametrize("jump_ms", [3_600_000, -3_600_000])
-def test_guarantee_4_wall_clock_jump_expires_no_lease(jump_ms: int) -> None:
+def test_wall_clock_jump_expires_no_lease(jump_ms: int) -> None:
     world = cluster(seed=9)
     for peer in world.ids:
         workers_of(world, peer).run_s, workers_of(world, peer).failure_rate = (15.0, 16.0), 0.0
@@ -211,7 +211,7 @@ def test_guarantee_4_wall_clock_jump_expires_no_lease(jump_ms: int) -> None:
 
 
 @pytest.mark.parametrize("peer", ["a", "b", "c"])
-def test_guarantee_5_read_on_any_peer_sees_acknowledged_write(peer: str) -> None:
+def test_read_on_any_peer_sees_acknowledged_write(peer: str) -> None:
     world = cluster(seed=5)
     reply = submit(world, "a", held=True)
     assert world.run_until(lambda: reply.answered, 10.0)
@@ -225,7 +225,7 @@ def test_guarantee_5_read_on_any_peer_sees_acknowledged_write(peer: str) -> None
     assert reader.find(reply.task) is not None
 
 
-def test_guarantee_5_partitioned_leader_serves_no_linearizable_read() -> None:
+def test_partitioned_leader_serves_no_linearizable_read() -> None:
     world = cluster(seed=6)
     leader = leader_id(world)
     peer = world.running(leader)
@@ -238,7 +238,7 @@ def test_guarantee_5_partitioned_leader_serves_no_linearizable_read() -> None:
     assert seen == [None]
 
 
-def test_guarantee_5_partitioned_follower_serves_no_linearizable_read() -> None:
+def test_partitioned_follower_serves_no_linearizable_read() -> None:
     world = cluster(seed=6)
     follower = others(world, leader_id(world))[0]
     with world.partition(follower):
@@ -249,7 +249,7 @@ def test_guarantee_5_partitioned_follower_serves_no_linearizable_read() -> None:
     assert seen == [None]
 
 
-def test_guarantee_5_lagging_replica_catches_up_before_read() -> None:
+def test_lagging_replica_catches_up_before_read() -> None:
     world = cluster(seed=11)
     slow = others(world, leader_id(world))[0]
     world.hosts[slow].disk.flush_s = (1.0, 1.0)
@@ -268,8 +268,8 @@ def test_guarantee_5_lagging_replica_catches_up_before_read() -> None:
     assert seen == [True]
 
 
-def test_guarantee_5_stale_read_reports_its_age() -> None:
-    """The age is the time since a follower last heard from the leader, or the leader from a quorum."""
+def test_stale_read_reports_its_age() -> None:
+    """A stale read's age is the time since the last contact with the leader or, on the leader, with a quorum."""
     world = cluster(seed=12)
     leader = leader_id(world)
     for isolated in (leader, others(world, leader)[0]):
@@ -280,7 +280,7 @@ def test_guarantee_5_stale_read_reports_its_age() -> None:
         assert running(world, isolated).status().stale_s < 1.0
 
 
-def test_guarantee_7_state_machine_rejection_reaches_client() -> None:
+def test_state_machine_rejection_reaches_client() -> None:
     world = cluster(seed=13)
     for peer_id in world.ids:
         peer = running(world, peer_id)
@@ -298,7 +298,7 @@ def test_guarantee_7_state_machine_rejection_reaches_client() -> None:
     [b"", b"\xc1", b"\xff" * 300, b"\x94\x01\x01\xc2\x91\x95\xa1x\x01\x01\x00\xc4\x01\xc1", b"\x91" * 100_000],
     ids=["nothing", "no-code", "noise", "no-command", "deep"],
 )
-def test_guarantee_9_malformed_log_entry_stops_no_peer(entry: bytes) -> None:
+def test_malformed_log_entry_stops_no_peer(entry: bytes) -> None:
     world = cluster(seed=14)
     leader = running(world, leader_id(world))
     assert leader.raft.propose(entry)
@@ -334,7 +334,7 @@ def test_wiped_peer_does_not_vote_until_readmitted() -> None:
     assert peer.find(reply.task) is not None
 
 
-def test_guarantee_5_read_waits_for_history_backfill() -> None:
+def test_read_waits_until_peer_has_fetched_missing_task_history() -> None:
     world = cluster(seed=8)
     reply = submit(world, "a")
     assert wait_for_reply(world, reply)
@@ -373,7 +373,7 @@ def test_reads_continue_after_all_peers_lose_history() -> None:
     assert seen[0] is not None
 
 
-def test_guarantee_5_deposed_leader_measures_staleness_from_last_quorum_contact() -> None:
+def test_deposed_leader_measures_staleness_from_last_quorum_contact() -> None:
     world = cluster(seed=14)
     world.run(20.0)
     leader = leader_id(world)

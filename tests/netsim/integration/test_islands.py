@@ -33,13 +33,13 @@ def runs_of(world: World, task: TaskId) -> list[str]:
 
 
 def starts_of(world: World, task: TaskId) -> list[StartedAttempt]:
-    """Return the task's attempts: first those granted through the log, then the offline ones."""
+    """Return the task's attempts: first those assigned through Raft, then those run in a minority partition."""
     offline = [start for _, start in world.offline_attempts]
     return [start for start in (*world.started_attempts, *offline) if start.attempt.task == task]
 
 
 def wait_for_offline_results(world: World, peer_id: str, *tasks: TaskId) -> bool:
-    """Run until the peer has stored an offline result for each task. Returns False on timeout."""
+    """Run until the partitioned peer has stored a local result for each task. Returns False on timeout."""
     results = running(world, peer_id).islands.island.offline_log.results
     return world.run_until(lambda: all(task in results for task in tasks), 10.0)
 
@@ -61,7 +61,7 @@ def test_peer_detects_partition_after_two_to_three_seconds(peers: int) -> None:
         assert not running(world, island).islands.island.active
 
 
-def test_leaderless_majority_does_not_enter_island_mode() -> None:
+def test_majority_without_leader_does_not_consider_itself_a_minority_partition() -> None:
     world = cluster(peers=5)
     first, second = leader_id(world), others(world, leader_id(world))[0]
     world.kill(first)
@@ -71,7 +71,7 @@ def test_leaderless_majority_does_not_enter_island_mode() -> None:
         assert not any(host.peer.islands.island.active for host in world.live() if host.peer is not None)
 
 
-def test_island_peers_share_tasks_without_duplicates() -> None:
+def test_peers_in_minority_partition_share_tasks_and_run_each_once() -> None:
     world = cluster(peers=5)
     two = others(world, leader_id(world))[:2]
     with world.partition(*two):
@@ -95,7 +95,7 @@ def all_ended(world: World, *tasks: TaskId) -> bool:
     return world.run_until(lambda: all(finished(world, p, t) for p in world.ids for t in tasks), 20.0)
 
 
-def test_offline_results_survive_power_loss_and_second_partition() -> None:
+def test_results_computed_without_quorum_survive_power_loss_and_second_partition() -> None:
     world = cluster()
     island = others(world, leader_id(world))[0]
     with world.partition(island):
@@ -121,7 +121,7 @@ def test_offline_results_survive_power_loss_and_second_partition() -> None:
     assert [name for name in world.hosts[island].disk.names() if name.startswith("island-")] == []
 
 
-def test_large_offline_upload_is_split_into_several_commands() -> None:
+def test_upload_of_results_computed_without_quorum_is_split_when_large() -> None:
     world = cluster()
     leader = leader_id(world)
     island = others(world, leader)[0]
@@ -165,7 +165,7 @@ def test_running_attempt_can_finish_during_partition(mode: OnPartition, failures
     assert not any(fences[1:]), "offline attempts must have no fence"
 
 
-def test_checker_tolerates_outbox_entries_lost_with_wiped_disk() -> None:
+def test_losing_unforwarded_tasks_with_a_wiped_disk_is_not_an_invariant_violation() -> None:
     scenario = Scenario(
         seed=3,
         seconds=6.0,

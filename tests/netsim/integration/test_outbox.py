@@ -56,7 +56,7 @@ def test_outbox_entries_survive_power_loss_and_are_forwarded() -> None:
         assert succeeds(world, island, reply)
 
 
-def test_same_key_on_both_sides_of_partition_creates_one_task() -> None:
+def test_same_idempotency_key_on_both_sides_of_network_partition_creates_one_task() -> None:
     world = cluster()
     leader = leader_id(world)
     island = others(world, leader)[0]
@@ -82,7 +82,7 @@ def test_same_key_on_both_sides_of_partition_creates_one_task() -> None:
     assert (refused.state, refused.reason.partition(":")[0]) == ("refused", "key_reused")
 
 
-def test_forwarded_entries_do_not_fill_outbox(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_tasks_already_forwarded_do_not_count_towards_outbox_capacity(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("quorate.consensus.islands.outbox.MAX_DELIVERED_BYTES", 300)
     world = cluster()
     island = others(world, leader_id(world))[0]
@@ -94,7 +94,7 @@ def test_forwarded_entries_do_not_fill_outbox(monkeypatch: pytest.MonkeyPatch) -
     assert running(world, island).islands.outbox.size_bytes <= 300
 
 
-def test_rate_limited_entries_are_retried_instead_of_rejected() -> None:
+def test_outbox_retries_forwarding_tasks_that_hit_a_rate_limit() -> None:
     world = cluster()
     leader = leader_id(world)
     island = others(world, leader)[0]
@@ -109,7 +109,7 @@ def test_rate_limited_entries_are_retried_instead_of_rejected() -> None:
     assert [outbox_entry(world, island, reply).state for reply in replies] == ["delivered"] * 4
 
 
-def test_entries_for_full_namespace_wait_without_blocking_others() -> None:
+def test_outbox_tasks_for_full_namespace_wait_without_blocking_other_namespaces() -> None:
     world = cluster()
     leader = leader_id(world)
     island = others(world, leader)[0]
@@ -150,7 +150,7 @@ def test_full_outbox_rejects_entries_until_one_is_deleted(
         assert running(world, island).islands.outbox.waiting == 2
 
 
-def test_entry_numbers_are_not_reused_after_restart() -> None:
+def test_outbox_sequence_numbers_are_not_reused_after_restart() -> None:
     world = cluster()
     island = others(world, leader_id(world))[0]
     with world.partition(island):

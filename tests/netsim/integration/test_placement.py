@@ -122,7 +122,7 @@ def broken(_wanted: PlacementRequest, _candidates: Sequence[Candidate], _weights
 
 
 def test_different_placement_plugins_do_not_cause_divergence() -> None:
-    """The peers have different defaults and different plugins with the same name. One plugin raises."""
+    """Peers have different default placement strategies and different plugins under one name. One plugin raises."""
     strategies = {
         "a": PlacementPolicy("mine", plugins={"mine": last_name}),
         "b": PlacementPolicy("load", plugins={"mine": broken}),

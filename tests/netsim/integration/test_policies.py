@@ -30,7 +30,7 @@ POLICIES: dict[str, PriorityPolicy | None] = {"a": LastFirst(), "b": None, "c": 
 
 
 class MixedPolicyWorld(World):
-    """A world in which each peer has a different priority policy."""
+    """A simulated cluster in which each peer has a different priority policy."""
 
     def _settings(self, peer: str) -> PeerSettings:
         return replace(super()._settings(peer), policy=POLICIES[peer])
@@ -49,7 +49,7 @@ def priority_offsets(world: World, peer: str) -> list[int | None]:
 
 
 def test_different_or_failing_priority_policies_do_not_cause_divergence() -> None:
-    """The receiving peer evaluates its policy and stores the result in the submission."""
+    """Replicas agree because only the peer that accepts a task computes its priority, which is then replicated."""
     world = MixedPolicyWorld(1, 3)
     for peer in world.ids:
         world.start(peer)
@@ -103,7 +103,7 @@ class FixedStrategy:
 
 
 class MixedRecoveryWorld(World):
-    """A world in which each peer has different recovery strategies."""
+    """A simulated cluster in which each peer has different strategies for recovering failed tasks."""
 
     def _settings(self, peer: str) -> PeerSettings:
         actions: dict[str, RecoveryAction] = {"a": "hold", "b": "fail"}
@@ -112,7 +112,7 @@ class MixedRecoveryWorld(World):
 
 
 def test_different_recovery_strategies_do_not_cause_divergence() -> None:
-    """When a peer is lost, each task follows the strategy of the peer that accepted it."""
+    """When a peer fails, each of its tasks is recovered by the strategy of the peer that accepted the submission."""
     world = MixedRecoveryWorld(2, 3)
     for peer in world.ids:
         world.start(peer)

@@ -95,7 +95,7 @@ def test_key_of_purged_task_can_be_reused_on_any_peer() -> None:
 
 
 def test_purge_removes_all_history_rows_of_retried_task() -> None:
-    """A peer that saw only the first failure must not keep that row as the task's final state."""
+    """A task fails, is retried and is purged. A peer that missed the retry must also delete its record of the task."""
     world = start_cluster(64)
     offline = others(world, leader_id(world))[0]
     first = submit(world, offline, key="once", digest=b"1", args=encode(HandlerBehavior(0.01, failures=1)))

@@ -39,7 +39,7 @@ from tests.netsim.cluster import (
 )
 
 
-def test_wiped_peer_does_not_get_cached_results_of_earlier_incarnation() -> None:
+def test_wiped_peer_does_not_get_cached_results_of_proposals_from_before_the_wipe() -> None:
     world = cluster(seed=20)
     wiped = others(world, leader_id(world))[0]
     earlier = running(world, wiped).replica.proposer.incarnation
@@ -56,7 +56,10 @@ def test_wiped_peer_does_not_get_cached_results_of_earlier_incarnation() -> None
 def test_restart_from_snapshot_reports_no_false_divergence(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """A peer must not report a state hash for a comparison index that it skipped by loading a snapshot."""
+    """Replicas compare state hashes at fixed log indexes.
+
+    A peer that skipped such an index by loading a snapshot must not report a hash for it.
+    """
     monkeypatch.setattr(divergence, "COMPARE_INTERVAL", 40)
     world = World(21)
     world.settings_of = lambda peer: PeerSettings(me=peer, voters=world.ids, cluster="sim", snapshot_entries=15)
@@ -74,8 +77,8 @@ def test_restart_from_snapshot_reports_no_false_divergence(
     assert [running(world, peer).replica.divergence.quarantined for peer in world.ids] == ["", "", ""]
 
 
-def test_idle_cluster_claims_task_together_with_its_submission() -> None:
-    """A task then takes two commits from request to result instead of three."""
+def test_idle_cluster_assigns_task_in_the_same_commit_as_its_submission() -> None:
+    """Committing the submission and the assignment together lets a task finish in two Raft commits, not three."""
     world = cluster(seed=22)
     for peer_id in world.ids:
         reply = submit(world, peer_id)
@@ -84,8 +87,8 @@ def test_idle_cluster_claims_task_together_with_its_submission() -> None:
         world.run(2.0)
 
 
-def test_duplicate_answered_from_history_returns_index_that_includes_task() -> None:
-    """After a restart, history can be ahead of the state machine, which starts from a snapshot."""
+def test_reply_to_duplicate_submission_has_log_index_no_older_than_original_task() -> None:
+    """After a restart, the on-disk task history can contain a task whose log entry has not been replayed yet."""
     world = cluster(seed=24, peers=1)
     first = submit(world, "a", key="k", digest=b"d" * 16)
     assert wait_for_reply(world, first)
@@ -101,7 +104,7 @@ def test_duplicate_answered_from_history_returns_index_that_includes_task() -> N
 
 
 class RecordingWorkers:
-    """A worker port that only records which tasks were started."""
+    """A fake worker pool that only records which tasks were started."""
 
     def __init__(self) -> None:
         self.tasks: list[TaskId] = []
@@ -134,7 +137,7 @@ class NoIsland:
 
 
 class FakePeer:
-    """The dependencies of attempt tracking on peer a, with incarnation 1 and a valid session."""
+    """A fake of the parts of a peer that `AttemptManager` uses. It acts as peer `a` with a valid session."""
 
     serving = True
     history_complete = True
@@ -181,7 +184,7 @@ def attempts_of_a(log: LogHarness, work: RecordingWorkers) -> tuple[AttemptManag
     return attempts, peer
 
 
-def test_attempt_granted_in_snapshot_starts_while_another_result_is_pending() -> None:
+def test_task_assigned_via_snapshot_starts_while_result_of_another_task_is_uncommitted() -> None:
     log = LogHarness()
     log.open()
     log.submit(new(1), new(2))
@@ -195,7 +198,7 @@ def test_attempt_granted_in_snapshot_starts_while_another_result_is_pending() ->
 
 
 def test_result_is_proposed_again_after_its_proposal_expires() -> None:
-    """Otherwise a task without a timeout would appear to run forever after a long outage."""
+    """If the result were dropped during a long outage, a task without a timeout would appear to run forever."""
     log = LogHarness()
     log.open()
     log.submit(new(1))
@@ -242,7 +245,7 @@ def test_lagging_peer_does_not_deduplicate_against_purged_task() -> None:
     assert again.task != first.task
 
 
-def test_lagging_peer_does_not_deduplicate_staged_task_against_purged_task() -> None:
+def test_lagging_peer_does_not_treat_task_from_handler_as_duplicate_of_purged_task() -> None:
     world = cluster(seed=25)
     leader = leader_id(world)
     first = submit(world, leader, key="k", digest=b"1")
@@ -277,8 +280,12 @@ def test_lagging_peer_does_not_deduplicate_staged_task_against_purged_task() -> 
     assert leader_peer.find(staged.id) is not None
 
 
-def test_lagging_peer_deduplicates_after_leader_dropped_tombstone() -> None:
-    """The lagging peer still has the tombstone, but it cannot rely on the leader to detect the duplicate."""
+def test_lagging_peer_detects_duplicate_submission_after_task_tombstone_expired_on_leader() -> None:
+    """The finished task's tombstone has expired on the leader, but not yet on the lagging peer.
+
+    The leader's state machine no longer knows the idempotency key, so the lagging peer must detect the duplicate
+    itself.
+    """
     world = cluster(seed=26)
     leader = leader_id(world)
     first = submit(world, leader, key="k", digest=b"1")
@@ -333,7 +340,7 @@ def test_batched_keepalives_time_out_at_their_own_deadlines() -> None:
     assert max(late.values()) < 0.1
 
 
-def test_short_keepalive_deadline_does_not_abort_batched_keepalives() -> None:
+def test_keepalive_that_times_out_does_not_abort_other_keepalives_in_its_batch() -> None:
     world = cluster(seed=23)
     peer = running(world, others(world, leader_id(world))[0])
     for host in world.hosts.values():

@@ -16,7 +16,7 @@ from tests.netsim.cluster import cluster, leader_id, others, running
 UNKNOWN_TASK = TaskId("01JXT21QCB66F4DEZ7EA6K8QEZ")
 TOLERANCE_S = 0.1
 STEPS_PER_S = 400
-"""A mostly idle cluster runs about 60 steps per second."""
+"""More simulation steps per second than this indicate a busy loop. A mostly idle cluster runs about 60."""
 TIMEOUTS_S = (2.0, 0.7, 4.0)
 
 Reply = Callable[..., None]

@@ -1,4 +1,4 @@
-"""Tests of schedules (guarantee 8) under leader failures, clock jumps and differing time zone databases."""
+"""Tests of recurring schedules under leader failures, clock jumps and differing time zone databases."""
 
 from collections import Counter
 from datetime import timedelta, timezone, tzinfo
@@ -91,7 +91,7 @@ def all_up(world: World) -> bool:
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_guarantee_8_occurrence_fires_once_despite_leader_crashes(seed: int) -> None:
+def test_each_scheduled_run_fires_once_despite_leader_crashes(seed: int) -> None:
     world = cluster(seed=20 + seed)
     create_schedule(world, "every 10s")
     for _ in range(6):
@@ -112,7 +112,7 @@ def test_guarantee_8_occurrence_fires_once_despite_leader_crashes(seed: int) -> 
 
 
 @pytest.mark.parametrize("jump_ms", [45_000, -45_000])
-def test_guarantee_8_occurrence_fires_once_despite_clock_jumps(jump_ms: int) -> None:
+def test_each_scheduled_run_fires_once_despite_clock_jumps(jump_ms: int) -> None:
     """First the leader's wall clock jumps, and then all wall clocks jump together."""
     world = cluster(seed=31)
     create_schedule(world, "every 10s")
@@ -129,7 +129,7 @@ def test_guarantee_8_occurrence_fires_once_despite_clock_jumps(jump_ms: int) -> 
     assert seen == list(range(seen[0], seen[-1] + 1, 10_000)), "an occurrence was lost"
 
 
-def test_guarantee_8_occurrence_fires_once_despite_full_restart() -> None:
+def test_each_scheduled_run_fires_once_despite_cluster_restart() -> None:
     world = cluster(seed=32)
     create_schedule(world, "every 10s")
     world.run(15.0)
@@ -145,7 +145,7 @@ def test_guarantee_8_occurrence_fires_once_despite_full_restart() -> None:
     assert seen == list(range(seen[0], seen[-1] + 1, 10_000))
 
 
-def test_missed_occurrences_are_counted_and_skipped_without_catch_up() -> None:
+def test_missed_scheduled_runs_are_counted_and_skipped_when_catch_up_is_disabled() -> None:
     world = cluster(seed=33)
     create_schedule(world, "every 10s", catch_up="none")
     world.run(15.0)
@@ -205,7 +205,7 @@ def test_schedule_reports_time_zone_unknown_to_leader() -> None:
     assert len(occurrences(world, leader)) == 1
 
 
-def test_new_leader_that_knows_time_zone_catches_up() -> None:
+def test_stalled_schedule_catches_up_once_new_leader_knows_its_time_zone() -> None:
     world = cluster(seed=35)
     leader = leader_id(world)
     world.hosts[leader].zones = {"Test/Zone": fixed_offset_zone(1)}.get
@@ -260,7 +260,7 @@ def test_jitter_delays_task_and_never_starts_it_early() -> None:
     assert len(waits) > 1, "all tasks started with the same delay"
 
 
-def test_queued_occurrences_run_sequentially() -> None:
+def test_overlapping_scheduled_runs_are_queued_and_run_one_at_a_time() -> None:
     world = cluster(seed=38)
     for peer in world.ids:
         workers_of(world, peer).run_s, workers_of(world, peer).failure_rate = (12.0, 13.0), 0.0
@@ -276,8 +276,11 @@ def test_queued_occurrences_run_sequentially() -> None:
 
 
 @pytest.mark.slow
-def test_rejected_schedules_do_not_block_other_schedules() -> None:
-    """A closed namespace has more due schedules than fit in one batch. They catch up when it reopens."""
+def test_schedules_whose_tasks_are_rejected_do_not_block_other_schedules() -> None:
+    """A namespace that rejects new tasks has more due schedules than the leader fires in one batch.
+
+    A schedule in another namespace must keep firing, and the blocked schedules must fire once their namespace reopens.
+    """
     world = cluster(seed=33)
     leader = leader_id(world)
     spec = ScheduleSpec("every 10s", "UTC", TEMPLATE, 0, "allow", "all", 3_600_000)

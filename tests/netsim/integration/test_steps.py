@@ -1,4 +1,4 @@
-"""Tests that a peer handles input in the next step and otherwise stays idle."""
+"""Tests that a peer handles input in its next step (event-loop iteration) and otherwise stays idle."""
 
 from collections.abc import Callable
 
@@ -20,7 +20,7 @@ from tests.mutation.scenarios.harness import ScenarioCluster
 from tests.mutation.scenarios.interceptor import MessageInterceptor
 
 
-def test_follower_forwards_read_in_same_step() -> None:
+def test_follower_forwards_read_in_the_loop_iteration_that_receives_it() -> None:
     stage = ScenarioCluster(99)
     follower = stage.others(stage.leader())[0]
     stage.run(1.0)
@@ -66,7 +66,7 @@ def ignore(_outcome: Outcome, _index: int) -> None:
 
 
 def digest_of(profile: str) -> str:
-    """Return the digest of a short run of a profile."""
+    """Run a short simulation with the given profile and return the hash of its event trace."""
     outcome = play(generate_scenario(1, replace(PROFILES[profile], seconds=2.0)))
     assert outcome.violation is None
     return outcome.report.digest
@@ -86,15 +86,19 @@ def disable_idle_checks(patch: Patcher) -> None:
 
 
 @pytest.mark.parametrize("profile", ["islands", "members", "versions"])
-def test_skipping_idle_components_does_not_change_run(profile: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_skipping_idle_peer_components_does_not_change_simulation_trace(
+    profile: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     before = digest_of(profile)
     disable_idle_checks(monkeypatch)
     assert digest_of(profile) == before
 
 
 @pytest.mark.parametrize("name", ["history_backfill", "frozen_worker_returns", "offline_execution"])
-def test_skipping_idle_components_does_not_change_long_outages(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """These scenarios cover snapshot installs, history backfill, session loss and offline execution."""
+def test_skipping_idle_peer_components_does_not_change_trace_of_long_outages(
+    name: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The outages cause snapshot installs, task history transfers, session loss and execution without a quorum."""
     scenario = load_scenario(SCENARIOS_DIR / f"{name}.yaml")
     before = play(scenario).report.digest
     disable_idle_checks(monkeypatch)
@@ -113,8 +117,8 @@ RARE_INPUTS: dict[str, Callable[[Peer], None]] = {
 
 
 @pytest.mark.parametrize("name", RARE_INPUTS)
-def test_rare_input_wakes_its_component(name: str) -> None:
-    """The profiles do not generate these inputs. A missing wake-up would delay them by up to one second."""
+def test_idle_peer_wakes_immediately_for_inputs_that_random_simulations_omit(name: str) -> None:
+    """Random simulations never generate these inputs. If one did not wake the peer, it would wait up to a second."""
     stage = ScenarioCluster(101)
     peer = stage.peer(stage.others(stage.leader())[0])
     stage.run_until(lambda: peer.replica.ticker.due > peer.now(), 5.0, "all components are idle")
@@ -122,7 +126,7 @@ def test_rare_input_wakes_its_component(name: str) -> None:
     assert peer.replica.ticker.due <= peer.now()
 
 
-def test_digest_comparison_detects_missing_wakeup(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_simulation_trace_changes_when_idle_peer_components_are_not_woken(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Ticker, "request_tick", lambda _self: None)
     before = digest_of("islands")
     monkeypatch.undo()
@@ -130,7 +134,7 @@ def test_digest_comparison_detects_missing_wakeup(monkeypatch: pytest.MonkeyPatc
     assert digest_of("islands") != before
 
 
-def test_pending_transfer_on_partitioned_leader_causes_no_busy_loop() -> None:
+def test_pending_leadership_transfer_on_partitioned_leader_causes_no_busy_loop() -> None:
     stage = ScenarioCluster(101)
     leader = stage.leader()
     peer = stage.peer(leader)

@@ -1,4 +1,7 @@
-"""A brute-force linearizability checker that tries every order and every subset of the open operations."""
+"""A brute-force linearizability checker.
+
+It tries every order of the operations, with and without each operation whose outcome is unknown.
+"""
 
 from collections.abc import Sequence
 from itertools import chain, combinations, permutations

@@ -249,7 +249,10 @@ def arbitrary_history(
 
 
 def rngs() -> st.SearchStrategy[random.Random]:
-    """Return a strategy for seeded generators. The histories are too small to need Hypothesis's shrinking."""
+    """Return a Hypothesis strategy that yields seeded random number generators.
+
+    Hypothesis cannot shrink the histories built from them, which is acceptable because the histories are short.
+    """
     return st.integers(0, 1 << 32).map(random.Random)
 
 

@@ -1,4 +1,4 @@
-"""Counterexamples are sound and minimal."""
+"""Tests that a reported counterexample really is not linearizable and contains no unnecessary operation."""
 
 import random
 from collections.abc import Iterator
@@ -19,7 +19,7 @@ LONGEST_FOR_BRUTE_FORCE = 5
 
 
 def relevant_states(model: SequentialModel, operations: tuple[HistoryOperation, ...]) -> Iterator[object]:
-    """Yield every start state that these operations can distinguish."""
+    """Yield the start states worth trying: the model's initial state and states derived from the operations."""
     yield model.initial
     if model.name == "lock":
         yield from (model.step(model.initial, op) for op in operations if op.f == "acquire")
@@ -73,7 +73,7 @@ def test_counterexample_is_minimal(kind: str, rng: random.Random) -> None:
 
 @kinds
 @given(rng=generators.rngs())
-def test_reductions_preserve_linearizability(kind: str, rng: random.Random) -> None:
+def test_shrinking_steps_never_make_a_linearizable_history_non_linearizable(kind: str, rng: random.Random) -> None:
     model = MODELS[generators.KINDS[kind][0]]
     operations = generators.valid_history(kind, rng, rng.randrange(2, 12), 3, rng.choice([0.0, 0.1]))
     chosen = {op.call for op in operations if rng.random() < 0.4}
@@ -89,7 +89,9 @@ def test_reductions_preserve_linearizability(kind: str, rng: random.Random) -> N
 
 @kinds
 @given(rng=generators.rngs())
-def test_reported_order_is_valid_up_to_stuck_operation(kind: str, rng: random.Random) -> None:
+def test_counterexample_lists_valid_order_up_to_operation_that_cannot_be_linearized(
+    kind: str, rng: random.Random
+) -> None:
     counterexample = generate_counterexample(kind, rng)
     model = MODELS[generators.KINDS[kind][0]]
     start = model.wildcard_state if counterexample.from_any_state else model.initial

@@ -104,7 +104,7 @@ def test_value_invalid_for_model_is_rejected(model: str, f: str, value: Json, re
     assert all(op.is_open for op in recorded.operations())
 
 
-def test_positions_are_line_numbers_and_failed_operations_are_dropped() -> None:
+def test_parser_orders_events_by_line_number_and_drops_failed_operations() -> None:
     lines = [
         WRITE,
         b"\n",

@@ -21,7 +21,7 @@ def test_verdict_matches_brute_force(kind: str, rng: random.Random) -> None:
 
 
 @kinds
-def test_generated_histories_cover_both_verdicts(kind: str) -> None:
+def test_generated_histories_include_linearizable_and_non_linearizable_ones(kind: str) -> None:
     model = MODELS[generators.KINDS[kind][0]]
     histories = [small_history(kind, random.Random(seed)) for seed in range(150)]
     verdicts = [brute_force.has_order(operations, model, [model.initial]) for operations in histories]
@@ -52,7 +52,7 @@ def test_found_order_is_valid_and_respects_real_time(kind: str, rng: random.Rand
 
 @pytest.mark.parametrize("kind", ["queue", "queue, unique values"])
 @given(rng=generators.rngs())
-def test_lazy_queue_model_matches_plain_model(kind: str, rng: random.Random) -> None:
+def test_optimized_queue_model_gives_same_verdict_as_plain_model(kind: str, rng: random.Random) -> None:
     operations = generators.valid_history(kind, rng, rng.randrange(4, 11), 4, 0.0)
     for _ in range(rng.randrange(3)):
         operations = generators.mutate_result(operations, rng)
@@ -65,7 +65,7 @@ def test_lazy_queue_model_matches_plain_model(kind: str, rng: random.Random) -> 
 
 @pytest.mark.parametrize("kind", ["register, unique values", "cas-register, unique values", "queue, unique values"])
 @given(rng=generators.rngs())
-def test_fast_decision_matches_search(kind: str, rng: random.Random) -> None:
+def test_shortcut_for_unique_values_gives_same_verdict_as_full_search(kind: str, rng: random.Random) -> None:
     model = MODELS[generators.KINDS[kind][0]]
     operations = generators.valid_history(kind, rng, rng.randrange(5, 40), 4, rng.choice([0.0, 0.03]))
     operations = generators.mutate_result(operations, rng)
@@ -77,7 +77,7 @@ def test_fast_decision_matches_search(kind: str, rng: random.Random) -> None:
     assert (search(pruned, lazy or model, model.initial, SearchBudget()).order is not None) == decided
 
 
-def test_overlapping_operations_never_share_a_slot() -> None:
+def test_concurrent_operations_get_different_bits_in_search_bitmask() -> None:
     operations = generators.valid_history("register", random.Random(3), 300, 6, 0.02)
     bits = assign_slots(operations)
     for n, item in enumerate(operations):
@@ -110,7 +110,7 @@ def test_exhausted_budget_gives_unknown_verdict() -> None:
     assert check(operations, model, SearchBudget()).result == "linearizable"
 
 
-def test_failing_key_takes_precedence_over_unknown_key() -> None:
+def test_history_fails_if_one_key_is_not_linearizable_and_another_is_undecided() -> None:
     import msgspec
 
     hard = generators.valid_history("cas-register", random.Random(1), 400, 8, 0.0)

@@ -1,1 +1,1 @@
-"""Unit tests of the live chaos components, and tests of its checks on tampered evidence."""
+"""Tests of the tools that inject faults into real clusters, and of the checks on the data that they record."""

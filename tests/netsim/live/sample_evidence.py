@@ -1,4 +1,4 @@
-"""Evidence of a correct live run, for tests to tamper with."""
+"""Sample records of a correct chaos run on a real cluster. Tests corrupt them to verify that the checks fail."""
 
 from msgspec import structs
 
@@ -41,7 +41,11 @@ def status_sample(
 
 
 def valid_evidence() -> Evidence:
-    """Build evidence in which t1 succeeds, t2 is resubmitted and runs twice, t3 is cancelled and k4 is rejected."""
+    """Build the records of a correct run with four submissions.
+
+    Task `t1` succeeds, `t2` is resubmitted and runs twice, `t3` is cancelled, and the submission with key `k4` is
+    rejected.
+    """
     requests = [
         recorded_request(0, "submit", "k1", 10, task="t1", state="running"),
         recorded_request(0, "get", "k1", 20, task="t1", state="running", fence=1),

@@ -1,4 +1,4 @@
-"""Evidence of a correct orders run, for tests to tamper with."""
+"""Sample records of a correct run of the order-processing workload. Tests corrupt them to make the checks fail."""
 
 from msgspec import structs
 
@@ -18,11 +18,11 @@ from tests.netsim.live.sample_evidence import PEERS, recorded_request, status_sa
 
 PLAIN = ShopOrder("o1", 100, "waits", 0.1)
 DUPLICATED = ShopOrder("o2", 250, "compensated", 0.1)
-"""Submitted both to the partitioned peer `c` and through the web."""
+"""An order that is submitted twice: to the partitioned peer `c`, and through the web shop."""
 ISLAND_ONLY = ShopOrder("o3", 470, "runs", 0.1)
-"""Submitted only to the partitioned peer."""
+"""An order that is submitted only to the peer that is cut off from the majority."""
 REUSED_KEY = ShopOrder("o1", 101, "compensated", 0.1)
-"""Submitted to the partitioned peer under another order's key."""
+"""An order that is submitted to the partitioned peer with the idempotency key of another order."""
 
 
 def result(run: str) -> dict[str, str]:

@@ -1,4 +1,4 @@
-"""Each live check passes on valid evidence and detects the tampering that it is responsible for."""
+"""Tests that each check of a chaos run accepts correct records and detects deliberately corrupted ones."""
 
 from collections.abc import Callable, Mapping
 
@@ -157,7 +157,7 @@ TAMPERED: list[tuple[str, Tamper, set[str]]] = [
 ]
 
 
-def test_valid_evidence_passes_and_exercises_every_check() -> None:
+def test_records_of_correct_run_pass_and_exercise_every_check() -> None:
     verdicts = [*guarantees.run_checks(valid_evidence()), check_history(history_lines(valid_evidence()))]
     assert {verdict.check: verdict.violations for verdict in verdicts if verdict.violations} == {}
     assert all(verdict.examined for verdict in verdicts)
@@ -166,16 +166,16 @@ def test_valid_evidence_passes_and_exercises_every_check() -> None:
 @pytest.mark.parametrize(
     ("tamper", "expected_checks"), [item[1:] for item in TAMPERED], ids=[item[0] for item in TAMPERED]
 )
-def test_tampering_fails_exactly_the_expected_checks(tamper: Tamper, expected_checks: set[str]) -> None:
+def test_corrupted_run_records_fail_exactly_the_expected_checks(tamper: Tamper, expected_checks: set[str]) -> None:
     assert failed_checks(tamper(valid_evidence())) == expected_checks
 
 
-def test_every_check_has_a_tampering_case() -> None:
+def test_every_check_is_tested_with_corrupted_run_records() -> None:
     every = {check.__name__ for check in (*guarantees.RESPONSE_CHECKS, *guarantees.EFFECT_CHECKS)} | {LINEARIZABLE}
     assert set().union(*(expected_checks for _, _, expected_checks in TAMPERED)) == every
 
 
-def test_effect_checks_are_marked_skipped_without_effects() -> None:
+def test_checks_that_need_handler_records_are_skipped_when_none_were_collected() -> None:
     verdicts = {
         verdict.check: verdict for verdict in guarantees.run_checks(structs.replace(valid_evidence(), effects=None))
     }
@@ -191,5 +191,5 @@ def test_long_violation_list_is_truncated_with_count() -> None:
     assert verdict.violations[-1] == "... and 30 more"
 
 
-def test_evidence_round_trips_through_json() -> None:
+def test_run_records_round_trip_through_json() -> None:
     assert msgspec.json.decode(msgspec.json.encode(valid_evidence()), type=Evidence) == valid_evidence()

@@ -13,7 +13,7 @@ from quorate.node.disk.lock import DirectoryLock
 from tests.netsim.live.sample_evidence import effect
 
 
-def test_effects_are_sorted_by_time_and_torn_line_is_ignored(tmp_path: Path) -> None:
+def test_handler_records_are_sorted_by_time_and_partly_written_line_is_ignored(tmp_path: Path) -> None:
     first, second, third = effect(1), effect(2), effect(3)
     encode = msgspec.json.encode
     (tmp_path / "a-1.jsonl").write_bytes(encode(third) + b"\n" + encode(first) + b"\n" + encode(second)[:20])
@@ -21,7 +21,7 @@ def test_effects_are_sorted_by_time_and_torn_line_is_ignored(tmp_path: Path) -> 
     assert read_effects(tmp_path) == [first, second, third]
 
 
-def test_handler_exit_is_matched_to_its_run(tmp_path: Path) -> None:
+def test_handler_exit_record_is_matched_to_its_start_record(tmp_path: Path) -> None:
     handler_exit = HandlerExit(effect(1).run, "failed", 1_500)
     encode = msgspec.json.encode
     (tmp_path / "a-1.jsonl").write_bytes(
@@ -32,7 +32,7 @@ def test_handler_exit_is_matched_to_its_run(tmp_path: Path) -> None:
     assert second == effect(2), "the second run has no exit record"
 
 
-def test_malformed_effect_error_names_file_and_line(tmp_path: Path) -> None:
+def test_error_for_malformed_handler_record_names_file_and_line(tmp_path: Path) -> None:
     (tmp_path / "a-1.jsonl").write_bytes(msgspec.json.encode(effect(1)) + b'\n{"task": 7}\n')
     with pytest.raises(MalformedEffectsError, match=r"a-1\.jsonl, line 2"):
         read_effects(tmp_path)

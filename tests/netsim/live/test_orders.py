@@ -1,4 +1,4 @@
-"""The checks of the orders workload, run on valid and on tampered evidence."""
+"""Tests that the checks of the order-processing workload accept correct records and detect corrupted ones."""
 
 import itertools
 from collections.abc import Callable
@@ -116,7 +116,7 @@ TAMPERED: list[tuple[str, Tamper, set[str]]] = [
 ]
 
 
-def test_valid_order_evidence_passes_and_exercises_every_check() -> None:
+def test_correct_order_records_pass_and_exercise_every_check() -> None:
     verdicts = checks.run_checks(OrderIndex(valid_evidence()))
     assert {verdict.check: verdict.violations for verdict in verdicts if verdict.violations} == {}
     assert all(verdict.examined for verdict in verdicts)
@@ -125,11 +125,11 @@ def test_valid_order_evidence_passes_and_exercises_every_check() -> None:
 @pytest.mark.parametrize(
     ("tamper", "expected_checks"), [item[1:] for item in TAMPERED], ids=[item[0] for item in TAMPERED]
 )
-def test_tampering_fails_exactly_the_expected_order_checks(tamper: Tamper, expected_checks: set[str]) -> None:
+def test_corrupted_order_records_fail_exactly_the_expected_checks(tamper: Tamper, expected_checks: set[str]) -> None:
     assert failed_checks(tamper(valid_evidence())) == expected_checks
 
 
-def test_every_order_check_has_a_tampering_case() -> None:
+def test_every_order_check_is_tested_with_corrupted_records() -> None:
     assert set().union(*(expected_checks for _, _, expected_checks in TAMPERED)) == {
         check.__name__ for check in checks.ORDER_CHECKS
     }
@@ -154,7 +154,7 @@ def test_ledger_round_trips_through_sqlite(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("peers", [PEERS, (*PEERS, "d", "e")])
-def test_partitions_do_not_overlap_and_usually_leave_a_majority(peers: tuple[str, ...]) -> None:
+def test_planned_network_partitions_do_not_overlap_and_usually_leave_a_majority(peers: tuple[str, ...]) -> None:
     schedule = plan_partitions(3, peers, 1_000.0, 20.0)
     assert len(schedule) > 30
     assert all(

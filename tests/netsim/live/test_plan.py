@@ -22,7 +22,7 @@ def test_seed_determines_fault_schedule() -> None:
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_faults_of_one_sequence_do_not_overlap_or_overrun(seed: int) -> None:
+def test_faults_of_same_category_never_overlap_and_end_before_the_run_ends(seed: int) -> None:
     faults = plan(seed, PEERS, 60, ALL)
     network_kinds = {kind for family in NETWORK_FAMILIES for kind in FAMILIES[family]}
     for sequence in ([f for f in faults if f.do in network_kinds], [f for f in faults if f.do not in network_kinds]):
@@ -44,7 +44,7 @@ def test_only_requested_fault_families_are_scheduled() -> None:
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_drill_targets_one_local_peer_at_a_time(seed: int) -> None:
+def test_failure_drill_injects_faults_into_one_local_peer_at_a_time(seed: int) -> None:
     faults = drill.plan(seed, ["b", "c"], 60, ("freeze", "kill"))
     assert faults
     for earlier, later in itertools.pairwise(faults):

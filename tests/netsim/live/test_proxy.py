@@ -19,7 +19,7 @@ from quorate.netsim.live.network.proxy import (
 from tests.polling import eventually_async
 
 SHORT_S = 0.2
-"""Long enough for any data that is not held to arrive."""
+"""Seconds to wait for data to arrive when the proxy is not blocking it."""
 
 
 class Echo:
@@ -97,7 +97,7 @@ async def test_open_link_forwards_both_directions_in_order(link: LinkProxy) -> N
     connection.writer.close()
 
 
-async def test_held_data_is_delivered_after_hold_is_removed(link: LinkProxy, echo: Echo) -> None:
+async def test_proxy_delivers_buffered_data_after_link_is_unblocked(link: LinkProxy, echo: Echo) -> None:
     connection = await dial(link)
     assert await connection.round_trip(b"before") == b"BEFORE"
     hold = HoldTraffic()
@@ -110,7 +110,7 @@ async def test_held_data_is_delivered_after_hold_is_removed(link: LinkProxy, ech
     connection.writer.close()
 
 
-async def test_connection_opened_during_hold_waits_for_removal(link: LinkProxy, echo: Echo) -> None:
+async def test_connection_opened_on_blocked_link_waits_until_link_is_unblocked(link: LinkProxy, echo: Echo) -> None:
     hold = HoldTraffic()
     await link.add(hold)
     connection = await dial(link)
@@ -122,7 +122,7 @@ async def test_connection_opened_during_hold_waits_for_removal(link: LinkProxy, 
     connection.writer.close()
 
 
-async def test_one_way_hold_blocks_only_one_direction(link: LinkProxy, echo: Echo) -> None:
+async def test_blocking_one_direction_leaves_the_other_direction_open(link: LinkProxy, echo: Echo) -> None:
     connection = await dial(link)
     await connection.round_trip(b"x")
     hold = HoldTraffic(LinkDirection.REVERSE)
@@ -139,7 +139,7 @@ async def _is(condition: bool) -> bool:
     return condition
 
 
-async def test_overlapping_holds_are_removed_independently(link: LinkProxy) -> None:
+async def test_link_stays_blocked_until_all_overlapping_block_rules_are_removed(link: LinkProxy) -> None:
     connection = await dial(link)
     first, second = HoldTraffic(), HoldTraffic(LinkDirection.FORWARD)
     await link.add(first)
@@ -167,7 +167,7 @@ async def test_reset_rule_breaks_existing_and_new_connections(link: LinkProxy) -
     again.writer.close()
 
 
-async def test_drop_breaks_only_existing_connections(link: LinkProxy) -> None:
+async def test_dropping_connections_breaks_existing_ones_but_allows_new_ones(link: LinkProxy) -> None:
     connection = await dial(link)
     await connection.round_trip(b"x")
     link.drop()
@@ -210,7 +210,7 @@ async def test_connection_is_reset_when_target_is_down(echo: Echo, link: LinkPro
         await (await dial(link)).round_trip(b"x")
 
 
-async def test_one_way_hold_covers_connections_opened_by_either_peer() -> None:
+async def test_blocking_one_direction_affects_connections_opened_by_either_peer() -> None:
     a, b = Echo(), Echo()
     await a.open()
     await b.open()
@@ -232,13 +232,13 @@ async def test_one_way_hold_covers_connections_opened_by_either_peer() -> None:
     b.close()
 
 
-def test_both_directions_lists_each_directed_link_once() -> None:
+def test_both_directions_helper_returns_each_source_target_pair_once() -> None:
     assert both_directions(["a"], ["b", "c"]) == [("a", "b"), ("a", "c"), ("b", "a"), ("c", "a")]
     assert both_directions(["a", "b"], ["a", "b"]) == [("a", "b"), ("b", "a")]
 
 
 def test_advertised_address_cannot_bypass_proxies() -> None:
-    """Otherwise peers would reconnect directly after the first reset, and later partitions would have no effect."""
+    """If peers learned each other's real addresses, they would reconnect directly and escape injected faults."""
     network = LoopbackNetwork(("a", "b"))
     host, _, port = network.raft("b", "b").rpartition(":")
     with socket.create_server((network.bind, int(port))), pytest.raises(ConnectionRefusedError):

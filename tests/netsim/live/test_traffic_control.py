@@ -54,7 +54,7 @@ class ThreeNamespaces:
         assert self.listener.stdout.readline() == b"listening\n"
 
     def measure_send_s(self) -> float:
-        """Return the seconds that a takes to send the payload to b, including interpreter startup."""
+        """Return the seconds that peer `a` takes to send the payload to peer `b`, including interpreter startup."""
         started_at = time.monotonic()
         subprocess.run([*self.net.command_prefix("a"), sys.executable, "-c", SEND, self._host], check=True, timeout=30)
         return time.monotonic() - started_at

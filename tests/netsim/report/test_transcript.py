@@ -32,7 +32,7 @@ def test_request_and_response_share_one_line() -> None:
     ]
 
 
-def test_major_event_splits_request_and_response() -> None:
+def test_request_and_response_get_separate_lines_when_a_peer_is_killed_between_them() -> None:
     killed = TraceEvent(1.5, "kill", "c", {})
     assert lines(request(1.0, 1), killed, response(7.0, 1, "unknown", "")) == [
         "1.000  a client asks c to submit k7",
@@ -50,7 +50,7 @@ def test_many_requests_are_summarized() -> None:
     assert lines(*many) == [f"{many[-1].at:.3f}  request summary: {MAX_LISTED_REQUESTS + 1} accepted"]
 
 
-def test_task_is_named_by_its_key() -> None:
+def test_transcript_refers_to_task_by_its_idempotency_key() -> None:
     attempt = TraceEvent(2.0, "attempt", "a", {"task": "T1", "fence": 12, "handler": "h"})
     assert lines(request(1.0, 1), response(1.1, 1), attempt)[1] == "2.000  a runs k7 (fence 12)"
     other = TraceEvent(2.0, "attempt", "a", {"task": "0123456789ABCDEF", "fence": 2, "handler": "h"})
@@ -69,7 +69,7 @@ def test_only_role_changes_to_leader_are_shown() -> None:
     assert lines(LEADS, follows) == ["1.000  b becomes leader of term 3"]
 
 
-def test_fault_role_resolves_to_peer_at_injection_time() -> None:
+def test_fault_aimed_at_leader_names_the_peer_that_led_when_it_was_injected() -> None:
     partition = TraceEvent(2.0, "fault", "", {"n": 1, "do": "partition", "on": "leader"})
     healed = TraceEvent(3.0, "fault_over", "", {"n": 1, "do": "partition", "on": "leader"})
     other = TraceEvent(2.5, "role", "a", {"role": "leader", "term": 4})
@@ -81,7 +81,7 @@ def test_fault_role_resolves_to_peer_at_injection_time() -> None:
     ]
 
 
-def test_kill_is_shown_once() -> None:
+def test_killing_a_peer_appears_once_in_transcript() -> None:
     kill = TraceEvent(2.0, "fault", "", {"n": 1, "do": "kill", "on": "follower"})
     assert lines(LEADS, kill, TraceEvent(2.0, "kill", "a", {}))[1:] == ["2.000  a is killed (kill -9)"]
 
@@ -92,7 +92,7 @@ def test_kill_at_failpoint_is_shown_once_with_description() -> None:
     assert line.startswith("2.000  a dies at flush.done (")
 
 
-def test_violation_is_last_line() -> None:
+def test_invariant_violation_is_last_line_of_transcript() -> None:
     violation = TraceEvent(9.0, "violation", "", {"check": "one_leader", "text": "two of them"})
     assert lines(LEADS, violation)[-1] == "9.000  VIOLATION of one_leader: two of them"
 
@@ -130,7 +130,7 @@ def test_truncated_trace_keeps_beginning_and_violations(
 
 
 @pytest.mark.parametrize("do", [*CONTROL_OPERATIONS, *OUTBOX_OPERATIONS])
-def test_control_operations_are_described(do: str) -> None:
+def test_administrative_requests_are_described_in_plain_words(do: str) -> None:
     trace = Trace(keep=True)
     trace.record(1.0, "control", "b", do=do, key="trip")
     line = format_transcript(trace.events).strip()

@@ -33,7 +33,7 @@ def test_parallel_results_arrive_in_job_order() -> None:
     assert all(result.check == OK for result in parallel)
 
 
-def test_closing_generator_stops_campaign() -> None:
+def test_closing_result_iterator_stops_remaining_simulations() -> None:
     played = []
 
     def runner(job: CampaignJob) -> JobResult:
@@ -46,7 +46,7 @@ def test_closing_generator_stops_campaign() -> None:
     assert played == [0]
 
 
-def test_result_contains_violation(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_result_of_failing_simulation_contains_the_invariant_violation(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(campaign, "play", fake_play.play)
     result = run_job(CampaignJob("mine", 0, BAD))
     assert (result.check, result.text, result.at, result.failed) == ("fake_check", "a peer was killed", 1.0, True)

@@ -42,7 +42,10 @@ def test_minimized_file_reproduces_failure(tmp_path: Path) -> None:
 
 
 def test_minimized_scenario_stays_valid(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Removing the task's region would make it unschedulable, which would look like the original bug."""
+    """Shrinking must keep the region that a task requires.
+
+    Without that region the task could never run, and this new failure would be mistaken for the original one.
+    """
 
     def play(scenario: Scenario, *, trace: Trace | None = None) -> RunOutcome:
         placed = any(
@@ -66,7 +69,7 @@ def test_passing_run_writes_no_file(tmp_path: Path) -> None:
     assert not (tmp_path / "failures").exists()
 
 
-def test_simulator_exception_keeps_preceding_trace(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_trace_recorded_before_simulator_exception_is_kept(monkeypatch: pytest.MonkeyPatch) -> None:
     def fails(scenario: Scenario, *, trace: Trace | None = None) -> None:
         if trace is not None:
             trace.record(1.0, "kill", "a")

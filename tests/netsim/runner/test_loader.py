@@ -68,7 +68,7 @@ def test_dump_uses_one_line_per_fault_and_operation() -> None:
     assert sum(line.startswith("  - ") for line in lines) == 5
 
 
-def test_on_and_no_are_strings_not_booleans() -> None:
+def test_yaml_words_on_and_no_are_parsed_as_strings_not_booleans() -> None:
     assert parse_scenario(
         "faults:\n  - {at: 1, do: kill, on: [a]}\noperations: [{at: 1, do: read, key: no}]"
     ) == Scenario(faults=(Fault(at=1.0, do="kill", on=("a",)),), operations=(Operation(at=1.0, do="read", key="no"),))

@@ -34,13 +34,13 @@ def digest_in(python: str, hash_seed: str) -> str:
 
 
 @pytest.mark.slow
-def test_digest_is_independent_of_hash_seed() -> None:
+def test_simulation_trace_is_independent_of_python_hash_seed() -> None:
     digests = {digest_in(sys.executable, hash_seed) for hash_seed in ("0", "1", "4711")}
     assert digests == {run(7, SHORT).digest}
 
 
 @pytest.mark.parametrize("python", OTHERS)
-def test_digest_is_independent_of_python_version(python: str) -> None:
+def test_simulation_trace_is_independent_of_python_version(python: str) -> None:
     found = shutil.which(python)
     needed = [found or python, "-c", "import msgspec, pysyncobj, sortedcontainers"]
     if found is None or subprocess.run(needed, capture_output=True, check=False).returncode:
@@ -50,7 +50,7 @@ def test_digest_is_independent_of_python_version(python: str) -> None:
     assert done.stdout.strip() == run(7, SHORT).digest
 
 
-def test_storing_trace_does_not_change_digest() -> None:
+def test_trace_hash_is_the_same_whether_or_not_events_are_stored() -> None:
     quiet = play(generate_scenario(3, SHORT)).report.digest
     trace = Trace(keep=True, messages=True)
     assert play(generate_scenario(3, SHORT), trace=trace).report.digest == quiet
@@ -60,7 +60,7 @@ def test_storing_trace_does_not_change_digest() -> None:
     assert all(event.at <= other.at for event, other in pairwise(trace.events))
 
 
-def test_expanded_load_produces_same_run() -> None:
+def test_expanding_workload_into_explicit_operations_gives_same_simulation() -> None:
     scenario = generate_scenario(4, SHORT)
     assert expand_load(scenario) == expand_load(scenario)
     assert expand_load(expand_load(scenario)) == expand_load(scenario)
@@ -75,7 +75,7 @@ def test_seeds_generate_different_fault_mixes() -> None:
 
 
 def test_removing_one_fault_does_not_change_others() -> None:
-    """Each fault has its own random stream. Shrinking depends on this."""
+    """Each fault has its own random number generator, so shrinking can remove one without changing the others."""
     jump = Fault(at=1.0, do="clock_jump", on=("a",))
     other = Fault(at=1.0, do="clock_jump", on=("b",))
 
@@ -88,7 +88,7 @@ def test_removing_one_fault_does_not_change_others() -> None:
     assert offset(jump, other) == offset(other) != 0
 
 
-def test_watcher_violation_stops_run_and_is_returned() -> None:
+def test_violation_raised_by_observer_stops_simulation_and_is_returned() -> None:
 
     def observe(world: World) -> None:
         def watch(host: SimHost) -> None:
@@ -120,7 +120,7 @@ def test_peer_exception_becomes_violation_with_traceback() -> None:
     assert "peer.py" in outcome.violation.text
 
 
-def test_run_raises_violation() -> None:
+def test_run_raises_violation_when_cluster_cannot_make_progress() -> None:
     impossible = replace(SHORT, conditions=replace(SHORT.conditions, flush_s=(40.0, 40.0)), faults={"drop": 1.0})
     with pytest.raises(Violation, match=r"progress|outbox_delivered"):
         run(1, impossible)
@@ -135,7 +135,7 @@ def test_every_task_operation_is_answered() -> None:
     assert outcome.report.operations == len(operations) + 1
 
 
-def test_attempts_die_with_their_process() -> None:
+def test_running_task_attempts_end_when_their_peer_is_killed() -> None:
     scenario = Scenario(
         name="killed at work",
         seed=1,

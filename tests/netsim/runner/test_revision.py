@@ -21,7 +21,7 @@ def committed(root: Path, name: str) -> str:
     return code_revision(root)
 
 
-def test_revision_changes_only_with_simulated_code(tmp_path: Path) -> None:
+def test_code_revision_changes_only_when_code_under_simulation_changes(tmp_path: Path) -> None:
     first = committed(tmp_path, "consensus/peer.py")
     assert committed(tmp_path, "docs/soak.json") == committed(tmp_path, "consensus/DESIGN.md") == first
     (tmp_path / "consensus/new.py").touch()
@@ -32,7 +32,7 @@ def test_revision_changes_only_with_simulated_code(tmp_path: Path) -> None:
     assert not committed(tmp_path, "consensus/new.py").startswith(first)
 
 
-def test_enclosing_repository_is_ignored(tmp_path: Path) -> None:
+def test_installed_package_does_not_take_revision_from_enclosing_git_repository(tmp_path: Path) -> None:
     committed(tmp_path, "site-packages/quorate/consensus/peer.py")
     assert code_revision(tmp_path / "site-packages/quorate") == version("quorate")
 

@@ -60,10 +60,10 @@ def test_profile_injects_its_required_faults(profile: str) -> None:
     assert always <= injected.keys()
 
 
-def test_same_seed_gives_same_digest_in_another_process() -> None:
+def test_same_seed_gives_same_trace_hash_in_another_process() -> None:
     (elsewhere,) = campaign.run([CampaignJob("all-faults", 1)], processes=2)
     assert run(1, PROFILES["all-faults"]).digest == elsewhere.digest
 
 
-def test_different_seeds_give_different_digests() -> None:
+def test_different_seeds_give_different_trace_hashes() -> None:
     assert run_seed("single", 1).digest != run_seed("single", 2).digest

@@ -64,7 +64,7 @@ def test_shrink_keeps_only_what_the_failure_needs() -> None:
     assert all(fault.at == round(fault.at) for fault in found.faults)
 
 
-def test_result_is_last_candidate_that_failed() -> None:
+def test_shrink_returns_last_scenario_that_still_failed() -> None:
     seen = []
 
     def fails(scenario: Scenario) -> bool:
@@ -95,7 +95,7 @@ def test_shrink_is_deterministic() -> None:
 
 
 @pytest.mark.parametrize("runs", [0, 1, 10])
-def test_exhausted_budget_returns_best_candidate(runs: int) -> None:
+def test_shrink_returns_smallest_failing_scenario_so_far_when_budget_runs_out(runs: int) -> None:
     played = []
 
     def fails(scenario: Scenario) -> bool:
@@ -107,7 +107,7 @@ def test_exhausted_budget_returns_best_candidate(runs: int) -> None:
     assert needs_two_faults_and_one_failing_task(small.scenario)
 
 
-def test_should_continue_stops_search() -> None:
+def test_shrink_stops_when_should_continue_callback_returns_false() -> None:
     assert shrink(LARGE, always, should_continue=lambda: False).scenario == LARGE
 
 
@@ -121,7 +121,7 @@ def test_minimal_scenario_is_unchanged() -> None:
     assert shrink(LARGE, only, runs=3_000).scenario == LARGE
 
 
-def test_peer_targeted_by_required_fault_is_kept() -> None:
+def test_shrink_keeps_peer_targeted_by_the_fault_that_causes_the_failure() -> None:
     five = replace(LARGE, faults=(Fault(at=1.0, do="kill", on=("e",)),), operations=(), load=None)
     small = shrink(five, lambda scenario: any(fault.on == ("e",) for fault in scenario.faults))
     assert small.scenario.conditions.peers == 5

@@ -46,14 +46,14 @@ def test_soak_stops_at_first_failure(tmp_path: Path) -> None:
     assert (row.seeds, row.failed, row.first_failed) == (6, 1, 5)
 
 
-def test_profile_with_fewest_seeds_runs_first(tmp_path: Path) -> None:
+def test_soak_starts_with_the_profile_that_has_run_the_fewest_seeds(tmp_path: Path) -> None:
     path = tmp_path / "table.json"
     assert seeds(path, "one", 1) == [0, 1]
     first, _ = next(soak.soak(path, "one", 1, lambda: True, ("plain", "five"), goal=100))
     assert (first.profile, first.seed) == ("five", 0)
 
 
-def test_invalid_table_is_rejected_and_not_overwritten(tmp_path: Path) -> None:
+def test_invalid_soak_progress_file_is_rejected_and_not_overwritten(tmp_path: Path) -> None:
     path = tmp_path / "table.json"
     path.write_text('{"next_seed": [1]}')
     with pytest.raises(ValueError, match="move it away"):
@@ -69,7 +69,7 @@ def test_interrupted_soak_saves_progress(tmp_path: Path) -> None:
     assert soak.load(path).next_seed == {"plain": 1}
 
 
-def test_scenario_files_run_first_with_new_seeds(tmp_path: Path) -> None:
+def test_soak_runs_bundled_scenarios_with_fresh_seeds_before_random_simulations(tmp_path: Path) -> None:
     path = tmp_path / "table.json"
     files = len(soak.scenario_jobs(0))
     for round_ in range(2):
@@ -85,7 +85,7 @@ def test_scenario_files_run_first_with_new_seeds(tmp_path: Path) -> None:
     assert soak.job_of("plain", 3) == CampaignJob("plain", 3)
 
 
-def test_soak_ends_when_every_profile_reaches_goal(tmp_path: Path) -> None:
+def test_soak_ends_when_every_profile_has_run_the_target_number_of_seeds(tmp_path: Path) -> None:
     path = tmp_path / "table.json"
     assert seeds(path, "earlier", 0) == [0]
     assert seeds(path, "one", 0) == [1]

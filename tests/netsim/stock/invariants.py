@@ -29,7 +29,10 @@ class RaftInvariants:
         self.violations.setdefault(check, f"{self._world.now:.3f} s: {text}")
 
     def forget(self, peer: str) -> None:
-        """Drop a peer's journal after a power loss. Until it restarts, it is assumed to have every entry."""
+        """Stop tracking a peer's log after a power loss.
+
+        What survived is unknown until the peer restarts, so the checks assume until then that it has every entry.
+        """
         self._logs.pop(peer, None)
 
     def step(self, host: SimHost) -> None:

@@ -129,7 +129,7 @@ class StockPeer:
         return self.journal
 
     def _failpoint(self) -> None:
-        """Mark a file or network operation. If a kill is armed, it happens within the next few operations."""
+        """Mark a file or network operation as a possible crash point. A pending kill fires at one of the next few."""
         host = self._host
         if host.armed is None or host.boot_id != self._incarnation:
             return

@@ -21,11 +21,11 @@ class _Machine:
     armed: str | None = None
 
 
-def test_seeds_can_select_every_failpoint() -> None:
+def test_every_failpoint_can_be_chosen_by_random_scenario_generation() -> None:
     assert sorted(FAILPOINT_ORDER) == sorted(ALL_FAILPOINTS)
 
 
-def test_every_hit_is_counted() -> None:
+def test_every_failpoint_hit_is_counted() -> None:
     world = _World()
     points = SimFailpoints(world, _Machine())
     points.hit("wal.append")
@@ -33,7 +33,7 @@ def test_every_hit_is_counted() -> None:
     assert world.reached == {"wal.append": 2}
 
 
-def test_armed_failpoint_kills_once() -> None:
+def test_armed_failpoint_kills_the_peer_only_once() -> None:
     host = _Machine()
     points = SimFailpoints(_World(), host)
     host.armed = "wal.rotate"
@@ -44,7 +44,7 @@ def test_armed_failpoint_kills_once() -> None:
     assert host.armed is None
 
 
-def test_except_exception_does_not_catch_kill() -> None:
+def test_simulated_kill_is_not_caught_by_except_exception_clause() -> None:
     assert not issubclass(Killed, Exception)
 
 

@@ -46,7 +46,7 @@ def test_link_stays_blocked_until_overlapping_partitions_end() -> None:
     assert not any(link.blocked for link in world.network.links.values())
 
 
-def test_peer_stays_down_until_overlapping_kills_end() -> None:
+def test_peer_stays_down_until_all_overlapping_kill_faults_have_ended() -> None:
     world = cluster()
     with world.down("a"):
         with world.down("a"):
@@ -56,7 +56,7 @@ def test_peer_stays_down_until_overlapping_kills_end() -> None:
     assert world.running("a") is not None
 
 
-def test_heal_everything_ends_faults_without_duration() -> None:
+def test_healing_everything_also_ends_faults_that_have_no_time_limit() -> None:
     world = cluster()
     for do in ("partition", "freeze", "clock_jump", "disk_slow", "clock_rate", "slow_link", "stall"):
         assert world.inject(Fault(at=0.0, do=do, on=("a",))) is not None
@@ -102,7 +102,7 @@ def test_half_open_connection_silently_drops_frames() -> None:
     assert world.run_until(lambda: running(world, follower).raft.last_index > last_index, 5.0)
 
 
-def test_stale_frames_arrive_after_reconnect(
+def test_messages_from_old_connection_can_arrive_after_reconnect(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     world = cluster()
@@ -164,7 +164,7 @@ def test_peer_detects_bit_rot_and_rejoins_with_empty_disk() -> None:
 
 
 def test_wipe_is_skipped_unless_all_other_voters_are_running() -> None:
-    """Otherwise the fault could destroy a majority of the copies, which no cluster survives."""
+    """Wiping a disk while another voter is down could lose a majority of the copies, which no cluster survives."""
     world = cluster()
     with world.down("a"):
         assert world.inject(Fault(at=0.0, do="wipe", on=("b",))) is None
@@ -189,7 +189,7 @@ def test_cluster_survives_lost_duplicated_and_reordered_frames() -> None:
     assert outcome.report.accepted > 0
 
 
-def test_step_delay_batches_input_into_fewer_steps() -> None:
+def test_delayed_event_loop_handles_input_in_fewer_iterations() -> None:
     def steps(step_delay_s: float) -> int:
         scenario = Scenario(seed=3, seconds=4.0, load=Load(rate=30.0), conditions=Conditions(step_delay_s=step_delay_s))
         worlds: list[World] = []
@@ -239,7 +239,7 @@ def test_torn_write_damages_only_last_write() -> None:
     }
 
 
-def test_batch_does_not_sync_unrelated_files() -> None:
+def test_disk_write_batch_does_not_sync_files_it_did_not_touch() -> None:
     world = World(1)
     disk = world.hosts["a"].disk
     world.start("a")

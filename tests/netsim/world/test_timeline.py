@@ -26,7 +26,7 @@ def test_simultaneous_callbacks_run_in_scheduling_order() -> None:
     assert timeline.happened == [(1.0, "a"), (1.0, "b"), (2.0, "c")]
 
 
-def test_run_includes_callbacks_at_its_end_time() -> None:
+def test_run_executes_callbacks_scheduled_exactly_at_its_end_time() -> None:
     timeline = _RecordingTimeline()
     timeline.at(1.0, lambda: timeline.after(0.0, timeline.note, "at the last moment"))
     timeline.at(1.5, timeline.note, "later")
@@ -34,7 +34,7 @@ def test_run_includes_callbacks_at_its_end_time() -> None:
     assert (timeline.now, timeline.happened) == (1.0, [(1.0, "at the last moment")])
 
 
-def test_earlier_timeout_does_not_end_later_run() -> None:
+def test_timeout_of_finished_run_until_call_does_not_stop_the_next_call() -> None:
     timeline = _RecordingTimeline()
     timeline.at(0.5, timeline.note, "first")
     timeline.at(3.0, timeline.note, "second")

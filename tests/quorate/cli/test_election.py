@@ -8,7 +8,7 @@ from quorate.client.standby import retry_during_outage
 from quorate.errors import ConnectError, OutcomeUnknownError, RequestRejectedError
 
 
-def test_candidate_retries_outages_but_not_rejections() -> None:
+def test_election_candidate_retries_after_outage_but_not_after_rejected_request() -> None:
     rejection = RequestRejectedError(403, {"detail": "not yours"})
     campaign = Mock(side_effect=[ConnectError("unreachable"), OutcomeUnknownError("no answer"), "grant", rejection])
     messages: list[str] = []

@@ -64,7 +64,7 @@ def test_passing_run_exits_0_and_prints_all_tables(workspace: Workspace) -> None
     assert not Path("netsim-failures").exists()
 
 
-def test_uncovered_faults_are_listed_only_with_all(workspace: Workspace) -> None:
+def test_faults_never_injected_are_listed_only_with_the_all_option(workspace: Workspace) -> None:
     short = workspace.run("run", "--scenario", workspace.scenario(GOOD), "--jobs", "1").out
     full = workspace.run("run", "--scenario", workspace.scenario(GOOD), "--jobs", "1", "--all").out
     rows = [line for line in full.splitlines() if line.split()[-1:] == ["never"]]
@@ -160,7 +160,7 @@ def test_write_transcript_saves_file_next_to_scenario(workspace: Workspace) -> N
     assert (result.code, Path("mine.txt").read_text()) == (0, result.out)
 
 
-def test_missing_expected_violation_exits_7(workspace: Workspace) -> None:
+def test_command_exits_7_when_expected_violation_does_not_occur(workspace: Workspace) -> None:
     shows = Scenario(name="x", faults=BAD.faults, operations=BAD.operations, expect="fake_check")
     result = workspace.run("replay", workspace.scenario(shows))
     assert result.code == 0
@@ -217,7 +217,9 @@ def test_invalid_arguments_exit_1_without_simulating(
 SOAK = ("soak", "--seconds", "0", "--jobs", "1", "--profile", "single", "--commit", "abc", "--crash-states", "0")
 
 
-def test_soak_resumes_and_reports_uncovered_faults(workspace: Workspace, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_soak_resumes_and_reports_faults_that_were_never_injected(
+    workspace: Workspace, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(campaign, "generate_scenario", lambda _seed, _profile: GOOD)
     assert workspace.run(*SOAK).code == 7
     result = workspace.run(*SOAK, "-o", "json")

@@ -103,7 +103,7 @@ async def test_unreachable_cluster_raises_connect_error() -> None:
             await unreachable.cluster()
 
 
-async def test_completion_token_recreates_handle(connected: AsyncClient) -> None:
+async def test_task_handle_can_be_recreated_from_its_completion_token(connected: AsyncClient) -> None:
     task = await connected.submit("builtin.echo", n=1)
     again = connected.handle(task.token)
     assert (again.id, again.key, await again.result(timeout=5)) == (task.id, task.key, {"n": 1})

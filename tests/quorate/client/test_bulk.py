@@ -42,7 +42,7 @@ async def test_report_counts_outcomes_and_lists_rejections(site: Site, client: A
     assert (report.cursor, report.stopped) == (None, "")
 
 
-async def test_each_action_has_a_method(site: Site, client: AsyncClient) -> None:  # noqa: F811
+async def test_client_has_a_method_for_each_bulk_action(site: Site, client: AsyncClient) -> None:  # noqa: F811
     task = site.peer.put()
     assert (await client.bulk.set_priority(7, ids=[task])).done == 1
     assert site.peer.machine.tasks[task].priority == 7
@@ -60,7 +60,7 @@ async def test_each_action_has_a_method(site: Site, client: AsyncClient) -> None
     }
 
 
-async def test_report_cursor_resumes_after_limit(site: Site, client: AsyncClient) -> None:  # noqa: F811
+async def test_bulk_action_stopped_by_limit_resumes_from_returned_cursor(site: Site, client: AsyncClient) -> None:  # noqa: F811
     for _ in range(4):
         site.peer.put()
     first = await client.bulk.cancel(all=True, limit=3)
@@ -136,7 +136,7 @@ async def test_cli_exits_with_conflict_if_some_tasks_are_rejected(
     assert needed in capsys.readouterr().out
 
 
-async def test_cli_list_accepts_same_filters(site: Site) -> None:  # noqa: F811
+async def test_cli_task_list_accepts_same_filters_as_bulk_actions(site: Site) -> None:  # noqa: F811
     red = site.peer.put(labels={"team": "red"})
     site.peer.put(labels={"team": "blue"})
     result = await run(site, "-o", "json", "task", "list", "--label", "team=red")

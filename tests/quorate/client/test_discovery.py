@@ -58,7 +58,7 @@ def test_single_endpoint_disables_discovery(cluster: FakeCluster) -> None:
 
 
 def view(peer: str, peers: dict[str, str], **more: Any) -> dict[str, Any]:
-    """Build the member list that `peer` would return, with every member in its first incarnation."""
+    """Build the member list that `peer` would return if no member had ever restarted."""
     members = [{"id": name, "http": http, "incarnation": 1} for name, http in peers.items()]
     return {"cluster": "shop", "peer": peer, "incarnation": 1, "ready": True, "peers": members, **more}
 
@@ -92,7 +92,7 @@ class FakeNetwork:
 ALL = {"a": A, "b": B, "d": D}
 
 
-async def test_verified_member_is_added() -> None:
+async def test_discovered_peer_is_added_to_endpoints_after_its_identity_is_verified() -> None:
     assert await FakeNetwork(a=view("a", {"d": "10.0.0.4:1"}), d=view("d", {})).discover() == (D,)
 
 
@@ -129,7 +129,9 @@ async def test_discovery_continues_after_oversized_response() -> None:
         pytest.param(view("a", {"d": "file:///etc/passwd"}), id="to no address"),
     ],
 )
-async def test_untrusted_referral_is_never_contacted(response: dict[str, Any]) -> None:
+async def test_address_is_never_contacted_if_insecure_or_listed_by_peer_without_quorum(
+    response: dict[str, Any],
+) -> None:
     peers = FakeNetwork(a=response, d=view("d", ALL))
     assert await peers.discover() == ()
     assert set(peers.contacted) <= {A, B}
@@ -146,7 +148,7 @@ def test_new_members_are_tried_before_former_members() -> None:
     assert pool.endpoints == ("a", "b", "c", "d", "e", "f")
 
 
-def test_discovered_endpoints_are_dropped_but_configured_ones_stay() -> None:
+def test_outdated_endpoints_are_dropped_if_discovered_but_kept_if_configured() -> None:
     pool = EndpointPool(("a", "b"))
     pool.update_members(["c", "d"])
     pool.mark_healthy("c")

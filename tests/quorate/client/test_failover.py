@@ -33,7 +33,7 @@ def test_last_responsive_peer_is_tried_first(cluster: FakeCluster, client: Clien
     assert [len(peer.requests) for peer in (a, b, c)] == [1, 2, 0]
 
 
-def test_submit_is_retried_with_same_key(cluster: FakeCluster, client: Client) -> None:
+def test_submit_is_retried_with_same_idempotency_key(cluster: FakeCluster, client: Client) -> None:
     """The first peer stores the task and disconnects. The second must return the same task."""
     cluster.peers[0].script.append("drop-after")
     handle = client.submit("builtin.echo", n=1)
@@ -47,13 +47,13 @@ def test_retried_batch_creates_no_duplicates(cluster: FakeCluster, client: Clien
     assert list(cluster.tasks) == [handle.id for handle in handles]
 
 
-def test_retried_stream_creates_no_duplicates(cluster: FakeCluster, client: Client) -> None:
+def test_retried_streaming_submission_creates_no_duplicate_tasks(cluster: FakeCluster, client: Client) -> None:
     cluster.peers[0].script.append("drop-after")
     assert list(client.map("builtin.echo", range(2_500))) == [[n] for n in range(2_500)]
     assert len(cluster.tasks) == 2_500
 
 
-def test_transiently_rejected_stream_lines_are_resent(cluster: FakeCluster, client: Client) -> None:
+def test_temporarily_rejected_tasks_of_streaming_submission_are_resent(cluster: FakeCluster, client: Client) -> None:
     cluster.line_script.append({"status": 503, "type": "urn:quorate:problem:no_quorum", "detail": "no majority"})
     assert list(client.map("builtin.echo", [1, 2])) == [[1], [2]]
     assert len(cluster.tasks) == 2
@@ -74,7 +74,7 @@ def test_submissions_without_keys_create_separate_tasks(cluster: FakeCluster, cl
 
 
 def test_unanswered_write_raises_outcome_unknown(cluster: FakeCluster) -> None:
-    """Rejections from other peers do not show whether the first attempt took effect."""
+    """The first peer never answers. Even if other peers reject the retries, the first request may have committed."""
     a, b, c = cluster.peers
     a.script.append(UNKNOWN)
     for peer in (b, c, a):
@@ -143,14 +143,14 @@ def test_unanswered_read_raises_connect_error(cluster: FakeCluster) -> None:
         client.cluster()
 
 
-def test_invalid_field_is_not_retried(cluster: FakeCluster, client: Client) -> None:
+def test_request_rejected_for_invalid_field_is_not_retried(cluster: FakeCluster, client: Client) -> None:
     with pytest.raises(RequestRejectedError) as raised:
         client.submit_many([{"handler": "builtin.noop"}, {"handler": "unknown.handler"}])
     assert (raised.value.status, raised.value.field, raised.value.kind) == (400, "tasks[1].handler", "bad_field")
     assert (len(cluster.peers[0].requests), len(cluster.tasks)) == (1, 0)
 
 
-def test_stream_rejection_reports_task_index(cluster: FakeCluster, client: Client) -> None:
+def test_rejected_streaming_submission_reports_index_of_invalid_task(cluster: FakeCluster, client: Client) -> None:
     tasks = [{"handler": "builtin.noop"}] * 1_200 + [{"handler": "unknown.handler"}]
     with pytest.raises(RequestRejectedError) as raised:
         client.submit_stream(tasks)
@@ -170,8 +170,8 @@ def test_finished_task_cannot_be_cancelled(cluster: FakeCluster, client: Client)
     assert handle.state is State.SUCCEEDED
 
 
-def test_retried_ready_returns_first_response(cluster: FakeCluster, client: Client) -> None:
-    """The first peer releases the task and disconnects. The second recognizes the idempotency key."""
+def test_retried_release_of_held_task_returns_the_original_response(cluster: FakeCluster, client: Client) -> None:
+    """The first peer takes the task off hold and disconnects. The second recognizes the retry's idempotency key."""
     handle = client.options(held=True).submit("builtin.sleep")
     cluster.peers[0].script.append("drop-after")
     assert client.ready(handle.id).state is State.RUNNING
@@ -179,8 +179,13 @@ def test_retried_ready_returns_first_response(cluster: FakeCluster, client: Clie
         client.ready(handle.id)
 
 
-def test_version_conflict_on_retried_put_is_definite(cluster: FakeCluster, client: Client) -> None:
-    """If the first attempt had succeeded, the idempotency key would have made the retry succeed too."""
+def test_version_conflict_on_retried_put_raises_conflict_instead_of_unknown_outcome(
+    cluster: FakeCluster, client: Client
+) -> None:
+    """A conflict on the retry proves that the unanswered first request wrote nothing.
+
+    Both requests have the same idempotency key, so the retry would have succeeded if the first request had.
+    """
     cluster.peers[0].script.append("drop")
     cluster.peers[1].script.append((412, {}, {"type": "urn:quorate:problem:version_mismatch", "detail": "it has 2"}))
     with pytest.raises(ConflictError):

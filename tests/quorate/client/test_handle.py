@@ -54,7 +54,7 @@ def test_task_cancelled_error_carries_reason(client: Client) -> None:
         handle.result(timeout=5)
 
 
-def test_run_raises_task_failure(client: Client) -> None:
+def test_client_run_raises_when_the_task_fails(client: Client) -> None:
     with pytest.raises(TaskFailedError, match="it broke"):
         client.run("builtin.fail")
 
@@ -100,7 +100,7 @@ def test_wait_fails_over_when_peer_dies(cluster: FakeCluster, client: Client) ->
 
 
 @pytest.mark.slow
-def test_failed_wait_can_be_repeated(cluster: FakeCluster) -> None:
+def test_waiting_for_result_can_be_retried_after_an_error(cluster: FakeCluster) -> None:
     # Successful calls share this timeout, so it must be long enough for a busy host.
     with Client(cluster.endpoints, timeout=2.0, connect_timeout=2.0) as client:
         handle = client.submit("builtin.noop")
@@ -169,7 +169,7 @@ def test_threads_share_a_client(client: Client) -> None:
     assert sorted(results, key=str) == sorted(([n] for n in range(16)), key=str)
 
 
-def test_forked_child_uses_own_connections_and_keys(cluster: FakeCluster) -> None:
+def test_forked_child_uses_its_own_connections_and_idempotency_keys(cluster: FakeCluster) -> None:
     program = (
         "import os, quorate; c = quorate.Client(); a = c.submit('builtin.echo', 1); pid = os.fork();"
         " b = c.submit('builtin.echo', 2); b.result(10);"

@@ -43,7 +43,9 @@ def test_os_error_code_is_errno_name(client: quorate.Client) -> None:
 
 
 @pytest.mark.parametrize("handler", [failing_handlers.in_thread, failing_handlers.in_loop, failing_handlers.in_process])
-def test_fail_snooze_and_retry_after_override_retry_policy(client: quorate.Client, handler: Any) -> None:
+def test_handler_can_override_retry_policy_by_failing_snoozing_or_setting_a_delay(
+    client: quorate.Client, handler: Any
+) -> None:
     failed = run_to_end(client, handler, "fail")
     assert (failed.state, failed.attempt, failed.error and failed.error.code) == ("failed", 1, "42")
     snoozed = run_to_end(client, handler, "snooze", retry={"max": 0})
@@ -56,7 +58,7 @@ def test_fail_snooze_and_retry_after_override_retry_policy(client: quorate.Clien
     assert (without_retries.state, without_retries.attempt) == ("failed", 1)
 
 
-def test_failure_handler_runs_as_extra_attempts_with_separate_result(client: quorate.Client) -> None:
+def test_failure_handler_runs_as_extra_attempts_of_the_task_and_has_its_own_result(client: quorate.Client) -> None:
     info = run_to_end(
         client, failing_handlers.in_thread, "fail", on_failure={"handler": "f.cleanup", "args": {"fails": 2}}
     )

@@ -38,18 +38,18 @@ def test_read_raises_invalid_response_error(client: Client, name: str) -> None:
 
 
 @pytest.mark.parametrize("name", WRITES)
-def test_write_has_unknown_outcome(client: Client, name: str) -> None:
+def test_malformed_response_to_write_is_reported_as_unknown_outcome(client: Client, name: str) -> None:
     with pytest.raises(OutcomeUnknownError, match="invalid response to"):
         WRITES[name](client)
 
 
 @pytest.mark.parametrize("line", [b"{}", b"<html>", b'{"id": "\xff"}'])
-def test_invalid_wait_line_raises_invalid_response_error(line: bytes) -> None:
+def test_malformed_line_in_wait_response_raises_invalid_response_error(line: bytes) -> None:
     with pytest.raises(InvalidResponseError):
         decode_wait_line(line)
 
 
-def test_invalid_task_fails_the_wait_instead_of_hanging(client: Client, cluster: FakeCluster) -> None:
+def test_malformed_task_in_response_makes_result_raise_instead_of_hanging(client: Client, cluster: FakeCluster) -> None:
     cluster.peers[0].script.clear()
     handle = client.options(held=True).submit("builtin.noop")
     cluster.finish(handle.id, attempt="first")
@@ -57,6 +57,8 @@ def test_invalid_task_fails_the_wait_instead_of_hanging(client: Client, cluster:
         handle.result(timeout=10)
 
 
-def test_cli_write_exits_6(cluster: FakeCluster, capsys: pytest.CaptureFixture[str]) -> None:
+def test_cli_exits_with_unknown_outcome_code_on_malformed_response_to_write(
+    cluster: FakeCluster, capsys: pytest.CaptureFixture[str]
+) -> None:
     assert main(["kv", "put", "k", "1", "--endpoints", cluster.endpoints[0]]) == 6
     assert "may have been applied" in capsys.readouterr().err

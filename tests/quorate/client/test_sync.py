@@ -65,8 +65,10 @@ def test_names_are_escaped_in_paths(cluster: FakeCluster, client: Client) -> Non
         assert cluster.peers[0].requests[-1][1] == f"/v1/locks/{path}?namespace=default"
 
 
-def test_refs_resolve_across_stream_batches(cluster: FakeCluster, client: Client) -> None:
-    """A ref is valid only within one request, so the client substitutes the ID in later batches."""
+def test_task_can_refer_to_task_from_earlier_batch_of_streaming_submission(
+    cluster: FakeCluster, client: Client
+) -> None:
+    """A `ref` is a task label that is valid within one request, so later batches must use the task's ID instead."""
     tasks: list[dict[str, Any]] = [{"handler": "builtin.noop", "ref": "first"}]
     tasks += [{"handler": "builtin.noop"}] * 1_500
     result = {"$result": "first", "path": "a"}
@@ -84,7 +86,7 @@ def test_tasks_are_listed_page_by_page(client: Client) -> None:
     assert [task.id for task in found] == [handle.id for handle in reversed(handles)]
 
 
-def test_ready_releases_held_task_and_retry_restarts_failed_task(client: Client) -> None:
+def test_ready_method_takes_task_off_hold_and_retry_method_restarts_failed_task(client: Client) -> None:
     held = client.options(held=True).submit("builtin.sleep")
     assert client.task(held.id).state is State.HELD
     assert client.ready(held.id).state is State.RUNNING
@@ -94,7 +96,7 @@ def test_ready_releases_held_task_and_retry_restarts_failed_task(client: Client)
     assert client.retry(failed.id).state is State.RUNNING
 
 
-def test_timeline_and_why_describe_task(client: Client) -> None:
+def test_client_returns_task_timeline_and_explanation_of_its_state(client: Client) -> None:
     handle = client.submit("builtin.sleep")
     assert [event.kind for event in client.timeline(handle.id)] == ["submitted"]
     assert client.why(handle.id).explanation == "it is running"
@@ -125,6 +127,6 @@ def test_bearer_token_is_sent_but_absent_from_repr(cluster: FakeCluster) -> None
     assert "secret" not in shown
 
 
-def test_empty_lock_name_error_shows_the_names(client: Client) -> None:
+def test_error_for_empty_lock_name_lists_all_requested_names(client: Client) -> None:
     with pytest.raises(ValueError, match=r"got \('a', ''\)"):
         client.lock("a", "")

@@ -62,7 +62,7 @@ def test_non_json_capabilities_round_trip() -> None:
     assert decode_capabilities(sent) == capabilities
 
 
-def test_value_of_non_tooz_member_is_returned_unchanged() -> None:
+def test_member_value_not_written_by_tooz_is_decoded_unchanged() -> None:
     assert decode_capabilities({"host": "a"}) == {"host": "a"}
     assert decode_capabilities(None) is None
 

@@ -65,7 +65,7 @@ Resource = Callable[[Path], tuple[Write, Read]]
 
 @RESOURCES
 @given(fences=st.lists(st.one_of(st.none(), st.integers(1, 5)), max_size=12))
-def test_guard_accepts_only_non_decreasing_fences(
+def test_guard_rejects_fencing_token_lower_than_highest_seen(
     tmp_path_factory: pytest.TempPathFactory, resource: Resource, fences: list[int | None]
 ) -> None:
     write, read = resource(tmp_path_factory.mktemp("guarded"))
@@ -81,7 +81,7 @@ def test_guard_accepts_only_non_decreasing_fences(
 
 
 @RESOURCES
-def test_rejection_reports_presented_and_highest_fence(tmp_path: Path, resource: Resource) -> None:
+def test_rejection_reports_the_stale_fencing_token_and_the_highest_seen(tmp_path: Path, resource: Resource) -> None:
     write, _ = resource(tmp_path)
     write("new", 7)
     with pytest.raises(LeaseLostError, match="stale fencing token 3; the highest seen is 7") as raised:
@@ -92,7 +92,7 @@ def test_rejection_reports_presented_and_highest_fence(tmp_path: Path, resource:
 
 @RESOURCES
 @pytest.mark.parametrize("fence", ["9", 9.0, True, 0])
-def test_fence_must_be_positive_integer(tmp_path: Path, resource: Resource, fence: int) -> None:
+def test_fencing_token_must_be_positive_integer(tmp_path: Path, resource: Resource, fence: int) -> None:
     """SQLite orders any text after any number, so a string token would always be accepted."""
     write, read = resource(tmp_path)
     with pytest.raises(TypeError, match="expected a positive integer"):
@@ -100,7 +100,7 @@ def test_fence_must_be_positive_integer(tmp_path: Path, resource: Resource, fenc
     assert read() == ""
 
 
-def test_concurrent_writes_commit_in_fence_order(tmp_path: Path) -> None:
+def test_concurrent_writes_commit_in_fencing_token_order(tmp_path: Path) -> None:
     def work(fence: int) -> None:
         database = open_database(tmp_path / "ledger.db")
         for _ in range(20):
@@ -130,7 +130,7 @@ def test_autocommit_connection_is_rejected() -> None:
     database.close()
 
 
-def test_pyformat_style_changes_only_placeholders() -> None:
+def test_sql_guard_with_pyformat_paramstyle_changes_only_query_placeholders() -> None:
     class Recorder:
         rowcount = 1
 
@@ -160,7 +160,7 @@ def test_file_guard_times_out_while_another_writer_holds_it(tmp_path: Path) -> N
     files.replace(path, b"", 2, wait=0)
 
 
-def test_replace_preserves_mode_and_leaves_no_temporary_file(tmp_path: Path) -> None:
+def test_guarded_file_replace_preserves_permissions_and_leaves_no_temporary_file(tmp_path: Path) -> None:
     path = tmp_path / "state"
     path.write_text("old")
     path.chmod(0o640)
@@ -169,7 +169,7 @@ def test_replace_preserves_mode_and_leaves_no_temporary_file(tmp_path: Path) -> 
     assert sorted(file.name for file in tmp_path.iterdir()) == ["state", "state.fence"]
 
 
-def test_corrupt_fence_file_is_rejected(tmp_path: Path) -> None:
+def test_corrupt_fencing_token_file_is_rejected(tmp_path: Path) -> None:
     (tmp_path / "state.fence").write_text("hello")
     with pytest.raises(ValueError, match=r"state\.fence: got b'hello'"):
         files.replace(tmp_path / "state", b"", 3)
@@ -177,7 +177,7 @@ def test_corrupt_fence_file_is_rejected(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(("given", "fence"), [("17", 17), ("", None), ("-1", None), ("²", None), ("1" * 19, None)])
-def test_fence_is_read_from_environment(monkeypatch: pytest.MonkeyPatch, given: str, fence: int | None) -> None:
+def test_fencing_token_is_read_from_environment(monkeypatch: pytest.MonkeyPatch, given: str, fence: int | None) -> None:
     monkeypatch.setenv("QUORATE_FENCE", given)
     assert fence_from_env() == fence
 

@@ -37,7 +37,7 @@ def make_wsgi_app(database: sqlite3.Connection) -> Callable[[dict[str, Any], Cal
     return serve
 
 
-def test_stale_fence_returns_412_and_missing_fence_returns_428(
+def test_stale_fencing_token_returns_412_and_missing_fencing_token_returns_428(
     database: sqlite3.Connection,
 ) -> None:
     serve = make_wsgi_app(database)
@@ -55,7 +55,7 @@ def test_parse_header_accepts_asgi_bytes() -> None:
     assert http.parse_header(dict(scope["headers"]).get(http.HEADER.lower().encode())) == 12
 
 
-def test_missing_fence_response_names_required_header() -> None:
+def test_missing_fencing_token_response_names_required_header() -> None:
     status, problem = http.error_response(FenceRejectedError("ledger", None))
     assert (status, problem["status"]) == (428, 428)
     assert "Quorate-Fence: NUMBER" in str(problem["title"])

@@ -1,4 +1,4 @@
-"""Tests that supervision is transparent to the command."""
+"""Tests that a supervised command gets its streams and signals, and returns its exit code, as if run directly."""
 
 import os
 import signal
@@ -42,7 +42,7 @@ def test_supervisor_returns_exit_code_of_command(candidate: Start, command: list
     assert process.released_fences() == [7]
 
 
-def test_command_receives_fence_and_standard_streams(candidate: Start, tmp_path: Path) -> None:
+def test_command_receives_fencing_token_and_standard_streams(candidate: Start, tmp_path: Path) -> None:
     (tmp_path / "input").write_text("from the caller")
     with (tmp_path / "input").open("rb") as given:
         process = candidate("sh", "-c", "cat; echo $QUORATE_FENCE $QUORATE_LOCK >&2", stdin=given)
@@ -112,7 +112,7 @@ def test_standby_restarts_command_after_regaining_lease(candidate: Start, tmp_pa
     assert process.released_fences() == [7, 8]
 
 
-def test_sigterm_ends_waiting_candidate(candidate: Start, tmp_path: Path) -> None:
+def test_sigterm_stops_supervisor_that_is_waiting_for_the_lease(candidate: Start, tmp_path: Path) -> None:
     (tmp_path / "taken").touch()
     process = candidate("touch", str(tmp_path / "ran"), kind="standby")
     eventually((tmp_path / "waiting").exists, TIMEOUT_S, "the wait for the lease")

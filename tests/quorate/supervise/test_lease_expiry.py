@@ -70,7 +70,7 @@ def test_command_is_killed_when_watchdog_dies(stubborn: Candidate) -> None:
 
 
 def test_kernel_kills_command_when_supervisor_and_watchdog_both_fail(stubborn: Candidate) -> None:
-    """The parent-death signal reaches only the command's main process."""
+    """Linux sends the parent-death signal only to the command's main process, not to that process's children."""
     (first,) = [pid for pid in stubborn.writer_pids if os.getpgid(pid) == pid]
     watchdog = stubborn.watchdog()
     stubborn.supervisor.send_signal(signal.SIGSTOP)
@@ -80,7 +80,10 @@ def test_kernel_kills_command_when_supervisor_and_watchdog_both_fail(stubborn: C
 
 
 def test_supervisor_kills_frozen_watchdog_and_command(stubborn: Candidate) -> None:
-    """The lease is still being renewed, but nothing would stop the command if the supervisor died next."""
+    """With the watchdog frozen, nothing would stop the command if the supervisor died.
+
+    The supervisor therefore kills the command, even though the lease is still being renewed.
+    """
     known_until = stubborn.lease_deadline()
     os.kill(stubborn.watchdog(), signal.SIGSTOP)
     _, err = stubborn.outputs()
@@ -91,7 +94,10 @@ def test_supervisor_kills_frozen_watchdog_and_command(stubborn: Candidate) -> No
 
 @pytest.mark.slow
 def test_command_outlives_lease_when_supervisor_and_watchdog_both_freeze(stubborn: Candidate) -> None:
-    """Only the fencing token covers this case. It also proves that the other tests can fail."""
+    """With the supervisor and the watchdog both frozen, nothing stops the command when its lease expires.
+
+    Only a fencing token can block its late writes. This test also shows that the test setup can detect such writes.
+    """
     watchdog = stubborn.watchdog()
     os.kill(watchdog, signal.SIGSTOP)
     stubborn.supervisor.send_signal(signal.SIGSTOP)

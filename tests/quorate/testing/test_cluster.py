@@ -28,7 +28,7 @@ def test_virtual_time_runs_faster_than_real_time(cluster: Cluster) -> None:
     assert time.monotonic() - started < 60
 
 
-def test_handler_gets_production_context(cluster: Cluster) -> None:
+def test_simulated_handler_gets_same_task_context_as_in_production(cluster: Cluster) -> None:
     seen: list[Any] = []
 
     @quorate.task("t.read_context", timeout=30)
@@ -46,7 +46,7 @@ def test_handler_gets_production_context(cluster: Cluster) -> None:
     assert seen == ["t.read_context", 1, handle.info().fence, {"n": 1}, {"color": "red"}, "default", "test", 30]
 
 
-def test_staged_tasks_commit_on_success_and_pass_results_to_dependents(cluster: Cluster) -> None:
+def test_tasks_submitted_by_handler_are_created_on_success_and_pass_results_to_dependents(cluster: Cluster) -> None:
     @quorate.task("t.sum")
     def total(parts: list[int]) -> int:
         cluster.effect("total", result=sum(quorate.current().results.values()))
@@ -119,7 +119,7 @@ def test_timeout_fails_task_and_signals_handler(cluster: Cluster) -> None:
     assert [effect.data for effect in cluster.effects("signalled")] == [{"reason": "timeout"}]
 
 
-def test_polling_for_cancellation_advances_time(cluster: Cluster) -> None:
+def test_handler_that_polls_for_cancellation_advances_simulated_time(cluster: Cluster) -> None:
     @quorate.task("t.spin")
     def spin() -> None:
         while not quorate.current().cancelled:
@@ -214,7 +214,7 @@ def test_builtin_handlers_without_io_are_registered(cluster: Cluster) -> None:
 
 
 @pytest.mark.quorate(peers=5)
-def test_marker_sets_peer_count(cluster: Cluster) -> None:
+def test_pytest_marker_sets_number_of_simulated_peers(cluster: Cluster) -> None:
     assert cluster.peers == ("a", "b", "c", "d", "e")
     cluster.run(0)
     assert cluster.leader in cluster.peers

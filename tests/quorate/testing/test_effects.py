@@ -1,4 +1,4 @@
-"""Tests for external calls, ledgers and thread checks in a simulated cluster."""
+"""Tests for simulated calls to external systems, the fake fenced store, and the detection of misbehaving threads."""
 
 import asyncio
 import threading
@@ -9,7 +9,7 @@ import quorate
 from quorate.testing import Cluster, HandlerStuckError, LedgerFenceError, WrongThreadError, lockstep
 
 
-def test_ledger_rejects_stale_fence_per_key(cluster: Cluster) -> None:
+def test_ledger_rejects_stale_fencing_tokens_separately_for_each_key(cluster: Cluster) -> None:
     bank = cluster.ledger("bank")
     assert bank.read("o-1", fence=2) == []
     with pytest.raises(LedgerFenceError, match="stale fencing token 1; the highest seen is 2"):
@@ -44,7 +44,7 @@ def test_external_call_has_latency_runs_once_and_propagates_errors(cluster: Clus
     assert started + 2 <= calls[0] <= cluster.now - 2
 
 
-def test_effect_in_external_call_is_attributed_to_calling_attempt(cluster: Cluster) -> None:
+def test_side_effect_recorded_in_external_call_names_the_calling_task_and_attempt(cluster: Cluster) -> None:
     @quorate.task("t.pay")
     def pay() -> None:
         cluster.call_external(lambda: cluster.effect("paid", cents=5))
@@ -101,7 +101,7 @@ def test_thread_started_by_handler_cannot_use_simulation(cluster: Cluster) -> No
     assert cluster.effects() == []
 
 
-def test_busy_handler_is_stopped_and_reported_with_stack(
+def test_handler_in_busy_loop_is_stopped_and_reported_with_stack_trace(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(lockstep, "STUCK_TIMEOUT_S", 0.3)

@@ -7,7 +7,7 @@ from quorate.testing import Cluster, Effect, Handle, PeerDied
 from tests.quorate.testing import shop
 
 
-def test_attempt_on_killed_peer_reruns_elsewhere_with_higher_fence(cluster: Cluster) -> None:
+def test_attempt_on_killed_peer_reruns_elsewhere_with_higher_fencing_token(cluster: Cluster) -> None:
     unwound: list[str] = []
 
     @quorate.task("t.charge")
@@ -30,7 +30,7 @@ def test_attempt_on_killed_peer_reruns_elsewhere_with_higher_fence(cluster: Clus
     assert unwound == ["died"]
 
 
-def test_killed_handler_records_no_effects_while_unwinding(cluster: Cluster) -> None:
+def test_killed_handler_cannot_record_side_effects_from_its_finally_block(cluster: Cluster) -> None:
     @quorate.task("t.stubborn")
     def stubborn() -> None:
         try:
@@ -63,7 +63,7 @@ def test_in_flight_external_call_completes_after_crash(cluster: Cluster) -> None
     assert cluster.now < 4, "nobody else has run it yet"
 
 
-def test_frozen_handler_is_replaced_and_sees_loss_on_resume(cluster: Cluster) -> None:
+def test_task_on_frozen_peer_reruns_and_old_handler_is_signalled_when_it_resumes(cluster: Cluster) -> None:
     seen: list[tuple[int, str]] = []
 
     @quorate.task("t.hold")
@@ -85,7 +85,7 @@ def test_frozen_handler_is_replaced_and_sees_loss_on_resume(cluster: Cluster) ->
     assert handle.result() == 2
 
 
-def test_partition_signals_handler_and_majority_takes_over(cluster: Cluster) -> None:
+def test_network_partition_signals_isolated_handler_and_majority_reruns_its_task(cluster: Cluster) -> None:
     reasons: list[str] = []
 
     @quorate.task("t.watch")
@@ -102,7 +102,7 @@ def test_partition_signals_handler_and_majority_takes_over(cluster: Cluster) -> 
     assert reasons == ["lost"]
 
 
-def test_fault_ends_on_block_exit_duration_or_heal(cluster: Cluster) -> None:
+def test_fault_ends_when_with_block_exits_duration_elapses_or_heal_is_called(cluster: Cluster) -> None:
     cluster.run(0)
     leader = cluster.leader
     with cluster.partition(leader) as partition:
@@ -143,7 +143,7 @@ def test_submit_without_quorum_raises_instead_of_hanging(cluster: Cluster) -> No
         cluster.via("c").submit(shop.double, 1)
 
 
-def test_via_submits_through_given_peer(cluster: Cluster) -> None:
+def test_via_option_submits_task_through_the_given_peer(cluster: Cluster) -> None:
     cluster.register(shop)
     for peer in cluster.peers:
         handle: Handle[int] = cluster.via(peer).submit(shop.double, 4)
@@ -165,7 +165,7 @@ def test_heal_stops_chaos_and_all_tasks_finish(cluster: Cluster) -> None:
     assert not late
 
 
-def test_when_action_runs_once_for_first_matching_effect(cluster: Cluster) -> None:
+def test_cluster_when_runs_its_callback_only_for_first_matching_side_effect(cluster: Cluster) -> None:
     seen: list[Effect] = []
 
     @quorate.task("t.twice")

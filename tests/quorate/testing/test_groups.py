@@ -54,7 +54,7 @@ def test_failed_saga_passes_step_results_to_compensations(ready: Cluster) -> Non
     assert [member.compensation_state for member in handle.members() if member.ref == "first"] == ["compensated"]
 
 
-def test_group_key_deduplicates_and_rejects_different_body(ready: Cluster) -> None:
+def test_group_idempotency_key_deduplicates_and_rejects_different_body(ready: Cluster) -> None:
     first = ready.groups.parallel([note.request("one")], key="k")
     assert ready.groups.parallel([note.request("one")], key="k").id == first.id
     with pytest.raises(RequestRejectedError, match="different body"):
@@ -99,7 +99,7 @@ def test_worker_pool_finishes_all_items_after_peer_crash(ready: Cluster) -> None
     assert info.work_queue == WorkQueueInfo(items=40, done=40)
 
 
-def test_items_stream_through_stages(ready: Cluster) -> None:
+def test_pipelined_group_runs_every_item_through_every_stage(ready: Cluster) -> None:
     handle = ready.groups.pipelined(["x", "y"], ["groups.note", "groups.note"])
     assert handle.wait().outcome == "done"
     assert [member.state for member in handle.members()] == ["succeeded"] * 4

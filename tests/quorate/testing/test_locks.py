@@ -9,7 +9,7 @@ from quorate.context import OperationFailedError
 from quorate.testing import Cluster, Effect
 
 
-def test_lock_excludes_handlers_across_peers(cluster: Cluster) -> None:
+def test_lock_is_mutually_exclusive_between_handlers_on_different_peers(cluster: Cluster) -> None:
     @quorate.task("t.turn")
     def turn() -> int:
         context = quorate.current()

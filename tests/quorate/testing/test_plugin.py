@@ -78,7 +78,7 @@ def test_failure_report_has_transcript_and_rerun_command(suite: pytest.Pytester)
 
 
 @pytest.mark.slow
-def test_marker_sets_peers_and_seeds_and_options_override_it(suite: pytest.Pytester) -> None:
+def test_marker_sets_peers_and_seeds_and_command_line_options_override_it(suite: pytest.Pytester) -> None:
     suite.makepyfile(
         """
         import pytest
@@ -117,8 +117,8 @@ def test_invalid_seed_options_are_rejected(suite: pytest.Pytester) -> None:
 
 
 @pytest.mark.slow
-def test_node_id_of_failure_selects_its_seed(suite: pytest.Pytester) -> None:
-    """Other tests in the same run keep their default seeds."""
+def test_rerunning_failed_test_by_pytest_node_id_uses_the_same_seed(suite: pytest.Pytester) -> None:
+    """Selecting one test's seed by its pytest node ID must not change the seeds of other tests in the run."""
     path = suite.makepyfile(FAILS)
     other = suite.makepyfile(test_other=PASSES)
     result = run_pytest(suite, "-v", f"{path.name}::test_charges[seed=3]", other.name)
@@ -190,10 +190,10 @@ WAITS = """
 
 
 @pytest.mark.slow
-def test_misspelled_effect_fails_test_and_missing_effect_warns(
+def test_fault_trigger_that_never_fires_fails_test_if_misspelled_and_warns_otherwise(
     suite: pytest.Pytester,
 ) -> None:
-    """Otherwise a test whose fault is never injected would pass silently."""
+    """If an unused `cluster.when` trigger went unreported, a test could pass without ever injecting its fault."""
     suite.makeini("[pytest]\naddopts = --strict-markers -p no:cacheprovider")
     suite.makepyfile(WAITS)
     result = run_pytest(suite)
@@ -207,7 +207,7 @@ def test_misspelled_effect_fails_test_and_missing_effect_warns(
     )
 
 
-def test_misspelled_effect_raises_on_exit_without_pytest() -> None:
+def test_closing_cluster_outside_pytest_raises_if_fault_trigger_name_is_misspelled() -> None:
     from quorate.testing import Cluster, UnknownEffectError
 
     def misspell() -> None:

@@ -1,4 +1,4 @@
-"""Tests for staged effects and checkpoints under peer failures."""
+"""Tests for checkpoints, and for side effects that commit with a task's result, under peer failures."""
 
 import asyncio
 from typing import Any
@@ -12,7 +12,7 @@ from quorate.testing import Cluster, Effect
 
 @quorate.task("s.transfer")
 def transfer(cents: int) -> int:
-    """Stage a balance update, an event and a new task together with the result."""
+    """Update a balance, emit an event and submit a task, all of which commit atomically with this task's result."""
     context = quorate.current()
     balance, version = context.get("balance")
     context.put("balance", (balance or 0) + cents, expect=version)
@@ -31,7 +31,7 @@ async def async_transfer(cents: int) -> int:
 
 
 @pytest.mark.parametrize("handler", [transfer, async_transfer])
-def test_staged_write_commits_with_result(cluster: Cluster, handler: Any) -> None:
+def test_key_value_write_from_handler_commits_together_with_task_result(cluster: Cluster, handler: Any) -> None:
     cluster.register(handler)
     assert cluster.value("balance") is None if cluster.submit("builtin.noop").result() is None else False
     for cents in (5, 7):
@@ -40,7 +40,7 @@ def test_staged_write_commits_with_result(cluster: Cluster, handler: Any) -> Non
 
 
 def test_version_check_prevents_lost_update(cluster: Cluster) -> None:
-    """The second commit fails as a whole, and its retry reads the new version."""
+    """Several tasks increment one key at once. A task that read an outdated version fails to commit and is retried."""
 
     @quorate.task("t.slow", retry=quorate.Retry(max=5, schedule=(0.1,), on=("StagedRefused",)))
     def slow() -> None:
@@ -57,7 +57,7 @@ def test_version_check_prevents_lost_update(cluster: Cluster) -> None:
     assert max(handle.info().attempt for handle in handles) > 1
 
 
-def test_failed_attempt_discards_staged_effects(cluster: Cluster) -> None:
+def test_failed_attempt_discards_its_uncommitted_side_effects(cluster: Cluster) -> None:
     @quorate.task("t.fail")
     def fail() -> None:
         context = quorate.current()
@@ -74,7 +74,7 @@ def test_failed_attempt_discards_staged_effects(cluster: Cluster) -> None:
     assert cluster.checkpoints(handle.id) == []
 
 
-def test_staged_effects_are_all_or_nothing_when_the_peer_is_killed(cluster: Cluster) -> None:
+def test_handler_side_effects_are_all_or_nothing_when_the_peer_is_killed(cluster: Cluster) -> None:
 
     @quorate.task("t.pay")
     def pay() -> int:
@@ -130,7 +130,7 @@ def test_a_task_resumes_from_its_last_checkpoint_on_another_peer(cluster: Cluste
     assert sorted(effect.data["n"] for effect in cluster.effects("step")) == list(range(1, 10))
 
 
-def test_lost_attempt_cannot_save_checkpoint(cluster: Cluster) -> None:
+def test_attempt_that_lost_its_lease_cannot_save_checkpoint(cluster: Cluster) -> None:
     raised: list[str] = []
 
     @quorate.task("t.hold", timeout=0)
@@ -159,7 +159,7 @@ def test_lost_attempt_cannot_save_checkpoint(cluster: Cluster) -> None:
     assert raised[0] in ("stale_fence", "no_quorum", "unknown")
 
 
-def test_rejected_checkpoint_falls_back_to_previous_one(cluster: Cluster) -> None:
+def test_retry_resumes_from_previous_checkpoint_when_latest_fails_validation(cluster: Cluster) -> None:
     starts: list[Any] = []
 
     def is_even(state: int) -> bool:
@@ -181,7 +181,7 @@ def test_rejected_checkpoint_falls_back_to_previous_one(cluster: Cluster) -> Non
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_under_chaos_every_transfer_counts_once(seed: int) -> None:
+def test_every_balance_transfer_is_applied_once_despite_random_faults(seed: int) -> None:
     """Despite crashes, freezes and partitions, the balance equals the sum of the successful transfers."""
     with Cluster(seed=seed) as cluster:
 
@@ -202,7 +202,7 @@ def test_under_chaos_every_transfer_counts_once(seed: int) -> None:
         assert cluster.value("balance") == 36
 
 
-def test_rejected_effect_is_explained_in_task_error(cluster: Cluster) -> None:
+def test_task_error_explains_why_a_side_effect_of_the_handler_was_rejected(cluster: Cluster) -> None:
     @quorate.task("t.outdated")
     def outdated() -> None:
         quorate.current().put("stock", 1, expect=7)

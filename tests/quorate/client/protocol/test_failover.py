@@ -10,7 +10,7 @@ from quorate.errors import ConnectError, NoQuorumError, OutcomeUnknownError
 
 
 def test_peer_timeout_doubles_after_each_failure() -> None:
-    """Otherwise a short per-peer timeout could never succeed against a uniformly slow cluster."""
+    """If the per-peer timeout never grew, a request could not succeed when every peer is slower than that timeout."""
     request = ClientRequest("POST", "/v1/sessions/s/renew", RetrySafety.IDEMPOTENT, peer_timeout_s=0.3)
     now = 100.0
     failover = Failover(request, EndpointPool(("a", "b")), deadline=now + 60, connect_by=now + 60)
@@ -29,7 +29,7 @@ def start_failover(effect: RetrySafety) -> Failover:
     return failover
 
 
-def test_conflict_after_lost_response_is_unknown_outcome() -> None:
+def test_conflict_on_retry_after_lost_response_is_reported_as_unknown_outcome() -> None:
     failover = start_failover(RetrySafety.NOT_IDEMPOTENT)
     failover.on_no_response("a", "broken", 1.0)
     with pytest.raises(OutcomeUnknownError):
@@ -45,7 +45,7 @@ def test_no_quorum_error_takes_precedence_over_timeout() -> None:
 
 
 def test_every_peer_is_tried_before_connect_error() -> None:
-    """Each powered-off host consumes a full connection timeout."""
+    """Each powered-off host takes a full connection timeout, but the client must still try the remaining peers."""
     now = 100.0
     failover = Failover(
         ClientRequest("GET", "/v1/cluster", RetrySafety.READ_ONLY),

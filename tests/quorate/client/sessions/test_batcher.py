@@ -1,4 +1,4 @@
-"""Tests for batching the pending acquisitions of a session."""
+"""Tests for combining the pending lock acquisitions of one session into shared HTTP requests."""
 
 import asyncio
 from collections.abc import Callable
@@ -24,7 +24,7 @@ class FakeSession:
     def __init__(self) -> None:
         self.transport: Any = self
         self.requests: list[list[str]] = []
-        """The keys of each request."""
+        """For each request sent, the keys of the lock acquisitions that it contained."""
         self.open: dict[int, tuple[OnLines, asyncio.Future[None]]] = {}
         """In-flight requests by sequence number."""
 
@@ -77,7 +77,7 @@ def session() -> FakeSession:
     return FakeSession()
 
 
-async def test_acquisitions_during_unanswered_request_join_next_batch(session: FakeSession) -> None:
+async def test_lock_acquisitions_made_while_a_request_is_in_flight_join_the_next_batch(session: FakeSession) -> None:
     batcher, waiters = AcquireBatcher(session), [FakeWaiter(key) for key in "abcd"]
     batcher.add(waiters[0])
     await run_pending_callbacks()
@@ -91,7 +91,7 @@ async def test_acquisitions_during_unanswered_request_join_next_batch(session: F
     await batcher.close()
 
 
-async def test_number_of_open_requests_stays_logarithmic(session: FakeSession) -> None:
+async def test_open_requests_grow_logarithmically_with_number_of_lock_waiters(session: FakeSession) -> None:
     batcher = AcquireBatcher(session)
     for number in range(200):
         batcher.add(FakeWaiter(str(number)))
@@ -103,7 +103,7 @@ async def test_number_of_open_requests_stays_logarithmic(session: FakeSession) -
     await batcher.close()
 
 
-async def test_waiting_acquisition_is_resent_until_it_has_result(session: FakeSession) -> None:
+async def test_pending_lock_acquisition_is_resent_until_granted_or_rejected(session: FakeSession) -> None:
     batcher, first, second, abandoned = AcquireBatcher(session), FakeWaiter("a"), FakeWaiter("b"), FakeWaiter("c")
     for waiter in (first, second, abandoned):
         batcher.add(waiter)
@@ -118,7 +118,7 @@ async def test_waiting_acquisition_is_resent_until_it_has_result(session: FakeSe
     assert (first.results, second.results, session.open) == ([202, 200], [202, 409], {})
 
 
-async def test_request_error_reaches_its_waiters(session: FakeSession) -> None:
+async def test_failed_batch_request_passes_its_error_to_the_lock_waiters_in_it(session: FakeSession) -> None:
     batcher, first, second = AcquireBatcher(session), FakeWaiter("a"), FakeWaiter("b")
     batcher.add(first)
     await run_pending_callbacks()

@@ -43,7 +43,7 @@ class SlowPeer(HttpTransport):
         return session_response(0)
 
     async def long_poll(self, request: ClientRequest, on_lines: Callable[[list[bytes]], None]) -> None:
-        """Grant the request, but respond only after the lease has expired."""
+        """Grant the requested lock, but respond only after the session's lease has expired."""
         self.requests.append(request)
         self.now += TTL_S
         (item,) = msgspec.json.decode(request.body)["requests"]
@@ -63,14 +63,16 @@ def keepalive(peer: SlowPeer) -> KeepaliveSession:
 
 
 async def test_lease_is_counted_from_send_time(peer: SlowPeer, keepalive: KeepaliveSession) -> None:
-    """Counting from the response would make the lease outlast the cluster's by 3 s."""
+    """The response takes 3 s. A client that counted the TTL from its arrival would rely on an expired lease."""
     peer.latencies_s = [3.0]
     await keepalive.ensure_trusted()
     assert keepalive.trusted_until == pytest.approx(1_000 + TTL_S * 0.95)
     await keepalive.close()
 
 
-async def test_response_after_lease_deadline_triggers_renewal(peer: SlowPeer, keepalive: KeepaliveSession) -> None:
+async def test_session_is_renewed_when_its_creation_response_arrives_after_lease_deadline(
+    peer: SlowPeer, keepalive: KeepaliveSession
+) -> None:
     peer.latencies_s = [9.6, 0.1]
     await keepalive.ensure_trusted()
     assert keepalive.is_trusted
@@ -78,10 +80,10 @@ async def test_response_after_lease_deadline_triggers_renewal(peer: SlowPeer, ke
     await keepalive.close()
 
 
-async def test_grant_is_withdrawn_if_session_cannot_be_confirmed(
+async def test_acquired_lock_is_released_if_session_cannot_be_renewed(
     peer: SlowPeer, keepalive: KeepaliveSession, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Otherwise the session would hold the lock for as long as the process lives."""
+    """`acquire` raises, so the caller will never release the lock. The client must therefore release it."""
     await keepalive.ensure_trusted()
     acquisition = Acquisition(keepalive, lock_spec(["door"], "default", TTL_S, False, 0, 0), "me")
 
@@ -98,10 +100,10 @@ async def test_grant_is_withdrawn_if_session_cannot_be_confirmed(
     await keepalive.close()
 
 
-async def test_grant_during_reconciliation_is_not_marked_lost(
+async def test_lock_acquired_while_client_fetches_its_held_locks_is_not_marked_lost(
     peer: SlowPeer, keepalive: KeepaliveSession, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The session listing predates the grant, so the grant's absence from it proves nothing."""
+    """The server listed the session's locks before it granted this one, so the missing lock has not been lost."""
     await keepalive.ensure_trusted()
     acquisition = Acquisition(keepalive, lock_spec(["door"], "default", TTL_S, False, 0, 0), "me")
     keepalive.attach(acquisition)
