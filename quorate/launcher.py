@@ -1,6 +1,6 @@
 """Start, signal and clean up named child processes.
 
-`quorate up`, live chaos, the demo, the benchmarks and the tests all run their peers through this module.
+`quorate up`, `quorate netsim live`, the demo, the benchmarks and the tests all run their peers through this module.
 
 Invariant: a process started by a launcher does not outlive it, even if the parent is killed with `kill -9`.
 """
@@ -215,7 +215,7 @@ class _OrphanReaper:
         self._send(b"+%d\n" % group)
 
     def unwatch(self, group: int) -> None:
-        """Unregister a group whose leader has exited, because an unrelated process may reuse its ID."""
+        """Stop watching a process group whose main process has exited, because another process may reuse its ID."""
         self._send(b"-%d\n" % group)
 
     def close(self) -> None:

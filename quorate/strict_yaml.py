@@ -1,6 +1,7 @@
 """A strict YAML loader for cluster files, token files and simulator scenarios.
 
-The loader returns plain data and records the line of every key, so that callers can locate their own errors.
+The loader returns plain data and records the line of every key, so that callers can add line numbers to their
+validation errors.
 
 Invariants:
 - Scalars follow a subset of the YAML 1.2 core schema, so `on` and `no` are strings.
@@ -166,7 +167,10 @@ class _NodeConverter:
         return data
 
     def _visit(self, node: yaml.Node, path: str) -> bool:
-        """Return whether this is the first visit of a node. A second visit is reported as an alias."""
+        """Return whether a YAML node is new.
+
+        A repeated node comes from an alias (`*name`) and is reported as an error.
+        """
         if node in self._visited:
             message = "aliases (`*name`) are not supported"
             self.problems.append(YamlProblem(self.lines[path], path, message, "write the value out"))

@@ -105,7 +105,7 @@ class TaskFunction(HandlerDefinition, Generic[P, R_co]):
         return ConfiguredTask(self.handler, options)
 
     def submit(self, *args: P.args, **kwargs: P.kwargs) -> "StagedHandle":
-        """Stage a task from inside a handler. It is committed atomically with the running attempt's result.
+        """Submit a task from inside a handler. It is created only when the calling handler's result is committed.
 
         Outside a handler, use `client.submit(function, ...)`.
 
@@ -114,7 +114,7 @@ class TaskFunction(HandlerDefinition, Generic[P, R_co]):
             **kwargs: Keyword arguments for the handler.
 
         Returns:
-            A handle that other staged tasks can depend on.
+            A handle that other tasks submitted by this handler can depend on.
 
         Raises:
             NoContextError: The caller is not running inside a handler.
@@ -162,8 +162,8 @@ def task(  # noqa: PLR0913 - optional keyword arguments
         checkpoint_interval: Seconds after which `Context.checkpoint_due` becomes true.
         idempotent: Whether running the same task twice is harmless.
         on_partition: What happens to a running attempt when its peer loses quorum.
-        island: Whether tasks may start in a minority partition ("run") or not ("wait").
-        on_conflict: How to resolve conflicting outcomes after a partition heals.
+        island: Whether tasks may start on peers that are cut off from the majority ("run") or not ("wait").
+        on_conflict: How to resolve conflicting outcomes after a network partition heals.
         merge: Name of the handler that merges conflicting results.
         version: Version of the handler. A rollout decides which version each task uses.
 

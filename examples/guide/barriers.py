@@ -15,7 +15,10 @@ WORKERS = ("ann", "bob", "cem")
 
 @quorate.task("guide.load")
 def load(shard: str) -> str:
-    """Count down the latch atomically with the result, so that retries cannot count twice."""
+    """Load a shard and count down a latch.
+
+    The countdown commits with the task's result, so a retry cannot count twice.
+    """
     quorate.current().count_down("loaded", 2)
     return shard
 
@@ -61,7 +64,7 @@ def hold_vote(client: quorate.Client) -> str:
 
 
 def pass_token(client: quorate.Client) -> list[str]:
-    """Pass a token in ring order, regardless of which worker requested it first."""
+    """Show that a token ring serves workers by their position in the ring, not by the order of their requests."""
     seen: list[str] = []
 
     def work(name: str) -> None:

@@ -41,7 +41,7 @@ def notify_customer(order: str) -> str:
 
 @quorate.task("guide.watch")
 def watch() -> str:
-    """Poll for a parcel by snoozing, which does not count as a failure."""
+    """Poll for a parcel by raising `Snooze`, which runs the task again later without counting as a failure."""
     context = quorate.current()
     if context.attempt < 3:
         raise quorate.Snooze(0.05, "the parcel is not there yet")

@@ -63,7 +63,10 @@ def pool_of_workers(client: quorate.Client) -> int:
 
 
 def pipeline(client: quorate.Client) -> list[int]:
-    """Pass each day through both stages. Different days can be in different stages at the same time."""
+    """Run a two-stage pipeline over a list of days.
+
+    One day can be in the second stage while the next is in the first.
+    """
     totals: list[int] = client.groups.pipelined(["monday", "tuesday"], stages=[fetch, total]).result(timeout=30)
     return totals
 
@@ -97,7 +100,7 @@ def order_saga(client: quorate.Client, order: str) -> quorate.GroupInfo:
 
 
 def open_group(client: quorate.Client) -> quorate.GroupInfo:
-    """Add tasks to an open group, both from a member and from the client."""
+    """Create a group that stays open for more tasks, then add tasks from the client and from a running handler."""
     handle = client.groups.parallel([split.request(3)], open=True, max_parallel=2)
     handle.add([total.request([1, 2])])
     handle.close()

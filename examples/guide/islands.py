@@ -1,4 +1,4 @@
-"""Allow tasks to run on an island (a minority partition).
+"""Allow tasks to run on peers that a network partition has cut off from the majority (an "island").
 
 Run with `python -m examples.guide.islands examples/guide/cluster.yaml a`.
 """
@@ -11,13 +11,13 @@ import quorate
 
 @quorate.task("guide.count", idempotent=True, on_partition="finish", island="run", on_conflict="keep_latest")
 def count(shelf: str) -> int:
-    """Count a shelf. Counting twice is harmless, and the later count wins."""
+    """Count the stock on a shelf. If both sides of a network partition run this task, the later result is kept."""
     return len(shelf)
 
 
 @quorate.task("guide.book")
 def book(room: str) -> str:
-    """Book a room. A duplicate booking must be compensated."""
+    """Book a room. If both sides of a network partition run this task, one of the bookings must be undone."""
     return f"{room} is booked"
 
 

@@ -39,7 +39,11 @@ def balance(ledger: Path) -> int:
 
 @quorate.task("guide.close_books")
 def close_books(day: str) -> str:
-    """Release the lock atomically with the result. If the lock was lost, nothing is committed."""
+    """Close a day's accounts while holding a lock.
+
+    The lock is released in the same commit as the task's result. If the lock was lost before then, neither the result
+    nor the key-value write is committed.
+    """
     context = quorate.current()
     try:
         held = context.lock("books", wait=0).acquire()

@@ -13,7 +13,7 @@ from quorate.scheduling.placement.score import Weights, score_candidates
 
 
 def warm_cache(request: PlacementRequest, candidates: Sequence[Candidate], weights: Weights) -> Iterable[str]:
-    """Prefer peers whose `cache` label lists the task's queue, and break ties by score."""
+    """Prefer peers whose `cache` label lists the task's queue, and break ties by the built-in placement score."""
     scores = score_candidates(request, candidates, weights)
 
     def sort_key(candidate: Candidate) -> tuple[bool, float, str]:

@@ -10,7 +10,7 @@ import quorate
 
 
 def start_order(client: quorate.Client) -> list[str]:
-    """Return the reason the tasks waited, followed by the order in which they started."""
+    """Queue tasks with different priorities, and return why they waited and the order in which they then started."""
     client.pause("queue", "default/orders", reason="wait until all tasks are queued")
     plain = client.submit_task({"handler": "builtin.echo", "args": ["plain"], "queue": "orders"})
     urgent = client.submit_task({"handler": "builtin.echo", "args": ["urgent"], "queue": "orders", "priority": 50})

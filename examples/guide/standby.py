@@ -27,7 +27,7 @@ class Candidate:
         self._database_path = path
 
     def run(self) -> int:
-        """Write invoices while this instance is active, and return their number once it is stopped."""
+        """Write invoices while this instance is the active one. When it is stopped, return how many it wrote."""
         with (
             quorate.Client(self._endpoints) as client,
             closing(sqlite3.connect(self._database_path, timeout=30)) as database,

@@ -7,7 +7,7 @@ import quorate
 
 
 def run(client: quorate.Client) -> list[str]:
-    """Explain a held task, a task that depends on it, and a task that no peer can run."""
+    """Ask the cluster why three tasks are waiting: one is on hold, one depends on it, and one fits no peer."""
     held = client.options(held=True).submit("builtin.noop")
     waits = client.options(after=[held]).submit("builtin.noop")
     nowhere = client.options(where={"region": "atlantis"}).submit("builtin.noop")

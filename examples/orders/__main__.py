@@ -32,7 +32,7 @@ fails permanently, the earlier steps are undone. The demo injects three faults:
 A final audit compares the orders with the payment, stock and shipping records.
 """
 MIN_ORDERS = 300
-"""With fewer orders, the work would finish before a fault could interrupt it."""
+"""The minimum number of orders. With fewer, the demo would finish before a fault could interrupt any work."""
 
 
 @click.command(help="Process orders on three peers, kill the leader, freeze another peer, and audit the results.")

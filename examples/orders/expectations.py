@@ -32,7 +32,7 @@ COMPENSATIONS = {Step.PAY: Step.VOID, Step.RESERVE: Step.PUT_BACK, Step.SHIP: St
 SUCCEEDED, FAILED = frozenset({"succeeded"}), frozenset({"failed"})
 NEVER_STARTED = frozenset({"failed", "cancelled"})
 SUCCEEDED_OR_ABSENT = frozenset({"succeeded", ""})
-"""The empty string means that the task does not exist."""
+"""The valid final states of a task that may never have been created. "" stands for a missing task."""
 
 
 class Expectation(NamedTuple):
@@ -89,9 +89,10 @@ def expectation_of(order: Order, obstacle: Obstacle) -> Expectation:
 
 
 def allowed_states(expectation: Expectation) -> dict[Step, frozenset[str]]:
-    """Return the valid final states of each step.
+    """Return the valid final task states for each step of an order.
 
-    The failing step may also be compensated, because an attempt that was lost with its peer could have had an effect.
+    The compensation of the step that fails is optional. The cluster runs it if an attempt of that step was lost in a
+    peer failure, because that attempt may already have changed an external service.
     """
     states = dict.fromkeys(chain(expectation.done, expectation.compensations), SUCCEEDED)
     states |= dict.fromkeys(expectation.skipped, NEVER_STARTED)

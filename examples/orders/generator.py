@@ -41,7 +41,10 @@ CANCELLATIONS = 0.15
 WRITE_OFFS = 0.05
 FREE_OF_CHARGE = 0.03
 WITHOUT_ACCOUNT = 0.09
-"""The fraction of guest orders. With write-offs, this matches the 14% without a customer in the real data."""
+"""The fraction of orders placed by guests.
+
+Write-offs have no customer either, and together they match the 14% of orders without a customer in the real data set.
+"""
 REPEATS = 0.03
 REPEATED_WITHIN = 400
 """Maximum number of submissions between an order and its duplicate."""

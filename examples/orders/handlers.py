@@ -50,7 +50,7 @@ def reserve(order: str, warehouse: str, quantity: int, previous_id: str) -> dict
 
 @quorate.task("orders.put_back")
 def put_back(order: str, warehouse: str, quantity: int, previous_id: str | None) -> dict[str, str]:
-    """Compensate `reserve`: return the goods to stock. This step does not need a robot."""
+    """Compensate `reserve` by returning the goods to stock. The warehouse's concurrency limit does not apply."""
     with _attempt(Step.PUT_BACK, order) as fence:
         record_id = open_shop().inventory.undo(
             Step.PUT_BACK, Step.RESERVE, order, warehouse, quantity, previous_id or "", fence

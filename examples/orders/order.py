@@ -46,7 +46,10 @@ SIGNATURE_THRESHOLD_CENTS = 250_000
 
 
 class Order(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=False):
-    """An order. `quantity` is positive and `amount_cents` is non-negative, because `kind` gives the direction."""
+    """A sale, cancellation or write-off.
+
+    `quantity` and `amount_cents` are never negative. `kind` determines whether goods and money enter or leave the shop.
+    """
 
     number: str
     placed_at: str
@@ -86,7 +89,7 @@ def steps_of(order: Order) -> tuple[Step, ...]:
 
 
 def stock_change(order: Order) -> int:
-    """Return the order's effect on its country's warehouse, in units."""
+    """Return the number of units by which the order changes the stock in its country's warehouse."""
     return order.quantity if order.kind is Kind.CANCELLATION else -order.quantity
 
 

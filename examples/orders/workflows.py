@@ -24,7 +24,7 @@ TIMEOUT_S = 60
 
 
 def task_key(number: str, step: Step) -> str:
-    """Return the idempotency key of a step, which is also its `ref` within the request."""
+    """Return the idempotency key of an order's step. Other tasks in the request also use it to refer to that step."""
     return f"{number}:{step}"
 
 
@@ -61,7 +61,7 @@ def saga_of(order: Order) -> dict[str, Any]:
 
 
 def _task(step: Step, order: Order, before: str) -> dict[str, Any]:
-    """Build the task for a step. It receives the result of the step whose `ref` is `before`."""
+    """Build the task request for a step. `before` names the earlier task whose result it receives as an argument."""
     task: dict[str, Any] = {
         "handler": f"orders.{step}",
         "args": _args(step, order),

@@ -1,7 +1,7 @@
 """The corrected order workflow, which passes the attempt's fencing token with every read and write.
 
-A read with a token locks out all earlier attempts. If one of them resumes between its read and its write, the write is
-rejected.
+Once a service has seen a token, even in a read, it rejects all lower tokens. An earlier attempt that was frozen between
+its read and its write therefore cannot repeat the work of the attempt that replaced it.
 """
 
 import quorate

@@ -41,7 +41,10 @@ def ship(order: str, number: int) -> None:
 
 @quorate.task("safe.refund")
 def safe_refund(order: str) -> None:
-    """Refund the charged amount. The fencing token also blocks a charge that is still in flight."""
+    """Refund the charged amount.
+
+    Passing the fencing token makes the bank reject a delayed charge that arrives later.
+    """
     fence = quorate.current().fence
     paid = sum(entry["cents"] for entry in partners.bank.read(order, fence=fence))
     if paid:

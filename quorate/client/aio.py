@@ -71,7 +71,9 @@ class AsyncSubmitter:
     @overload
     async def run(self, handler: str, /, *args: Any, **kwargs: Any) -> Any: ...
     async def run(self, handler: Any, /, *args: Any, **kwargs: Any) -> Any:
-        """Submit a task and wait indefinitely for its result. A short task needs only one request.
+        """Submit a task and wait indefinitely for its result.
+
+        If the task finishes quickly, a single HTTP request both submits it and returns the result.
 
         Args:
             handler: A function decorated with `@quorate.task`, or a handler name.
@@ -97,7 +99,10 @@ class AsyncSubmitter:
     @overload
     def map(self, handler: str, items: Iterable[Any], /) -> AsyncIterator[Any]: ...
     async def map(self, handler: Any, items: Iterable[Any], /) -> AsyncIterator[Any]:
-        """Run one task per item. All tasks are submitted, not atomically, at the first iteration.
+        """Run one task per item.
+
+        All tasks are submitted when iteration starts. The submission is not atomic, so an error can leave some of them
+        submitted.
 
         Args:
             handler: A function decorated with `@quorate.task`, or a handler name.
@@ -171,7 +176,10 @@ class AsyncClient(
 
     @property
     def island(self) -> tuple[str, ...]:
-        """The members of the minority partition that the last responding peer is in. Empty if it has quorum."""
+        """The peers on the minority side of a network partition, if the latest response came from one of them.
+
+        It is empty if the responding peer had a quorum.
+        """
         return self._transport.island
 
     def options(self, **options: Unpack[TaskOptions]) -> AsyncSubmitter:
@@ -246,13 +254,13 @@ class AsyncClient(
         return task_result(await self._core.run(prepared))
 
     def task_handle(self, task: str) -> AsyncHandle[Any]:
-        """Refer to an existing task by its ID, without contacting the cluster.
+        """Create a handle for an existing task from its ID, without contacting the cluster.
 
         Args:
             task: Task ID.
 
         Returns:
-            A handle whose `key` is empty.
+            A handle for the task. Its `key` is empty, because the idempotency key is not known.
         """
         return AsyncHandle(self._core, task, "")
 

@@ -145,7 +145,7 @@ def make_batch_handles(core: ClientCore, tasks: Iterable[str], keys: Iterable[st
 
 
 def watch_all(handles: Iterable[AsyncHandle[Any]]) -> None:
-    """Start watching every handle that is not watched yet, with one request per client."""
+    """Start polling for the completion of each task that is not being polled yet, with one request per client."""
     loop = asyncio.get_running_loop()
     for handle in handles:
         if _needs_watch(handle):
@@ -154,7 +154,7 @@ def watch_all(handles: Iterable[AsyncHandle[Any]]) -> None:
 
 
 def _needs_watch(handle: AsyncHandle[Any]) -> bool:
-    """Return whether the handle has never been watched, or its last watch failed."""
+    """Return whether polling for the task's completion must be started, because it never was or because it failed."""
     future = handle._future
     return future is None or (future.done() and (future.cancelled() or future.exception() is not None))
 

@@ -90,7 +90,7 @@ class GroupHandle(BlockingWrapper[AsyncGroupHandle]):
         return self._call(lambda target: target.progress())
 
     def wait(self, timeout: float | None = None) -> GroupInfo:
-        """Wait until the group ends or needs intervention.
+        """Wait until the group ends, or until it is stuck and needs manual intervention.
 
         Args:
             timeout: Seconds to wait, or None to wait indefinitely.
@@ -168,7 +168,7 @@ class GroupHandle(BlockingWrapper[AsyncGroupHandle]):
         return self._call(lambda target: target.add_items(items))
 
     def close(self) -> GroupInfo:
-        """Stop accepting tasks and items, so that the group ends with its last member.
+        """Stop accepting tasks and items, so that the group ends once its remaining tasks have finished.
 
         Returns:
             The updated group.
@@ -513,7 +513,7 @@ class Groups(BlockingWrapper[AsyncGroups]):
         return GroupHandle(self._runner, handle.id)
 
     def handle(self, group: str) -> GroupHandle:
-        """Refer to an existing group, without contacting the cluster.
+        """Create a handle for an existing group, without contacting the cluster.
 
         Args:
             group: Group ID.
@@ -716,7 +716,9 @@ class Operations(BlockingWrapper[AsyncOperations]):
         return self._call(lambda target: target.transfer_leadership(to))
 
     def raise_level(self, to: int | None = None) -> FeatureLevelInfo:
-        """Raise the feature level. Afterwards, no peer can be downgraded to a version that lacks it.
+        """Raise the cluster's feature level, which enables the features of a new version after an upgrade.
+
+        Afterwards, no peer can be downgraded to a version that does not support this level.
 
         Args:
             to: New level. Defaults to the highest level that all voters support.
@@ -801,7 +803,7 @@ class Operations(BlockingWrapper[AsyncOperations]):
 
 
 class OutboxEntries(BlockingWrapper[AsyncOutboxEntries]):
-    """A peer's outbox, available as `client.outbox`.
+    """A peer's outbox, which stores submitted tasks while the peer has no quorum. Available as `client.outbox`.
 
     Each peer has its own outbox, so use a client with a single endpoint. A waiting entry is stored only on that peer's
     disk until the cluster accepts it.
@@ -819,11 +821,11 @@ class OutboxEntries(BlockingWrapper[AsyncOutboxEntries]):
         return self._call(lambda target: target.put(task))
 
     def list(self) -> Sequence[OutboxEntryInfo]:
-        """Return all entries, oldest first."""
+        """Return all submissions in the peer's outbox, oldest first."""
         return self._call(lambda target: target.list())
 
     def get(self, number: int) -> OutboxEntryInfo:
-        """Get an entry.
+        """Get one submission from the peer's outbox.
 
         Args:
             number: Entry number.
@@ -837,7 +839,7 @@ class OutboxEntries(BlockingWrapper[AsyncOutboxEntries]):
         return self._call(lambda target: target.get(number))
 
     def delete(self, number: int) -> None:
-        """Withdraw a waiting entry, or delete one that the cluster has accepted or rejected.
+        """Delete an outbox entry. If it has not been delivered to the cluster yet, this withdraws the submission.
 
         Args:
             number: Entry number.
@@ -849,12 +851,16 @@ class OutboxEntries(BlockingWrapper[AsyncOutboxEntries]):
 
 
 class Reconciliations(BlockingWrapper[AsyncReconciliations]):
-    """Reconciliations after a partition, and their conflicts, available as `client.reconciliations`."""
+    """Reconciliations and their conflicts, available as `client.reconciliations`.
+
+    A reconciliation is one peer's upload of the task results that it produced on the minority side of a network
+    partition. A conflict arises if the majority handled one of those tasks too.
+    """
 
     def list(
         self, *, peer: str = "", phase: str = "", limit: int = 1000, consistency: Consistency = "linearizable"
     ) -> Sequence[ReconciliationInfo]:
-        """List reconciliations.
+        """List reconciliations: the uploads of task results by peers that were cut off from the majority.
 
         Args:
             peer: Include only those of this peer.
@@ -868,14 +874,14 @@ class Reconciliations(BlockingWrapper[AsyncReconciliations]):
         return self._call(lambda target: target.list(peer=peer, phase=phase, limit=limit, consistency=consistency))
 
     def pending_upload(self) -> UploadStatus:
-        """Return the upload backlog of the responding peer. This works without quorum.
+        """Return how many task results from a network partition the responding peer has yet to upload.
 
-        Use a client with a single endpoint to select the peer.
+        This works without quorum. Use a client with a single endpoint to select the peer.
         """
         return self._call(lambda target: target.pending_upload())
 
     def get(self, reconciliation: str) -> ReconciliationInfo:
-        """Get a reconciliation.
+        """Get a reconciliation: one peer's upload of the task results that it produced during a network partition.
 
         Args:
             reconciliation: Reconciliation ID.
@@ -889,7 +895,7 @@ class Reconciliations(BlockingWrapper[AsyncReconciliations]):
         return self._call(lambda target: target.get(reconciliation))
 
     def conflicts(self, limit: int = 1000, **filters: Unpack[ConflictFilters]) -> Sequence[ConflictInfo]:
-        """List conflicts.
+        """List conflicts, which arise when both sides of a network partition handled the same task.
 
         Args:
             limit: Maximum number of results.
@@ -901,7 +907,7 @@ class Reconciliations(BlockingWrapper[AsyncReconciliations]):
         return self._call(lambda target: target.conflicts(limit, **filters))
 
     def conflict(self, conflict: str) -> ConflictInfo:
-        """Get a conflict.
+        """Get a conflict over a task that both sides of a network partition handled.
 
         Args:
             conflict: Conflict ID.
@@ -915,7 +921,7 @@ class Reconciliations(BlockingWrapper[AsyncReconciliations]):
         return self._call(lambda target: target.conflict(conflict))
 
     def resolve(self, conflict: str, keep: ConflictResolution) -> ConflictInfo:
-        """Resolve an open conflict.
+        """Choose the outcome of a task that both sides of a network partition handled.
 
         Args:
             conflict: Conflict ID.
@@ -935,7 +941,7 @@ class Rollouts(BlockingWrapper[AsyncRollouts]):
     """Canary rollouts, available as `client.rollouts`."""
 
     def start(self, name: str, new: str | None = None, **fields: Unpack[RolloutFields]) -> RolloutInfo:
-        """Start a rollout, or replace its settings if `new` is unchanged.
+        """Start a canary rollout. If it already exists for the same `new` version, replace its settings.
 
         Args:
             name: Rollout name. For a handler rollout, this is the handler's name.
@@ -992,7 +998,7 @@ class Rollouts(BlockingWrapper[AsyncRollouts]):
         return self._call(lambda target: target.get(name))
 
     def delete(self, name: str) -> None:
-        """Delete a rollout, so that each peer uses its local default.
+        """Delete a rollout, so that each peer uses its own default version of the handler, plugin or flag.
 
         Args:
             name: Rollout name.
@@ -1176,7 +1182,7 @@ class Resources(BlockingWrapper[AsyncResources]):
 
     @property
     def reconciliations(self) -> Reconciliations:
-        """The results and conflicts of work that was done in a minority partition."""
+        """The results and conflicts of work that was done on the minority side of a network partition."""
         return Reconciliations(self._runner, AsyncReconciliations)
 
     @property
@@ -1244,7 +1250,7 @@ class Resources(BlockingWrapper[AsyncResources]):
         return self._call(lambda target: target.why(task))
 
     def placement(self, task: str) -> PlacementInfo:
-        """Rank the peers for a task.
+        """Rank the peers by how suitable they are for running a task.
 
         Args:
             task: Task ID.
@@ -1258,7 +1264,7 @@ class Resources(BlockingWrapper[AsyncResources]):
         return self._call(lambda target: target.placement(task))
 
     def ready(self, task: str, not_before: datetime | str | None = None) -> TaskInfo:
-        """Release a held task so that it can run.
+        """Allow a task that was submitted with `held=True` to run.
 
         Args:
             task: Task ID.

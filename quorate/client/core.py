@@ -109,7 +109,7 @@ class ClientCore:
             pause_s = min(2 * pause_s, MAX_BACKOFF_S)
 
     async def run(self, prepared: PreparedTasks) -> TaskInfo:
-        """Submit one task and wait for it to finish. A short task needs only one request."""
+        """Submit one task and wait for it to finish. If it finishes quickly, one HTTP request does both."""
         call, wait = self.transport.call, format_seconds(LONG_POLL_S)
         task = await call(
             tasks_api.SUBMIT, body=prepared.bodies[0], headers={"Prefer": f"wait={wait}"}, wait_s=LONG_POLL_S

@@ -1,7 +1,7 @@
 """Task handles for `Client`, and functions that wait for many of them.
 
-A handle holds a task ID and a key but no connection, so it works through any peer. It caches the final state of the
-task. A failed wait is not cached and can be repeated.
+A handle holds a task ID and an idempotency key but no connection, so it works through any peer. It caches the final
+state of the task. If waiting fails, for example with a connection error, the caller can wait again.
 """
 
 import time
@@ -147,7 +147,7 @@ def make_batch_handles(runner: BlockingRunner, tasks: Iterable[str], keys: Itera
 
 
 def watch_all(handles: Iterable[Handle[Any]]) -> None:
-    """Start watching every handle that is not watched yet, with one request per client."""
+    """Start polling for the completion of each task that is not being polled yet, with one request per client."""
     by_runner: dict[BlockingRunner, list[tuple[str, Future[TaskInfo]]]] = {}
     for handle in handles:
         if _needs_watch(handle):
@@ -158,7 +158,7 @@ def watch_all(handles: Iterable[Handle[Any]]) -> None:
 
 
 def _needs_watch(handle: Handle[Any]) -> bool:
-    """Return whether the handle has never been watched, or its last watch failed."""
+    """Return whether polling for the task's completion must be started, because it never was or because it failed."""
     future = handle._future
     return future is None or (future.done() and future.exception() is not None)
 

@@ -14,7 +14,10 @@ from quorate.errors import QuorateError
 
 POLL_S = 0.25
 MAX_LAG_ENTRIES = 1_000
-"""Replication lag that still counts as caught up, because followers always lag under load."""
+"""The number of log entries by which a follower may lag and still count as caught up.
+
+It is not zero because followers always lag slightly under load.
+"""
 
 
 class RollingRestartError(QuorateError):

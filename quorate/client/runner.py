@@ -32,7 +32,7 @@ class BlockingRunner:
 
     @property
     def transport(self) -> HttpTransport | None:
-        """The most recent transport, even after `close`, or None before the first call."""
+        """The HTTP transport that was used last, or None if no request has been made. It remains set after `close`."""
         return None if self._runtime is None else self._runtime.core.transport
 
     def run(self, operation: Callable[[ClientCore], Coroutine[Any, Any, T]]) -> T:
@@ -88,9 +88,10 @@ class _Runtime:
 
 
 class BlockingWrapper(Generic[TargetT_co]):
-    """The base class of objects that delegate to an async counterpart.
+    """The base class of blocking objects that delegate each method call to an async object.
 
-    `bind` creates the counterpart for each call, in the caller's thread, so a wrapper keeps working after a fork.
+    `bind` creates the async object anew for each call, in the caller's thread. A forked child therefore uses its own
+    event loop and connections instead of the parent's.
     """
 
     def __init__(self, runner: BlockingRunner, bind: Callable[[ClientCore], TargetT_co]) -> None:

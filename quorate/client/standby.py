@@ -35,7 +35,7 @@ T = TypeVar("T")
 
 RETRY_DELAY_S = 1.0
 POLL_INTERVAL_S = 0.1
-"""Timers stop while the host is suspended, so the lease is polled frequently."""
+"""Seconds between checks of the lease. One long timer would fire too late, because timers stop during host suspend."""
 TRANSIENT_ERRORS: Final = (ConnectError, NoQuorumError, OutcomeUnknownError)
 """Errors that indicate an outage rather than an invalid request."""
 
@@ -87,7 +87,10 @@ class Standby:
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        """Resign. Raise `LeadershipLostError` if the lease was lost, unless the block raised another error."""
+        """Give up the leadership.
+
+        Raise `LeadershipLostError` if it was lost during the `with` block, unless the block raised an error of its own.
+        """
         self._entered.pop(thread_owner()).__exit__(kind, error, traceback)
 
     @contextmanager
@@ -116,7 +119,12 @@ class Standby:
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        """Resign. Raise `LeadershipLostError` if the lease was lost or the block was cancelled before its expiry."""
+        """Give up the leadership, so that a standby instance can take over.
+
+        Raises:
+            LeadershipLostError: The lease was lost, or it came so close to expiring that the body of the `async with`
+                statement was cancelled.
+        """
         await self._entered.pop(task_owner()).__aexit__(kind, error, traceback)
 
     @asynccontextmanager
@@ -216,7 +224,7 @@ async def _hold_leadership_async(election: AsyncElection, settings: StandbySetti
 
 
 class _CancelBeforeExpiry:
-    """Cancels the current task shortly before the lease expires, and then raises `LeadershipLostError`."""
+    """Cancels the current asyncio task shortly before the lease expires, and then raises `LeadershipLostError`."""
 
     def __init__(self, leadership: AsyncLeadership, settings: StandbySettings) -> None:
         policy = settings.stop_policy()
@@ -276,7 +284,8 @@ def standby(
     Args:
         group: Name of the standby group.
         task: Name of the job within the group.
-        heartbeat_frequency: Seconds between keepalives. Defaults to 1, or to a fifth of the interval if that is less.
+        heartbeat_frequency: Seconds between keepalives. Defaults to 1, or to a fifth of `liveness_check_interval` if
+            that is less.
         liveness_check_interval: Seconds without a keepalive before another instance takes over. At least 2.
         namespace: Namespace of the underlying election.
         client: Client to use. Defaults to a new client configured from the environment.

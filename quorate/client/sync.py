@@ -70,7 +70,9 @@ class Submitter:
     @overload
     def run(self, handler: str, /, *args: Any, **kwargs: Any) -> Any: ...
     def run(self, handler: Any, /, *args: Any, **kwargs: Any) -> Any:
-        """Submit a task and wait indefinitely for its result. A short task needs only one request.
+        """Submit a task and wait indefinitely for its result.
+
+        If the task finishes quickly, a single HTTP request both submits it and returns the result.
 
         Args:
             handler: A function decorated with `@quorate.task`, or a handler name.
@@ -96,7 +98,10 @@ class Submitter:
     @overload
     def map(self, handler: str, items: Iterable[Any], /) -> Iterator[Any]: ...
     def map(self, handler: Any, items: Iterable[Any], /) -> Iterator[Any]:
-        """Run one task per item. All tasks are submitted, not atomically, before this method returns.
+        """Run one task per item.
+
+        All tasks are submitted before this method returns. The submission is not atomic, so an error can leave some of
+        them submitted.
 
         Args:
             handler: A function decorated with `@quorate.task`, or a handler name.
@@ -158,7 +163,10 @@ class Client(
 
     @property
     def island(self) -> tuple[str, ...]:
-        """The members of the minority partition that the last responding peer is in. Empty if it has quorum."""
+        """The peers on the minority side of a network partition, if the latest response came from one of them.
+
+        It is empty if the responding peer had a quorum.
+        """
         transport = self._runner.transport
         return () if transport is None else transport.island
 
@@ -234,13 +242,13 @@ class Client(
         return task_result(self._runner.run(lambda core: core.run(prepared)))
 
     def task_handle(self, task: str) -> Handle[Any]:
-        """Refer to an existing task by its ID, without contacting the cluster.
+        """Create a handle for an existing task from its ID, without contacting the cluster.
 
         Args:
             task: Task ID.
 
         Returns:
-            A handle whose `key` is empty.
+            A handle for the task. Its `key` is empty, because the idempotency key is not known.
         """
         return Handle(self._runner, task, "")
 

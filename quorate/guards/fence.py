@@ -5,7 +5,7 @@ import os
 from quorate.errors import LeaseLostError
 
 MAX_FENCE_DIGITS = 18
-"""Longer numbers may not fit in a 64-bit database integer."""
+"""The maximum length of a fencing token. Longer numbers may not fit in a 64-bit database integer."""
 
 
 class FenceRejectedError(LeaseLostError):

@@ -16,7 +16,7 @@ from quorate.guards.fence import FenceRejectedError, require_fence
 WAIT_S = 10.0
 POLL_INTERVAL_S = 0.01
 DIGITS = 20
-"""The token has a fixed width, so one single-sector write replaces it atomically."""
+"""The width of the stored fencing token. A fixed width lets one small, atomic disk write replace the whole token."""
 
 
 @contextmanager

@@ -1,7 +1,7 @@
 """A fencing guard for SQL transactions.
 
-`check_fence` must run in the same transaction as the guarded writes. Its row stays locked until the transaction ends,
-so a concurrent writer waits and is then checked against the committed token.
+`check_fence` must run in the same transaction as the guarded writes. The row that stores the fencing token stays locked
+until the transaction ends, so a concurrent writer waits and is then checked against the committed token.
 """
 
 from collections.abc import Mapping
@@ -15,7 +15,10 @@ UPSERT_FENCE = (
     "INSERT INTO quorate_fences (resource, fence) VALUES (:resource, :fence)"
     " ON CONFLICT (resource) DO UPDATE SET fence = excluded.fence WHERE quorate_fences.fence <= excluded.fence"
 )
-"""Changes one row, or none if the token is stale. Works on PostgreSQL and on SQLite 3.24 or later."""
+"""The statement that records a fencing token.
+
+It changes one row, or none if the token is stale. It works on PostgreSQL and on SQLite 3.24 or later.
+"""
 SELECT_FENCE = "SELECT fence FROM quorate_fences WHERE resource = :resource"
 
 ParamStyle = Literal["named", "pyformat"]

@@ -1,7 +1,7 @@
-"""The lease interface that the supervisor needs, and the schedule for stopping a command.
+"""The lease interface that the supervisor needs, and the timing for stopping a supervised command.
 
-Invariant: no process of the command is alive at `trusted_until`. The session, not the supervisor, provides the safety
-margin between that time and the reassignment of the lease.
+Invariant: all processes of the command have exited by the lease deadline (`trusted_until`). That deadline already
+includes a safety margin, so it comes before the cluster can give the lease to another client.
 """
 
 from dataclasses import dataclass
@@ -18,7 +18,7 @@ class HeldLease(Protocol):
 
     @property
     def fence(self) -> int:
-        """The fencing token, which increases with every grant."""
+        """The fencing token, which is greater than that of every earlier holder."""
 
     def trusted_until(self) -> float:
         """Return the lease deadline in CLOCK_BOOTTIME seconds. It is in the past once the lease has been revoked."""
@@ -32,7 +32,10 @@ class HeldLease(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class StopPolicy:
-    """SIGKILL follows SIGTERM after `grace_s`, and comes at least `margin_s` before the lease deadline."""
+    """The timing for stopping a command.
+
+    SIGKILL follows SIGTERM after `grace_s`, and is sent at least `margin_s` before the lease deadline.
+    """
 
     grace_s: float
     margin_s: float
@@ -41,8 +44,8 @@ class StopPolicy:
     def for_session(cls, ttl_s: float, renew_interval_s: float, grace_s: float | None = None) -> "StopPolicy":
         """Derive a policy from a session's TTL and renewal interval.
 
-        Half of the lease time that remains just before a renewal is reserved for stopping. The other half tolerates
-        late renewals.
+        When a renewal is due, the lease has about `ttl_s - renew_interval_s` seconds left. Up to half of that time is
+        reserved for stopping the command. The rest allows the renewal to be late without the command being stopped.
 
         Raises:
             ValueError: The renewal interval or `grace_s` is too long for the TTL.

@@ -14,11 +14,14 @@ INTERVAL_S = 30.0
 MIN_INTERVAL_S = 2.0
 MAX_INTERVAL_S = 86_400.0
 MAX_NAME_LENGTH = 127
-"""Ensures that `GROUP/TASK` fits in an election name."""
+"""The maximum length of a group or task name, chosen so that `GROUP/TASK` is a valid election name."""
 HEARTBEAT_FRACTION = 1 / 5
 """The default heartbeat is at most this fraction of the liveness interval, which leaves time for four retries."""
 ELECTION_ALLOWANCE_S = 0.5
-"""Time allowed, beyond one second, for a Raft election and for starting the command."""
+"""Seconds by which the session TTL is shorter than `liveness_check_interval`.
+
+This leaves time during a takeover for a Raft election and for starting the command.
+"""
 
 
 class StandbySettingsError(QuorateError, ValueError):
@@ -45,10 +48,10 @@ class StandbySettings:
 
     @property
     def ttl_s(self) -> float:
-        """The session TTL.
+        """The session TTL, which is slightly shorter than `liveness_check_interval`.
 
-        It is shorter than the liveness interval because the failed host may also have been the Raft leader. Session
-        timers then restart after the election, about a second later.
+        If the failed host also ran the Raft leader, the next leader restarts all session timers, which delays the
+        takeover by about a second. The shorter TTL makes up for part of that delay.
         """
         return self.liveness_check_interval - ELECTION_ALLOWANCE_S
 

@@ -4,8 +4,8 @@ Invariants:
 - `run` releases the lease and returns only after every process of the command has exited, even if it is interrupted.
 - The watchdog enforces the lease deadline; the supervisor only sends it updates. If the watchdog misses a deadline that
   it has acknowledged, the supervisor kills it and the command.
-- The calling process adopts the command's orphans, so it should be a dedicated wrapper like `env` or `timeout`. Its
-  existing children are left alone.
+- The calling process becomes the parent of any orphaned processes of the command, so it should do nothing but
+  supervise, like the `timeout` utility. Child processes that it had beforehand are left alone.
 """
 
 import contextlib
@@ -156,7 +156,10 @@ class _Supervision:
         return None
 
     def _suspend(self) -> None:
-        """Suspend this job, as the shell expects. The lease is not renewed meanwhile and may expire."""
+        """Suspend the supervisor after its command was suspended (Ctrl-Z), so that the shell sees a stopped job.
+
+        The lease is not renewed meanwhile and may expire.
+        """
         woken = False
 
         def wake(*_: object) -> None:
@@ -172,7 +175,7 @@ class _Supervision:
             self._channel.send("resume")
 
     def kill_all(self) -> None:
-        """Kill the watchdog, and any orphans that this process adopted because the watchdog did not finish."""
+        """Kill the watchdog process, and any processes of the command that the watchdog left behind."""
         if self._watchdog:
             self._watchdog.kill()
             self._watchdog.wait()

@@ -4,8 +4,9 @@ Invariants:
 - All processes of the command are killed `margin` before the deadline (CLOCK_BOOTTIME), even if the supervisor is dead
   or frozen. Only the supervisor can extend the deadline.
 - The final message is sent only after all processes have exited.
-- The watchdog has one thread, because the kernel ties the parent-death signal to the forking thread. It runs as a
-  script for every command, so it imports little, and nothing from Quorate.
+- The watchdog is single-threaded, because Linux sends a child its parent-death signal as soon as the thread that forked
+  it exits.
+- The watchdog is started for every command, so it imports nothing from Quorate in order to start quickly.
 
 Messages are single lines on two pipes. The supervisor sends `until NS`, `signal N`, `stop` and `resume`. The watchdog
 sends `ack NS` (deadline received), `failed ERRNO` (the command did not start), `suspended` (by the terminal),
@@ -27,7 +28,10 @@ PR_SET_CHILD_SUBREAPER = 36
 FINAL_MESSAGES = ("failed", "ended", "stopped")
 
 POLL_INTERVAL_NS = 100_000_000
-"""Sleeps are short because, unlike CLOCK_BOOTTIME, they do not count time that the host spends suspended."""
+"""The longest sleep between deadline checks.
+
+Sleep timers stop while the host is suspended, so a long sleep could overrun the lease deadline.
+"""
 KILL_INTERVAL_NS = 50_000_000
 """Maximum pause between rounds of SIGKILL. Each round catches the processes forked during the previous one."""
 NS_PER_MS = 1_000_000
@@ -84,9 +88,9 @@ class PipeChannel:
             os.set_blocking(fd, False)
 
     def send(self, *fields: object) -> None:
-        """Write one line atomically (PIPE_BUF).
+        """Write one line to the pipe atomically, without blocking.
 
-        Drop it if the reader is gone or stuck, which is detected elsewhere.
+        The line is dropped if the pipe is closed or full. A dead or frozen reader is detected separately.
         """
         with contextlib.suppress(BrokenPipeError, BlockingIOError):
             os.write(self._outgoing, " ".join(map(str, fields)).encode() + b"\n")
@@ -217,7 +221,11 @@ class Watchdog:
         os.execvp(command[0], command)
 
     def _reap(self) -> bool:
-        """Reap children and return whether any remain. As a subreaper without children, it has no descendants."""
+        """Reap exited child processes, and return whether any children remain.
+
+        The watchdog adopts orphaned descendants, so having no children means that all processes of the command have
+        exited.
+        """
         while True:
             try:
                 pid, status = os.waitpid(-1, os.WNOHANG | os.WUNTRACED)
@@ -323,7 +331,10 @@ class Watchdog:
 
 
 def _install_signal_handlers() -> None:
-    """Survive signals with no-op handlers. SIG_IGN is unsuitable because the command would inherit it."""
+    """Install no-op signal handlers, so that signals do not terminate the watchdog.
+
+    SIG_IGN is unsuitable because the command would inherit it.
+    """
     for number in (signal.SIGHUP, signal.SIGINT, signal.SIGQUIT, signal.SIGTERM, signal.SIGUSR1, signal.SIGUSR2):
         if signal.getsignal(number) != signal.SIG_IGN:
             signal.signal(number, lambda *_: None)
@@ -333,8 +344,8 @@ def _install_signal_handlers() -> None:
 def main(incoming: str, outgoing: str, *numbers_and_command: str) -> None:
     """Run the watchdog.
 
-    The pipe descriptors are followed by the supervisor's process group and PID, the deadline, grace and margin in
-    nanoseconds, and the command.
+    The command-line arguments are the pipe descriptors, the supervisor's process group and PID, three times in
+    nanoseconds (lease deadline, grace period and safety margin), and finally the command to run.
     """
     channel = PipeChannel(int(incoming), int(outgoing))
     supervisor_group, supervisor, deadline, grace, margin = map(int, numbers_and_command[:5])

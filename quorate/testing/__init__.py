@@ -1,4 +1,4 @@
-"""Test your handlers on a simulated cluster with production peers, virtual time and seeded faults.
+"""Test your handlers on a simulated cluster that runs the real peer code with virtual time and seeded faults.
 
 Installing Quorate provides the pytest fixture `cluster`. Without pytest, use `with Cluster(seed=1) as cluster:`.
 """

@@ -34,16 +34,17 @@ class HandlerScheduler(Protocol):
         """Suspend the handler's thread until `seconds` of virtual time have passed or `wake` is called."""
 
     def pause_loop(self, seconds: float | None) -> None:
-        """Suspend the handler's event loop.
+        """Suspend an async handler's event loop in virtual time.
 
-        After the peer dies, the loop may still poll in order to unwind its tasks.
+        After the peer is killed, a pause of zero seconds still succeeds, so that the loop can clean up its asyncio
+        tasks.
         """
 
     def wake(self) -> None:
         """Resume the handler so that it checks its wait condition again."""
 
     def send_request(self, request: RpcRequest, reply: Callable[[RpcResponse], None]) -> None:
-        """Send a request to the peer in its next step. `reply` is called on the simulation thread."""
+        """Deliver a handler's request to its peer in the next simulation step. The simulation thread calls `reply`."""
 
 
 class VirtualChannel:
@@ -87,7 +88,10 @@ class VirtualWaker(SignalNotifier):
 
 
 class VirtualSignal(CancellationSignal):
-    """A stop signal that yields whenever it is checked, so that a polling handler lets virtual time advance."""
+    """A cancellation signal that lets the simulation run each time a handler checks it.
+
+    Otherwise, a handler that polls the signal in a loop would keep virtual time from advancing.
+    """
 
     __slots__ = ("_scheduler",)
 
@@ -154,9 +158,10 @@ class VirtualContext(Context):
 
 
 class VirtualAttempt:
-    """An attempt that runs `body` on a lockstep thread.
+    """A task attempt that runs `body` on its own thread, which takes turns with the simulation's thread.
 
-    `wake_after` schedules its resumption, and `step_s` returns the virtual duration of one yield point.
+    `wake_after` schedules when the thread resumes. `step_s` returns the minimum virtual time that passes each time the
+    thread yields to the simulation.
     """
 
     def __init__(
@@ -193,7 +198,10 @@ class VirtualAttempt:
             raise PeerDied
 
     def pause(self, seconds: float | None) -> None:
-        """Pause for at least one step, so that a busy loop cannot stop virtual time."""
+        """Suspend the handler.
+
+        Even a zero-second pause takes some virtual time, so a busy loop cannot halt the clock.
+        """
         self.check_may_act()
         self.pause_count += 1
         if seconds is not None:

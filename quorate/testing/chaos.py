@@ -24,9 +24,9 @@ DEFAULT_KINDS = (
     "transfer",
     "clock_jump",
 )
-"""Faults that cause no permanent damage, such as the loss of a disk."""
+"""The kinds of fault that are injected by default. Faults with permanent damage, such as disk loss, are excluded."""
 COMMON_KINDS = frozenset({"kill", "freeze", "partition"})
-"""Faults that affect handlers directly."""
+"""The kinds of fault that are enabled most often, because they affect running handlers directly."""
 COMMON_PROBABILITY, RARE_PROBABILITY = 0.6, 0.25
 """The probability that a seed enables a common or a rare kind of fault."""
 PAUSE_S = (0.1, 1.5)
@@ -37,13 +37,14 @@ SHORT_PROBABILITY = 0.4
 LEADER_PROBABILITY = 0.3
 """The fraction of faults that target the leader."""
 EFFECT_PROBABILITY = 0.6
-"""The fraction of faults that hit a peer between a handler's side effect and its response, where handlers are most
-vulnerable.
+"""The fraction of faults that are timed to strike just after a handler has changed an external system.
+
+The handler has not seen the response at that point, so these faults expose handlers that are not idempotent.
 """
 
 
 QUORUM_LOSS_PROBABILITY = 0.1
-"""The probability of injecting a fault that may cost the quorum.
+"""The probability of allowing a fault that could leave the cluster without a quorum.
 
 It is low because a stalled cluster reveals few bugs.
 """

@@ -1,8 +1,8 @@
-"""A simulated cluster that runs production peers and the user's handlers in virtual time.
+"""A simulated cluster that runs the real peer code and the user's handlers in virtual time.
 
 Invariants:
 - Virtual time advances only in calls that wait, such as `run`, `run_until`, `submit` and `Handle.result`.
-- The same test with the same seed produces the same run and the same `digest`.
+- The same test with the same seed produces the same run and the same hash of its events (`digest`).
 - Only the creating thread drives the cluster. Handlers may use `effect`, `call_external`, `ledger` and `random`.
 """
 
@@ -44,7 +44,7 @@ R = TypeVar("R")
 STARTUP_TIMEOUT_S = 15.0
 CRASH_KINDS = frozenset({"kill", "power"})
 RUN_MAX_S = 100_000.0
-"""A longer duration probably means that the caller used the wrong unit."""
+"""The most virtual seconds that one `run` call accepts. A larger value probably means that the unit is wrong."""
 
 
 class Cluster(Submitter):
@@ -292,7 +292,7 @@ class Cluster(Submitter):
         return self._inject("freeze", peers, for_s)
 
     def kill(self, *peers: str, for_s: float | None = None) -> InjectedFault:
-        """Crash peers, as `kill -9` does. Their handlers are unwound with `PeerDied`.
+        """Crash peers, as `kill -9` does. `PeerDied` is raised inside their running handlers.
 
         Args:
             *peers: Peer IDs.
@@ -355,7 +355,7 @@ class Cluster(Submitter):
                 self._world.try_start(peer)
 
     def heal(self) -> None:
-        """End all faults, stop any chaos, and restart all crashed peers."""
+        """End all faults, stop the random fault injection started by `chaos`, and restart all crashed peers."""
         self._external.require_test_thread("heal")
         self._ensure_started()
         for chaos in self._chaos:
@@ -411,7 +411,9 @@ class Cluster(Submitter):
             raise ValueError(f"peers: got {got}, expected one or more of {', '.join(self._world.ids)}")
 
     def effect(self, name: str, **data: Any) -> None:
-        """Record a side effect. In a handler, this takes as much virtual time as an external call.
+        """Record that a side effect, such as a payment, has happened, so that the test can assert on it.
+
+        When a handler calls this method, it incurs the simulated latency of a call to an external service.
 
         Args:
             name: Name of the effect, such as "charge".
@@ -463,7 +465,7 @@ class Cluster(Submitter):
         return self._ledgers.setdefault(name, Ledger(name, self._external))
 
     def when(self, name: str | None, action: Action) -> None:
-        """Run an action once, after the next matching effect and before its handler resumes.
+        """Run an action once, right after a handler records the named side effect and before that handler continues.
 
         For example, `cluster.when("charge", lambda effect: cluster.kill(effect.peer))` crashes a peer just after it
         charges a customer.
@@ -476,11 +478,11 @@ class Cluster(Submitter):
 
     @property
     def unmet_actions(self) -> list[str]:
-        """The effect names passed to `when` that have not occurred."""
+        """The names of the side effects that `when` is waiting for and that have never been recorded."""
         return self._external.unmet()
 
     def check_actions(self) -> None:
-        """Check that every effect passed to `when` has occurred. The fixture calls this after each test.
+        """Check that every side effect named in a `when` call has occurred. The fixture calls this after each test.
 
         A missing effect causes a `MissingEffectWarning`.
 

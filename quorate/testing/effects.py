@@ -27,11 +27,11 @@ LATENCY_S = (0.001, 0.05)
 """Default range of the one-way latency."""
 EFFECTS_MAX = 100_000
 TYPO_SIMILARITY = 0.75
-"""The difflib ratio above which an unknown effect name is treated as a misspelling."""
+"""The similarity (difflib ratio) above which an unknown side effect name counts as a misspelling of a recorded one."""
 
 
 class Effect(NamedTuple):
-    """A recorded side effect. If the test itself caused it, the last four fields are empty or 0.
+    """A recorded side effect. If the test itself caused it, `task`, `attempt`, `fence` and `peer` are empty or 0.
 
     Attributes:
         at: Virtual time in seconds.
@@ -61,19 +61,19 @@ Action = Callable[[Effect], object]
 
 
 class TooManyEffectsError(QuorateError, RuntimeError):
-    """A test recorded too many effects, which usually means that a handler is looping."""
+    """A test recorded too many side effects, which usually means that a handler is looping."""
 
 
 class UnknownEffectError(QuorateError, LookupError):
-    """The effect name passed to `cluster.when` appears to be misspelled."""
+    """The side effect name passed to `cluster.when` appears to be misspelled."""
 
 
 class MissingEffectWarning(UserWarning):
-    """An effect passed to `cluster.when` never occurred, so its action did not run."""
+    """The side effect named in a `cluster.when` call never occurred, so the action registered for it did not run."""
 
 
 class ExternalSystems:
-    """Simulates external calls, and passes each effect to `record` when it occurs."""
+    """Simulates calls from handlers to external services, and reports each side effect to the `record` callback."""
 
     def __init__(self, world: World, record: Callable[[Effect], None]) -> None:
         self.effects: list[Effect] = []
@@ -87,7 +87,7 @@ class ExternalSystems:
         self._actions: dict[str | None, list[Action]] = {}
 
     def call(self, function: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> R:
-        """Call `function` with simulated latency from a handler, or immediately from the test."""
+        """Call `function`, adding simulated network latency if the caller is a handler rather than the test itself."""
         context = self._caller()
         if context is None:
             return function(*args, **kwargs)
@@ -108,7 +108,7 @@ class ExternalSystems:
         return result.result()
 
     def effect(self, name: str, data: Mapping[str, Any]) -> None:
-        """Record an effect of the current caller, and run the actions that wait for it."""
+        """Record a side effect of the calling handler or test, and run the actions that `when` registered for it."""
         if len(self.effects) >= EFFECTS_MAX:
             raise TooManyEffectsError(
                 f"cannot record {name!r}: more than {EFFECTS_MAX:,} effects; check for a looping handler"
@@ -122,16 +122,19 @@ class ExternalSystems:
             action(effect)
 
     def when(self, name: str | None, action: Action) -> None:
-        """Run `action` once, at the next effect with this name, or at any effect if `name` is None."""
+        """Run `action` once, when the next side effect with this name is recorded. None matches any name."""
         self._actions.setdefault(name, []).append(action)
 
     def unmet(self) -> list[str]:
-        """Return the awaited effect names that have never occurred."""
+        """Return the names of the side effects that `when` is waiting for and that have never been recorded."""
         waiting = {name for name in self._actions if name is not None}
         return sorted(waiting - {effect.name for effect in self.effects})
 
     def check_actions(self) -> None:
-        """Raise `UnknownEffectError` for a misspelled effect name, and warn about other effects that never occurred."""
+        """Warn about each side effect that was named in a `when` call but never occurred.
+
+        If the name looks like a misspelling of a recorded one, raise `UnknownEffectError` instead.
+        """
         recorded = sorted({effect.name for effect in self.effects})
         waiting = self.unmet()
         for name in waiting:
@@ -150,7 +153,7 @@ class ExternalSystems:
             )
 
     def require_test_thread(self, operation: str) -> None:
-        """Raise `WrongThreadError` if a handler calls `operation` directly."""
+        """Raise `WrongThreadError` if a handler calls `operation`, which is reserved for the test's own thread."""
         if self._current_caller is None and self._caller() is not None:
             raise WrongThreadError(
                 f"{operation} cannot be called inside a handler; call it from the test or through "

@@ -55,7 +55,7 @@ class SimulatedGroupHandle:
         return self._groups.members(self.id)
 
     def wait(self, timeout: float = DEFAULT_TIMEOUT_S) -> GroupInfo:
-        """Advance time until the group ends or needs intervention.
+        """Advance time until the group ends, or until it is stuck and needs manual intervention.
 
         Args:
             timeout: Virtual seconds to wait.
@@ -212,7 +212,7 @@ class SimulatedGroups:
         return [_read_member(encode(render_member(member, machine))) for member in found]
 
     def wait(self, group: str, timeout: float) -> GroupInfo:
-        """Advance time until a group ends or needs intervention.
+        """Advance time until a group ends, or until it is stuck and needs manual intervention.
 
         Args:
             group: Group ID.

@@ -32,7 +32,7 @@ class LedgerFenceError(LeaseLostError):
 class Ledger:
     """A fake append-only store, created by `cluster.ledger(name)`.
 
-    Its calls take virtual time in handlers, and are recorded as the effects `<name>.read`, `<name>.add` and
+    Its calls take virtual time in handlers, and are recorded as the side effects `<name>.read`, `<name>.add` and
     `<name>.refused`.
     """
 

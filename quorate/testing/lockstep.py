@@ -16,16 +16,19 @@ from collections.abc import Callable
 from quorate.errors import QuorateError
 
 STUCK_TIMEOUT_S = 10.0
-"""Real time for which a handler may run between two yield points."""
+"""Real seconds for which a handler may run without yielding to the simulation before it counts as stuck."""
 STOP_TIMEOUT_S = 1.0
 
 
 class PeerDied(BaseException):
-    """Unwinds a handler whose peer was killed. Do not catch it. Unlike a real `kill -9`, it runs `finally` blocks."""
+    """Raised inside a handler to stop it when its simulated peer is killed.
+
+    Do not catch it. Unlike a real `kill -9`, it lets `finally` blocks run.
+    """
 
 
 class HandlerStuckError(QuorateError, AssertionError):
-    """A handler computed or blocked for too long in real time without using its context."""
+    """A handler computed or blocked for too long in real time without yielding to the simulation."""
 
 
 class WrongThreadError(QuorateError, RuntimeError):
@@ -49,7 +52,7 @@ class LockstepThread:
         self._thread = threading.Thread(target=self._run, name=name, daemon=True)
 
     def resume(self) -> None:
-        """Run the thread until it parks or ends, or raise `HandlerStuckError`."""
+        """Run the handler's thread until it yields or ends. Raise `HandlerStuckError` if that takes too long."""
         if self._thread.ident is None:
             self._thread.start()
         else:
@@ -60,7 +63,7 @@ class LockstepThread:
             self._thread.join()
 
     def kill(self) -> None:
-        """Unwind the thread with `PeerDied`, or raise `HandlerStuckError`."""
+        """Stop the handler's thread by raising `PeerDied` in it. Raise `HandlerStuckError` if it does not stop."""
         self.is_dead = True
         if self._thread.ident is not None and not self.ended and not self.is_abandoned:
             self.resume()

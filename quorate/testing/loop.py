@@ -22,7 +22,7 @@ Events = list[tuple[selectors.SelectorKey, int]]
 
 
 class _PausingSelector(selectors.DefaultSelector):
-    """Polls real file descriptors without blocking, and spends the timeout in virtual time."""
+    """A selector that never blocks in real time. It polls the file descriptors and waits in virtual time instead."""
 
     def __init__(self, pause: Pause) -> None:
         super().__init__()

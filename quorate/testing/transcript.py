@@ -6,9 +6,9 @@ from quorate.netsim.report.formatter import EventFormatter
 from quorate.netsim.scenario.trace import TraceEvent
 
 LINES_MAX = 400
-"""A longer transcript is truncated at the start."""
+"""The maximum number of lines in a transcript. If there are more, the oldest are omitted."""
 ID_SUFFIX_LENGTH = 4
-"""The number of ID characters shown for a task without a user-supplied key."""
+"""The number of task ID characters that the transcript shows for a task without a user-supplied idempotency key."""
 GENERATED_KEY_PREFIX = "auto-"
 
 TASK_EVENTS = frozenset({"attempt", "attempt_over", "effect", "submit"})
@@ -59,7 +59,10 @@ def _task_names(events: Sequence[TraceEvent]) -> dict[str, str]:
 
 
 def _describe(event: TraceEvent, names: Mapping[str, str], fences: Mapping[str, int]) -> str:
-    """Describe a task event. `fences` holds each task's highest token so far, which identifies stale results."""
+    """Describe a task event.
+
+    `fences` holds each task's highest fencing token so far, which identifies stale results.
+    """
     fields = event.fields
     task = names.get(str(fields["task"]), "")
     if event.kind == "submit":

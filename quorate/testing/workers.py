@@ -1,10 +1,10 @@
 """The workers of a simulated peer, which run the user's handlers one at a time in virtual time.
 
 Invariants:
-- Each started attempt is reported exactly once, and asynchronously.
+- The outcome of each started attempt is reported to the peer exactly once, in a later simulation step.
 - As on a real peer, an attempt that is stopped before it starts is requeued. A timeout is reported immediately, and a
   later result is discarded.
-- The handlers of a frozen peer are suspended, and those of a killed peer are unwound.
+- The handlers of a frozen peer are suspended, and those of a killed peer are stopped with `PeerDied`.
 """
 
 from collections.abc import Callable
@@ -23,13 +23,13 @@ from quorate.testing.attempt import VirtualAttempt
 
 RESULT_MAX_BYTES = 256 * 1024
 START_S = (0.0001, 0.003)
-"""Range of the delay between granting an attempt and starting its handler."""
+"""Minimum and maximum virtual seconds between assigning an attempt to a worker and starting its handler."""
 STEP_S = (0.00001, 0.0002)
-"""Range of the virtual duration of one yield point."""
+"""Minimum and maximum virtual seconds that pass each time a handler yields to the simulation."""
 
 
 class LockstepWorkers:
-    """The worker pool of one incarnation of a simulated peer."""
+    """The worker pool of a simulated peer. A restarted peer gets a new one."""
 
     def __init__(
         self,
@@ -41,7 +41,7 @@ class LockstepWorkers:
         entropy: Entropy,
     ) -> None:
         self.runs: dict[tuple[TaskId, int], VirtualAttempt] = {}
-        """Attempts whose threads may still be running, including those already reported."""
+        """Attempts whose threads may still be running, even if an outcome such as a timeout was already reported."""
         self._world = world
         self._host = host
         self._incarnation = host.boot_id
@@ -83,7 +83,7 @@ class LockstepWorkers:
             run.context.lost.set("lost")
 
     def kill_all(self) -> None:
-        """Unwind every handler, or raise `HandlerStuckError`."""
+        """Stop every running handler with `PeerDied`. Raise `HandlerStuckError` if one does not stop."""
         while self.runs:
             _, run = self.runs.popitem()
             run.thread.kill()
@@ -151,7 +151,10 @@ class LockstepWorkers:
         self._done(attempt.task, attempt.fence, outcome)
 
     def _send_request(self, run: VirtualAttempt, request: RpcRequest, reply: Callable[[RpcResponse], None]) -> None:
-        """Deliver a handler's request in the peer's next step. It is delayed by a freeze and dropped by a crash."""
+        """Deliver a handler's request to its peer in the next simulation step.
+
+        The request waits while the peer is frozen, and is dropped if the peer has crashed.
+        """
 
         def on_response(response: RpcResponse) -> None:
             if isinstance(request, TakeItem) and request.done and isinstance(response, commands.Done):

@@ -209,7 +209,7 @@ def test_chaos_drill_rejects_forbidden_faults_and_unhealthy_cluster(drillable: L
     for options, expected in (
         (["--faults", "kill"], "`drills.auto_restart: true`"),
         (["--faults", "partition"], "not available in a drill"),
-        (["--keep", "somewhere"], "a drill starts no peers"),
+        (["--keep", "somewhere"], "tests an existing cluster and starts no peers"),
     ):
         result = run_live(drillable.directory, "--cluster", file, *options)
         assert result.returncode == 1

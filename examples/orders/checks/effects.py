@@ -48,7 +48,7 @@ def money_moved_once(books: Books) -> CheckResult:
 
 
 def goods_moved_once(books: Books) -> CheckResult:
-    """Check that each order moved its stock once, and moved it back once if the order was compensated."""
+    """Check that each order changed the stock exactly once, and that a compensated order reversed that change once."""
     expected = [
         (order.number, order.country, step, change)
         for order in books.orders
@@ -124,7 +124,7 @@ def sales_are_atomic(books: Books) -> CheckResult:
 
 
 def sagas_ended(books: Books) -> CheckResult:
-    """Check that every retained saga ended with the expected outcome."""
+    """Check that every saga that the cluster still stores was completed or compensated, as expected for its order."""
     problems = [] if books.sagas else ["no sagas were found"]
     ends = Counter(saga.outcome for saga in books.sagas)
     for saga in books.sagas:

@@ -7,7 +7,10 @@ from examples.orders.gateway.ledger import LedgerLine, LedgerOutcome
 SECOND_NS = 1_000_000_000
 TRIPPED_WITHIN_NS = 2 * SECOND_NS
 PROBES_PER_S = 3
-"""One probe per second for each of the three handlers that call the gateway."""
+"""The requests per second allowed during an outage.
+
+Three handlers call the gateway, and the circuit breaker of each lets one probe request through per second.
+"""
 
 
 def breaker_worked(books: Books) -> CheckResult:
@@ -26,7 +29,7 @@ def breaker_worked(books: Books) -> CheckResult:
 
 
 def gateway_protected(books: Books) -> CheckResult:
-    """Check that the gateway received only probes after the first two seconds of an outage."""
+    """Check that, from two seconds into an outage, the gateway received only the circuit breakers' probe requests."""
     problems = [] if books.outages else ["the gateway was never down"]
     before = probes = 0
     for outage in books.outages:

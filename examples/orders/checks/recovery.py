@@ -1,4 +1,4 @@
-"""Check that the cluster recovered from the kill and the freeze."""
+"""Check that the cluster recovered after the demo killed one peer and froze another."""
 
 import re
 from collections.abc import Mapping, Sequence
@@ -16,7 +16,7 @@ _TIME = re.compile(r"[-0-9]{10}[ T][:.,0-9]{8,}Z? *")
 
 
 def check_recovery(incidents: Sequence[Incident], attempt_starts: Sequence[AttemptStart]) -> list[CheckResult]:
-    """Check that both faults interrupted work, that failover was fast, and that both peers rejoined."""
+    """Check that killing and freezing a peer each interrupted tasks, that failover was fast, and that both rejoined."""
     return [
         _check_interrupted_work(incidents, "killed", "kill interrupted work"),
         _check_interrupted_work(incidents, "frozen", "freeze interrupted work"),

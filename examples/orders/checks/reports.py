@@ -6,7 +6,7 @@ from examples.orders.checks.books import Books, CheckResult, check_result
 
 
 def reported_once(books: Books) -> CheckResult:
-    """Check that each occurrence created exactly one task and that each task wrote exactly one report."""
+    """Check that the report schedule created one task each time it was due, and that each task wrote one report."""
     occurrences = Counter(task.occurrence_ms for task in books.report_tasks)
     problems = [f"{count} tasks for the occurrence at {at_ms}" for at_ms, count in occurrences.items() if count > 1]
     if occurrences:

@@ -1,4 +1,4 @@
-"""Check the throttle that limits each warehouse to its number of robots."""
+"""Check that no warehouse ran more stock-moving tasks at a time than it has robots to move the goods."""
 
 from bisect import bisect_right
 from collections import defaultdict
@@ -8,11 +8,14 @@ from examples.orders.workflows import ROBOT_STEPS, ROBOTS
 
 
 def throttle_respected(books: Books) -> CheckResult:
-    """Check that concurrency per warehouse reached `ROBOTS` somewhere and never exceeded it.
+    """Check that no warehouse ran more than `ROBOTS` tasks at a time, and that at least one reached that limit.
 
-    A throttle counts only attempts that hold a lease, so an attempt stops counting when its process is killed or
-    frozen. The signal takes effect slightly after the recorded time, so an interrupted attempt can also start after
-    that time. Robot steps have no retry policy, so such an attempt is recognized by the later attempt that replaced it.
+    The cluster reassigns the tasks of a killed or frozen process, so an attempt counts as running only until its
+    process is interrupted.
+
+    An attempt can also start between the recorded time of an interruption and the arrival of the signal. The check
+    therefore ignores an attempt that started after its process was interrupted and that a later attempt replaced. These
+    tasks are not retried after errors, so a replacement means that the earlier attempt was lost.
     """
     warehouses = {order.number: order.country for order in books.orders}
     ends = {(record.step, record.number, record.fence): record.at_ns for record in books.ended}
@@ -47,7 +50,10 @@ def throttle_respected(books: Books) -> CheckResult:
 
 
 def _peak_concurrency(changes: list[tuple[int, int]]) -> int:
-    """Return the peak of the running total. At equal times, ends are counted before starts."""
+    """Return the highest number of concurrent tasks, given (time, +1) for each start and (time, -1) for each end.
+
+    A task that ends exactly when another starts does not overlap with it.
+    """
     now = peak = 0
     for _, change in sorted(changes):
         now += change

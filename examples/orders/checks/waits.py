@@ -1,4 +1,4 @@
-"""Check task priorities at the warehouse robots, where tasks queue up."""
+"""Check that high-priority (VIP) orders overtake other orders in the queue for the warehouse robots."""
 
 from collections.abc import Iterator
 from statistics import median
@@ -31,7 +31,7 @@ def vips_ahead(books: Books) -> CheckResult:
 
 
 def _waits(books: Books) -> Iterator[tuple[str, int]]:
-    """Yield the order number and the wait in milliseconds for each robot step.
+    """Yield the order number and the wait in milliseconds for each step that needs a warehouse robot.
 
     The wait lasts from the submission or the end of the previous step until the handler first runs.
     """

@@ -31,7 +31,10 @@ class FinalState(msgspec.Struct, frozen=True):
 
 
 async def schedule_report(peers: ClusterApi) -> None:
-    """Create the report schedule. It allows overlaps and catches up, so no occurrence may be skipped."""
+    """Create the report schedule.
+
+    It allows overlapping runs and makes up for missed ones, so the audit can expect a report for every scheduled time.
+    """
     task = {"handler": f"orders.{Step.REPORT}", "priority": 100}
     body = {"rule": f"every {REPORT_EVERY_S}s", "task": task, "overlap": "allow", "catch_up": "all"}
     await peers.request("PUT", f"/v1/schedules/{REPORT}", body, next(iter(peers.base)))

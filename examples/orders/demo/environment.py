@@ -56,7 +56,10 @@ class DemoEnvironment:
         self.obstacles: dict[str, Obstacle] = {}
 
     def open_shop(self, orders: tuple[Order, ...]) -> dict[str, int]:
-        """Create the databases and return the opening stock, which suffices for the orders in any sequence."""
+        """Create the shop's databases and return the initial stock levels.
+
+        There is enough stock regardless of the sequence in which the orders are processed.
+        """
         self.obstacles = obstacles(self._seed, orders)
         opening = Counter({order.country: 0 for order in orders})
         for order in orders:
@@ -114,7 +117,10 @@ class DemoEnvironment:
         ).pid
 
     def expect_alive(self, except_for: AbstractSet[str]) -> None:
-        """Raise `DemoError` with the end of its log if a process has exited unexpectedly."""
+        """Raise `DemoError` if a process has exited unexpectedly.
+
+        The message includes the end of that process's log.
+        """
         for name, code in self.processes.exited().items():
             if name not in except_for:
                 raise DemoError(f"{name} exited unexpectedly with code {code}:\n{_tail(self.processes.log_path(name))}")

@@ -1,7 +1,7 @@
 """Inject two faults: kill the leader, and freeze another peer.
 
-A fault that interrupts fewer than `MIN_INTERRUPTED_ATTEMPTS` attempts is repeated. The cluster receives no notification
-or help. The killed process is simply restarted, and the frozen one is resumed.
+A fault that interrupts fewer than `MIN_INTERRUPTED_ATTEMPTS` attempts is repeated. The cluster must detect each fault
+and recover on its own. The killed process is simply restarted, and the frozen one is resumed.
 """
 
 import asyncio
@@ -130,7 +130,7 @@ class FaultInjector:
         return Incident("frozen", peer, running, failover_s, rejoin_s, returned_ns, pid, at_ns)
 
     async def _wait_until_busy(self, pid: int) -> None:
-        """Wait up to three seconds for the process to be running enough attempts."""
+        """Wait up to three seconds until the process runs enough task attempts for a fault to be worth injecting."""
         for _ in range(300):
             if self._running(pid) >= MIN_INTERRUPTED_ATTEMPTS:
                 return

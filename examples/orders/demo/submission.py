@@ -1,8 +1,8 @@
 """Submit the orders in batches through all peers.
 
-A batch fails over to the next peer, which idempotency keys make safe. At most `MAX_ORDERS_IN_FLIGHT` orders are
-unfinished, so there is a bounded queue for VIP orders to overtake. The fault scenario also holds orders back, so that a
-restarted peer always finds work.
+If a peer fails, its batch is resent to the next peer, and idempotency keys prevent duplicate tasks. At most
+`MAX_ORDERS_IN_FLIGHT` orders are unfinished at a time, which limits the length of the task queue. The demo releases the
+orders in stages, so that there is still work left when a killed or frozen peer returns.
 """
 
 import asyncio
@@ -22,7 +22,10 @@ Acknowledged = list[tuple[str, str, str]]
 
 
 def batches(submissions: Iterable[Order]) -> Iterator[list[Order]]:
-    """Split submissions into batches. A duplicate starts a new batch, because refs must be unique in a request."""
+    """Split the orders into batches in which no order appears twice.
+
+    The tasks in a request refer to each other by names derived from the order number, and those names must be unique.
+    """
     batch: list[Order] = []
     numbers: set[str] = set()
     for order in submissions:

@@ -32,7 +32,10 @@ def request_payment(address: str, path: str, order: str, cents: int, previous_id
 
 
 def fetch_statement(address: str, part: int, of: int) -> Sales:
-    """Return the total charges and refunds for shard `part` out of `of`."""
+    """Return the total charges and refunds of one shard of the orders.
+
+    `part` is its index and `of` the shard count.
+    """
     data = _request(address, "GET", f"/statement?part={part}&of={of}", "", {})
     return {name: int(data[name]) for name in NO_SALES}  # type: ignore[return-value]  # These are the keys of Sales.
 

@@ -37,7 +37,7 @@ FAULT_RATES = {
 USUAL_S = (0.030, 0.080)
 SLOW_S = (0.080, 0.180)
 STALL_S = 1.5
-"""Longer than the gateway client's `TIMEOUT_S`."""
+"""Seconds for which a stalled response is delayed. This exceeds the client's `TIMEOUT_S`, so the client times out."""
 
 
 class FaultPlan(msgspec.Struct, frozen=True):

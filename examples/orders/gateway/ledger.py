@@ -36,7 +36,7 @@ class LedgerLine(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     order: str
     cents: int
     previous_id: str
-    """The record ID from the previous step, or "" for the first step."""
+    """The ID of the record (such as a parcel) that the order's previous step created, or "" for the first step."""
     outcome: LedgerOutcome
     fault: Fault
     receipt: str
@@ -47,7 +47,10 @@ class Ledger:
     """Writes the ledger. One gateway process owns the file."""
 
     def __init__(self, path: Path) -> None:
-        """Create the file. It must not exist, because a new gateway would not know the keys in an old ledger."""
+        """Create the ledger file, which must not exist yet.
+
+        The gateway keeps idempotency keys only in memory, so it could not deduplicate the payments in an old ledger.
+        """
         self._file = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_APPEND, 0o644)
         self._encoder = msgspec.json.Encoder()
 

@@ -18,7 +18,7 @@ NO_SALES: Sales = {"charges": 0, "charged": 0, "refunds": 0, "refunded": 0}
 
 
 def part_of(order: str, of: int) -> int:
-    """Assign an order to one of `of` shards."""
+    """Return the index of the shard that an order belongs to. `of` is the number of shards."""
     return crc32(order.encode()) % of
 
 

@@ -81,7 +81,7 @@ class FencedStore:
 
     @contextmanager
     def compensation(self, step: Step, undone: Step, number: str, fence: int) -> Iterator[sqlite3.Connection]:
-        """Like `step`, but also reject all future attempts of the step `undone`."""
+        """Open a transaction for a compensation, and reject future attempts of the step that it undoes (`undone`)."""
         with self.step(step, number, fence) as connection:
             connection.execute("INSERT OR REPLACE INTO fences VALUES (?, ?, ?)", (undone, number, MAX_FENCE))
             yield connection

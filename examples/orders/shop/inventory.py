@@ -77,7 +77,10 @@ class Inventory:
     def undo(
         self, step: Step, undone: Step, number: str, warehouse: str, change: int, previous_id: str, fence: int
     ) -> str:
-        """Reverse and block the step `undone`. Return the new movement's ID, or "" if there was nothing to reverse."""
+        """Reverse the stock movement of the step `undone`, and reject any later attempt of that step.
+
+        Return the ID of the reversing movement, or "" if the step never moved any stock.
+        """
         with self._store.compensation(step, undone, number, fence) as connection:
             existing = _find_movement(connection, step, number)
             if existing or not _find_movement(connection, undone, number):

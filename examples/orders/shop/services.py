@@ -1,6 +1,6 @@
 """Per-process connections to the gateway, the shop's databases and the attempt log.
 
-The first attempt opens them, so importing the handlers has no side effects.
+The connections are opened when the first task runs, so importing the handlers has no side effects.
 """
 
 import os

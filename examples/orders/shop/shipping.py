@@ -28,7 +28,8 @@ class Parcel(msgspec.Struct, frozen=True):
     """SHIP sends the parcel, SIGN confirms its delivery, and RECALL and COLLECT return it to the shop."""
     country: str
     previous_id: str
-    """The record ID from the previous step, or "" for the first step."""
+    """The ID of the record (such as a stock movement) that the order's previous step created, or "" if there is none.
+    """
     fence: int
     at_ns: int
 
@@ -66,7 +67,10 @@ class Shipping:
             return _send(connection, step, number, country, previous_id, fence)
 
     def undo(self, step: Step, undone: Step, number: str, country: str, previous_id: str, fence: int) -> str:
-        """Reverse and block the step `undone`. Return the ID of the return parcel, or "" if nothing was sent."""
+        """Recall the parcel that the step `undone` sent, and reject any later attempt of that step.
+
+        Return the ID of the return parcel, or "" if nothing was sent.
+        """
         with self._store.compensation(step, undone, number, fence) as connection:
             existing = _find_parcel(connection, step, number)
             if existing or not _find_parcel(connection, undone, number):

@@ -15,7 +15,10 @@ COLORS = {"ok": "green", "warning": "yellow", "problem": "red"}
 @click.command(epilog=examples("doctor cluster.yaml --peer a"))
 @click.argument("file", envvar="QUORATE_FILE", type=EXISTING_FILE, default="cluster.yaml")
 @click.option(
-    "--peer", "peer_id", metavar="ID", help="Check this host as this peer (default: all peers with loopback addresses)."
+    "--peer",
+    "peer_id",
+    metavar="ID",
+    help="ID of the peer that will run on this host (default: all peers with loopback addresses).",
 )
 @OUTPUT
 def doctor(file: Path, peer_id: str | None, output: str | None) -> None:

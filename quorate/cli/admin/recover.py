@@ -28,9 +28,9 @@ PROBE_TIMEOUT_S = 3.0
 def recover(file: Path, peer_id: str, yes: bool) -> None:
     """Force a new cluster after a permanent loss of quorum.
 
-    Stop the surviving peer ID and run this command on its host. FILE is the cluster file. Acknowledged writes that
-    never reached this peer are lost. The other peers must rejoin with empty data directories, and they vote again once
-    they have caught up.
+    FILE is the cluster file, and ID names a surviving peer. Stop that peer and run this command on its host.
+    Acknowledged writes that never reached this peer are lost. The other peers must rejoin with empty data directories,
+    and they vote again once they have caught up.
     """
     from quorate.node.admin.restore import read_last_entry
     from quorate.node.admin.restore import recover as force_new_cluster

@@ -83,8 +83,9 @@ def _verify_backup(file: Path) -> dict[str, object]:
 def restore(backup: Path, file: Path, peer_id: str) -> None:
     """Create a new cluster from a backup.
 
-    Run this command on the host of the peer ID, whose data directory must be empty. FILE is the cluster file. The other
-    peers start with empty data directories and vote once they have caught up. Peers of the old cluster cannot join.
+    FILE is the cluster file, and ID names the peer to restore the backup on. Run this command on that peer's host. Its
+    data directory must be empty. The other peers start with empty data directories and vote once they have caught up.
+    Peers of the old cluster cannot join.
     """
     from quorate.node.admin.restore import restore as restore_backup
     from quorate.node.config import load

@@ -20,7 +20,7 @@ def tokens() -> None:
 def create_token(file: Path, name: str) -> None:
     """Create and print a token for the principal NAME.
 
-    The token is shown only once. Its hash is stored in the token file that the cluster file FILE names.
+    The token is shown only once. Its hash is stored in the token file that is configured in FILE, the cluster file.
     """
     from quorate.node.config import load
     from quorate.node.security import tokens as security_tokens

@@ -1,4 +1,4 @@
-"""The `quorate island` commands, which deal with work done in a minority partition."""
+"""The `quorate island` commands, which manage work done on the minority side of a network partition."""
 
 from typing import cast
 
@@ -20,16 +20,17 @@ CONFLICT_COLUMNS = ("id", "task", "handler", "cause", "on_conflict", "phase", "o
 
 @click.group(commands=[outbox])
 def island() -> None:
-    """Manage work done in a minority partition.
+    """Manage work done by peers cut off from the majority.
 
-    An island is a group of peers that cannot reach a majority. It can store new tasks in an outbox and run tasks that
-    allow it. When the partition heals, reconciliation uploads the results and records any conflicts.
+    An island is a group of peers on the minority side of a network partition. Its peers can store new tasks in a local
+    outbox, and run those that were submitted with `--island run`. When the network heals, they upload their results,
+    and the cluster records any conflicts with its own results. This process is called reconciliation.
     """
 
 
 @island.group()
 def reconciliation() -> None:
-    """Inspect what peers uploaded after a partition."""
+    """Inspect the results uploaded after a network partition."""
 
 
 @reconciliation.command("list")
@@ -45,7 +46,8 @@ def list_reconciliations(
 ) -> None:
     """List reconciliations, newest first.
 
-    Peers that still have results to upload are reported on stderr.
+    A reconciliation is one peer's upload of the task results that it produced while cut off from the majority. Peers
+    that still have results to upload are reported on stderr.
     """
     with connection.client() as client:
         found = client.reconciliations.list(peer=peer, phase=phase or "", limit=limit, consistency=consistency)
@@ -57,7 +59,7 @@ def list_reconciliations(
 
 
 def _report_pending_uploads(connection: CliConnection, peer: str, http: str) -> None:
-    """Report on stderr how many offline results a peer has yet to upload."""
+    """Report on stderr how many task results a peer produced during a network partition and has not uploaded yet."""
     try:
         with connection.client(http) as client:
             info = client.reconciliations.pending_upload()
@@ -73,14 +75,14 @@ def _report_pending_uploads(connection: CliConnection, peer: str, http: str) -> 
 @click.argument("reconciliation_id", metavar="ID")
 @with_connection
 def show_reconciliation(connection: CliConnection, reconciliation_id: str) -> None:
-    """Show a reconciliation."""
+    """Show one peer's upload of results after a network partition."""
     with connection.client() as client:
         connection.output.record(to_dict(client.reconciliations.get(reconciliation_id)))
 
 
 @island.group()
 def conflict() -> None:
-    """Resolve tasks that both sides of a partition handled."""
+    """Resolve conflicting results after a network partition."""
 
 
 @conflict.command("list")
@@ -110,8 +112,9 @@ def list_conflicts(
 def resolve(connection: CliConnection, conflict_id: str, keep: str) -> None:
     """Resolve a conflict by choosing which result to keep.
 
-    `cluster` and `island` keep the result of that side, and `merge` runs the task's merge handler. `compensate`
-    keeps the cluster's result and compensates the island's execution.
+    A conflict arises when both sides of a network partition handled the same task. `cluster` keeps the majority's
+    result, and `island` keeps the minority's. `merge` combines them with the task's merge handler. `compensate` keeps
+    the majority's result and runs a handler that undoes the minority's work.
     """
     with connection.client() as client:
         info = client.reconciliations.resolve(conflict_id, cast("ConflictResolution", keep))
@@ -122,6 +125,6 @@ def resolve(connection: CliConnection, conflict_id: str, keep: str) -> None:
 @click.argument("conflict_id", metavar="ID")
 @with_connection
 def show_conflict(connection: CliConnection, conflict_id: str) -> None:
-    """Show both sides of a conflict."""
+    """Show what each side of a network partition did with a task."""
     with connection.client() as client:
         connection.output.record(to_dict(client.reconciliations.conflict(conflict_id)))

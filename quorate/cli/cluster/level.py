@@ -12,7 +12,11 @@ COLUMNS = ("id", "role", "connected", "version", "levels")
 
 @click.group()
 def level() -> None:
-    """Show or raise the cluster's feature level."""
+    """Show or raise the cluster's feature level.
+
+    The feature level determines which features the peers may use, so that old and new versions of Quorate can run
+    together during an upgrade.
+    """
 
 
 @level.command("show")
@@ -30,8 +34,8 @@ def show_level(connection: CliConnection) -> None:
 def raise_level(connection: CliConnection, to: int | None) -> None:
     """Enable the features of a new version after an upgrade.
 
-    TO defaults to the highest level that all voters support. Afterwards, peers cannot be downgraded to a version that
-    lacks this level.
+    TO defaults to the highest feature level that all voters support. Afterwards, peers cannot be downgraded to a
+    version that lacks this level.
     """
     with connection.client() as client:
         connection.output.record(msgspec.to_builtins(client.operations.raise_level(to)))

@@ -57,8 +57,9 @@ def member() -> None:
 def list_members(connection: CliConnection) -> None:
     """List the members, as seen by the responding peer.
 
-    A learner becomes a voter once it has caught up. Replication lag is measured in log entries. A peer needs a session
-    to run tasks. SLOTS is the number of attempts that it can hold, including prefetched ones.
+    A learner becomes a voter once it has caught up. Replication lag is measured in log entries. A peer runs tasks only
+    while it has a session, a lease that it keeps renewing. SLOTS is the number of tasks that a peer can have running or
+    prefetched at a time.
     """
     with connection.client() as client:
         cluster = to_dict(client.cluster())
@@ -116,7 +117,10 @@ def demote(connection: CliConnection, peer: str) -> None:
 
 
 def _set_role(client: Client, peer: str, role: MemberRole) -> MemberChangeInfo:
-    """Change a member's role. Check that it exists first, because `add_member` would add a mistyped ID."""
+    """Change a member's role.
+
+    Check first that the member exists, because `add_member` would otherwise add a mistyped ID as a new peer.
+    """
     if peer not in (known := [info.id for info in client.cluster().peers]):
         hint = f"The members are {', '.join(known)}. To add a peer, run `quorate member add {peer}`."
         raise CommandError(f"{peer!r} is not a member of this cluster", hint, ExitCode.NOT_FOUND)
@@ -135,9 +139,10 @@ def _change(connection: CliConnection, change: Callable[[Client], MemberChangeIn
 def failures(connection: CliConnection, consistency: Consistency) -> None:
     """List peer failures and how the cluster recovered.
 
-    KIND shows whether the peer stopped responding or restarted before its failure was detected. RUNNING is the number
-    of lost attempts. PLAN shows whether they move to other peers or wait for a peer with their handlers. EXPECTED S and
-    RECOVERED S are the estimated and actual seconds until all of them ran again.
+    KIND shows whether the peer stopped responding, or restarted before its failure was detected. RUNNING is the number
+    of tasks that the failure interrupted. PLAN shows whether those tasks move to other peers or must wait for a peer
+    that has their handlers. The columns EXPECTED S and RECOVERED S give the estimated and actual seconds until all of
+    them ran again.
     """
     with connection.client() as client:
         found = [msgspec.to_builtins(entry) for entry in client.operations.failures(consistency)]

@@ -57,7 +57,10 @@ def list_entries(connection: CliConnection) -> None:
 @click.argument("number", type=click.IntRange(1))
 @with_connection
 def delete(connection: CliConnection, number: int) -> None:
-    """Withdraw a pending entry, or remove a delivered one."""
+    """Delete an entry from the peer's outbox.
+
+    If the entry has not been delivered to the cluster yet, its submission is withdrawn.
+    """
     with connection.client() as client:
         client.outbox.delete(number)
     connection.output.record({"number": number, "deleted": True})

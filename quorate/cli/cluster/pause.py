@@ -33,7 +33,10 @@ def pause(connection: CliConnection, kind: PauseScope, name: str, reason: str) -
 @click.argument("name", default="")
 @with_connection
 def resume(connection: CliConnection, kind: PauseScope, name: str) -> None:
-    """Remove a pause, if it exists."""
+    """Let tasks start again after a pause or a drain.
+
+    The command succeeds even if the target is not paused.
+    """
     with connection.client() as client:
         client.resume(kind, name)
     connection.output.record({"kind": kind, "name": name, "paused": False})

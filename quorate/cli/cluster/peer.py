@@ -61,8 +61,8 @@ def peer(
 ) -> int:
     """Run one peer, or join a running cluster.
 
-    Runs the peer ID from the cluster file FILE until SIGTERM or Ctrl-C. With --join and --token, a new peer joins a
-    running cluster instead. The same command restarts that peer later.
+    FILE is the cluster file, and ID names one of its peers. That peer runs until SIGTERM or Ctrl-C. With --join and
+    --token, a new peer joins a running cluster instead. The same command restarts that peer later.
     """
     from quorate.node.config import load
     from quorate.node.process import StartupError, run

@@ -26,11 +26,11 @@ from quorate.node.security import certs
 
 COLOURS = ("cyan", "magenta", "yellow", "green", "blue", "red")
 KILL_AFTER_S = 5.0
-"""Seconds to wait beyond the peers' own shutdown timeout."""
+"""Extra seconds to wait after the peers' shutdown timeout before killing them."""
 POLL_INTERVAL_S = 0.25
 STARTUP_TIMEOUT_S = 60.0
 STARTED = b" started "
-"""This text appears in a peer's first log line and in no startup error."""
+"""Log text that shows that a peer has started successfully. No startup error message contains it."""
 
 
 class PeerSupervisor:
@@ -41,9 +41,9 @@ class PeerSupervisor:
         self._width = max(len(peer.id) for peer in config.peers)
         self._processes = ProcessLauncher()
         self._starting = {peer.id for peer in config.peers}
-        """Peers that have not logged their start.
+        """Peers that have not yet logged a successful start.
 
-        Until they do, another process may be answering at their addresses.
+        A response from such a peer's address proves nothing, because an unrelated process may be using the port.
         """
         self._stopping = threading.Event()
         self._print_lock = threading.Lock()

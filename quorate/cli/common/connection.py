@@ -1,7 +1,12 @@
 """Connection and output options shared by all commands that contact a cluster.
 
-Options after the command override options before it, which override the environment. A cluster file has the precedence
-of the place where it is named, but explicit options in the same place override it.
+Settings are taken from these sources, in order of precedence:
+
+1. Options after the subcommand.
+2. Options before the subcommand.
+3. The cluster file given with `--cluster`.
+4. Environment variables.
+5. The cluster file given in the environment.
 """
 
 from __future__ import annotations

@@ -118,7 +118,7 @@ _STATUS_HINTS = {
 _CONFLICT_HINTS = {
     "held": "Try again later, or increase --wait-timeout.",
     "timed_out": "All parties must try again, with a longer --wait-timeout.",
-    "broken": "All parties must try again, which starts a new generation of the barrier.",
+    "broken": "All parties must wait at the barrier again.",
     "version_mismatch": "Run `quorate kv get KEY` to see the current version.",
 }
 """Hints for HTTP 409 responses, by problem kind."""

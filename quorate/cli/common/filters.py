@@ -61,7 +61,10 @@ STREAM_FILTERS = (
 )
 FILTERS = (
     *STREAM_FILTERS,
-    click.option("--state-reason", help="Only tasks that are in their state for this reason, such as `quota`."),
+    click.option(
+        "--state-reason",
+        help="Only tasks whose state has this reason, such as `quota` for tasks that wait because of a quota.",
+    ),
     click.option("--error", metavar="TYPE", help="Only tasks whose last error has this type."),
     click.option(
         "--submitted-before",

@@ -29,19 +29,21 @@ PARTITION_OPTIONS = (
     click.option(
         "--island",
         type=click.Choice(["wait", "run"]),
-        help="Whether a minority partition that accepted the task may run it.",
+        help=(
+            "Whether peers that accept the task while cut off from the majority may run it, or must wait for a quorum."
+        ),
     ),
     click.option(
         "--on-conflict",
         type=click.Choice(["keep_majority", "keep_first", "keep_latest", "merge", "compensate", "ask"]),
-        help="Which result to keep if both sides of a partition handled the task.",
+        help="Which result to keep if both sides of a network partition handled the task.",
     ),
     click.option("--merge", metavar="HANDLER", help="Handler that merges two results, for `--on-conflict merge`."),
     click.option(
         "--compensate",
         metavar="HANDLER[=JSON]",
         callback=parse_handler_call,
-        help="Handler and arguments that undo an execution in a minority partition.",
+        help="Handler and arguments that undo the task's work on the minority side of a network partition.",
     ),
 )
 

@@ -29,7 +29,10 @@ def barrier() -> None:
 @click.argument("name")
 @click.argument("parties", type=click.IntRange(1))
 @click.option(
-    "--party", default="", metavar="NAME", help="Name of this party, so that a restarted process is not counted twice."
+    "--party",
+    default="",
+    metavar="NAME",
+    help="Name of this participant, so that a restarted process is not counted twice.",
 )
 @ARRIVAL_TIMEOUT
 @NAMESPACE

@@ -40,10 +40,10 @@ def run(
     namespace: str,
     value: str | None,
 ) -> int:
-    """Run a command while leading an election.
+    """Run a command while this process is the elected leader.
 
-    If leadership is lost, COMMAND is stopped and is restarted after the next win. It receives the fencing token in
-    QUORATE_FENCE. The exit code is that of COMMAND, or 126 or 127 if it could not start.
+    If leadership is lost, COMMAND is stopped, and it is restarted when this process is elected again. COMMAND receives
+    the fencing token in QUORATE_FENCE. The exit code is that of COMMAND, or 126 or 127 if it could not start.
     """
     from quorate.client.standby import retry_during_outage
 

@@ -19,12 +19,12 @@ if TYPE_CHECKING:
     from quorate.scheduling.model.limits import PrimitiveKind
 
 Find = Callable[["Client", str, str], "Lock[Any]"]
-"""Looks up a primitive from a client, a name and a namespace."""
+"""A function that returns a lock, semaphore, election or token ring, given a client, a name and a namespace."""
 COLUMNS = ("name", "holder", "fence", "since", "waiting")
 
 
 def holder_commands(kind: PrimitiveKind, summary: str, find: Find) -> click.Group:
-    """Build the command group for one kind of primitive."""
+    """Build the list, show and force-release commands for locks, semaphores, elections or token rings."""
     group = click.Group(kind, help=summary)
 
     @group.command("list", help=f"List the {kind}s that are in use.", epilog=examples(f"coord {kind} list billing"))
@@ -46,12 +46,12 @@ def holder_commands(kind: PrimitiveKind, summary: str, find: Find) -> click.Grou
 
     @group.command(epilog=examples(f"coord {kind} force-release billing --reason stuck"))
     @click.argument("name")
-    @click.option("--fence", type=click.IntRange(1), help="Revoke only the grant with this fencing token.")
+    @click.option("--fence", type=click.IntRange(1), help="Evict only the holder that has this fencing token.")
     @REASON
     @NAMESPACE
     @with_connection
     def force_release(connection: CliConnection, name: str, fence: int | None, reason: str, namespace: str) -> None:
-        """Revoke the current holder's grant.
+        """Force the current holder to release NAME.
 
         The next waiter acquires it immediately. Make sure that the old holder has stopped, or that the resources it
         writes to check fencing tokens.

@@ -82,7 +82,7 @@ def show_latch(connection: CliConnection, name: str, namespace: str) -> None:
 @NAMESPACE
 @with_connection
 def release_latch(connection: CliConnection, name: str, broken: bool, reason: str, namespace: str) -> None:
-    """Open a latch early.
+    """Unblock a latch's waiters before its count reaches zero.
 
     If the latch is already open, this deletes it so that its name can be reused.
     """

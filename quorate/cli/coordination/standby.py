@@ -27,7 +27,10 @@ COLUMNS = ("candidate", "state", "fence", "since")
 
 
 class TrailingCommand(click.Command):
-    """Treats exactly the arguments after `--` as the child command. Click itself discards the position of `--`."""
+    """A Click command that treats the arguments after `--` as the program to run.
+
+    This needs a subclass because Click's parser does not record where `--` appeared.
+    """
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         at = args.index("--") if "--" in args else len(args)

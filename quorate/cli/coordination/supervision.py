@@ -21,7 +21,7 @@ TTL_S = 10.0
 
 
 class SupervisedGrant:
-    """Adapts a grant to the interface that `quorate.supervise` expects."""
+    """Adapts a held lock, leadership or membership to the lease interface that `quorate.supervise` expects."""
 
     def __init__(self, grant: Grant) -> None:
         self._grant = grant

@@ -46,12 +46,15 @@ ALLOWED_KEY, AUTO_RESTART_KEY = "drills.allowed", "drills.auto_restart"
 @click.option(
     "--workload",
     type=click.Choice(["records", "orders"]),
-    help="`records` (default) logs task executions. `orders` processes orders during long partitions.",
+    help=(
+        "Tasks to run: `records` (default) only logs each execution, and `orders` processes shop orders "
+        "during long network partitions."
+    ),
 )
 @click.option(
     "--partition-seconds",
     type=click.FloatRange(1.0, 600.0),
-    help=f"With --workload orders: duration of each partition (default: {PARTITION_S:g}).",
+    help=f"With --workload orders: duration of each network partition (default: {PARTITION_S:g}).",
 )
 @click.option(
     "--network",
@@ -62,7 +65,7 @@ ALLOWED_KEY, AUTO_RESTART_KEY = "drills.allowed", "drills.auto_restart"
 @click.option(
     "--rate",
     type=click.FloatRange(0.1, 1_000.0),
-    help=f"Requests per second (default: {RATE:g}, or {DRILL_RATE:g} in a drill).",
+    help=f"Requests per second (default: {RATE:g}, or {DRILL_RATE:g} with --cluster).",
 )
 @click.option("--html", type=OUT, help="Write an HTML report to this file.")
 @click.option(
@@ -74,7 +77,7 @@ ALLOWED_KEY, AUTO_RESTART_KEY = "drills.allowed", "drills.auto_restart"
 @click.option(
     "--cluster",
     type=EXISTING_FILE,
-    help="Run a drill against the running cluster in this file instead of starting peers.",
+    help=("Inject faults into the running cluster that this file describes (a drill), instead of starting new peers."),
 )
 @OUTPUT
 def live(  # noqa: PLR0917  # Click passes options by name.
@@ -97,12 +100,12 @@ def live(  # noqa: PLR0917  # Click passes options by name.
     frozen, partitioned, slowed down and given disk faults. Afterwards the clients' responses are compared with the
     handlers' logs and each peer's state. A seed reproduces the fault schedule, but not the exact timing.
 
-    With --workload orders, the only faults are repeated partitions, and both sides accept orders. An external ledger
-    must then contain each order once, with all duplicate work compensated and all conflicts recorded.
+    With --workload orders, the only faults are repeated network partitions, and both sides accept orders. An external
+    ledger must then contain each order once, with all duplicate work compensated and all conflicts recorded.
 
-    With --cluster, the command runs a drill against an existing cluster whose file sets `drills: {allowed: true}`. It
-    submits tasks to the namespace `drill` and freezes one local peer at a time. If the file also sets
-    `auto_restart: true`, it kills peers too.
+    With --cluster, the command tests an existing cluster instead of starting one. This is called a drill, and the
+    cluster file must set `drills: {allowed: true}`. It submits tasks to the namespace `drill` and freezes one local
+    peer at a time. If the file also sets `auto_restart: true`, it kills peers too.
 
     Exits with code 7 if a guarantee was violated.
     """
@@ -118,7 +121,9 @@ def live(  # noqa: PLR0917  # Click passes options by name.
             ("--keep", keep),
         ):
             if given is not None:
-                raise click.UsageError(f"{name} cannot be used with --cluster, because a drill starts no peers")
+                raise click.UsageError(
+                    f"{name} cannot be used with --cluster, which tests an existing cluster and starts no peers"
+                )
         outcome = _run_drill(cluster, seconds, faults, seed, rate or DRILL_RATE)
     else:
         from quorate.netsim.live.harness import LiveRunSettings
@@ -179,7 +184,7 @@ def _run_orders(settings: LiveRunSettings, faults: str | None, partition_seconds
 
 @contextlib.contextmanager
 def _translate_errors(seed: int) -> Iterator[None]:
-    """Convert errors that prevent a verdict into command errors."""
+    """Convert errors that prevent the fault injection test from completing into command errors."""
     from quorate.netsim.live.cluster.convergence import EvidenceUnavailableError
     from quorate.netsim.live.cluster.managed import PeerExitedError
     from quorate.netsim.live.network.namespaces import NamespacesUnavailableError
@@ -237,7 +242,7 @@ def _allowed_faults(config: ClusterConfig, file: Path, faults: str | None) -> tu
 
 
 def _credentials(config: ClusterConfig) -> PeerCredentials:
-    """Return the drill's credentials: the cluster's admin certificate and the bearer token, if they exist."""
+    """Return the credentials for testing an existing cluster: its admin certificate and the bearer token, if any."""
     import ssl
 
     from quorate.netsim.live.cluster.http_client import PeerCredentials

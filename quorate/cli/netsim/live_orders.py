@@ -1,7 +1,8 @@
 """Order-processing handlers for `quorate netsim live --workload orders`.
 
-Each handler protects its ledger entry as the documentation recommends. It normally checks the fencing token. In a
-minority partition there is no token, so the write is either idempotent by order number or can be compensated.
+The handlers write to an external SQLite ledger and normally check the attempt's fencing token. Attempts on the minority
+side of a network partition have no token. `charge` therefore also deduplicates by order number, and a duplicate `pack`
+is undone by `unpack`.
 """
 
 import contextlib
@@ -43,9 +44,9 @@ def _simulate_work(seconds: float) -> str:
 
 
 def _write_entry(statement: str, name: str, run: str, order: str, cents: int) -> dict[str, str]:
-    """Write a ledger entry, and return the IDs of this execution and of the one that owns the entry.
+    """Write a ledger entry. Return this execution's ID and the ID of the execution whose write the ledger kept.
 
-    An execution with a stale fencing token is recorded, and the error is re-raised.
+    If the fencing token is stale, record the rejected execution and raise `FenceRejectedError`.
     """
     context = quorate.current()
     line = {"name": name, "run": run, "order": order, "cents": cents, "fence": context.fence, "stale": 0}
@@ -72,7 +73,11 @@ def charge(order: str, cents: int, seconds: float) -> dict[str, str]:
 
 @quorate.task(PACK)
 def pack(order: str, cents: int, seconds: float) -> dict[str, str]:
-    """Create a parcel. With a fencing token, a later attempt takes over the earlier attempt's parcel."""
+    """Record a parcel in the ledger.
+
+    Attempts that have a fencing token share one entry per task, so a retry overwrites the earlier attempt's entry. An
+    attempt without a token adds its own entry.
+    """
     context, run = quorate.current(), _simulate_work(seconds)
     if context.fence is None:
         return _write_entry(_INSERT, run, run, order, cents)
@@ -81,6 +86,6 @@ def pack(order: str, cents: int, seconds: float) -> dict[str, str]:
 
 @quorate.task(UNPACK, idempotent=True)
 def unpack(run: str) -> None:
-    """Compensate `pack`. This has no effect if a later attempt has taken over the parcel."""
+    """Undo one execution of `pack`. This does nothing if a later attempt has overwritten its ledger entry."""
     with _transaction() as database:
         database.execute("UPDATE lines SET undone = 1 WHERE run = ?", (run,))

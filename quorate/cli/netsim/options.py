@@ -34,7 +34,7 @@ PROFILE = click.option(
     "profiles",
     metavar="NAME",
     multiple=True,
-    help="Workload and fault profile, such as plain or power. Repeatable (default: all).",
+    help="Named mix of workload and faults to simulate, such as `plain` or `power`. Repeatable (default: all).",
 )
 
 

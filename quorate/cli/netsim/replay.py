@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     epilog=examples("netsim replay 7 --profile power", "netsim replay netsim-failures/power-7.yaml --html run.html")
 )
 @click.argument("source", metavar="SEED|FILE")
-@click.option("--profile", metavar="NAME", help="Profile to use with SEED.")
+@click.option("--profile", metavar="NAME", help="Named mix of workload and faults to simulate with SEED.")
 @click.option("--trace", is_flag=True, help="Print every event instead of the condensed transcript.")
 @click.option("--messages", is_flag=True, help="Include messages between peers in --trace and --html.")
 @click.option("--html", type=OUT, help="Write an HTML report to this file.")
@@ -36,8 +36,8 @@ def replay(
 ) -> None:
     """Replay one seed or scenario file and print its transcript.
 
-    Times are in simulated seconds. The digest identifies the run and is the same on every machine. Exits with code 7 if
-    an invariant was violated.
+    Times are in simulated seconds. The printed digest is a hash of the run's events and is the same on every machine.
+    Exits with code 7 if an invariant was violated.
     """
     from quorate.netsim.runner.failures import record_run
 

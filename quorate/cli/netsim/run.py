@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 SEEDS = 20
 MAX_SHRUNK_RUNS = 3
-"""Only this many failing runs are shrunk. The others are listed by name."""
+"""The maximum number of failing runs to reduce to a minimal scenario. Further failures are only listed by name."""
 
 
 @click.command(
@@ -61,8 +61,8 @@ def run(  # noqa: PLR0917  # Click passes options by name.
 ) -> None:
     """Simulate many seeds and check the invariants.
 
-    Each run simulates about 30 seconds of cluster time in about one second. Its profile determines which faults are
-    likely. A failing run is shrunk, printed and saved as a scenario file that reproduces it.
+    Each run simulates about 30 seconds of cluster time in about one second. A profile is a named mix of workload and
+    faults. A failing run is reduced to a minimal example, printed and saved as a scenario file that reproduces it.
 
     The output shows the runs per profile, the injected faults, the failpoints reached (places in the code where a crash
     can be injected) and how often each invariant was checked. Exits with code 7 if an invariant was violated.
@@ -182,7 +182,7 @@ def _print_tables(stats: "CampaignStats", select: Callable[[Mapping[str, int]], 
 
 
 def _summary(stats: "CampaignStats") -> str:
-    """Summarize a set of runs without violations."""
+    """Return the summary line that is printed when no run violated an invariant."""
     runs = sum(row.seeds for row in stats.profiles.values())
     virtual_s = sum(row.virtual_s for row in stats.profiles.values())
     return f"No violations in {runs:,} {'run' if runs == 1 else 'runs'}, {virtual_s:,.0f} virtual seconds."

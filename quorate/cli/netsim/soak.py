@@ -44,14 +44,18 @@ COLUMNS = ("commit", "profile", "seeds", "failed", "first_failed", "virtual_s")
     help="File that accumulates the results (default: .soak/table.json).",
 )
 @click.option(
-    "--commit", help="Revision to record results under (default: the last commit to simulated code, or the version)."
+    "--commit",
+    help=(
+        "Revision to record the results under (default: the last Git commit that changed the code under "
+        "simulation, or else the package version)."
+    ),
 )
 @click.option(
     "--crash-states",
     type=click.IntRange(0),
     default=CRASH_STATES,
     show_default=True,
-    help="Number of crashed data directories, and of corrupted ones, to test recovery on.",
+    help="Test storage recovery on this many simulated crashes, and on as many corrupted data directories.",
 )
 @PROFILE
 @JOBS
@@ -69,10 +73,11 @@ def soak(
 ) -> None:
     """Simulate new seeds, continuing from the previous soak test.
 
-    Without --profile, every scenario file first runs with a new seed.
+    Results accumulate for each Git commit. Unless --profile is given, the command first runs every scenario file with a
+    new seed.
 
-    Exits with code 7 at the first invariant violation, if an earlier soak test of this commit found one, or if some
-    fault or failpoint has never occurred for this commit.
+    Exits with code 7 if an invariant is violated, now or in an earlier soak test of the same commit. It also exits with
+    code 7 if coverage is incomplete, meaning that some fault or failpoint has not occurred in any run of this commit.
     """
     from quorate.netsim.runner import soak as runner_soak
     from quorate.netsim.runner.revision import code_revision

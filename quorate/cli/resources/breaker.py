@@ -30,7 +30,10 @@ def list_breakers(connection: CliConnection) -> None:
 @click.argument("name")
 @with_connection
 def reset(connection: CliConnection, kind: Literal["handler", "peer"], name: str) -> None:
-    """Close a handler's or peer's breaker and clear its counts."""
+    """Reset the circuit breaker of a handler or peer.
+
+    This closes the breaker and clears its failure counts.
+    """
     with connection.client() as client:
         client.reset_breaker(kind, name)
     connection.output.record({"kind": kind, "name": name, "state": "closed"})

@@ -45,7 +45,7 @@ def get(connection: CliConnection, key: str, namespace: str) -> None:
     type=click.IntRange(0, 100),
     default=0,
     metavar="N",
-    help="Retain N previous versions. Pass this option with every put.",
+    help="Retain N previous versions. Each put replaces this setting, so pass it every time.",
 )
 @NAMESPACE
 @with_connection

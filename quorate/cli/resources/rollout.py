@@ -21,7 +21,10 @@ def _variant_rows(info: RolloutInfo) -> list[dict[str, Any]]:
 
 
 def _show(connection: CliConnection, info: RolloutInfo) -> None:
-    """Print a rollout. A missing version is only a warning, because a rollout can start before the deployment."""
+    """Print a rollout, and warn if no peer has the handler version that it needs.
+
+    This is not an error, because a rollout may be started before the new code is deployed.
+    """
     connection.output.rows(COLUMNS, _variant_rows(info))
     for version in info.missing_versions:
         click.echo(
@@ -139,7 +142,10 @@ def list_rollouts(connection: CliConnection) -> None:
 @click.argument("name")
 @with_connection
 def delete(connection: CliConnection, name: str) -> None:
-    """Delete a rollout, so that each peer uses its default."""
+    """Delete a rollout.
+
+    Each peer then uses its own default version of the handler, plugin or flag.
+    """
     with connection.client() as client:
         client.rollouts.delete(name)
     connection.output.record({"name": name, "deleted": True})

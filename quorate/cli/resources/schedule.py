@@ -34,7 +34,7 @@ def schedule() -> None:
 @click.option(
     "--catch-up",
     type=click.Choice(["none", "last", "all"]),
-    help="Which occurrences to run if they were missed by over a minute (default: last).",
+    help=("Which missed runs to make up for. A run counts as missed once it is over a minute late (default: last)."),
 )
 @click.option(
     "--catch-up-window",
@@ -140,7 +140,7 @@ def resume(connection: CliConnection, name: str, namespace: str) -> None:
 
 @schedule.command(epilog=examples("schedule trigger nightly"))
 @click.argument("name")
-@click.option("--force", is_flag=True, help="Ignore the schedule's overlap policy.")
+@click.option("--force", is_flag=True, help="Run now even if the schedule's previous run has not finished.")
 @click.option("--key", default="", help="Idempotency key. Repeating it returns the same task.")
 @NAMESPACE
 @with_connection

@@ -109,7 +109,7 @@ def cancel(connection: CliConnection, group_id: str, reason: str) -> None:
 @GROUP
 @with_connection
 def close(connection: CliConnection, group_id: str) -> None:
-    """Stop accepting new tasks, so that an open group can finish."""
+    """Close a group to new tasks, so that it can finish."""
     with connection.client() as client:
         connection.output.record(to_dict(client.groups.handle(group_id).close()))
 

@@ -64,7 +64,7 @@ def cancel(connection: CliConnection, task_id: str, reason: str) -> None:
 @click.option("--not-before", metavar="TIME", help="New earliest start time, such as 2026-11-20T18:00:00Z.")
 @with_connection
 def ready(connection: CliConnection, task_id: str, not_before: str | None) -> None:
-    """Release a held task so that it can run."""
+    """Allow a task that was submitted on hold to run."""
     with connection.client() as client:
         connection.output.record(to_dict(client.ready(task_id, not_before)))
 

@@ -81,7 +81,7 @@ class _Progress(Protocol):
 
 class _NoProgress:
     def advance(self, *, succeeded: bool) -> None:
-        """Do nothing, because there is no terminal or only one task."""
+        """Do nothing. No progress bar is shown for a single task, or when the output is not a terminal."""
 
 
 @contextmanager

@@ -1,6 +1,9 @@
-"""Barriers and countdown latches for `AsyncClient`. Each asyncio task is a party, unless a party name is given.
+"""Barriers and countdown latches for `AsyncClient`.
 
-Invariant: an arrival keeps one idempotency key across all its long polls and peers, so it is counted only once.
+Each asyncio task counts as a separate participant (a "party"), unless the caller supplies a party name.
+
+Invariant: all requests for one arrival at a barrier carry the same idempotency key, so the cluster counts the arrival
+once, even if the client polls repeatedly or fails over.
 """
 
 import asyncio
@@ -24,13 +27,16 @@ from quorate.client.transport.http import LONG_POLL_S
 from quorate.errors import LeaseLostError, NotFoundError, QuorateError, RequestRejectedError
 
 MIN_POLL_S = 0.5
-"""The cluster decides when a barrier times out. After the local deadline, the client polls at this interval."""
+"""Seconds per poll once a barrier's timeout has passed on the client's clock.
+
+The client keeps polling because only the cluster can declare that the barrier has timed out.
+"""
 
 _background_tasks: set[asyncio.Task[None]] = set()
 
 
 class _Participation:
-    """Keeps a session from being closed as idle while its party is at a barrier."""
+    """A placeholder that marks a session as in use, so that the client does not close it during a barrier wait."""
 
     is_held = False
     slots: tuple[Slot, ...] = ()
@@ -60,7 +66,7 @@ class AsyncBarrierBase(AsyncResource):
         return await self._transport.call(barriers_api.GET[self._spec.kind], self._spec.name, query=self._query)
 
     async def release(self, outcome: Literal["passed", "broken"] = "passed", reason: str = "") -> None:
-        """End the current wait without the missing parties. This requires the `operate` permission.
+        """Unblock the waiters before all participants have arrived. This requires the `operate` permission.
 
         Args:
             outcome: "passed" lets the waiting parties continue, and "broken" fails them.
@@ -88,8 +94,8 @@ class AsyncBarrierBase(AsyncResource):
 class AsyncBarrier(AsyncBarrierBase):
     """A barrier, created by `client.barrier`. It is reusable, and several asyncio tasks may share it.
 
-    Use a double barrier as a context manager to synchronize both entry and exit. If the block raises an error, this
-    party leaves without waiting for the others.
+    With `style="double"`, use it as a context manager: the participants wait for each other both when they enter the
+    block and when they leave it. If the block raises an error, this participant leaves without waiting for the others.
     """
 
     def __init__(self, core: ClientCore, spec: BarrierSpec, party: str, timeout: float) -> None:
@@ -106,7 +112,7 @@ class AsyncBarrier(AsyncBarrierBase):
             timeout: Seconds to wait. Defaults to the barrier's timeout. The earliest timeout applies to all parties.
 
         Returns:
-            The completed generation (one use of the barrier).
+            The details of the round of the barrier that has just completed.
 
         Raises:
             ConflictError: The barrier timed out (`kind` is "timed_out") or lost a party (`kind` is "broken").
@@ -117,13 +123,13 @@ class AsyncBarrier(AsyncBarrierBase):
         return generation
 
     async def leave(self, timeout: float | None = None) -> GenerationInfo:  # noqa: ASYNC109
-        """Wait until all parties are ready to leave a double barrier.
+        """Wait until all participants have finished the work that a barrier with `style="double"` encloses.
 
         Args:
             timeout: Seconds to wait. Defaults to the barrier's timeout. The earliest timeout applies to all parties.
 
         Returns:
-            The completed generation (one use of the barrier).
+            The details of the round of the barrier that has just completed.
 
         Raises:
             ConflictError: The barrier timed out (`kind` is "timed_out") or lost a party (`kind` is "broken").
@@ -170,7 +176,7 @@ class AsyncBarrier(AsyncBarrierBase):
     async def _poll(
         self, endpoint: Endpoint[GenerationInfo], body: Mapping[str, Any], key: str, timeout_s: float | None
     ) -> GenerationInfo:
-        """Repeat a request until the generation has ended."""
+        """Repeat a long-poll request until the barrier lets its waiters pass, breaks or times out."""
         timeout_s = self._timeout_s if timeout_s is None else timeout_s
         deadline = boottime_s() + timeout_s
         while True:
@@ -180,7 +186,7 @@ class AsyncBarrier(AsyncBarrierBase):
                 return endpoint.decode(response.body)
 
     async def _abandon(self, party: str) -> None:
-        """Leave on a best-effort basis, so that the other parties do not count on this one."""
+        """Try to withdraw this participant from the barrier, so that the others no longer count it as present."""
         with contextlib.suppress(QuorateError):
             await self._post(barriers_api.LEAVE, {"party": party}, new_key(), 0)
 
@@ -192,7 +198,7 @@ class AsyncLatch(AsyncBarrierBase):
         """Decrement the count.
 
         Args:
-            party: A name that is counted only once. If it is empty, every call counts.
+            party: Name of the caller. Repeated calls with the same name count once. Without a name, every call counts.
 
         Returns:
             The state of the latch.

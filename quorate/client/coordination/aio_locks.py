@@ -1,4 +1,7 @@
-"""Locks, semaphores, rings, elections and memberships for `AsyncClient`. The owner is the calling asyncio task."""
+"""Locks, semaphores, rings, elections and memberships for `AsyncClient`.
+
+A lock is owned by the asyncio task that acquired it.
+"""
 
 import asyncio
 from collections.abc import Callable
@@ -21,7 +24,7 @@ G = TypeVar("G", bound=AsyncGrant)
 class AsyncLock(AsyncResource, Generic[G]):
     """A lock, semaphore or token ring. It is reusable, and several asyncio tasks may share it.
 
-    As a context manager, it acquires on entry and releases on exit. The exit raises `LeaseLostError` if the grant was
+    As a context manager, it acquires on entry and releases on exit. The exit raises `LeaseLostError` if the lock was
     lost in between, unless the block raised an error of its own.
     """
 
@@ -47,7 +50,7 @@ class AsyncLock(AsyncResource, Generic[G]):
             wait: Seconds to wait, or 0 to fail immediately. Defaults to the value that this object was created with.
 
         Returns:
-            The grant, which carries the fencing token.
+            An object that represents the held lock and carries its fencing token.
 
         Raises:
             ConflictError: The wait timed out (`kind` is "held") or would deadlock (`kind` is "deadlock").
@@ -56,22 +59,25 @@ class AsyncLock(AsyncResource, Generic[G]):
         return self._make_grant(await acquire(self._core.sessions, self._spec, owner, wait_s))
 
     async def info(self) -> PrimitiveInfo:
-        """Return the current holders and waiters. For several locks, this describes the first in sorted order."""
+        """Return the current holders and waiters.
+
+        If this object covers several lock names, the result describes the name that sorts first.
+        """
         spec = self._spec
         return await self._transport.call(locks_api.GET[spec.kind], spec.names[0], query={"namespace": spec.namespace})
 
     async def force_release(self, reason: str = "", *, fence: int | None = None) -> list[int]:
-        """Revoke the current grants. This requires the `operate` permission.
+        """Take the lock away from its current holders. This requires the `operate` permission.
 
         Args:
             reason: Explanation to record for operators.
-            fence: Revoke only the grant with this fencing token.
+            fence: Evict only the holder with this fencing token.
 
         Returns:
-            The fencing tokens of the revoked grants.
+            The fencing tokens of the evicted holders.
 
         Raises:
-            ConflictError: There is no such grant.
+            ConflictError: There is no matching holder.
         """
         spec, body = self._spec, ForceReleaseRequest(fence=fence, reason=reason)
         revoked = await self._transport.call(
@@ -104,7 +110,10 @@ class AsyncLock(AsyncResource, Generic[G]):
 
 
 class AsyncElection(AsyncLock[AsyncLeadership]):
-    """A leader election, created by `client.election`. As a context manager, it campaigns and then resigns."""
+    """A leader election, created by `client.election`.
+
+    As a context manager, it waits to become the leader on entry and resigns on exit.
+    """
 
     async def campaign(self, wait: float | None = None) -> AsyncLeadership:
         """Wait until this candidate is the leader.
@@ -144,7 +153,7 @@ class AsyncMembership(AsyncLock[AsyncLeadership]):
             wait: Seconds to wait if the group is full. Defaults to 0.
 
         Returns:
-            A grant. Release it to leave the group.
+            An object that represents the membership. Release it to leave the group.
 
         Raises:
             ConflictError: The group is full.

@@ -1,4 +1,7 @@
-"""Barriers and countdown latches for `Client`. Each thread is a party, unless a party name is given."""
+"""Barriers and countdown latches for `Client`.
+
+Each thread counts as a separate participant (a "party"), unless the caller supplies a party name.
+"""
 
 import secrets
 import threading
@@ -27,7 +30,7 @@ class BarrierBase(BlockingWrapper[B]):
         return self._call(lambda barrier: barrier.info())
 
     def release(self, outcome: Literal["passed", "broken"] = "passed", reason: str = "") -> None:
-        """End the current wait without the missing parties. This requires the `operate` permission.
+        """Unblock the waiters before all participants have arrived. This requires the `operate` permission.
 
         Args:
             outcome: "passed" lets the waiting parties continue, and "broken" fails them.
@@ -45,8 +48,8 @@ class BarrierBase(BlockingWrapper[B]):
 class Barrier(BarrierBase[AsyncBarrier]):
     """A barrier, created by `client.barrier`. It is reusable, and several threads may share it.
 
-    Use a double barrier as a context manager to synchronize both entry and exit. If the block raises an error, this
-    party leaves without waiting for the others.
+    With `style="double"`, use it as a context manager: the participants wait for each other both when they enter the
+    block and when they leave it. If the block raises an error, this participant leaves without waiting for the others.
     """
 
     def __init__(self, runner: BlockingRunner, spec: BarrierSpec, party: str, timeout: float) -> None:
@@ -63,7 +66,7 @@ class Barrier(BarrierBase[AsyncBarrier]):
             timeout: Seconds to wait. Defaults to the barrier's timeout. The earliest timeout applies to all parties.
 
         Returns:
-            The completed generation (one use of the barrier).
+            The details of the round of the barrier that has just completed.
 
         Raises:
             ConflictError: The barrier timed out (`kind` is "timed_out") or lost a party (`kind` is "broken").
@@ -72,13 +75,13 @@ class Barrier(BarrierBase[AsyncBarrier]):
         return self._call(lambda barrier: barrier.wait(timeout))
 
     def leave(self, timeout: float | None = None) -> GenerationInfo:
-        """Wait until all parties are ready to leave a double barrier.
+        """Wait until all participants have finished the work that a barrier with `style="double"` encloses.
 
         Args:
             timeout: Seconds to wait. Defaults to the barrier's timeout. The earliest timeout applies to all parties.
 
         Returns:
-            The completed generation (one use of the barrier).
+            The details of the round of the barrier that has just completed.
 
         Raises:
             ConflictError: The barrier timed out (`kind` is "timed_out") or lost a party (`kind` is "broken").
@@ -109,7 +112,7 @@ class Latch(BarrierBase[AsyncLatch]):
         """Decrement the count.
 
         Args:
-            party: A name that is counted only once. If it is empty, every call counts.
+            party: Name of the caller. Repeated calls with the same name count once. Without a name, every call counts.
 
         Returns:
             The state of the latch.

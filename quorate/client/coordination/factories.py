@@ -32,7 +32,10 @@ VoteT = TypeVar("VoteT")
 
 
 class CoordinationFactories(ABC, Generic[LockT, ElectionT, BarrierT, LatchT, MembershipT, LimiterT, VoteT]):
-    """Factory methods for coordination primitives, generic in the blocking or async classes that they return."""
+    """The client methods that create locks, barriers and other coordination primitives.
+
+    The type parameters let `Client` return the blocking classes and `AsyncClient` the async ones.
+    """
 
     def lock(
         self,
@@ -236,7 +239,7 @@ class CoordinationFactories(ABC, Generic[LockT, ElectionT, BarrierT, LatchT, Mem
         return self._make_limiter(LimiterSpec(name, rate, per, burst or rate, namespace))
 
     def vote(self, name: str, *, namespace: str = DEFAULT_NAMESPACE) -> VoteT:
-        """Refer to a vote, in which named voters accept or reject a proposal.
+        """Return a handle for a vote, in which named voters accept or reject a proposal.
 
         Args:
             name: Vote name.

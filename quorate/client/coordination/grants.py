@@ -1,7 +1,7 @@
 """Grants: the objects that represent a held lock, leadership or membership.
 
-`lost` and `trusted_until` use only the local clock, so they are correct even during a partition or just after the
-process was frozen.
+`lost` and `trusted_until` use only the local clock, so they are correct even during a network partition or just after
+the process was frozen.
 """
 
 from collections.abc import Mapping
@@ -17,14 +17,14 @@ from quorate.errors import LeaseLostError
 
 
 class GrantBase:
-    """The properties shared by blocking and async grants."""
+    """The properties of a held lock, leadership or membership that the blocking and async clients share."""
 
     def __init__(self, acquisition: Acquisition) -> None:
         self._acquisition = acquisition
 
     @property
     def fence(self) -> int:
-        """The fencing token, which is greater than that of every earlier grant.
+        """The fencing token, which is greater than that of every earlier holder.
 
         Pass it to the protected resource (see `quorate.guards`). For several locks, this is the token of the first name
         in sorted order.
@@ -38,7 +38,10 @@ class GrantBase:
 
     @property
     def trusted_until(self) -> float:
-        """The lease deadline in CLOCK_BOOTTIME seconds. Each renewal extends it, and it is 0 after the grant ends."""
+        """The time until which the lock is certain to be held, in CLOCK_BOOTTIME seconds.
+
+        Each session renewal extends it. It is 0 once the lock has been released or its loss is confirmed.
+        """
         acquisition = self._acquisition
         return 0.0 if acquisition.has_ended else min(acquisition.session.trusted_until, acquisition.held_until)
 
@@ -49,7 +52,7 @@ class GrantBase:
 
     @property
     def has_ended(self) -> bool:
-        """Whether the grant was released, or the cluster has confirmed its loss."""
+        """Whether the lock was released, or the cluster has confirmed that this client lost it."""
         return self._acquisition.has_ended
 
     def __repr__(self) -> str:
@@ -60,26 +63,26 @@ class AsyncGrant(GrantBase):
     """A held lock. It lasts until it is released or the client's session ends."""
 
     async def release(self) -> None:
-        """Release the grant. Further calls do nothing.
+        """Release the lock. Further calls do nothing.
 
         Raises:
-            LeaseLostError: The grant was lost earlier, so another process may have held the lock in the meantime.
+            LeaseLostError: The lock was lost earlier, so another process may have held it in the meantime.
         """
         if not self._acquisition.was_released and not await self._acquisition.release():
             raise LeaseLostError(f"{self!r} was lost before it was released; another process may have acquired it")
 
 
 class AsyncLeadership(AsyncGrant):
-    """A grant with a published value: the leadership of an election, or membership in a group."""
+    """The leadership of an election, or a membership in a group. Its holder can publish a value to other clients."""
 
     async def proclaim(self, value: Any) -> None:
-        """Replace the value that observers see.
+        """Replace the value, such as an address, that this leader or member publishes to other clients.
 
         Args:
             value: Any JSON value up to 4 KiB.
 
         Raises:
-            ConflictError: The grant is no longer held.
+            ConflictError: The leadership or membership has ended.
         """
         session, spec = self._acquisition.session, self._acquisition.spec
         body = ProclaimRequest(
@@ -101,24 +104,24 @@ class Grant(GrantBase):
         self._runner = runner
 
     def release(self) -> None:
-        """Release the grant. Further calls do nothing.
+        """Release the lock. Further calls do nothing.
 
         Raises:
-            LeaseLostError: The grant was lost earlier, so another process may have held the lock in the meantime.
+            LeaseLostError: The lock was lost earlier, so another process may have held it in the meantime.
         """
         self._runner.run(lambda _: AsyncGrant(self._acquisition).release())
 
 
 class Leadership(Grant):
-    """A grant with a published value: the leadership of an election, or membership in a group."""
+    """The leadership of an election, or a membership in a group. Its holder can publish a value to other clients."""
 
     def proclaim(self, value: Any) -> None:
-        """Replace the value that observers see.
+        """Replace the value, such as an address, that this leader or member publishes to other clients.
 
         Args:
             value: Any JSON value up to 4 KiB.
 
         Raises:
-            ConflictError: The grant is no longer held.
+            ConflictError: The leadership or membership has ended.
         """
         self._runner.run(lambda _: AsyncLeadership(self._acquisition).proclaim(value))

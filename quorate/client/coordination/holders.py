@@ -40,7 +40,10 @@ def owner_of(key: str, members: Sequence[HolderInfo]) -> HolderInfo | None:
 async def watch_holders(
     transport: HttpTransport, spec: LockSpec, select: Callable[[Holders], T]
 ) -> AsyncGenerator[list[T], None]:
-    """Yield `select(holders)`, as a batch of one, for the current holders and again after every change."""
+    """Watch who holds an election or membership, and yield `select(holders)` now and after every change.
+
+    Each value is wrapped in a one-item batch, because `AsyncStream` consumes batches.
+    """
     endpoint, name = locks_api.GET[spec.kind], spec.names[0]
     filters = {"primitive": spec.kind, "name": name, "namespace": spec.namespace}
     while True:

@@ -1,4 +1,8 @@
-"""Cluster-wide rate limiters. A reservation is replicated, so the wait for it survives failover."""
+"""Cluster-wide rate limiters.
+
+A caller reserves permits and then waits until they are due. The reservation is replicated, so it stays valid if a peer
+fails during the wait.
+"""
 
 from quorate.api import limiters as limiters_api
 from quorate.api.limiters import RateLimitRequest

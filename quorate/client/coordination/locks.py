@@ -1,4 +1,7 @@
-"""Locks, semaphores, rings, elections and memberships for `Client`. The owner is the calling thread."""
+"""Locks, semaphores, rings, elections and memberships for `Client`.
+
+A lock is owned by the thread that acquired it.
+"""
 
 import threading
 from collections.abc import Callable, Iterator
@@ -20,7 +23,7 @@ G = TypeVar("G", bound=Grant)
 class Lock(BlockingWrapper[AsyncLock[AsyncGrant]], Generic[G]):
     """A lock, semaphore or token ring. It is reusable, and several threads may share it.
 
-    As a context manager, it acquires on entry and releases on exit. The exit raises `LeaseLostError` if the grant was
+    As a context manager, it acquires on entry and releases on exit. The exit raises `LeaseLostError` if the lock was
     lost in between, unless the block raised an error of its own.
     """
 
@@ -46,7 +49,7 @@ class Lock(BlockingWrapper[AsyncLock[AsyncGrant]], Generic[G]):
             wait: Seconds to wait, or 0 to fail immediately. Defaults to the value that this object was created with.
 
         Returns:
-            The grant, which carries the fencing token.
+            An object that represents the held lock and carries its fencing token.
 
         Raises:
             ConflictError: The wait timed out (`kind` is "held") or would deadlock (`kind` is "deadlock").
@@ -56,21 +59,24 @@ class Lock(BlockingWrapper[AsyncLock[AsyncGrant]], Generic[G]):
         return self._make_grant(acquisition, self._runner)
 
     def info(self) -> PrimitiveInfo:
-        """Return the current holders and waiters. For several locks, this describes the first in sorted order."""
+        """Return the current holders and waiters.
+
+        If this object covers several lock names, the result describes the name that sorts first.
+        """
         return self._call(lambda lock: lock.info())
 
     def force_release(self, reason: str = "", *, fence: int | None = None) -> list[int]:
-        """Revoke the current grants. This requires the `operate` permission.
+        """Take the lock away from its current holders. This requires the `operate` permission.
 
         Args:
             reason: Explanation to record for operators.
-            fence: Revoke only the grant with this fencing token.
+            fence: Evict only the holder with this fencing token.
 
         Returns:
-            The fencing tokens of the revoked grants.
+            The fencing tokens of the evicted holders.
 
         Raises:
-            ConflictError: There is no such grant.
+            ConflictError: There is no matching holder.
         """
         return self._call(lambda lock: lock.force_release(reason, fence=fence))
 
@@ -95,7 +101,10 @@ class Lock(BlockingWrapper[AsyncLock[AsyncGrant]], Generic[G]):
 
 
 class Election(Lock[Leadership]):
-    """A leader election, created by `client.election`. As a context manager, it campaigns and then resigns."""
+    """A leader election, created by `client.election`.
+
+    As a context manager, it waits to become the leader on entry and resigns on exit.
+    """
 
     def campaign(self, wait: float | None = None) -> Leadership:
         """Wait until this candidate is the leader.
@@ -135,7 +144,7 @@ class Membership(Lock[Leadership]):
             wait: Seconds to wait if the group is full. Defaults to 0.
 
         Returns:
-            A grant. Release it to leave the group.
+            An object that represents the membership. Release it to leave the group.
 
         Raises:
             ConflictError: The group is full.

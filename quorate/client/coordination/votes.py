@@ -1,4 +1,7 @@
-"""Application-level votes. A vote belongs to no session, and every operation on it is idempotent."""
+"""Votes, in which the processes of an application accept or reject a proposal.
+
+Unlike a lock, a vote does not depend on a client session. Every operation on a vote is idempotent.
+"""
 
 import math
 from collections.abc import Mapping, Sequence

@@ -67,7 +67,10 @@ class BulkReport(msgspec.Struct, frozen=True):
 
 
 class BulkTally:
-    """Counts result lines. The server's summary is not enough, because an interrupted response has none."""
+    """Counts the per-task results of a bulk action as they arrive.
+
+    The server sends totals at the end of its response, but those are lost if the connection breaks.
+    """
 
     def __init__(self) -> None:
         self._counts: Counter[str] = Counter()

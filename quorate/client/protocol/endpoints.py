@@ -8,7 +8,10 @@ Invariants:
 from collections.abc import Iterable
 
 MAX_DISCOVERED = 16
-"""Enough to outlast any tolerable number of simultaneous failures, even in a cluster with many non-voters."""
+"""The maximum number of discovered peer addresses that a client keeps.
+
+This is more than the number of voters that can fail without the cluster losing its quorum.
+"""
 
 
 class EndpointPool:
@@ -41,7 +44,10 @@ class EndpointPool:
             self._order = (*(other for other in self._order if other != endpoint), endpoint)
 
     def update_members(self, members: Iterable[str]) -> None:
-        """Replace the discovered endpoints. The current peer stays first, and non-members move to the end."""
+        """Replace the discovered endpoints with the addresses of the current cluster members.
+
+        The endpoint in use stays first. Configured endpoints that are not members are kept, but are tried last.
+        """
         members = tuple(members)[:MAX_DISCOVERED]
         self._discovered = tuple(member for member in members if member not in self._configured)
         known = [endpoint for endpoint in self._order if endpoint in self._configured or endpoint in self._discovered]

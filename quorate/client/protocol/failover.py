@@ -18,13 +18,17 @@ from quorate.errors import ConnectError, OutcomeUnknownError, QuorateError
 PEER_TIMEOUT_S = 5.0
 """A peer that is silent for this long, in addition to any long-poll time, is considered frozen."""
 MIN_ATTEMPT_S = 0.1
-"""A retry with less time than this would only turn a definite rejection into an unknown outcome."""
+"""The minimum time that must remain before the deadline for a request to be retried.
+
+A later retry would probably time out, and the caller would get "outcome unknown" instead of the previous peer's
+definite rejection.
+"""
 MIN_UPLOAD_BYTES_PER_S = 1_000_000.0
-"""An attempt gets one extra second for each multiple of this body size."""
+"""The slowest expected upload speed. A request's timeout is extended by the time that its body takes at this speed."""
 INITIAL_BACKOFF_S = 0.05
 MAX_BACKOFF_S = 1.0
 TRANSIENT_STATUSES = frozenset({408, 429, 502, 503})
-"""The request had no effect, and may succeed later or on another peer."""
+"""HTTP statuses which mean that the request had no effect, and may succeed later or on another peer."""
 UNKNOWN_STATUSES = frozenset({500, 504})
 
 

@@ -62,7 +62,7 @@ class GroupFailedError(QuorateError):
 
 
 def group_error(group: GroupInfo) -> GroupFailedError | None:
-    """Return the exception for an unsuccessful group, or None if it has succeeded or still can."""
+    """Return the exception to raise for an unsuccessful task group, or None if it has succeeded or is still running."""
     return GroupFailedError(group) if group.health in ("failed", "needs_intervention") else None
 
 
@@ -86,7 +86,7 @@ def step(task: TaskObject, *, compensate: TaskObject | None = None, ref: str = "
 
 
 def build_template(task: TaskTemplate) -> dict[str, Any]:
-    """Build a task request to which the group adds each item as an argument."""
+    """Build the task template for a group that runs one task per input item, with the item as an argument."""
     if isinstance(task, str):
         return {"handler": task}
     if isinstance(task, HasTemplate):
@@ -95,7 +95,7 @@ def build_template(task: TaskTemplate) -> dict[str, Any]:
 
 
 def build_group_request(mode: str, fields: Mapping[str, Any], options: GroupOptions) -> dict[str, Any]:
-    """Build the body of `POST /v1/groups` from the fields of a mode and the common options."""
+    """Build the body of `POST /v1/groups` from the common group options and the fields specific to the group's mode."""
     return {"mode": mode, **fields, **options}
 
 
@@ -105,7 +105,7 @@ def encode_members(tasks: Iterable[TaskObject]) -> list[Any]:
 
 
 def select_result_members(mode: str, members: Sequence[GroupMemberInfo]) -> list[GroupMemberInfo]:
-    """Return the members whose results form the result of the group, in order."""
+    """Return the tasks whose results make up the result of their group, in order."""
     regular = [member for member in members if member.stage != "compensation"]
     if mode in ("sequential", "saga"):
         return [member for member in regular if member.stage == "step"][-1:]

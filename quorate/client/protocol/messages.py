@@ -27,7 +27,7 @@ class ClientRequest(NamedTuple):
 
 
 class RequestOptions(TypedDict, total=False):
-    """The parts of a request that its endpoint does not determine.
+    """The per-call parts of an HTTP request. The method and path come from the API endpoint's definition.
 
     Attributes:
         body: A value to encode as JSON, or bytes to send unchanged.
@@ -35,7 +35,7 @@ class RequestOptions(TypedDict, total=False):
         query: Query parameters. Those with the value None are omitted.
         headers: Additional headers.
         key: Value of the `Idempotency-Key` header.
-        retry: Overrides the endpoint's retry safety, where that depends on the body.
+        retry: Whether the request is safe to resend, if that differs from the endpoint's default.
         wait_s: Time for which the peer may deliberately delay its response (a long poll).
         peer_timeout_s: Additional time after which the client tries the next peer. 0 selects the default.
     """
@@ -91,7 +91,11 @@ class ClientResponse(NamedTuple):
         return value if math.isfinite(value) and value > 0 else 0.0
 
     def problem(self) -> dict[str, Any]:
-        """Decode an error body, or substitute one if the response came from a proxy or an unrelated server."""
+        """Decode the error details in the body.
+
+        If the body is not a Quorate error, for example because a proxy sent it, return generic details based on the
+        status.
+        """
         try:
             body = msgspec.json.decode(self.body)
         except (msgspec.DecodeError, UnicodeDecodeError):

@@ -52,7 +52,7 @@ def decode_submit_line(line: bytes) -> AcceptedLineInfo | RejectedLineInfo:
 
 
 def _decode_either(endpoint: Endpoint[Any], line: bytes, usual: type[T], alternative: type[U]) -> T | U:
-    """Decode a line that has one of two types. If neither matches, raise the error for the usual type."""
+    """Decode a line as the type `usual`, or else as `alternative`. If both fail, raise the first decoding error."""
     try:
         return endpoint.decode_as(line, usual)
     except QuorateError:
@@ -62,7 +62,10 @@ def _decode_either(endpoint: Endpoint[Any], line: bytes, usual: type[T], alterna
 
 
 def line_error(line: RejectedLineInfo, offset: int) -> RequestRejectedError:
-    """Convert a rejected line to an exception. `offset` is the number of tasks sent in earlier requests."""
+    """Return the exception for a task that was rejected in a streamed submission.
+
+    `offset` is the number of tasks sent in earlier requests, which gives the task's position in the caller's input.
+    """
     task = f"tasks[{offset + line.line - 1}]"
     field = f"{task}.{line.field}" if line.field else task
     problem = {"status": line.status, "type": line.kind, "title": line.title, "detail": line.detail, "field": field}

@@ -9,7 +9,7 @@ import msgspec
 
 MAX_EVENT_BYTES = 16 * 1024 * 1024
 LAST_EVENT_OF_ENTRY = 999_999_999
-"""An event number that sorts after all events of one log entry."""
+"""A value for `n` in the event ID `index.n` that sorts after all real events of the Raft log entry `index`."""
 
 
 class Event(msgspec.Struct, frozen=True):

@@ -50,10 +50,10 @@ class TaskOptions(TypedDict, total=False):
         throttle: Limit shared by all tasks with the same throttle key.
         on_dependency_failure: Action to take if a task in `after` does not succeed.
         on_partition: What happens to a running attempt when its peer loses quorum.
-        island: Whether the task may start in a minority partition ("run") or not ("wait").
-        on_conflict: How to resolve conflicting outcomes after a partition heals.
+        island: Whether the task may start on peers that are cut off from the majority ("run") or not ("wait").
+        on_conflict: How to resolve conflicting outcomes after a network partition heals.
         merge: Name of the handler that merges conflicting results.
-        compensate: Handler that undoes an attempt made in a minority partition.
+        compensate: Handler that undoes an attempt made on the minority side of a network partition.
         config: Name of a task config that supplies defaults.
         allow_unknown_handler: Accept the task even if no peer has registered its handler.
     """
@@ -150,7 +150,7 @@ def _normalize(task: Mapping[str, Any]) -> Mapping[str, Any]:
 
 
 def build_compensation(compensation: Mapping[str, Any]) -> dict[str, Any]:
-    """Reduce a task request to the fields that a compensation accepts."""
+    """Keep only those fields of a task request that are allowed in a compensation (a task that undoes another)."""
     fields = {name: compensation[name] for name in ("handler", "args", "timeout", "retries") if name in compensation}
     retry = compensation.get("retry")
     if isinstance(retry, Mapping) and "max" in retry:
@@ -182,10 +182,10 @@ RESULT_REF = "$result"
 
 
 def resolve_refs(task: Mapping[str, Any], ids: Mapping[str, str]) -> dict[str, Any]:
-    """Replace each ref found in `ids` with its task ID, in `after` and in `$result` references.
+    """Replace references to tasks of earlier batches with their task IDs, in `after` and `$result` fields.
 
-    A ref is valid only within one request, so later batches must use the ID. Unknown refs are left for the cluster to
-    validate.
+    A `ref` is a name by which the tasks of one request refer to each other, so it means nothing in a later request.
+    `ids` maps the refs of earlier batches to task IDs. Other refs are left for the cluster to validate.
     """
     changed = dict(task)
     if after := task.get("after"):

@@ -85,7 +85,10 @@ class AsyncBulk(AsyncResource):
         return await self._apply(build_bulk_request("purge", filters))
 
     async def _apply(self, body: Mapping[str, Any]) -> BulkReport:
-        """Stream the results, resuming after interruptions. Each result restarts the client's timeout."""
+        """Run a bulk action and count its results, resuming after the last reported task if the connection breaks.
+
+        The client's timeout limits the time without progress, not the duration of the whole action.
+        """
         tally = BulkTally()
         limit, cursor = int(body["limit"]), body.get("cursor")
         deadline = time.monotonic() + self._transport.timeout_s

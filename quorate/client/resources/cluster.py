@@ -136,7 +136,9 @@ class AsyncOperations(AsyncResource):
         return await self._transport.call(cluster_api.TRANSFER_LEADERSHIP, body=LeaderTransferRequest(to), retry=retry)
 
     async def raise_level(self, to: int | None = None) -> FeatureLevelInfo:
-        """Raise the feature level. Afterwards, no peer can be downgraded to a version that lacks it.
+        """Raise the cluster's feature level, which enables the features of a new version after an upgrade.
+
+        Afterwards, no peer can be downgraded to a version that does not support this level.
 
         Args:
             to: New level. Defaults to the highest level that all voters support.

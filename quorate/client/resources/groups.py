@@ -51,7 +51,7 @@ class AsyncGroupHandle(AsyncResource):
         return (await self.info()).progress
 
     async def wait(self, timeout: float | None = None) -> GroupInfo:  # noqa: ASYNC109
-        """Wait until the group ends or needs intervention.
+        """Wait until the group ends, or until it is stuck and needs manual intervention.
 
         Args:
             timeout: Seconds to wait, or None to wait indefinitely.
@@ -147,7 +147,7 @@ class AsyncGroupHandle(AsyncResource):
         )
 
     async def close(self) -> GroupInfo:
-        """Stop accepting tasks and items, so that the group ends with its last member.
+        """Stop accepting tasks and items, so that the group ends once its remaining tasks have finished.
 
         Returns:
             The updated group.
@@ -286,7 +286,7 @@ class AsyncGroups(AsyncResource):
         return self.handle((await self._transport.call(groups_api.SUBMIT, body=ensure_key(group))).id)
 
     def handle(self, group: str) -> AsyncGroupHandle:
-        """Refer to an existing group, without contacting the cluster.
+        """Create a handle for an existing group, without contacting the cluster.
 
         Args:
             group: Group ID.

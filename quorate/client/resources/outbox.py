@@ -16,7 +16,7 @@ from quorate.client.transport.streams import collect
 
 
 class AsyncOutboxEntries(AsyncResource):
-    """A peer's outbox, available as `client.outbox`.
+    """A peer's outbox, which stores submitted tasks while the peer has no quorum. Available as `client.outbox`.
 
     Each peer has its own outbox, so use a client with a single endpoint. A waiting entry is stored only on that peer's
     disk until the cluster accepts it.
@@ -49,13 +49,13 @@ class AsyncOutboxEntries(AsyncResource):
         )
 
     async def list(self) -> Sequence[OutboxEntryInfo]:
-        """Return all entries, oldest first."""
+        """Return all submissions in the peer's outbox, oldest first."""
         return await collect(
             self._transport.paginate(outbox_api.LIST, lambda page: page.entries, {"limit": MAX_PAGE_SIZE})
         )
 
     async def get(self, number: int) -> OutboxEntryInfo:
-        """Get an entry.
+        """Get one submission from the peer's outbox.
 
         Args:
             number: Entry number.
@@ -69,7 +69,7 @@ class AsyncOutboxEntries(AsyncResource):
         return await self._transport.call(outbox_api.GET, number)
 
     async def delete(self, number: int) -> None:
-        """Withdraw a waiting entry, or delete one that the cluster has accepted or rejected.
+        """Delete an outbox entry. If it has not been delivered to the cluster yet, this withdraws the submission.
 
         Args:
             number: Entry number.

@@ -1,4 +1,4 @@
-"""Inspect the work that peers did in a minority partition, and resolve its conflicts with the majority."""
+"""Inspect the work that peers did while cut off by a network partition, and resolve its conflicts with the majority."""
 
 from collections.abc import Sequence
 from typing import TypedDict, Unpack
@@ -33,7 +33,7 @@ class ConflictFilters(TypedDict, total=False):
 
 
 class UploadStatus(msgspec.Struct, frozen=True):
-    """The offline results that a peer still has to upload.
+    """The task results that a peer produced while cut off from the majority and has not uploaded yet.
 
     Attributes:
         pending_uploads: Number of results.
@@ -45,12 +45,16 @@ class UploadStatus(msgspec.Struct, frozen=True):
 
 
 class AsyncReconciliations(AsyncResource):
-    """Reconciliations after a partition, and their conflicts, available as `client.reconciliations`."""
+    """Reconciliations and their conflicts, available as `client.reconciliations`.
+
+    A reconciliation is one peer's upload of the task results that it produced on the minority side of a network
+    partition. A conflict arises if the majority handled one of those tasks too.
+    """
 
     async def list(
         self, *, peer: str = "", phase: str = "", limit: int = 1_000, consistency: Consistency = "linearizable"
     ) -> Sequence[ReconciliationInfo]:
-        """List reconciliations.
+        """List reconciliations: the uploads of task results by peers that were cut off from the majority.
 
         Args:
             peer: Include only those of this peer.
@@ -66,15 +70,15 @@ class AsyncReconciliations(AsyncResource):
         return await collect(stream, limit)
 
     async def pending_upload(self) -> UploadStatus:
-        """Return the upload backlog of the responding peer. This works without quorum.
+        """Return how many task results from a network partition the responding peer has yet to upload.
 
-        Use a client with a single endpoint to select the peer.
+        This works without quorum. Use a client with a single endpoint to select the peer.
         """
         page = await self._transport.call(reconciliation_api.LIST, query={"limit": 1, "consistency": "stale"})
         return UploadStatus(page.pending_uploads, page.upload_error)
 
     async def get(self, reconciliation: str) -> ReconciliationInfo:
-        """Get a reconciliation.
+        """Get a reconciliation: one peer's upload of the task results that it produced during a network partition.
 
         Args:
             reconciliation: Reconciliation ID.
@@ -88,7 +92,7 @@ class AsyncReconciliations(AsyncResource):
         return await self._transport.call(reconciliation_api.GET, reconciliation)
 
     async def conflicts(self, limit: int = 1_000, **filters: Unpack[ConflictFilters]) -> Sequence[ConflictInfo]:
-        """List conflicts.
+        """List conflicts, which arise when both sides of a network partition handled the same task.
 
         Args:
             limit: Maximum number of results.
@@ -102,7 +106,7 @@ class AsyncReconciliations(AsyncResource):
         return await collect(stream, limit)
 
     async def conflict(self, conflict: str) -> ConflictInfo:
-        """Get a conflict.
+        """Get a conflict over a task that both sides of a network partition handled.
 
         Args:
             conflict: Conflict ID.
@@ -116,7 +120,7 @@ class AsyncReconciliations(AsyncResource):
         return await self._transport.call(reconciliation_api.GET_CONFLICT, conflict)
 
     async def resolve(self, conflict: str, keep: ConflictResolution) -> ConflictInfo:
-        """Resolve an open conflict.
+        """Choose the outcome of a task that both sides of a network partition handled.
 
         Args:
             conflict: Conflict ID.

@@ -9,7 +9,10 @@ from quorate.client.core import AsyncResource
 
 
 class AutoRollback(TypedDict, total=False):
-    """Rolls back when the new variant reaches both thresholds and fails more often than the old one.
+    """The thresholds for rolling back a canary rollout automatically.
+
+    The rollback happens when the new version reaches both `percent` and `failures`, and also fails more often than the
+    old version.
 
     Attributes:
         percent: Minimum percentage of failed attempts. Defaults to 20.
@@ -46,7 +49,7 @@ class AsyncRollouts(AsyncResource):
     """Canary rollouts, available as `client.rollouts`."""
 
     async def start(self, name: str, new: str | None = None, **fields: Unpack[RolloutFields]) -> RolloutInfo:
-        """Start a rollout, or replace its settings if `new` is unchanged.
+        """Start a canary rollout. If it already exists for the same `new` version, replace its settings.
 
         Args:
             name: Rollout name. For a handler rollout, this is the handler's name.
@@ -103,7 +106,7 @@ class AsyncRollouts(AsyncResource):
         return await self._transport.call(rollouts_api.GET, name)
 
     async def delete(self, name: str) -> None:
-        """Delete a rollout, so that each peer uses its local default.
+        """Delete a rollout, so that each peer uses its own default version of the handler, plugin or flag.
 
         Args:
             name: Rollout name.

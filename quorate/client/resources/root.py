@@ -54,7 +54,7 @@ class AsyncResources(AsyncTaskMethods, AsyncClusterMethods, AsyncCoordinationLis
 
     @property
     def reconciliations(self) -> AsyncReconciliations:
-        """The results and conflicts of work that was done in a minority partition."""
+        """The results and conflicts of work that was done on the minority side of a network partition."""
         return AsyncReconciliations(self._core)
 
     @property

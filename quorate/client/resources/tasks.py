@@ -72,7 +72,7 @@ class AsyncTaskMethods(AsyncResource):
         return await self._transport.call(explain_api.WHY, task)
 
     async def placement(self, task: str) -> PlacementInfo:
-        """Rank the peers for a task.
+        """Rank the peers by how suitable they are for running a task.
 
         Args:
             task: Task ID.
@@ -86,7 +86,7 @@ class AsyncTaskMethods(AsyncResource):
         return await self._transport.call(explain_api.PLACEMENT, task)
 
     async def ready(self, task: str, not_before: datetime | str | None = None) -> TaskInfo:
-        """Release a held task so that it can run.
+        """Allow a task that was submitted with `held=True` to run.
 
         Args:
             task: Task ID.

@@ -2,7 +2,7 @@
 
 Invariants:
 - Each acquisition has a unique idempotency key, so it keeps its queue position when it fails over to another peer.
-- A grant is returned to the caller only while its lease is valid.
+- `acquire` reports success only while the session's lease is valid.
 """
 
 import asyncio
@@ -22,9 +22,13 @@ from quorate.errors import ConflictError, NotFoundError, QuorateError, RequestRe
 from quorate.scheduling.policy.lease import safe_lease_s
 
 POLL_HOLD_FRACTION = 1 / 8
-"""Poll interval as a fraction of the hold time, which is counted from the last poll that found the request waiting."""
+"""How often a waiter in a token ring polls, as a fraction of the time for which it may hold the token.
+
+The client cannot know exactly when it received the token, so it counts its time from the last poll at which it was
+still waiting. Frequent polls keep the time lost this way small.
+"""
 GRACE_S = 1.0
-"""The cluster decides when a wait has timed out. The client gives up on its own this long after the deadline."""
+"""Extra seconds that the client waits past its deadline for the cluster to report the timeout, before giving up."""
 
 
 class Acquisition:
@@ -38,7 +42,7 @@ class Acquisition:
         self.fences: dict[str, int] = {}
         """Fencing tokens by lock name. Empty while the request waits."""
         self.held_until = float("inf")
-        """The end of a ring's hold time, on the `boottime_s` clock. Renewals do not extend it."""
+        """For a token ring, the `boottime_s` time at which this holder's turn ends. Keepalives do not extend it."""
         self._hold_s = float(spec.options.get("hold", 0))
         self.poll_interval_s = self._hold_s * POLL_HOLD_FRACTION or float("inf")
         self._granted: asyncio.Future[dict[str, int]] = asyncio.get_running_loop().create_future()
@@ -66,7 +70,7 @@ class Acquisition:
         return not self.has_ended and self.session.is_trusted and boottime_s() < self.held_until
 
     async def acquire(self, deadline: float) -> None:
-        """Wait for the grant until `deadline`, on the `boottime_s` clock.
+        """Wait until the lock is acquired, or until `deadline` on the `boottime_s` clock.
 
         Raises:
             ConflictError: The deadline passed, or waiting would deadlock.
@@ -92,7 +96,7 @@ class Acquisition:
             timer.cancel()
 
     def build_request(self) -> BatchItemRequest:
-        """Build this acquisition's item of a batch request, with the wait time that remains."""
+        """Build the entry for this lock request in the next batch, with the time left until its deadline."""
         self._sent_at = boottime_s()
         spec = self.spec
         name, *also = spec.names
@@ -127,9 +131,10 @@ class Acquisition:
         await withdraw(self.session, self.spec, self.owner, self.key)
 
     async def release(self) -> bool:
-        """Release the grant, and return whether it was held without interruption.
+        """Release the lock, and return whether it was held without interruption.
 
-        This method does not raise. If no peer is reachable, a later renewal or the session's expiry releases the grant.
+        This method does not raise. If no peer is reachable, the client releases the lock after a later keepalive, or
+        the cluster does so when the session expires.
         """
         was_trusted, self.was_released = self.is_trusted, True
         released = [True]
@@ -176,5 +181,8 @@ async def acquire(sessions: SessionPool, spec: LockSpec, owner: str, wait_s: flo
 
 
 def _may_be_queued(error: RequestRejectedError) -> bool:
-    """Return whether the rejection is transient, in which case an earlier attempt may have queued the request."""
+    """Return whether a lock request may be in the cluster's wait queue despite this error.
+
+    That is possible after a transient error, because an earlier try on another peer may have succeeded.
+    """
     return error.status not in (400, 403, 404, 409, 413)

@@ -1,10 +1,10 @@
-"""Batch the pending acquisitions of one session into a few long polls.
+"""Combine the pending lock acquisitions of one session into a few long-poll HTTP requests.
 
 Invariants:
-- Acquisitions that arrive while a request is unanswered are sent together in the next request. A single acquisition is
-  sent immediately.
-- A waiting acquisition is resent with the same key until it has a result, so it keeps its queue position if a peer
-  fails.
+- An acquisition is sent immediately, unless an earlier HTTP request is still awaiting its first response. The
+  acquisitions that arrive in the meantime are sent together in the next request.
+- A waiting acquisition is resent with the same idempotency key until it has a result, so it keeps its position in the
+  lock's wait queue if a peer fails.
 """
 
 import asyncio
@@ -19,9 +19,10 @@ from quorate.client.transport.http import LONG_POLL_S, HttpTransport
 from quorate.errors import ConnectError
 
 POLL_TTL_FRACTION = 1 / 2
-"""The long-poll duration and the additional per-peer timeout, each as a fraction of the TTL.
+"""The fraction of the session TTL that a long poll may last. The peer then has the same time again to respond.
 
-A waiter therefore leaves a dead peer by the time the session of a holder on the same host expires.
+A client that waits for a lock therefore switches away from a dead peer within one TTL. If the lock's holder died
+together with that peer, this is about when the lock becomes free.
 """
 STATUS_HELD = 200
 STATUS_WAITING = 202
@@ -32,7 +33,7 @@ class PendingAcquire(Protocol):
 
     key: str
     poll_interval_s: float
-    """Maximum time between confirmations that the acquisition is still waiting."""
+    """Maximum seconds between the polls that check whether this lock request is still waiting."""
 
     @property
     def has_ended(self) -> bool:
@@ -111,9 +112,11 @@ class AcquireBatcher:
         self._flush()
 
     def _collect_batch(self) -> dict[str, PendingAcquire]:
-        """Take the queued acquisitions and absorb every in-flight request that is no larger, smallest first.
+        """Build the next batch from the queued lock acquisitions, and merge smaller open HTTP requests into it.
 
-        As in a binary counter, this keeps the number of open requests logarithmic.
+        Starting with the smallest, each open request that is no larger than the batch is cancelled, and its
+        acquisitions join the batch. The number of open requests thus grows only logarithmically with the number of
+        waiters.
         """
         batch = dict(islice(self._queued.items(), MAX_BATCH_SIZE))
         for key in batch:

@@ -1,10 +1,11 @@
 """Client sessions, which are renewed in the background and own the client's locks.
 
 Invariants:
-- The client trusts a session for its TTL minus the clock drift bound, counted from before it sent the last successful
-  keepalive (the lease safety guarantee). The clock includes time spent suspended.
-- The client withdraws any acquisition that the cluster lists for the session but the client does not know. This happens
-  when an abandoned request is applied late.
+- A session expires on the client before it can expire in the cluster (the lease safety guarantee). The client counts
+  the TTL from just before it sent the last successful keepalive, and subtracts a margin for clock drift. Its clock
+  keeps running while the host is suspended.
+- If the cluster lists a lock request for the session that the client does not know, the client withdraws it. This
+  happens when a request reaches the cluster after the caller has given up on it.
 """
 
 import asyncio
@@ -50,7 +51,7 @@ def boottime_s() -> float:
 
 
 class SessionResource(Protocol):
-    """A pending request or a grant that belongs to a session."""
+    """Something that depends on a session, such as a held lock or a pending request for one."""
 
     key: str
 
@@ -65,7 +66,7 @@ class SessionResource(Protocol):
 
 
 class KeepaliveSession:
-    """A self-renewing session. Only its trust status may be read from outside the event loop."""
+    """A session that sends its own keepalives. Other threads may only check whether its lease is still valid."""
 
     def __init__(self, transport: HttpTransport, ttl_s: float, renew_interval_s: float) -> None:
         """Create an unopened session. An infinite `renew_interval_s` disables automatic renewal."""
@@ -81,7 +82,8 @@ class KeepaliveSession:
         self._key = secrets.token_urlsafe(16)
         self._resources: dict[str, SessionResource] = {}
         self._requested: Counter[Slot] = Counter()
-        """The number of resources that hold or await each slot, maintained so that lookups take constant time."""
+        """The number of local acquisitions for each holder or waiter entry (`Slot`), kept for constant-time lookups.
+        """
         self._held: Counter[Slot] = Counter()
         self._idle_since = boottime_s()
         self._renew_lock = asyncio.Lock()
@@ -124,7 +126,10 @@ class KeepaliveSession:
                     await self._open()
 
     def run_in_background(self, operation: Callable[[], Coroutine[Any, Any, None]]) -> None:
-        """Run a best-effort operation. If it fails, a later renewal detects and repairs the difference."""
+        """Run a cleanup request, such as a lock release, in the background and ignore cluster errors.
+
+        If it fails, a later keepalive reveals the leftover lock, and the client releases it then.
+        """
 
         async def run() -> None:
             with contextlib.suppress(QuorateError):
@@ -208,7 +213,11 @@ class KeepaliveSession:
         return info.acquisition_count
 
     async def _reconcile(self) -> None:
-        """End local grants that the cluster no longer lists, and withdraw listed ones that are unknown locally."""
+        """Bring the client's list of locks into agreement with the cluster's list for this session.
+
+        Locks that only the client lists are marked as lost. Locks and requests that only the cluster lists are
+        released.
+        """
         before = dict(self._resources)
         held = [resource for resource in before.values() if resource.is_held]
         info = await self.transport.call(sessions_api.GET, self.id)
@@ -226,7 +235,7 @@ class KeepaliveSession:
 
 
 async def withdraw(session: KeepaliveSession, spec: LockSpec, owner: str, key: str) -> None:
-    """Release whatever the request with this key has acquired, or remove it from the wait queue."""
+    """Undo the lock request with this idempotency key: release the lock if it is held, or else stop waiting for it."""
     name, *also = spec.names
     body = ReleaseRequest(session=session.id, owner=owner, key=key, also=also)
     await session.transport.call(locks_api.RELEASE[spec.kind], name, body=body, query={"namespace": spec.namespace})
@@ -249,7 +258,8 @@ class SessionPool:
     ) -> KeepaliveSession:
         """Return a session with a valid lease.
 
-        A session that already holds one of `slots` is preferred regardless of its TTL, which keeps locks reentrant.
+        If a session already holds one of the requested locks (`slots`), return it even if its TTL differs, because a
+        lock is reentrant only within one session.
         """
         timing = ttl_s, ttl_s * RENEWAL_TTL_FRACTION if renew_interval_s is None else renew_interval_s
         while True:

@@ -14,7 +14,7 @@ from quorate.scheduling.model.barrier import BarrierKind
 from quorate.scheduling.model.limits import PrimitiveKind
 
 Slot = tuple[str, ...]
-"""Identifies one holder or waiter entry in the cluster. Reentrant acquisitions share a slot."""
+"""The key of one holder or waiter entry of a lock. Nested acquisitions by the same owner have the same key."""
 
 
 TTL_S = 10.0
@@ -40,7 +40,10 @@ class LockSpec(NamedTuple):
         return f"{self.kind} {', '.join(map(repr, self.names))}"
 
     def slots(self, owner: str, key: str) -> list[Slot]:
-        """Return the slots that an acquisition occupies. Semaphores are not reentrant, so each request has its own."""
+        """Return the keys of the holder or waiter entries that this request occupies in the cluster.
+
+        Nested requests for a lock share an entry. Semaphores are not reentrant, so each request gets its own.
+        """
         discriminator = key if self.kind == "semaphore" else ""
         return [(self.kind, self.namespace, name, owner, discriminator) for name in self.names]
 
@@ -114,7 +117,7 @@ def semaphore_spec(name: str, limit: int, permits: int, namespace: str, ttl: flo
 def election_spec(
     name: str, value: Any, namespace: str, ttl: float, priority: int, region: str, prefer: Sequence[str]
 ) -> LockSpec:
-    """Describe a candidacy. The earlier `region` appears in `prefer`, the more its priority is raised."""
+    """Build the parameters for an election candidate, whose priority is higher the earlier `region` is in `prefer`."""
     if region in prefer:
         priority = min(MAX_PRIORITY, priority + len(prefer) - prefer.index(region))
     return LockSpec("election", _sort_names([name]), namespace, ttl, {"value": value, "priority": priority})

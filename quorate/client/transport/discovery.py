@@ -3,7 +3,8 @@
 Invariants:
 - The client accepts a member list only from a known peer that has quorum and belongs to the cluster it first saw. A TLS
   peer cannot refer the client to a plaintext address.
-- A new address is used only after the expected incarnation of the expected member has responded there.
+- A new address is used only after the peer at that address has confirmed that it is the process named in the member
+  list.
 - Discovery runs in the background, at most once per `DEBOUNCE_S`, and never delays a request.
 """
 
@@ -21,9 +22,9 @@ from quorate.client.protocol.settings import parse_endpoint
 from quorate.errors import QuorateError
 
 DEBOUNCE_S = 1.0
-"""Delay before a refresh, so that triggers that arrive together cause only one."""
+"""Seconds to wait before refreshing the member list, so that a burst of refresh requests causes only one refresh."""
 REFRESH_INTERVAL_S = 30.0
-"""Time between refreshes when nothing triggers one."""
+"""Seconds between periodic refreshes of the member list."""
 PEER_TIMEOUT_S = 3.0
 
 MEMBERS = build_request(cluster_api.PEERS)
@@ -33,7 +34,7 @@ SendToPeer = Callable[[str, ClientRequest, float], Awaitable[ClientResponse]]
 
 
 class EndpointDiscovery:
-    """Updates an endpoint pool with the current cluster members. Not thread-safe."""
+    """Keeps the client's list of peer addresses up to date with the cluster's membership. Not thread-safe."""
 
     def __init__(self, pool: EndpointPool, send: SendToPeer) -> None:
         self._pool = pool
@@ -73,7 +74,7 @@ class EndpointDiscovery:
                     await self._refresh_requested.wait()
 
     async def _refresh(self) -> bool:
-        """Update the pool, and return whether every member was verified."""
+        """Fetch the member list and update the known addresses. Return whether every member confirmed its identity."""
         for endpoint in self._pool.order():
             view = await self._fetch_members(endpoint)
             if view is not None and view.ready and self._cluster in ("", view.cluster):
@@ -85,7 +86,7 @@ class EndpointDiscovery:
         return False
 
     async def _verify_member(self, member: PeerAddressInfo, source: str) -> str:
-        """Return the member's endpoint, or an empty string if it cannot be verified."""
+        """Return the member's URL if that member really responds there, or an empty string otherwise."""
         scheme = source.partition(":")[0]
         try:
             endpoint = parse_endpoint(member.http, scheme)

@@ -42,14 +42,19 @@ MAX_CONNECTIONS = 256
 Long polls use a separate, unlimited pool, so they cannot starve session renewals.
 """
 IDLE_CONNECTION_S = 30.0
-"""Shorter than the server's idle timeout, so that no request is sent on a connection that the server is closing."""
+"""Seconds for which an idle connection is kept open.
+
+This is shorter than the server's idle timeout, so that no request is sent on a connection that the server is closing.
+"""
 LONG_POLL_S = 5.0
 """Duration of one long poll. Longer waits are split so that the client notices a frozen peer."""
 RESPONSE_MARGIN_S = 1.5
-"""The server's deadline is this much earlier than the client's, so the client gets an explanation instead of a timeout.
+"""Seconds by which the deadline sent to the server precedes the client's own deadline.
+
+This leaves the server time to report why a request failed before the client times out.
 """
 STREAM_READ_TIMEOUT_S = 45.0
-"""The server sends an event or a keepalive comment more often than this."""
+"""Seconds of silence after which an event stream counts as broken. A healthy server sends keepalives more often."""
 REOPEN_PAUSE_S = 0.25
 
 
@@ -68,11 +73,14 @@ class HttpTransport:
         self._discovery = EndpointDiscovery(self._pool, self._send_to)
         self._token = settings.token
         self.island: tuple[str, ...] = ()
-        """The members of the minority partition that the last responding peer is in. Empty if it has quorum."""
+        """The peers on the minority side of a network partition, if the latest response came from one of them.
+
+        It is empty if the responding peer had a quorum.
+        """
         self.timeout_s = timeout_s
         self._connect_s = connect_s
         self._sessions: dict[int, aiohttp.ClientSession] = {}
-        """HTTP sessions by connection limit, where 0 means unlimited."""
+        """The aiohttp sessions, keyed by their maximum number of connections (0 means unlimited)."""
 
     @property
     def endpoints(self) -> tuple[str, ...]:

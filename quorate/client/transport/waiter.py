@@ -1,7 +1,8 @@
 """Wait for many tasks over a few long polls.
 
-All tasks watched in the same event-loop iteration share one request. Beyond `MAX_STREAMS` open requests, the smallest
-is merged into the new one if both fit. If a peer fails, the request is repeated on another peer.
+All tasks watched in the same event-loop iteration share one request. Once `MAX_STREAMS` requests are open, a new
+request also takes over the tasks of the smallest open one, provided that the total stays within `MAX_IDS`. If a peer
+fails, the request is repeated on another peer.
 """
 
 import asyncio

@@ -13,7 +13,10 @@ from tooz import utils
 
 GROUP_KEY_PREFIX = "tooz.group."
 HASHED_KEY_PREFIX = GROUP_KEY_PREFIX + "::"
-"""No escaped name starts like this, because hexadecimal digits follow each of its colons."""
+"""The key prefix for groups whose names are too long and are therefore hashed.
+
+It cannot collide with the key of another group, in which every colon is followed by two hexadecimal digits.
+"""
 MAX_KEY_LENGTH = 200
 
 
@@ -29,9 +32,10 @@ def decode_name(text: str) -> bytes:
 
 
 def group_to_key(group: str) -> str:
-    """Return the key of a group's entry.
+    """Return the key under which a tooz group is stored in the key-value store.
 
-    Keys cannot contain `%`, so escapes use `:` (`:2F` is a slash). A name that is too long for a key is hashed.
+    The name is percent-encoded with `:` in place of `%`, which keys cannot contain. For example, a slash becomes `:2F`.
+    A name that is too long for a key is hashed.
     """
     key = GROUP_KEY_PREFIX + quote(group, safe="").replace("~", "%7E").replace("%", ":")
     return key if len(key) <= MAX_KEY_LENGTH else HASHED_KEY_PREFIX + sha256(group.encode()).hexdigest()
@@ -42,7 +46,7 @@ def has_hashed_key(group: str) -> bool:
 
 
 def encode_group_state(group: str, state: str) -> str:
-    """Return the value of a group's entry: its state, followed by its name if the key does not contain that."""
+    """Return the value to store for a tooz group: its state, followed by its name if the key has only a hash of it."""
     return f"{state} {group}" if has_hashed_key(group) else state
 
 

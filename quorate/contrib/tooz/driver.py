@@ -1,6 +1,6 @@
 """The driver that tooz loads for `quorate://` URLs.
 
-An uncertain outcome is always reported as an error, and every error is a tooz exception.
+If the driver cannot tell whether an operation took effect, it raises an error. All its errors are tooz exceptions.
 """
 
 import os
@@ -173,7 +173,7 @@ class QuorateDriver(CoordinationDriverCachedRunWatchers):
         return CoordinatorResult(state.thread.submit(run))
 
     def run_watchers(self, timeout: float | None = None) -> list[Any]:
-        """Run the watch callbacks, and campaign in every group whose election is watched."""
+        """Run the watch callbacks, and try to become the leader of each group that has a leader election callback."""
         results: list[Any] = super().run_watchers(timeout=timeout)
         self.run_elect_coordinator()
         return results

@@ -1,8 +1,8 @@
-"""tooz groups, each stored as a key-value entry plus a membership of the same name.
+"""tooz groups. A key-value entry records that a group exists, and a Quorate membership tracks its members.
 
 Invariants:
-- A deleted group has no members. Deletion marks the group as closing and then checks for members; joining adds the
-  member and then checks for the mark.
+- A deleted group has no members. Deletion first marks the group as closing and then checks for members. Joining first
+  adds the member and then checks for that mark. If the two race, at least one notices the other.
 - If two processes join under the same name, only the first becomes a member.
 """
 
@@ -64,7 +64,10 @@ class ToozGroups:
                 return
 
     def members(self, group: str) -> dict[str, HolderInfo]:
-        """Return the members by name, retrying if the group's entry changes during the read."""
+        """Return the members by name.
+
+        Retry if the group's key-value entry changes meanwhile, as it does on deletion.
+        """
         while True:
             entry = self._get_entry(group)
             holders = self._holders(group)
@@ -120,7 +123,7 @@ class ToozGroups:
             raise GroupNotCreated(group) from None
 
     def _abort_deletion(self, group: str) -> None:
-        """Reopen a closing group, which forces the deleting process to check for members again."""
+        """Clear a group's mark for deletion, which forces the deleting process to check for members again."""
         while decode_group_state((entry := self._get_entry(group)).value) == CLOSING:
             with contextlib.suppress(ConflictError):
                 self._put(group, OPEN, entry.version)

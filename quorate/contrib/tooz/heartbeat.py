@@ -21,7 +21,7 @@ from quorate.errors import ConnectError, NoQuorumError, NotFoundError, OutcomeUn
 
 MANUAL_RENEWAL = math.inf
 RENEW_BELOW_TTL_FRACTION = 9 / 10
-"""An acquisition renews the session first if less than this fraction of the TTL remains."""
+"""Before acquiring a lock, the client renews its session if less than this fraction of the TTL remains."""
 
 
 class HeartbeatClient(Client):

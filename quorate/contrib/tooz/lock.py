@@ -28,7 +28,7 @@ class QuorateLock(locking.Lock):
         self._namespace = namespace
         self._member = member[:MAX_OWNER_LENGTH]
         self._grants: list[Grant] = []
-        """Only a shared lock can have more than one grant."""
+        """The acquisitions that this object has not released yet. Only a shared lock can have more than one."""
 
     def acquire(self, blocking: bool | float = True, shared: bool = False, timeout: float | None = None) -> bool:
         """Acquire the lock and return whether that succeeded. `blocking` may be a boolean or a timeout in seconds."""
