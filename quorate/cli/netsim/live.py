@@ -77,7 +77,7 @@ ALLOWED_KEY, AUTO_RESTART_KEY = "drills.allowed", "drills.auto_restart"
 @click.option(
     "--cluster",
     type=EXISTING_FILE,
-    help=("Inject faults into the running cluster that this file describes (a drill), instead of starting new peers."),
+    help="Inject faults into the running cluster that this file describes (a drill), instead of starting new peers.",
 )
 @OUTPUT
 def live(  # noqa: PLR0917  # Click passes options by name.
@@ -104,8 +104,8 @@ def live(  # noqa: PLR0917  # Click passes options by name.
     ledger must then contain each order once, with all duplicate work compensated and all conflicts recorded.
 
     With --cluster, the command tests an existing cluster instead of starting one. This is called a drill, and the
-    cluster file must set `drills: {allowed: true}`. It submits tasks to the namespace `drill` and freezes one local
-    peer at a time. If the file also sets `auto_restart: true`, it kills peers too.
+    cluster file must set `drills: {allowed: true}`. A drill submits tasks to the namespace `drill` and freezes one
+    local peer at a time. If the file also sets `auto_restart: true`, it kills peers too.
 
     Exits with code 7 if a guarantee was violated.
     """

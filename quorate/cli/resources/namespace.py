@@ -51,7 +51,7 @@ def _parse_weights(_ctx: click.Context, _param: click.Parameter, given: tuple[st
     type=click.IntRange(1),
     default=1,
     show_default=True,
-    help=("Fair-share weight. When namespaces compete for workers, they start tasks in proportion to their weights."),
+    help="Fair-share weight. When namespaces compete for workers, they start tasks in proportion to their weights.",
 )
 @click.option("--live", type=click.IntRange(1), help="Maximum number of unfinished tasks.")
 @click.option("--running", type=click.IntRange(1), help="Maximum number of running tasks.")

@@ -34,7 +34,7 @@ def schedule() -> None:
 @click.option(
     "--catch-up",
     type=click.Choice(["none", "last", "all"]),
-    help=("Which missed runs to make up for. A run counts as missed once it is over a minute late (default: last)."),
+    help="Which missed runs to make up for. A run counts as missed once it is over a minute late (default: last).",
 )
 @click.option(
     "--catch-up-window",
