@@ -36,7 +36,10 @@ class EventRecorder:
 
 
 def parse_events(lines: list[bytes]) -> list[LoggedTaskEvent]:
-    """Parse server-sent task events. Raises RuntimeError on any other event type, which indicates a gap."""
+    """Parse server-sent task events.
+
+    Raises RuntimeError on any other event type, which means that events were lost.
+    """
     events = []
     index, n = 0, 0
     for line in lines:

@@ -30,9 +30,9 @@ CASES = (
     ("queue", 5_000, 5, 1),
     ("queue, unique values", 100_000, 5, 1),
 )
-"""Each case gives the history kind and the numbers of operations, processes and keys.
+"""The operation histories to check, as (data type, number of operations, number of processes, number of keys).
 
-Rejected operations are omitted.
+A generated history can be shorter, because operations that the data type rejects are left out.
 """
 
 
@@ -46,7 +46,10 @@ def generate_history(kind: str, count: int, processes: int, keys: int) -> list[H
 
 
 def with_stale_result(operations: Sequence[HistoryOperation]) -> list[HistoryOperation]:
-    """Replace a result at 90% of the history with an early one. The history may still be linearizable."""
+    """Imitate a stale read by giving an operation near the end of the history the result of an early operation.
+
+    The altered history may still be linearizable by chance.
+    """
     stale = next(
         operation
         for operation in operations[20:]

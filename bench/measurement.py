@@ -17,7 +17,7 @@ RATES = ("rate", "cpu")
 
 
 class HostCapacity(msgspec.Struct, frozen=True):
-    """The host's capacity during a measurement."""
+    """The CPU cores and disk speed that were available during a measurement."""
 
     available_cores: float
     """Cores not used by processes outside the benchmark."""
@@ -26,7 +26,7 @@ class HostCapacity(msgspec.Struct, frozen=True):
 
     @property
     def share(self) -> float:
-        """Capacity as a fraction of the reference host, capped at 1."""
+        """This host's speed as a fraction of the speed that the benchmark targets assume, capped at 1."""
         return min(1.0, self.available_cores / CORES, FLUSH_MS / self.flush_ms)
 
 

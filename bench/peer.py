@@ -39,7 +39,10 @@ class LagSampler:
         self._loop = loop
         self._lag_ms: list[float] = []
         self._busy_ms = 0.0
-        """Maximum CPU time of the loop thread between samples, which separates its own work from OS delays."""
+        """The most CPU time that the event-loop thread used between two samples.
+
+        Comparing it with the lag shows whether the loop was busy or was waiting to be scheduled.
+        """
         self._cpu_s = time.thread_time()
         self._schedule()
 

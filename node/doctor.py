@@ -231,7 +231,7 @@ def _check_http_port(config: ClusterConfig, peer: PeerConfig, credentials: reach
         return Diagnostic(
             "warning",
             subject,
-            f"{detail}; a peer cannot lead above {max_skew_ms:g} ms",
+            f"{detail}; a peer cannot be the leader if its clock is off by more than {max_skew_ms:g} ms",
             "synchronize both clocks with NTP",
         )
     return Diagnostic("ok", subject, detail)

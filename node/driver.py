@@ -51,7 +51,10 @@ class EventLoopDriver:
         self._schedule_timer(self._peer.wake_at())
 
     def _schedule_timer(self, wake_at: float) -> None:
-        """Reschedule the timer only if it would fire too late. Firing early just causes an extra step."""
+        """Set the timer for the next `Peer.step()` call.
+
+        An existing timer that fires earlier than necessary is kept, because an extra call is harmless.
+        """
         if wake_at >= self._timer_at and self._timer is not None:
             return
         if self._timer is not None:

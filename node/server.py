@@ -61,10 +61,14 @@ log = structlog.get_logger("quorate.peer")
 USAGE_INTERVAL_S = 1.0
 """Interval between samples of host CPU and memory usage."""
 SLOTS_INTERVAL_S = 0.2
-"""Interval between reports of the worker pool's slot count to the planner."""
+"""Seconds between updates that tell the scheduler how many attempts the worker pool can take."""
 PRUNE_INTERVAL_S = 5.0
 JOIN_POLL_INTERVAL_S = 0.5
-"""Maximum delay between the creation of a join token and the acceptance of connections without a certificate."""
+"""Seconds between checks for join tokens.
+
+While a join token exists, the HTTPS port accepts connections without a client certificate, because a joining peer does
+not have one yet.
+"""
 MIB = 1024 * 1024
 LAG_WINDOW_S = 5.0
 MAX_READY_LAG_MS = 1_000.0
@@ -254,7 +258,10 @@ class Node:
         }
 
     async def _wait_for_durable_incarnation(self) -> None:
-        """Wait until the new incarnation number is on disk. It must be durable before any other peer sees it."""
+        """Wait until the peer's incarnation number, which increases on every start, is on disk.
+
+        Other peers must not see the number earlier, because a crash could then cause it to be used twice.
+        """
         self.driver.wake()
         while not self.peer.can_send_hello:
             self._durable.clear()
@@ -395,10 +402,10 @@ def _add_config_directory_to_path(config: ClusterConfig) -> None:
 
 
 def check_admitted(rejection_reason: str, *, is_leader: bool) -> ReadinessCheck:
-    """Check that other peers accept connections from this one.
+    """Return the readiness check that fails if other peers reject this peer's connections.
 
-    A leader always passes because it has a quorum. After a forced recovery, members of the old cluster may still reject
-    it.
+    A leader always passes, because a quorum accepts it. This matters after a forced recovery, when members of the old
+    cluster may still be running and reject the new leader.
     """
     return ReadinessCheck(is_leader or not rejection_reason, rejection_reason or "not rejected by other peers")
 

@@ -174,7 +174,10 @@ def transport_settings(config: ClusterConfig, peer_id: str) -> TransportSettings
 
 
 def staging_settings(config: ClusterConfig) -> StagingSettings:
-    """Build the settings for staged effects, which use the same limits and defaults as HTTP requests."""
+    """Build the limits and defaults for the tasks and writes that handlers stage.
+
+    They match those of HTTP requests.
+    """
     return StagingSettings(
         args_max_bytes=config.limits.args_bytes,
         attempt_timeout_ms=round(config.timeouts.attempt_s * 1000),

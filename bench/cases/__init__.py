@@ -1,4 +1,4 @@
-"""Benchmark cases. Each case is a generator of measurements."""
+"""Benchmark cases. Each case is a function that yields its measurements."""
 
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -9,7 +9,12 @@ from bench.measurement import Measurement
 
 
 class BenchOptions(msgspec.Struct, frozen=True):
-    """Options for all cases. `directory` is on the disk under test. `quick` shortens runs but keeps the targets."""
+    """Options shared by all benchmark cases.
+
+    Attributes:
+        directory: Directory for the peers' data, on the disk that is being measured.
+        quick: Whether to use shorter runs. The results must meet the same performance targets.
+    """
 
     directory: Path
     quick: bool

@@ -1,7 +1,7 @@
-"""Start latency of a high-priority task, and of another tenant's task, behind a backlog of 100,000 tasks.
+"""Measure how soon a high-priority task, and a second tenant's task, start behind a backlog of 100,000 tasks.
 
-The backlog of 10 ms tasks keeps all workers busy for the whole measurement. Fairness is measured in scheduling rounds,
-counted from the event stream. A round is one claim by each peer that has a free thread.
+The backlog of 10 ms tasks keeps all workers busy for the whole measurement. The second tenant's wait is counted in
+scheduling rounds, using the event stream. In one round, each peer that has a free thread claims tasks once.
 """
 
 import http.client
@@ -27,7 +27,7 @@ LARGE_TENANT, SMALL_TENANT = "many", "few"
 TIMEOUT_S = 60.0
 WARM_UP = 5
 RAMP_UP_S = 1.0
-"""Time between resuming the backlog and starting the measurement."""
+"""Seconds between unpausing the backlog of tasks and starting the measurement."""
 
 Connection = http.client.HTTPConnection
 
@@ -99,7 +99,10 @@ def _saturated_cluster(
 
 
 def _all_peers_busy(cluster: BenchCluster) -> bool:
-    """Return whether every peer runs at least one task. A slow host may never fill all threads at once."""
+    """Return whether every peer is running at least one task.
+
+    This does not require all worker threads to be busy, because that may never happen on a slow host.
+    """
     peers = cluster.status("a").get("peers", [])
     return bool(peers) and all(peer["running"] for peer in peers)
 

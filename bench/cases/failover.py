@@ -35,7 +35,11 @@ def failover(options: BenchOptions) -> Iterator[Measurement]:
 
 
 def _write(cluster: BenchCluster, name: str) -> bool:
-    """Submit a task. The peer holds the request until a leader is elected, so polling adds no delay."""
+    """Submit a task and wait for the response.
+
+    The peer keeps the request open until a new leader is elected, so the measured downtime does not include a client's
+    retry interval.
+    """
     try:
         return cluster.request(name, "POST", "/v1/tasks", NOOP, TIMEOUT_HEADER)[0] == 201
     except (OSError, http.client.HTTPException):

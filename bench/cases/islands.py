@@ -1,4 +1,4 @@
-"""Time to reconcile 10,000 tasks that one peer ran without a quorum."""
+"""Measure the time to upload and commit the results of 10,000 tasks that a peer ran during a network partition."""
 
 import time
 from collections.abc import Iterator
@@ -68,7 +68,7 @@ def _reconciled_counts(cluster: BenchCluster, name: str) -> list[int]:
 
 
 def _phase_durations(cluster: BenchCluster, name: str) -> dict[str, float]:
-    """Return the phase durations of the largest reconciliation, in seconds."""
+    """Return the seconds that each phase took in the reconciliation that uploaded the most task results."""
     _, body = cluster.request(name, "GET", "/v1/reconciliations?phase=settled")
     reconciliations = msgspec.json.decode(body)["reconciliations"]
     return dict(max(reconciliations, key=lambda item: int(item["results"]))["seconds"])

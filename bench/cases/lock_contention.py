@@ -18,7 +18,7 @@ POLL_S = 0.1
 
 
 async def lock_contention(options: BenchOptions, cluster: BenchCluster) -> list[Measurement]:
-    """Spread the waiters across the peers. Each releases the lock as soon as it is granted."""
+    """Queue many waiters on one lock through all peers, and time how fast the lock passes from one to the next."""
     waiters = options.choose(WAITERS, 1_000)
     async with AsyncExitStack() as open_clients:
         clients = [

@@ -57,7 +57,7 @@ def _measure_uncontended(options: BenchOptions, cluster: BenchCluster) -> Iterat
 
 
 def _time_interleaved(times: int, *operations: Callable[[], None]) -> list[float]:
-    """Run the operations in rotation and return the median milliseconds of each."""
+    """Call the operations in turn, repeatedly, and return the median duration of each in milliseconds."""
     samples: list[list[float]] = [[] for _ in operations]
     for number in range(WARM_UP + times):
         for operation, times_ms in zip(operations, samples, strict=True):

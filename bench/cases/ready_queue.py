@@ -80,7 +80,12 @@ class StateMachineDriver:
 
 
 def measure_with_backlog(waiting: int) -> tuple[float, float, float]:
-    """Return the median microseconds of a claim, a submission, and a load update with the following assignment."""
+    """Time three scheduler operations while `waiting` tasks are in the ready queue.
+
+    Returns:
+        The median microseconds to claim one task, to submit one task, and to apply a peer's load report and then choose
+        the next tasks for that peer.
+    """
     driver = StateMachineDriver()
     driver.fill(waiting)
     gc.collect()

@@ -15,7 +15,7 @@ NEW_PEERS = ("d", "e", "f")
 DRAIN_S = 5.0
 TIMEOUT_S = 120.0
 AFTER_S = 5.0
-"""How long the load continues after all of the client's initial endpoints are gone."""
+"""Seconds for which the client keeps submitting tasks after all of the original peers have been replaced."""
 
 
 def replacement(options: BenchOptions) -> Iterator[Measurement]:

@@ -25,7 +25,7 @@ SEEDS = 16
 
 
 class SeedResult(NamedTuple):
-    """Statistics of one seed. `duration_s` is the real time of the phase with load and faults."""
+    """Statistics of one simulation run. `duration_s` is the wall-clock time spent simulating load and faults."""
 
     duration_s: float
     operations: int
@@ -34,7 +34,7 @@ class SeedResult(NamedTuple):
 
 
 def run_seed(seed: int) -> SeedResult:
-    """Simulate one seed, and raise any invariant violation."""
+    """Run the simulation with one random seed. Raise an error if the run violates an invariant."""
     started, duration_s = 0.0, 0.0
 
     def watch(world: World) -> None:
@@ -54,7 +54,7 @@ def run_seed(seed: int) -> SeedResult:
 
 
 def simulator(options: BenchOptions) -> Iterator[Measurement]:
-    """Run one seed per core at a time, like `quorate netsim run`."""
+    """Measure the simulator's speed with one simulation per CPU core in parallel, as in `quorate netsim run`."""
     cores, seeds = os.cpu_count() or 1, options.choose(SEEDS, 4)
     with ProcessPoolExecutor(cores, get_context("spawn")) as pool, monitor_host(options.directory) as monitor:
         results = list(pool.map(run_seed, range(seeds)))

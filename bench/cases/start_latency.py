@@ -28,7 +28,10 @@ TIMERS = 10_000
 DUE_IN_S = 15
 DEPENDENTS = 10_000
 LAST = 50
-"""Number of dependents to sample. They are released in submission order, so the last ones are the slowest."""
+"""Number of dependent tasks to measure, taken from the end of the submission.
+
+Dependent tasks become ready in submission order, so the last ones wait the longest.
+"""
 
 
 def start_latency(options: BenchOptions) -> Iterator[Measurement]:

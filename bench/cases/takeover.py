@@ -1,7 +1,8 @@
-"""Standby takeover time, from the failure of the active instance's host to the start of the next command.
+"""Measure how long a `quorate standby` process takes to start its command after the active instance's host fails.
 
-Candidates use the minimum `liveness_check_interval`. A host failure stops the active instance and one peer together.
-Losing the leader is the worst case, because a new leader restarts all session TTLs.
+All instances use the minimum `liveness_check_interval`. To imitate a host failure, the benchmark stops the active
+instance and one peer together. The takeover is slowest if that peer is the Raft leader, because the new leader restarts
+all session TTLs, including that of the failed instance.
 """
 
 import json

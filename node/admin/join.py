@@ -121,7 +121,7 @@ def _read_state(path: Path) -> JoinState:
 
 
 def _prepare_state(options: JoinOptions) -> JoinState:
-    """Load or create the join state, apply explicit options, and save it."""
+    """Load or create the joining peer's `JoinState`, update it with the options that the user gave, and save it."""
     path = options.directory / JOIN_STATE_FILE
     if path.exists():
         state = _read_state(path)

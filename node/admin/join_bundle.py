@@ -75,7 +75,10 @@ class JoinBundleIssuer:
         return JoinBundleInfo(dump_config(config), self._issue_certificate(new_peer, csr), tokens)
 
     def _existing_peers(self, members: Iterable[MemberStatus], new_peer: str) -> Iterable[PeerConfig]:
-        """Yield entries for the current members, which may differ from this peer's cluster file."""
+        """Yield a cluster file entry for each current member.
+
+        Membership may have changed since the file was written.
+        """
         configured = {peer.id: peer for peer in self._config.peers}
         for member in members:
             known = configured.get(member.id)

@@ -97,7 +97,10 @@ def restore(config: ClusterConfig, peer_id: str, file: Path) -> BackupContents:
 
 
 def _restore_history(data: Path, file: Path, backup: BackupContents) -> None:
-    """Restore the tasks that finished before the backup's snapshot. Later ones are still live in that snapshot."""
+    """Restore the history of the tasks that had finished when the backup's snapshot was taken.
+
+    Tasks that finished later are skipped, because the snapshot still contains them as unfinished tasks.
+    """
     last_end = backup.machine.end_seq
     writer = HistoryWriter(open_for_writing(data / FILE_NAME))
     try:

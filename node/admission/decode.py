@@ -1,4 +1,4 @@
-"""Decodes JSON request bodies and turns decoding errors into readable problems.
+"""Decodes JSON request bodies and turns decoding errors into readable HTTP error responses.
 
 Invariant: every invalid body raises a `ProblemError` that names the field. Input is never repaired or ignored.
 """
@@ -57,7 +57,10 @@ def decode(body: bytes, request_type: type[T]) -> T:
 
 
 def _locate_invalid_key(field: str, body: bytes, request_type: type[msgspec.Struct]) -> str:
-    """Turn `labels[...]` into `labels.team` by validating each key of the mapping separately."""
+    """Find which key of a mapping failed validation, by validating each key separately.
+
+    msgspec reports only a path such as `labels[...]`. This turns it into `labels.team`.
+    """
     prefix, _, rest = field.partition(KEY_PLACEHOLDER)
     if len(body) > MAX_SEARCH_BYTES:
         return field
@@ -143,7 +146,7 @@ def _join_path(path: str, name: str) -> str:
 
 
 def _collect_common_hints() -> dict[str, str]:
-    """Collect hints by field name, for fields that can appear nested in other requests."""
+    """Collect the descriptions of valid values that error messages use for nested request fields, by field name."""
     hints: dict[str, str] = {}
     for request_type in (TaskRequest, RetryRequest, WaitRequest, ReadyRequest, CancelRequest):
         hints |= _field_hints(request_type)

@@ -1,6 +1,7 @@
-"""Applies task configs and defaults to the options that a submission omits.
+"""Fills in the task options that a submission omits.
 
-The order of precedence is: the request, its task config, the handler's declaration, the namespace, the cluster file.
+Each option comes from the first of these that sets it: the request, the task config (a named set of defaults) that the
+request selects, the handler's `@quorate.task` options, the namespace, and the cluster file.
 
 Invariants:
 - The resulting values are stored in the task, so later changes to a default do not affect existing tasks.
@@ -55,12 +56,12 @@ def apply_config(request: TaskRequest, record: TaskConfigRecord) -> TaskRequest:
 
 
 DeclarationLookup = Callable[[str], Declaration | None]
-"""Looks up a declaration by handler name."""
+"""A function that takes a handler name and returns the options that the handler declared in `@quorate.task`."""
 NamespaceRetryLookup = Callable[[str], Retry | None]
 
 
 def _lookup_nothing(_name: str) -> None:
-    """Return None for every name."""
+    """Return None for every handler name. This is the default when no handler declarations are available."""
 
 
 class TaskDefaults(msgspec.Struct, frozen=True):
@@ -71,7 +72,7 @@ class TaskDefaults(msgspec.Struct, frozen=True):
     retry: Retry | None = None
     """Default retry policy from the cluster file."""
     queues: Mapping[str, IslandRule] = {}
-    """Partition rules from the cluster file, by queue."""
+    """Default behavior of tasks during a network partition, by queue name, from the cluster file."""
 
 
 NO_DEFAULTS: Final = TaskDefaults()
@@ -86,7 +87,7 @@ class EffectiveOptions(msgspec.Struct, frozen=True):
     retry: Retry | None
     idempotent: bool
     islands: tuple[IslandRule, ...]
-    """Partition rules of the handler and the queue, in order of precedence."""
+    """The handler's and then the queue's rules for network partitions. The earlier rule takes precedence."""
 
 
 def apply_defaults(request: TaskRequest, defaults: TaskDefaults, attempt_timeout_ms: int) -> EffectiveOptions:

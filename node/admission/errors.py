@@ -13,7 +13,10 @@ TYPE_PREFIX: Final = "urn:quorate:problem:"
 
 
 class ProblemError(Exception):
-    """Ends a request with a problem response. A positive `retry_after_s` means that a retry may succeed."""
+    """An error that is sent to the client as an RFC 9457 problem response.
+
+    A positive `retry_after_s` means that a retry may succeed.
+    """
 
     def __init__(
         self,
@@ -142,7 +145,7 @@ _REJECTIONS: Final[dict[str, tuple[int, int]]] = {
     "too_many_join_tokens": (429, 60),
 }
 _DEFAULT_REJECTION: Final = (409, 0)
-"""All other rejections are conflicts with the current state."""
+"""Rejection reasons without a status of their own are reported as 409 Conflict, without `Retry-After`."""
 
 
 def problem_from_outcome(outcome: Refused | Unknown) -> ProblemError:

@@ -29,7 +29,7 @@ MAX_ITEM_BYTES: Final = 256 * 1024
 YIELD_EVERY: Final = 200
 """Number of tasks to build before yielding to the event loop."""
 PREVIOUS: Final = "previous"
-"""The `$result` name that refers to the preceding step."""
+"""The name that a step of a group uses in `{"$result": "previous"}` to receive the result of the preceding step."""
 _canonical: Final = msgspec.json.Encoder(order="sorted").encode
 _DEFAULTS: Final = {field.name: field.default for field in msgspec.structs.fields(GroupRequest)}
 
@@ -68,7 +68,10 @@ class GroupLayout(msgspec.Struct, frozen=True):
 
 
 def plan_group(request: GroupRequest) -> GroupLayout:
-    """Plan the members of a group. Raise `ProblemError` if the fields do not match the mode."""
+    """Work out which tasks a group request creates.
+
+    Raise `ProblemError` if its fields do not suit the group's mode.
+    """
     _check_fields(request)
     layout = _plan_mode(request)
     if len(layout.planned) > modes.MEMBERS_PER_REQUEST_MAX:
@@ -146,11 +149,13 @@ def _check_template(request: GroupRequest, path: str, template: TaskRequest) -> 
             f"{path}.on_conflict", "`on_conflict: compensate` is not supported for group members; choose another policy"
         )
     if template.ref is not None and request.mode not in ("sequential", "saga", "parallel"):
-        raise invalid_field(f"{path}.ref", f"a group of mode {request.mode} generates its own refs; remove `ref`")
+        raise invalid_field(
+            f"{path}.ref", f"a group of mode {request.mode} names its tasks automatically; remove `ref`"
+        )
 
 
 async def expand_tasks(request: GroupRequest, layout: GroupLayout) -> list[TaskRequest]:
-    """Expand the templates into one task request per member, with refs and dependencies."""
+    """Create one task request for each group member from its template, filling in its `ref` name and dependencies."""
     refs = _assign_refs(layout)
     tasks = []
     for n, planned in enumerate(layout.planned):
@@ -165,7 +170,10 @@ async def expand_tasks(request: GroupRequest, layout: GroupLayout) -> list[TaskR
 
 
 def sample_tasks(layout: GroupLayout, tasks: Sequence[TaskRequest]) -> Iterator[tuple[str, TaskRequest]]:
-    """Yield a field path and a representative task for each template and compensation, for handler validation."""
+    """Yield one example task for each task template and compensation in a group, with its path in the request.
+
+    The caller uses the examples to validate handler names and arguments without checking every member.
+    """
     seen: set[int] = set()
     for planned, task in zip(layout.planned, tasks, strict=True):
         if planned.handler_index in seen:
@@ -263,7 +271,10 @@ async def build_group(
 
 
 def build_key(request: GroupRequest, key: str) -> GroupKey:
-    """Pair the idempotency key with a BLAKE2b digest of the request. Call this before applying a task config."""
+    """Pair the idempotency key with a hash of the request, to detect reuse of the key for a different request.
+
+    Call this before applying a task config, so that a change to the config does not change the hash.
+    """
     contents = msgspec.structs.replace(request, key=None)
     return GroupKey(key, hashlib.blake2b(_canonical(contents), digest_size=16).digest() if key else b"")
 
@@ -285,7 +296,7 @@ def build_child_task(
 
 
 def _assign_refs(layout: GroupLayout) -> list[str]:
-    """Return the ref of each member: the requested one, or one generated from its position."""
+    """Return each task's `ref`, its name within the group. A task without one is named after its position."""
     seen: dict[str, str] = {}
     refs = []
     for planned in layout.planned:
@@ -333,7 +344,7 @@ def _inject_argument(args: dict[str, Any] | list[Any], name: str, value: Any) ->
 
 
 def _resolve_previous(value: Any, previous: str) -> Any:
-    """Replace `previous` in `$result` references with the ref of the preceding step."""
+    """Rewrite each `{"$result": "previous"}` in a step's arguments to name the preceding step."""
     if not isinstance(value, dict | list) or b'"previous"' not in msgspec.json.encode(value):
         return value
     return _replace_previous(value, previous, MAX_DEPTH)

@@ -14,11 +14,11 @@ from quorate.node.admission.errors import invalid_field, too_large
 from quorate.scheduling.model.limits import PrimitiveKind
 
 READER_SHARE: Final = 1
-"""Number of permits that a shared holder takes."""
+"""Number of permits that each holder of a shared (read) lock takes. Locks are stored like semaphores."""
 
 
 class AcquireOptions(NamedTuple):
-    """The parts of an acquisition that depend on the kind of primitive."""
+    """The options of an acquire request that differ between locks, semaphores, elections and the other primitives."""
 
     share: int = EXCLUSIVE
     limit: int = UNLIMITED
@@ -74,7 +74,7 @@ def encode_value(value: msgspec.Raw | msgspec.UnsetType) -> bytes:
 
 
 def parse_acquire(kind: PrimitiveKind, body: bytes) -> tuple[AcquireRequest, AcquireOptions]:
-    """Decode and validate the request body for a kind of primitive."""
+    """Decode and validate the body of a request to acquire a lock, semaphore or other coordination primitive."""
     request_type, to_options = REQUEST_TYPES[kind]
     request = decode(body, request_type)
     return request, to_options(request)
@@ -89,7 +89,7 @@ def build_acquire(
     key: str,
     principal: str,
 ) -> Acquire:
-    """Build the log command for an acquisition."""
+    """Build the Raft log command that acquires a lock or other coordination primitive."""
     return Acquire(
         kind,
         address[1],

@@ -1,6 +1,7 @@
-"""Converts task requests to the `NewTask` records that are written to the log.
+"""Converts task requests to the `NewTask` records that are written to the Raft log.
 
-This resolves refs to IDs, applies defaults and computes the digest that detects reuse of an idempotency key.
+Tasks in one request can refer to each other by a name, their `ref`. This module replaces those names with task IDs,
+applies defaults and hashes the request, so that reuse of an idempotency key for a different request can be detected.
 
 Invariant: apart from new IDs, the result depends only on the arguments. Every task is complete and valid, or a
 `ProblemError` names the offending field.
@@ -144,7 +145,10 @@ def admit_task(
 async def admit_batch(
     tasks: Sequence[TaskRequest], header_key: str, context: SubmissionContext, new_id: Callable[[], TaskId]
 ) -> list[NewTask]:
-    """Validate and build an atomic batch. With a header key, task n (from 1) gets the key `<header_key>/n`."""
+    """Validate and build tasks that are submitted atomically.
+
+    If the request has an `Idempotency-Key` header, task n (counting from 1) gets the key `<header_key>/n`.
+    """
     ids = [new_id() for _ in tasks]
     refs = _index_refs(tasks, ids)
     _check_cycles(tasks)
@@ -196,7 +200,10 @@ def _check_unique_keys(tasks: Sequence[NewTask]) -> None:
 
 
 def _check_cycles(tasks: Sequence[TaskRequest]) -> None:
-    """Reject dependency cycles. Only refs can form one, because an ID always names an existing task."""
+    """Reject dependency cycles among the tasks of one request.
+
+    Dependencies given by task ID are not checked, because an existing task cannot depend on a new one.
+    """
     positions = {request.ref: n for n, request in enumerate(tasks) if request.ref is not None}
     waits_for = {
         n: [positions[name] for name in request.after if name in positions]
@@ -252,7 +259,11 @@ def build_task(
 def _build_with_config(
     request: TaskRequest, task: TaskId, key: str, context: SubmissionContext, refs: Mapping[str, TaskId]
 ) -> NewTask:
-    """Build a task that uses a task config. The digest covers the request before the config is applied."""
+    """Build a task that takes its defaults from a task config.
+
+    The request is hashed without those defaults, so a retry with the same idempotency key still matches after the
+    config has changed.
+    """
     config = require_config(str(request.config), context.configs)
     new_task = attach_config(build_task(apply_config(request, config), task, key, context, refs), config)
     if not key:
@@ -295,7 +306,10 @@ def _build_options(
 
 
 def _build_failure_handler(request: FailureHandlerRequest, context: SubmissionContext) -> HandlerCall:
-    """Build the failure handler call. It cannot use `$result`, because dependencies may have no result."""
+    """Build the call to the task's `on_failure` handler.
+
+    Its arguments cannot contain `$result` references, because it may run after a dependency failed without a result.
+    """
     return HandlerCall(
         request.handler, _encode_args(request.args, "on_failure.args", frozenset(), {}, context.args_bytes)
     )
@@ -332,7 +346,10 @@ def _resolve_dependencies(names: Sequence[str], refs: Mapping[str, TaskId]) -> t
 def build_compensation(
     request: TaskRequest, task: TaskId, context: SubmissionContext, refs: Mapping[str, TaskId]
 ) -> Compensation | None:
-    """Build the task's compensation, if any. `refs` holds the steps whose results it may use, including its own."""
+    """Build the handler call that undoes the task, if it has one.
+
+    `refs` lists the saga steps whose results the call may take as arguments, including the step that it undoes.
+    """
     compensation = request.compensate
     if compensation is None:
         return None
@@ -355,7 +372,10 @@ def build_compensation(
 
 
 def _default_results_to_null(value: Any, depth: int) -> Any:
-    """Make `$result` references default to null, because an interrupted step is compensated without a result."""
+    """Make the `$result` references in a compensation's arguments default to null.
+
+    A saga step that was interrupted has no result, but its compensation must still be able to run.
+    """
     if depth == 0:
         return value  # The depth check in `_encode_args` rejects this.
     if isinstance(value, list):
@@ -368,7 +388,10 @@ def _default_results_to_null(value: Any, depth: int) -> Any:
 
 
 def _encode_args(args: Any, field: str, after: frozenset[str], refs: Mapping[str, TaskId], limit_bytes: int) -> bytes:
-    """Encode arguments as JSON with `$result` refs resolved to IDs. They may refer only to the names in `after`."""
+    """Encode a task's arguments as JSON, replacing the task names in `$result` references with task IDs.
+
+    A reference may name only a task that is listed as a dependency in `after`.
+    """
     encoded = _encode(args)
     if len(encoded) > limit_bytes:
         raise too_large(
@@ -391,7 +414,7 @@ def _encode_args(args: Any, field: str, after: frozenset[str], refs: Mapping[str
 
 
 def _resolve_result_refs(value: Any, field: str, after: frozenset[str], refs: Mapping[str, TaskId]) -> Any:
-    """Replace refs in `$result` objects with IDs. The caller has checked the depth, so recursion is safe."""
+    """Recursively replace the task names in `$result` objects with IDs. The caller must limit the nesting depth."""
     if isinstance(value, list):
         return [_resolve_result_refs(item, f"{field}[{n}]", after, refs) for n, item in enumerate(value)]
     if not isinstance(value, dict):
@@ -418,7 +441,10 @@ def _resolve_result_refs(value: Any, field: str, after: frozenset[str], refs: Ma
 
 
 def _compute_digest(request: TaskRequest, not_before_ms: int, deadline_ms: int) -> bytes:
-    """Hash the canonical form of the request, without its key and with refs unresolved (BLAKE2b, 16 bytes)."""
+    """Hash the request (BLAKE2b, 16 bytes), to detect reuse of an idempotency key for a different request.
+
+    The hash excludes the key. It covers `ref` names instead of the generated task IDs, which differ on every retry.
+    """
     contents = (
         request.handler,
         request.args,

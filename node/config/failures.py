@@ -91,13 +91,16 @@ class RecoveryConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     resources: RecoveryName = ""
     """Plugin for attempts that run out of resources."""
     peer_lost: RecoveryName = ""
-    """Plugin for attempts lost with their peer. It is called in advance, when the task is submitted."""
+    """Recovery plugin for attempts whose peer fails. It is called at submission, and its decision is stored."""
     dependency: RecoveryName = ""
-    """Plugin for failed dependencies. It is called in advance, when the task is submitted."""
+    """Recovery plugin for tasks whose dependency fails. It is called at submission, and its decision is stored."""
     poison: RecoveryName = ""
-    """Plugin for tasks that reach `limits.poison_limit`. It is called in advance, when the task is submitted."""
+    """Recovery plugin for tasks that are suspected of crashing peers (see `limits.poison_limit`).
+
+    It is called at submission, and its decision is stored.
+    """
     deadline: RecoveryName = ""
-    """Plugin for missed deadlines. It is called in advance, when the task is submitted."""
+    """Recovery plugin for tasks that miss their deadline. It is called at submission, and its decision is stored."""
 
 
 class FailuresConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

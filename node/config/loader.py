@@ -24,7 +24,7 @@ INTERNAL_FIELDS = frozenset({"source", "warnings"})
 """Fields of `ClusterConfig` that the loader sets. They are not keys of the file."""
 
 _INVALID = object()
-"""Placeholder for a value for which a problem was reported."""
+"""Sentinel that replaces an invalid value after its error has been recorded."""
 
 
 def load(path: Path | str, peer_id: str | None = None) -> ClusterConfig:
@@ -82,7 +82,7 @@ def _check_valid_sections(config: object, converter: "_Converter", source: Confi
 
 
 def _renumber_peers(source: ConfigSource, valid_peers: list[int]) -> ConfigSource:
-    """Return a source whose `peers[n]` keys count only the valid peers."""
+    """Adjust the line numbers of the `peers[n]` keys after invalid entries have been dropped from the peer list."""
     lines = {key: line for key, line in source.lines.items() if not key.startswith("peers[")}
     for new, old in enumerate(valid_peers):
         prefix = f"peers[{old}]"

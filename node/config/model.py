@@ -227,7 +227,7 @@ class LimitsConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     checkpoint_total_bytes: Bytes = 256 * MIB
     """Maximum total size of all checkpoints, in bytes. Those of finished tasks are evicted first."""
     poison_limit: Annotated[int, Meta(ge=1, le=1_000, description="a whole number from 1 to 1,000")] = 5
-    """Number of peer failures during a task's attempts after which the task is quarantined."""
+    """A task is suspected of crashing peers, and held for an operator, after this many peer failures while it ran."""
     history_rows: Count = 1_000_000
     """Maximum number of finished tasks to retain. A task's idempotency key expires with it."""
     history_days: Annotated[float, Meta(gt=0, le=3_650, description="days, more than 0 and at most 3,650")] = 7.0
@@ -264,7 +264,7 @@ class TimeoutsConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     attempt_s: SecondsOrNone = 300.0
     """Default timeout of one task attempt, in seconds. 0 disables it."""
     attempt_grace_s: Seconds = 5.0
-    """Seconds after an attempt's timeout at which the cluster revokes it if its peer has not reported it."""
+    """Extra seconds that a peer has to report a timed-out attempt before the cluster ends the attempt itself."""
     request_s: Seconds = 10.0
     """Timeout in seconds for HTTP requests without a `Quorate-Timeout` header."""
     shutdown_s: Seconds = 10.0

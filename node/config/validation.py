@@ -14,7 +14,7 @@ from quorate.scheduling.model.islands import InvalidIslandRuleError, check_queue
 from quorate.scheduling.placement.resources import MAX_RESOURCES, InvalidAmountError, parse_amount
 
 MAX_PEERS = 15
-"""Every log entry is sent to every member, so a larger cluster is slower and barely safer."""
+"""Maximum cluster size. Every member receives every log entry, so more peers would slow writes for little benefit."""
 
 ConfigCheck = Callable[[ClusterConfig], Iterator[ConfigProblem]]
 
@@ -149,7 +149,10 @@ def _check_timeouts(config: ClusterConfig) -> Iterator[ConfigProblem]:
         fix = f"raise it to {2 * timeouts.election_min_ms} to avoid split votes"
         yield config.source.problem("timeouts.election_max_ms", message, fix)
     if timeouts.session_ttl_s <= 2 * timeouts.session_renew_s:
-        message = f"got {timeouts.session_ttl_s:g}, expected more than two renewals ({2 * timeouts.session_renew_s:g})"
+        message = (
+            f"got {timeouts.session_ttl_s:g}, expected more than twice session_renew_s "
+            f"({2 * timeouts.session_renew_s:g})"
+        )
         fix = "raise it or lower `session_renew_s`; otherwise one lost renewal ends the session"
         yield config.source.problem("timeouts.session_ttl_s", message, fix)
 
@@ -220,7 +223,9 @@ def _warn_shell_enabled(config: ClusterConfig) -> Iterator[ConfigProblem]:
 def _warn_drills_enabled(config: ClusterConfig) -> Iterator[ConfigProblem]:
     if config.drills.allowed:
         message = "`quorate netsim live --cluster` may freeze peers of this cluster"
-        yield config.source.problem("drills.allowed", message, "remove the line when drills are over")
+        yield config.source.problem(
+            "drills.allowed", message, "remove the line when you have finished fault-injection testing"
+        )
 
 
 def _check_leader_regions(config: ClusterConfig) -> Iterator[ConfigProblem]:

@@ -8,7 +8,7 @@ Pending batches that only write to the same file are merged into one flush. Thei
 order, so a crash can keep a later write and lose an earlier one, as it can with two pages of a single write.
 
 Invariants:
-- Batches execute in submission order. A ticket is reported only when its batch and all earlier batches are durable.
+- Batches execute in submission order. A batch is reported as flushed only when it and all earlier ones are durable.
 - The first error is fatal. It is reported once, and nothing is executed afterwards.
 - A failed fsync is never retried. The kernel may have dropped the dirty pages, so a retry could falsely succeed.
 """
@@ -31,9 +31,9 @@ from quorate.node.disk.lock import LOCK_NAME, DirectoryLock
 from quorate.node.disk.writer import DirectoryWriter, DiskBatch, FileSystem, OsFileSystem
 
 MAX_PENDING_BYTES = 256 * 1024 * 1024
-"""Limit on bytes submitted but not yet durable.
+"""Maximum bytes waiting to be flushed.
 
-Normal operation stays far below it, so reaching it is a disk failure.
+Normal operation stays far below this limit, so reaching it is treated as a disk failure.
 """
 MAX_MERGED_BYTES = 8 * 1024 * 1024
 MAX_LOOP_WRITE_BYTES = 512 * 1024
@@ -67,9 +67,11 @@ def open_disk(
 class DirectoryDisk:
     """A `ports.Disk` backed by an exclusively locked directory.
 
-    `on_flushed` and `on_failed` run on the event loop, never inside `submit`. All tickets of a flush are reported in
-    one call. `on_failed` is called at most once, and no ticket follows it. If `kernel` is None, the flusher thread
-    performs all flushes.
+    Each submitted batch of writes has a number, its ticket. After a flush, `on_flushed` is called once with the tickets
+    of all batches that became durable. `on_failed` is called at most once, and no flush is reported after it. Both
+    callbacks run on the event loop, never inside `submit`.
+
+    `kernel` performs flushes through Linux AIO. If it is None, a background thread performs all of them.
     """
 
     def __init__(
@@ -242,7 +244,7 @@ class DirectoryDisk:
 
 
 def _group_mergeable(batches: list[DiskBatch]) -> list[list[DiskBatch]]:
-    """Return one group if all batches write to the same file, otherwise one group per batch."""
+    """Group batches of writes for flushing: all together if they write to the same file, otherwise each alone."""
     name = batches[0].appends_to
     if name and all(batch.appends_to == name for batch in batches):
         return [batches]

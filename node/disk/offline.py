@@ -31,7 +31,9 @@ class OfflineDirectory:
             return file.read(size)
 
     def submit(self, ticket: int, ops: Sequence[DiskOp]) -> None:
-        raise AssertionError(f"an offline directory requires execute(), not submit(): ticket {ticket}, {len(ops)} ops")
+        raise AssertionError(
+            f"an offline directory requires execute(), not submit() (batch {ticket} with {len(ops)} operations)"
+        )
 
     def free_bytes(self) -> int:
         space = os.statvfs(self._directory)

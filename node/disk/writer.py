@@ -69,7 +69,7 @@ class DirectoryWriter:
         self._directory = directory
         self._files = files
         self._known = known
-        """Names of existing files. Opening any other name requires a directory sync."""
+        """Names of the existing files. Opening any other name creates a file, so the directory then needs an fsync."""
         self._open: OrderedDict[str, int] = OrderedDict()
         self._dirty: dict[str, None] = {}
         self._directory_dirty = False

@@ -1,1 +1,1 @@
-"""The handler runtime: the registry, the handler context with its staged effects, and built-in handlers."""
+"""Support for task handlers: their registry, the context that `quorate.current()` returns, and built-in handlers."""

@@ -1,7 +1,7 @@
-"""Build the staged effects for `Context.arrive` and `Context.count_down`.
+"""Build the barrier arrivals and latch countdowns for `Context.arrive` and `Context.count_down`.
 
-Arguments are validated like an HTTP request. No session owns a staged arrival, because the attempt has already finished
-when the arrival commits.
+These operations are staged: they take effect only when the handler's result is committed. The handler has finished by
+then, so they are not tied to a session that could expire. Arguments are validated as in an HTTP request.
 """
 
 from collections.abc import Mapping
@@ -17,13 +17,17 @@ RequestT = TypeVar("RequestT", bound=msgspec.Struct)
 
 
 def build_barrier_arrival(attempt: Attempt, namespace: str, name: str, fields: Mapping[str, Any]) -> StagedArrival:
-    """Build a staged barrier arrival. Raises InvalidEffectError for invalid arguments."""
+    """Build a barrier arrival to commit with the handler's result. Raises InvalidEffectError if it is invalid."""
     from quorate.api.barriers import BarrierArriveRequest
 
     request = _validate(name, {**fields, "party": fields["party"] or attempt.task}, BarrierArriveRequest)
     if request.style == "double":
         raise InvalidEffectError(
-            "style", "a double barrier cannot be staged, because the attempt ends before it could leave"
+            "style",
+            (
+                "a double barrier is not supported here: the arrival is committed after the handler returns, "
+                "so the handler could never leave the barrier"
+            ),
         )
     timeout_ms, retention_ms = round(request.timeout * 1000), round(request.retention * 1000)
     return StagedArrival(
@@ -40,7 +44,7 @@ def build_barrier_arrival(attempt: Attempt, namespace: str, name: str, fields: M
 
 
 def build_latch_arrival(attempt: Attempt, namespace: str, name: str, count: int, party: str) -> StagedArrival:
-    """Build a staged latch countdown. Raises InvalidEffectError for invalid arguments."""
+    """Build a latch countdown to commit with the handler's result. Raises InvalidEffectError if it is invalid."""
     from quorate.api.barriers import LatchCountDownRequest
 
     request = _validate(name, {"count": count, "party": party or attempt.task}, LatchCountDownRequest)

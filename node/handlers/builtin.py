@@ -94,7 +94,7 @@ def run_command(command: str) -> dict[str, Any]:
 
 
 def _wait(process: "subprocess.Popen[bytes]") -> int | None:
-    """Return the exit code, or None if the attempt must stop first."""
+    """Wait for the shell command and return its exit code, or None if the handler is asked to stop before it exits."""
     while True:
         try:
             return process.wait(SHELL_POLL_S)

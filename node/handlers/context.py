@@ -138,13 +138,14 @@ class Context:
     def fence(self) -> int | None:
         """The attempt's fencing token, which is higher than that of any earlier attempt of the task.
 
-        It is None if the attempt started in a minority partition. `quorate.guards` rejects such attempts.
+        It is None if the attempt started on a peer without a quorum. The helpers in `quorate.guards`, which check
+        fencing tokens for external resources, reject writes from such an attempt.
         """
         return self._attempt.fence or None
 
     @property
     def raw_fence(self) -> int:
-        """The fencing token as used in commands, with 0 in place of None."""
+        """The fencing token as it is stored in Raft log commands, where 0 means that the attempt has no token."""
         return self._attempt.fence
 
     @property
@@ -240,7 +241,8 @@ class Context:
     def stop_reason(self) -> str:
         """The reason why the handler should stop, or "" if it may continue.
 
-        A lost lease counts only if the task's `on_partition` option is "stop".
+        If the peer's lease expires, for example during a network partition, the handler is asked to stop only if the
+        task's `on_partition` option is "stop".
         """
         return self.cancelled.reason or (self.lost.reason if self._attempt.on_partition == "stop" else "")
 
@@ -547,12 +549,12 @@ class Context:
 
     @property
     def staged(self) -> tuple[NewTask, ...]:
-        """The tasks staged so far."""
+        """The tasks that the handler has submitted so far. They are created when its result is committed."""
         return () if self._buffer is None else tuple(self._buffer.tasks)
 
     @property
     def effects(self) -> tuple[Effect, ...]:
-        """The effects other than tasks that have been staged so far."""
+        """The side effects that commit with the handler's result, such as key-value writes, excluding new tasks."""
         return () if self._buffer is None else tuple(self._buffer.effects)
 
 

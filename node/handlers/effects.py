@@ -1,8 +1,10 @@
-"""Validate and buffer the effects that a handler stages, which commit with its result.
+"""Validate and buffer a handler's side effects, such as new tasks and key-value writes.
+
+These side effects are staged: they are committed together with the handler's result, or not at all.
 
 Invariants:
-- Effects are validated like HTTP requests and checked against the permissions of the task's principal. An invalid
-  effect raises immediately and names the field.
+- Side effects are validated like HTTP requests and checked against the permissions of the task's principal. An invalid
+  one immediately raises an error that names the field.
 - The ID of a staged task derives from the parent's ID and a sequence number, so a retry cannot create duplicates.
 - A staged task inherits the parent's principal and, by default, its namespace.
 """
@@ -33,18 +35,21 @@ from quorate.scheduling.model.islands import IslandRule
 from quorate.scheduling.model.task import Attempt, NewTask, Retry, TaskId
 
 STAGED_MAX = 10_000
-"""Maximum number of effects per attempt, equal to the default batch limit of an HTTP request."""
+"""Maximum number of side effects that one attempt can stage. It matches the default task limit of an HTTP request."""
 STAGED_MAX_BYTES = 4 * 1024 * 1024
-"""Maximum encoded size of an attempt's effects, equal to the default size limit of an HTTP request."""
+"""Maximum encoded size of the side effects of one attempt. It matches the default size limit of an HTTP request."""
 EVENTS_MAX = 16
-"""Maximum custom events per attempt, a quarter of a timeline's capacity."""
+"""Maximum number of custom events per attempt. This is a quarter of the events that a task's timeline retains."""
 EVENT_MAX_BYTES = 1_024
 KEY_PATTERN = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.:-]{0,199}", re.ASCII)
 KEY_DESCRIPTION = "1 to 200 letters, digits, `_`, `.`, `:` and `-`, beginning with a letter, digit or `_`"
 IDENTIFIER_PATTERN = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}", re.ASCII)
 IDENTIFIER_DESCRIPTION = "1 to 63 letters, digits, `.`, `_` and `-`, beginning with a letter or digit"
 NO_DEFAULTS = DefaultsReply(None, None, None)
-"""Fallback for when the peer does not respond. Such a peer cannot commit the staged task either."""
+"""Empty task defaults, used when a handler submits a task and its peer does not answer the request for defaults.
+
+This is harmless, because an unresponsive peer cannot commit the new task either.
+"""
 
 
 class StagedHandle:
@@ -78,7 +83,7 @@ class StagedHandle:
 
 
 class StagingSettings(msgspec.Struct, frozen=True):
-    """The limits and defaults from the cluster file that apply to staged effects."""
+    """The limits and defaults from the cluster file that apply to the tasks and writes that a handler stages."""
 
     args_max_bytes: int = 256 * 1024
     attempt_timeout_ms: int = 300_000
@@ -114,7 +119,10 @@ class TaskRequestBuilder(Protocol):
 
 
 class EffectBuffer:
-    """The effects that one attempt has staged. An invalid call raises InvalidEffectError and stages nothing."""
+    """Buffers the side effects of one attempt, such as new tasks and key-value writes, until its result is committed.
+
+    A call with invalid arguments raises InvalidEffectError and leaves the buffer unchanged.
+    """
 
     def __init__(
         self, attempt: Attempt, settings: StagingSettings, call_peer: Callable[[GetDefaults], RpcResponse]
@@ -170,7 +178,7 @@ class EffectBuffer:
         self._stage(change, "values", size + len(change.key))
 
     def checkpoint(self, state: Any) -> None:
-        """Stage the final checkpoint. If this is called repeatedly, the last call wins."""
+        """Set the checkpoint to commit with the handler's result, replacing any that was set earlier."""
         checkpoint = self.build_checkpoint(state)
         self._stage(checkpoint, "state", len(checkpoint.state))
 
@@ -241,7 +249,10 @@ class EffectBuffer:
                 ),
             )
             if request.ref is not None:
-                raise InvalidEffectError("ref", "not supported for staged tasks; refer to them by `handle.id`")
+                raise InvalidEffectError(
+                    "ref",
+                    ("this option is not supported for tasks submitted by a handler; refer to them by `handle.id`"),
+                )
             if not group:
                 return admit_task(request, "", submitter, {}, self._next_id)
             if request.config is None and defaults.configured is not None and defaults.configured.config.active:
@@ -303,7 +314,10 @@ def _encode_request(request: dict[str, Any], namespace: str) -> bytes:
 def verify_child_effects(
     attempt: Attempt, settings: StagingSettings, tasks: Sequence[NewTask], effects: Sequence[Effect]
 ) -> str:
-    """Recheck the permissions of effects from an untrusted child process. Return an error message, or ""."""
+    """Check that the side effects returned by a child process are permitted. Return an error message, or "".
+
+    The parent repeats this check because user code in the child could have bypassed it.
+    """
     buffer = EffectBuffer(attempt, settings, lambda _: NO_DEFAULTS)
     try:
         for task in tasks:

@@ -85,9 +85,9 @@ class HeldLock:
 
     @property
     def fence(self) -> int:
-        """The fencing token.
+        """The fencing token of the lock.
 
-        If several locks were acquired together, this is the token of the first in sorted order.
+        If several locks were acquired together, this is the token of the lock whose name sorts first.
         """
         return self.fences[self.command.names[0]]
 
@@ -121,7 +121,10 @@ class HeldLock:
             raise revoked
 
     def stage_release(self) -> list[StagedRelease]:
-        """Mark the release as staged and return its effects. Handlers call `Context.release` instead."""
+        """Return the operations that release the lock when the handler's result is committed.
+
+        This method is internal. Handlers call `Context.release`.
+        """
         self._is_staged = True
         return [
             StagedRelease(self.command.kind, self.command.namespace, name, fence) for name, fence in self.fences.items()
@@ -178,7 +181,10 @@ class AttemptLock:
             raise
 
     def _withdraw(self, command: Acquire) -> None:
-        """Leave the wait queue. Errors are ignored because the request also expires with the attempt."""
+        """Stop waiting for the lock.
+
+        Errors are ignored, because the cluster drops the waiter when the attempt ends.
+        """
         withdraw = Withdraw(command.kind, command.namespace, command.names, command.lease, command.owner, command.key)
         self._context.channel.call(withdraw)
 

@@ -87,7 +87,7 @@ class HandlerRegistry:
         return tuple(sorted(self._handlers))
 
     def declarations(self) -> tuple[Declaration, ...]:
-        """Return the declared options of each handler's oldest version, which the peer advertises."""
+        """Return the `@quorate.task` options that the peer advertises, from the oldest version of each handler."""
         return tuple(declare(versions[oldest_version(versions)]) for _, versions in sorted(self._handlers.items()))
 
     def versions(self) -> dict[str, tuple[str, ...]]:

@@ -46,14 +46,14 @@ class OperationTimeoutError(OperationFailedError):
 
 
 class NullChannel:
-    """The channel of a context that is not attached to a peer."""
+    """A placeholder RPC channel for a handler context that is not attached to a peer. Every call fails."""
 
     def call(self, request: RpcRequest) -> RpcResponse:
         return Unknown(f"cannot send {type(request).__name__}: the context is not attached to a peer")
 
 
 def null_listener(request: RpcRequest, reply: Callable[[RpcResponse], None]) -> None:
-    """Reply with an unknown outcome. This is the default until a peer registers its listener."""
+    """Answer a handler's RPC request with "outcome unknown". This is used until a peer starts serving the requests."""
     reply(NullChannel().call(request))
 
 

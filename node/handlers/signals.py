@@ -42,7 +42,10 @@ class Deadline:
 
 
 class SignalNotifier:
-    """Wakes threads that wait for an attempt's signals. The condition variable is created on first use."""
+    """Wakes the threads that wait on an attempt's `cancelled` or `lost` signal.
+
+    The condition variable is created on first use.
+    """
 
     __slots__ = ("_condition", "_listener", "lock")
 

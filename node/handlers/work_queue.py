@@ -48,7 +48,10 @@ def iter_work_items(context: WorkQueueContext) -> Iterator[Any]:
 
 
 def _take_item(context: WorkQueueContext, finished: int) -> tuple[str, str]:
-    """Take the next item, retrying unknown outcomes. A repeated request returns the same item."""
+    """Take the next item from the work queue, retrying if the request times out.
+
+    Retrying cannot skip an item, because a repeated request returns the same one.
+    """
     while True:
         response = context.channel.call(TakeItem(context.task, context.raw_fence, finished))
         if not isinstance(response, Unknown):

@@ -35,7 +35,7 @@ class WriteBuffer:
                 del self._by_key[(row.namespace, row.key)]
 
     def purge(self, spans: Sequence[tuple[int, int]]) -> None:
-        """Drop the rows in these `end_seq` ranges, iterating over the ranges or the buffer, whichever is smaller."""
+        """Drop the buffered tasks whose completion sequence number (`end_seq`) is in one of the given ranges."""
         end_seqs: Iterable[int] = chain.from_iterable(range(first, last + 1) for first, last in spans)
         if sum(last - first + 1 for first, last in spans) > len(self._by_end):
             purged = Spans(list(spans))

@@ -49,7 +49,10 @@ CREATE TRIGGER unlabel AFTER DELETE ON ended WHEN old.labelled BEGIN DELETE FROM
 CREATE TABLE span (first INTEGER PRIMARY KEY, last INTEGER NOT NULL);
 CREATE TABLE progress (name TEXT PRIMARY KEY, value INTEGER NOT NULL);
 """
-"""The other columns of `ended` are derived from `record`. Increase `FORMAT` when the schema changes."""
+"""The SQL schema. Increase `FORMAT` when it changes.
+
+In the `ended` table, the `record` column holds the encoded task, and the other columns are derived from it.
+"""
 
 
 class HistoryError(Exception):

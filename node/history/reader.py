@@ -43,9 +43,9 @@ class HistoryReader:
         return str(found[0][0]) if found else None
 
     def between(self, after_end: int, upto_end: int, limit_bytes: int) -> tuple[list[Task], int]:
-        """Return rows in ascending `end_seq` order, and the last `end_seq` that the scan covered.
+        """Return a range of finished tasks in completion order, and the last sequence number (`end_seq`) scanned.
 
-        The scan stops after about `limit_bytes`, but returns at least one row if any exists.
+        The scan stops after about `limit_bytes`, but returns at least one task if the range contains any.
         """
         rows: list[Task] = []
         while after_end < upto_end:
@@ -62,7 +62,7 @@ class HistoryReader:
         return rows, upto_end
 
     def query(self, task_filter: TaskFilter, window: SeqRange, limit: int, floor: tuple[int, int]) -> list[Task]:
-        """Return up to `limit` matching rows above the retention floor, in the window's order."""
+        """Return up to `limit` matching tasks that have not expired, in the sort order that `window` specifies."""
         return self._fetch_tasks(*build_list_query(task_filter, window, limit, floor))
 
     def check_integrity(self) -> str | None:

@@ -1,7 +1,10 @@
-"""A set of integers stored as inclusive ranges. History uses it to track which `end_seq` values it has.
+"""A set of integers stored as inclusive ranges.
 
-Invariant: the ranges are sorted, non-empty and not adjacent. History has a single range, except between a snapshot
-install and the end of the backfill.
+Finished tasks are numbered consecutively (`end_seq`), and the task history uses this set to track which of them it has.
+There is normally one range. A peer that catches up from a snapshot has a gap until it has fetched the missing tasks
+from another peer.
+
+Invariant: the ranges are sorted, non-empty and not adjacent.
 """
 
 from bisect import bisect_right

@@ -1,8 +1,9 @@
-"""The SQLite implementation of `ports.History`.
+"""Stores finished tasks in SQLite, one row per task. This implements `ports.History`.
 
 Invariants:
-- A row is readable as soon as it is appended.
-- `readable_index` covers only durable rows, and `last_end` never skips a missing row.
+- A row is readable as soon as it is appended, even before it is on disk.
+- All tasks that finished up to the Raft log index `readable_index()` are on disk.
+- No row is missing up to the completion sequence number `last_end()`, apart from rows that were deleted on purpose.
 - A single writer thread modifies the database, and readers never wait for it.
 """
 
@@ -30,7 +31,7 @@ from quorate.scheduling.model.task import Task, TaskId
 BATCH_ROWS = 2_000
 BATCH_WAIT_S = 0.1
 MAX_BACKLOG_ROWS = 500_000
-"""A backlog of this size is treated as a disk failure. The peer applies backpressure long before reaching it."""
+"""Having this many unwritten rows is treated as a disk failure. The peer applies backpressure much earlier."""
 PRUNE_PAUSE_S = 0.02
 """Pause between pruning transactions, which limits their share of disk bandwidth."""
 
@@ -40,14 +41,14 @@ PURGE_BATCH_ROWS = 500
 T = TypeVar("T")
 
 RetentionFloor = tuple[int, int]
-"""An `(end_seq, Unix milliseconds)` pair. Tasks at or below either value have expired.
+"""The cutoff for expiring finished tasks, as (completion sequence number, completion time in Unix milliseconds).
 
-The floor comes from replicated state, so it is the same on every peer.
+A task at or below either value has expired. The cutoff comes from replicated state, so it is the same on every peer.
 """
 
 
 class _PendingChange(msgspec.Struct):
-    """Either rows to insert and the `end_seq` range that they cover, or ranges to purge."""
+    """A queued database write: either finished tasks to insert, or ranges of sequence numbers to delete."""
 
     rows: Sequence[Task] = ()
     span: tuple[int, int] | None = None
@@ -147,12 +148,19 @@ class SqliteHistory:
         return self._spans.complete_to()
 
     def fill(self, rows: Sequence[Task]) -> None:
-        """Backfill rows after `last_end()`, in ascending order. Gaps between them are pruned or superseded rows."""
+        """Store finished tasks that this peer missed and has fetched from another peer.
+
+        The rows must follow `last_end()` in ascending order. Skipped sequence numbers do not count as missing, because
+        those rows have expired or were replaced by a later run of the same task.
+        """
         if rows:
             self._enqueue(_PendingChange(rows, (self.last_end() + 1, max(self.last_end() + 1, rows[-1].end_seq))))
 
     def purge(self, spans: Sequence[tuple[int, int]]) -> None:
-        """Hide these rows now and delete them in the background. Their ranges no longer need a backfill."""
+        """Hide the tasks in these sequence number ranges from readers now, and delete them in the background.
+
+        Any of them that this peer is missing will no longer be fetched from other peers.
+        """
         self._spans.add_all(spans)
         for part in chunk_spans(spans, PURGE_BATCH_ROWS):
             self._pending_purges.append(Spans(part))
@@ -169,7 +177,10 @@ class SqliteHistory:
     # --- Listing and retention ---
 
     def list_ended(self, task_filter: TaskFilter, window: SeqRange, limit: int, floor: RetentionFloor) -> list[Task]:
-        """List finished tasks in the window's order. This can be slow, so call it in a thread. Raises HistoryError."""
+        """List the finished tasks that match a filter, in the sort order that `window` specifies.
+
+        This can be slow, so call it in a thread. Raises HistoryError.
+        """
         # Read the pending state before the database. A row that commits in between is then seen at least once, and a
         # purged row is never seen, because its purge stays pending until the deletion has committed.
         purged = merge_spans(list(self._pending_purges))
@@ -278,7 +289,11 @@ class SqliteHistory:
             self._on_failed(error)
 
     def _check_replay(self, row: Task) -> None:
-        """Check once per start that the database matches the log. Rows from another cluster would hide new tasks."""
+        """Check that a task replayed from the Raft log matches the stored row with the same sequence number.
+
+        This runs once after startup and detects a database from another cluster. With such a database, newly finished
+        tasks would be skipped as duplicates, because their sequence numbers are already taken.
+        """
         self._replay_checked = True
         stored_id = self._loop_reader.id_at(row.end_seq)
         if stored_id is not None and stored_id != row.id:

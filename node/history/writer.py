@@ -4,8 +4,9 @@ Each statement inserts up to hundreds of rows, because every SQLite call release
 busy event loop.
 
 Invariants:
-- Rows, their ranges and the readable index commit in one transaction.
-- If a task has two rows, the one with the higher `end_seq` wins regardless of arrival order.
+- Rows are committed in the same transaction as the record of which sequence numbers and Raft log index they cover.
+- If a task finished twice, for example after a manual retry, the row of the later completion (higher `end_seq`) is
+  kept, whichever arrives first.
 """
 
 import sqlite3
@@ -48,7 +49,7 @@ ColumnValue = int | str | bytes
 
 
 class HistoryBatch(msgspec.Struct):
-    """One transaction. If `prune` is set, it only deletes rows at or below that retention floor."""
+    """The changes to write in one transaction. If `prune` is set, the batch only deletes rows that have expired."""
 
     rows: list[Task]
     spans: list[tuple[int, int]]

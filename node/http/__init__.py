@@ -3,7 +3,7 @@
 `quorate.api` declares the endpoints, and the subpackages implement them. A handler validates the request, calls the
 peer through `gateway.PeerGateway` and renders the result. It makes no scheduling decisions.
 
-Invariant: invalid input is rejected with a problem that names the field, and never reaches the log.
+Invariant: invalid input is rejected with an error that names the field, and never reaches the Raft log.
 """
 
 from quorate.node.http.ports import HistoryList

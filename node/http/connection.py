@@ -16,9 +16,9 @@ from quorate.node.http.response import ResponseBuilder, serialize_problem
 from quorate.node.http.settings import HttpLimits
 
 LINGER_S: Final = 1.0
-"""Seconds to keep reading after an early response.
+"""Seconds to keep reading a request body after the response has already been sent.
 
-Closing at once could reset the connection and lose the response.
+Closing a socket that has unread data resets the connection, and the client could then lose the response.
 """
 
 
@@ -65,7 +65,7 @@ class HttpConnection(web.RequestHandler):
         super().connection_lost(exc)
 
     def pause_writing(self) -> None:
-        """Start the stall timer, because the client is reading more slowly than the server writes."""
+        """Start the timer that disconnects a slow client. asyncio calls this when the write buffer is full."""
         super().pause_writing()
         if self._stall_timer is None:
             self._stall_timer = self._loop.call_later(self._limits.write_stall_s, self.abort)
@@ -125,17 +125,18 @@ class HttpConnection(web.RequestHandler):
         return response
 
     def problem_response(self, request: BaseRequest, problem: ProblemError) -> web.Response:
-        """Build the response to a failed request, and close the connection if another response has already started.
+        """Build the error response to a failed request.
 
-        A second response would be written into the body of the first, and the client would wait for the rest of that
-        body. On a closed connection, aiohttp discards it and the client sees a truncated stream.
+        If a streaming response has already started, close the connection first. Otherwise the error would be written
+        into the body of that stream, and the client would keep waiting for the rest. After the close, aiohttp discards
+        the error response, and the client sees a truncated stream.
         """
         if request.writer.output_size:
             self.force_close()
         return self._responses.problem(problem)
 
     def check_head(self, raw_headers: tuple[tuple[bytes, bytes], ...]) -> None:
-        """Enforce the header size limit on headers that arrived in a single read."""
+        """Check the exact size of the parsed headers if the raw byte count suggested that they are too large."""
         if not self.head_too_large:
             return
         self.head_too_large = False

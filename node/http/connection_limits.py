@@ -73,7 +73,7 @@ class ConnectionLimiter:
         self._remove(slot)
 
     def mark_established(self, slot: ConnectionSlot) -> None:
-        """Move a pending connection to busy once its first request is complete."""
+        """Record that a new connection has sent a complete request, which lifts the limits on new connections."""
         if slot in self._pending:
             self._remove(slot)
             self._busy.add(slot)
@@ -85,7 +85,10 @@ class ConnectionLimiter:
             self._reading[slot] = now
 
     def mark_busy(self, slot: ConnectionSlot) -> None:
-        """Record that the headers are complete. A pending connection stays pending until its body has arrived."""
+        """Record that a request's headers have arrived.
+
+        The deadline for a new connection's first request keeps running until the body has arrived too.
+        """
         if slot not in self._pending:
             self._idle.pop(slot, None)
             self._reading.pop(slot, None)
@@ -126,7 +129,10 @@ _ABSENT: Final = object()
 
 
 def _find_expired(slots: Iterable[tuple[ConnectionSlot, float]], before: float) -> list[ConnectionSlot]:
-    """Return the slots that started by `before`, from input sorted by start time. At most 256, to bound latency."""
+    """Return the connections whose start time is at or before `before`. The input must be sorted by start time.
+
+    At most 256 are returned, so that closing them does not stall the event loop.
+    """
     expired = []
     for slot, since in islice(slots, 256):
         if since > before:

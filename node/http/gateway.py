@@ -56,11 +56,11 @@ class PeerGateway:
         return self._await_outcome(lambda reply: self._peer.submit(tasks, deadline, reply), timeout_s)
 
     def submit_to_outbox(self, tasks: Sequence[NewTask], timeout_s: float) -> Awaitable[tuple[Outcome, int]]:
-        """Store tasks in this peer's outbox for later delivery."""
+        """Store tasks in this peer's local outbox, from which they are submitted once the peer has a quorum."""
         return self._await_outcome(lambda reply: self._peer.islands.outbox.accept(tasks, reply), timeout_s)
 
     def wake(self) -> None:
-        """Schedule a step of the peer."""
+        """Schedule a call to `Peer.step()`, so that the peer processes its new input."""
         self._wake()
 
     async def propose(self, command: Command, timeout_s: float) -> int:
@@ -77,9 +77,10 @@ class PeerGateway:
     async def propose_many(
         self, commands: Sequence[Command], on_outcome: Callable[[int, Outcome], None], timeout_s: float
     ) -> None:
-        """Propose several commands and call `on_outcome` with the position and outcome of each.
+        """Propose several commands and call `on_outcome` with the list index and the outcome of each.
 
-        The callback runs in the peer step that applies the command, so no state change can come between the two.
+        The callback runs in the same `Peer.step()` call that applies the command, so it can subscribe to later changes
+        without missing any.
         """
         remaining = dict.fromkeys(range(len(commands)))
         done: asyncio.Future[None] = self._loop.create_future()
@@ -143,7 +144,7 @@ class PeerGateway:
         return await self._await_index(lambda reply: self._peer.intake.groups.retry(group, deadline, reply), timeout_s)
 
     async def transfer_leadership(self, to: str, timeout_s: float) -> tuple[str, int]:
-        """Transfer leadership to `to`, or to the healthiest voter if empty.
+        """Transfer leadership to the peer `to`, or to the healthiest voter if `to` is empty.
 
         Return the new leader and the log index.
         """
@@ -156,7 +157,10 @@ class PeerGateway:
         return outcome.value[0], index
 
     async def raise_level(self, to: int, timeout_s: float) -> tuple[int, int]:
-        """Raise the feature level to `to`, or as far as possible if 0. Return the new level and the log index."""
+        """Raise the cluster's feature level to `to`. If `to` is 0, use the highest level that all voters support.
+
+        Return the new feature level and the log index.
+        """
         deadline = self._peer.now() + timeout_s
         outcome, index = await self._await_outcome(
             lambda reply: self._peer.admin.upgrades.raise_level(to, deadline, reply), timeout_s
@@ -303,10 +307,10 @@ class WaiterPool:
 
 
 class GroupWaiters:
-    """Waits for groups, using one event subscription for all waiters.
+    """Lets requests wait for task groups to finish, using one event subscription for all of them.
 
-    Invariant: callers read the group again after waiting. An event lost to a snapshot install therefore delays the
-    response but cannot make it wrong.
+    Invariant: callers read the group's state again after waiting. If this peer catches up from a snapshot and therefore
+    misses the group's event, the response is late but still correct.
     """
 
     def __init__(self, peer: Peer, shutdown: ShutdownSignal, loop: asyncio.AbstractEventLoop) -> None:

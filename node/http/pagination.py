@@ -1,4 +1,4 @@
-"""Parses the page size of listings, and the cursor of those that are sorted by name."""
+"""Parses the page size of list endpoints, and the pagination cursor of the endpoints that sort by name."""
 
 import binascii
 from base64 import urlsafe_b64decode, urlsafe_b64encode

@@ -1,7 +1,7 @@
 """Types of the callbacks that the node passes to the HTTP server.
 
-Invariant: the server calls `Wake` after every call that may give the peer work. The driver then steps the peer once for
-all calls in that event loop iteration.
+Invariant: the server calls the `Wake` callback whenever it may have given the peer work. All such calls in one event
+loop iteration result in a single call to `Peer.step()`.
 """
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -11,11 +11,11 @@ from quorate.scheduling.model.task import Task
 
 Wake = Callable[[], None]
 RetentionFloor = tuple[int, int]
-"""The retention floor of history, as an end sequence number and a wall-clock time in milliseconds."""
+"""The cutoff for expiring finished tasks, as (completion sequence number, completion time in Unix milliseconds)."""
 
 
 HistoryList = Callable[[TaskFilter, SeqRange, int, RetentionFloor], Awaitable[Sequence[Task]]]
-"""Queries finished tasks, given a filter, a window, a limit and the retention floor."""
+"""A function that lists finished tasks, given a filter, a sequence number range, a limit and the expiry cutoff."""
 
 
 CertificatePrincipal = Callable[[Mapping[str, object]], str | None]

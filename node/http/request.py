@@ -190,7 +190,7 @@ class HttpRequest:
         return kind.strip().lower()
 
     def mark_established(self) -> None:
-        """Record that the request has arrived, so that the connection no longer counts as pending."""
+        """Record that the whole request has arrived, so that the deadline for new connections no longer applies."""
         self.connection.mark_established()
 
     async def json_body(self) -> bytes:
@@ -314,7 +314,7 @@ def _body_timeout(limit_s: float) -> ProblemError:
 def _percent_decode(raw_path_param: str) -> str:
     """Percent-decode a path segment (RFC 3986, section 2.4).
 
-    Keep it unchanged unless the result is printable UTF-8.
+    If the decoded text is not printable UTF-8, return the original segment.
     """
     if "%" not in raw_path_param:
         return raw_path_param

@@ -13,7 +13,7 @@ PROBLEM_JSON: Final = "application/problem+json"
 TEXT: Final = "text/plain; charset=utf-8"
 
 ISLAND_HEADER: Final = "Quorate-Island"
-"""Lists the peers in the same minority partition. It is sent only while this peer has no quorum."""
+"""Response header that lists the peers on this side of a network partition. It is sent only without a quorum."""
 MEMBERS_HEADER: Final = "Quorate-Members"
 """Carries the membership version. A client refreshes its peer list when the version changes."""
 

@@ -37,7 +37,10 @@ def route(endpoint: Endpoint[Any]) -> Callable[[RouteHandler], RouteHandler]:
 
 
 def route_kinds(endpoints: Mapping[KindT, Endpoint[Any]]) -> Callable[[KindHandler[KindT]], KindHandler[KindT]]:
-    """Register one handler for several kinds of primitive. It receives the kind as its first argument."""
+    """Register one handler for the same endpoint of several primitives, such as locks and semaphores.
+
+    The handler receives the kind of primitive as its first argument.
+    """
 
     def register(handler: KindHandler[KindT]) -> KindHandler[KindT]:
         ROUTES.extend(Route(endpoint, partial(handler, kind)) for kind, endpoint in endpoints.items())

@@ -40,7 +40,7 @@ from quorate.node.security.authorization import UNRESTRICTED, permissions_for
 
 SWEEP_INTERVAL_S: Final = 0.25
 MIN_SHUTDOWN_TIMEOUT_S: Final = 0.01
-"""aiohttp treats a timeout of 0 as unlimited."""
+"""Lower bound for the shutdown timeout, because aiohttp treats a timeout of 0 as unlimited."""
 UNMATCHED_OPERATION: Final = "other"
 """Metric label for requests that match no endpoint."""
 

@@ -45,10 +45,10 @@ class HttpService:
         return TaskDefaults(self.find_declaration, self._namespace_retry, self.settings.retry, self.settings.queues)
 
     def find_declaration(self, handler: str) -> Declaration | None:
-        """Return a handler's declaration, preferring the local one to the replicated one.
+        """Return the options and signature that a handler declares, preferring this peer's own copy of the handler.
 
-        The local declaration is available before the peer has registered, and is complete even at an older feature
-        level.
+        The copy in the replicated state is missing until a peer has registered the handler, and it may lack newer
+        fields until the whole cluster has been upgraded.
         """
         local = self.settings.handlers.get(handler)
         record = self.peer.machine.handlers.get(handler)

@@ -171,7 +171,7 @@ def _issue_all(
 
 
 def subject_alt_names(advertised: Iterable[Address]) -> list[x509.GeneralName]:
-    """Return the host names for a peer's certificate. One loopback address implies all loopback names."""
+    """Return the host names for a peer's certificate. A peer with a loopback address gets all loopback names."""
     addresses = tuple(advertised)
     hosts = {address.host: None for address in addresses}
     if any(address.is_loopback for address in addresses):

@@ -19,7 +19,7 @@ from quorate.node.config.tokens_file import NAME_PATTERN, load
 
 RELOAD_INTERVAL_S = 1.0
 PREFIX = "quorate_"
-"""Makes tokens recognizable to people and secret scanners."""
+"""Prefix of every bearer token, which lets people and secret scanners recognize one."""
 
 log = structlog.get_logger(__name__)
 

@@ -1,14 +1,15 @@
 """Garbage collector tuning for a standalone peer.
 
-Invariant: embedded peers never use it. Frozen objects are never collected, so the application would leak memory.
+Invariant: a peer that is embedded in an application never applies this tuning. It calls `gc.freeze()`, which exempts
+all existing objects from collection, so the application could leak memory.
 """
 
 import gc
 
 GC_THRESHOLDS = (10_000, 20, 50)
-"""Requests create no reference cycles, so frequent collections find nothing.
+"""Thresholds that make the garbage collector run less often, because requests create no reference cycles.
 
-These thresholds reduce collection from 9-13% of a busy peer's CPU time to 4%.
+They reduce garbage collection from 9-13% of a busy peer's CPU time to 4%.
 """
 
 

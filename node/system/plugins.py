@@ -21,7 +21,7 @@ from quorate.scheduling.placement.strategies import BUILT_IN
 NAME_PATTERN: Final = re.compile(r"[a-z0-9][a-z0-9._-]{0,62}", re.ASCII)
 NAME_DESCRIPTION: Final = "1 to 63 lowercase letters, digits, `.`, `_` or `-`, starting with a letter or digit"
 MAX_PLUGINS: Final = 100
-"""Limit per entry point group, because plugin names are replicated with the peer's session."""
+"""Maximum number of plugins of each kind. Peers publish plugin names in the Raft log, so the list must be bounded."""
 
 
 class PluginError(QuorateError):

@@ -81,7 +81,10 @@ class FrameReader:
 
 
 def _compress(frame: bytes) -> bytes | None:
-    """Compress a payload, or return None if that saves too little. Large payloads are sampled first."""
+    """Compress a payload, or return None if that saves too little space.
+
+    For a large payload, a small sample is compressed first to see whether compressing the rest is worthwhile.
+    """
     if len(frame) > 4 * _SAMPLE_BYTES:
         sample = frame[_SAMPLE_BYTES : 2 * _SAMPLE_BYTES]
         if len(zlib.compress(sample, _LEVEL)) > _MAX_COMPRESSED_RATIO * len(sample):

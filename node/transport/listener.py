@@ -204,5 +204,9 @@ class PeerListener:
 
 
 def _is_outdated(new: Hello, old: Hello) -> bool:
-    """Return whether `new` comes from an older incarnation. Incarnations are comparable only on the same disk."""
+    """Return whether the handshake `new` comes from an earlier run of the peer than the one already connected.
+
+    A peer's restart counter (its incarnation) is stored in its data directory, so two counters are compared only if the
+    disk IDs match.
+    """
     return new.disk == old.disk and new.incarnation < old.incarnation

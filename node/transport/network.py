@@ -113,7 +113,10 @@ class Transport:
 
     @property
     def rejection_reason(self) -> str:
-        """The reason that other peers gave for rejecting this one, or "" if there is none or any link is up."""
+        """The reason that other peers gave for rejecting this peer.
+
+        It is "" if no peer has rejected this one, or if at least one outbound connection is established.
+        """
         if any(link.is_up for link in self._links.values()):
             return ""
         return next((link.rejection_reason for link in self._links.values() if link.rejection_reason), "")

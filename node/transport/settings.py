@@ -19,7 +19,10 @@ class TransportSettings(msgspec.Struct, frozen=True):
     handshake_timeout_s: float = 5.0
     """Time allowed for the handshake, including TLS."""
     connect_timeout_s: float = 2.0
-    """Time before a connection attempt restarts. The kernel's SYN backoff would delay recovery after a partition."""
+    """Seconds after which a connection attempt is abandoned and retried.
+
+    Relying on the kernel's exponential SYN backoff instead would delay reconnection after a network partition.
+    """
     ack_timeout_s: float = 5.0
     """A connection is closed if the remote side acknowledges nothing for this long."""
     buffer_bytes: int = 64 * 1024 * 1024

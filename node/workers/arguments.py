@@ -13,7 +13,10 @@ from quorate.scheduling.model.task import TaskId
 from quorate.scheduling.policy.graph import fill_results
 
 RESULT_MARKER = b'"$result'
-"""A byte search is reliable because arguments are re-encoded without escapes at submission."""
+"""Bytes that show whether JSON arguments may contain a `$result` reference.
+
+Arguments are re-encoded at submission, so JSON escape sequences cannot hide a reference from this search.
+"""
 
 
 def decode_arguments(args: bytes, results: Mapping[TaskId, bytes]) -> Arguments:

@@ -7,7 +7,7 @@ Shorter waits come from bursts of fast tasks, where more threads only add GIL co
 """
 BUSY_LOAD_PER_CORE = 2.0
 BUSY_DELAY_FACTOR = 5
-"""Multiplier for the grow delay when the load per core exceeds BUSY_LOAD_PER_CORE."""
+"""Factor by which the pool waits longer before adding threads when the load per core exceeds BUSY_LOAD_PER_CORE."""
 SLOW_HANDLER_MS = 5.0
 """If handlers take this long on average, the pool grows without delay."""
 STALL_TIMEOUT_S = 1.0
@@ -17,7 +17,10 @@ PROCESS_STALL_TIMEOUT_S = 10.0
 Child processes get a longer timeout because they start slowly.
 """
 PREFETCH_MS = 10.0
-"""Amount of work to prefetch per thread. It hides the commit latency of a claim without starving idle peers."""
+"""Milliseconds of work to claim in advance for each thread.
+
+This keeps threads busy while the next claim is being committed, but is small enough to leave work for idle peers.
+"""
 MAX_PREFETCH = 256
 
 

@@ -36,7 +36,7 @@ from quorate.scheduling.model.task import Attempt, AttemptOutcome, Failed, TaskE
 
 PR_SET_PDEATHSIG = 1
 NO_ATTEMPT = -1
-"""The fence value while no attempt is running."""
+"""Placeholder for the current fencing token while no attempt is running."""
 
 WorkItem = tuple[Attempt, Context]
 

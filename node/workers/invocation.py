@@ -21,7 +21,7 @@ from quorate.scheduling.policy.graph import MissingResult, NestingTooDeepError
 OWN_FILES = frozenset({__file__, asyncio.runners.__file__, asyncio.base_events.__file__})
 
 SNOOZE_REASON_MAX = 200
-"""Maximum length of a snooze reason on the timeline, in characters."""
+"""Maximum number of characters recorded from the reason that a handler gives when it postpones its task."""
 ENCODER = msgspec.json.Encoder()
 
 

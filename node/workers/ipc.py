@@ -33,7 +33,7 @@ class RunAttempt(msgspec.Struct, frozen=True, tag=True):
 
 
 class SignalAttempt(msgspec.Struct, frozen=True, tag=True):
-    """Forwards the reasons of the `cancelled` and `lost` signals to the running attempt."""
+    """Tells the child process that its running attempt was cancelled or that the peer lost its lease, and why."""
 
     fence: int
     cancelled: str

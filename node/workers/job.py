@@ -66,5 +66,5 @@ class WorkerJob:
         self.outcome = outcome
 
     def timeout_at(self, now: float) -> float:
-        """Return the monotonic time of the timeout. For a queued job, this is the earliest possible time."""
+        """Return the monotonic time at which the attempt times out, or a lower bound if it has not started yet."""
         return (now if self.started_at is None else self.started_at) + self.timeout_s

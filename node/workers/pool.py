@@ -30,10 +30,13 @@ MAX_ABANDONED_THREADS = 8
 KILL_AFTER_S = 1.0
 """Grace period between asking a child process to stop and killing it."""
 CANCEL_LEAD_S = 1.0
-"""Handlers are cancelled this long before the shutdown grace period ends, capped at a fifth of that period."""
+"""At shutdown, running handlers are cancelled this many seconds before the grace period ends.
+
+If a fifth of the grace period is shorter, that is used instead.
+"""
 HANDLER_MEAN_WEIGHT = 1 / 8
 NO_SAMPLES = MovingMean(HANDLER_MEAN_WEIGHT)
-"""The mean duration of a handler that has not yet finished on this peer."""
+"""An empty moving average, used for a handler that has not yet completed an attempt on this peer."""
 
 OnDone = Callable[[TaskId, int, AttemptOutcome], None]
 
@@ -149,7 +152,7 @@ class WorkerPool:
 
     @property
     def threads(self) -> int:
-        """The number of live threads, including abandoned ones."""
+        """The number of live threads, including those that are stuck in a timed-out handler."""
         return self._threads.threads + self._processes.threads
 
     @property
@@ -271,7 +274,7 @@ class WorkerPool:
         self._loop.call_soon(self._on_done, attempt.task, attempt.fence, outcome)
 
     def _report_early(self, job: WorkerJob, outcome: AttemptOutcome) -> None:
-        """Report an outcome while the handler is still running."""
+        """Report an attempt's outcome, such as a timeout, without waiting for its handler to return."""
         job.reported = True
         del self._jobs[job.key]
         if job.handler.isolation == "thread":
@@ -316,7 +319,7 @@ class WorkerPool:
     # --- Timeouts ---
 
     def _schedule_timeout_check(self, at: float) -> None:
-        """Make the shared timer fire no later than `at`. With equal timeouts, a new attempt never reschedules it."""
+        """Ensure that the timer that checks all attempts for timeouts fires no later than `at`."""
         if at >= self._timeout_at:
             return
         if self._timeout_timer is not None:

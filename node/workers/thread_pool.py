@@ -82,7 +82,7 @@ class ThreadPool:
 
     @property
     def healthy(self) -> int:
-        """The number of threads that are neither abandoned nor exiting."""
+        """The number of threads that are neither stuck in a timed-out handler nor exiting."""
         return self.threads - self.abandoned - self._exiting
 
     @property
@@ -91,7 +91,7 @@ class ThreadPool:
 
     @property
     def outstanding(self) -> int:
-        """The number of queued and running jobs, excluding those on abandoned threads."""
+        """The number of queued and running jobs, excluding timed-out jobs whose handler has not returned."""
         return self._outstanding - self.abandoned
 
     @property
@@ -123,7 +123,10 @@ class ThreadPool:
             self._queue.put(waiting)
 
     def _take_lower_priority(self, job: WorkerJob) -> list[WorkerJob]:
-        """Dequeue the jobs that `job` overtakes, for the caller to requeue. Prefetch limits keep the queue short."""
+        """Remove and return the queued jobs with a lower priority than `job`, for the caller to requeue behind it.
+
+        This scans the whole queue, which is cheap because the pool prefetches only a limited number of jobs.
+        """
         waiting = self.take_queued()
         self._outstanding += len(waiting)
         split = next(

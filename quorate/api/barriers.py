@@ -37,9 +37,12 @@ class BarrierArriveRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=Tr
         party: Unique name of the party. A restarted party replaces its earlier arrival.
         parties: Number of parties that must arrive.
         timeout: Seconds after which the barrier fails for all parties.
-        session: Session whose end marks the party as lost. Without one, the arrival counts until the generation ends.
-        on_death: Whether a lost party breaks the barrier or the others pass without it.
-        style: `cyclic` resets after each generation, `once` stays open, and `double` also synchronizes leaving.
+        session: Session of the party. If it ends, the party counts as failed. Without a session, the party's failure is
+            not detected.
+        on_death: What happens if a waiting party fails: `break` fails all parties, and `shrink` lets the others pass
+            without it.
+        style: `cyclic` resets after each use, `once` lets later arrivals pass immediately, and `double` also makes the
+            parties wait for each other when they leave.
         retention: Seconds for which repeated requests still get the outcome.
     """
 
@@ -53,7 +56,9 @@ class BarrierArriveRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=Tr
 
 
 class BarrierLeaveRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """The departure of one party from a double barrier. Leaving before all have arrived counts as being lost.
+    """A request to leave a double barrier, at which parties wait for each other both to enter and to leave.
+
+    A party that leaves before all parties have arrived is treated as failed.
 
     Attributes:
         party: Name under which the party arrived.
@@ -82,7 +87,8 @@ class LatchCountDownRequest(LatchRequest, frozen=True, forbid_unknown_fields=Tru
     """A request to count a latch down by one.
 
     Attributes:
-        party: Name that counts only once. If omitted, each request with a new idempotency key counts.
+        party: Name of the caller. Repeated countdowns under one name count once. If omitted, each request with a new
+            idempotency key counts.
     """
 
     party: Owner | None = None
@@ -101,7 +107,7 @@ class LatchWaitRequest(LatchRequest, frozen=True, forbid_unknown_fields=True, kw
 
 
 class BarrierReleaseRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """An operator's request to end the current generation.
+    """An operator's request to end the wait at a barrier or latch before all parties have arrived.
 
     Attributes:
         outcome: `passed` lets the waiting parties continue, and `broken` fails them.
@@ -113,11 +119,12 @@ class BarrierReleaseRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=T
 
 
 class GenerationInfo(msgspec.Struct):
-    """The status of one generation of a barrier or latch.
+    """The status of one use (a generation) of a barrier or latch.
 
     Attributes:
         name: Name of the barrier or latch.
-        generation: Generation number, which increases with each use of the name.
+        generation: Number that distinguishes this use of the name from earlier ones. The numbers increase but are not
+            consecutive.
         state: `passed`, or `open` while parties are missing. To keep waiting, repeat the request on any peer with the
             same idempotency key.
         present: Number of parties that have arrived.
@@ -157,13 +164,15 @@ class BarrierInfo(msgspec.Struct):
     Attributes:
         namespace: Namespace name.
         name: Name of the barrier or latch.
-        generation: Number of the current generation. Null while idle.
+        generation: Number that identifies the current use of the barrier or latch. Null while idle.
         state: `idle`, `open` (waiting for parties), `leaving` (double barriers only) or `passed`.
         present: Number of parties that have arrived.
         parties: Number of parties required.
-        on_death: What happens if a waiting party dies: `break` or `shrink`.
-        style: Barrier style, such as `once` or `double`.
-        ends_in: Seconds until the generation times out or its retention ends.
+        on_death: What happens if a waiting party fails: `break` fails all parties, and `shrink` lets the others pass
+            without it.
+        style: `cyclic` resets after each use, `once` lets later arrivals pass immediately, and `double` also makes the
+            parties wait for each other when they leave.
+        ends_in: Seconds until the wait times out or, after the parties have passed, until this record expires.
         arrivals: The first 100 arrivals.
     """
 
@@ -192,10 +201,11 @@ class BarrierListInfo(msgspec.Struct):
 
 
 class BarrierReleaseInfo(msgspec.Struct):
-    """The generation that an operator ended.
+    """Identifies the use of a barrier or latch that an operator ended.
 
     Attributes:
-        generation: Generation number, which increases with each use of the name.
+        generation: Number that distinguishes this use of the name from earlier ones. The numbers increase but are not
+            consecutive.
     """
 
     generation: int
@@ -235,7 +245,7 @@ RELEASE: Final[Mapping[BarrierKind, Endpoint[BarrierReleaseInfo]]] = {
         "POST",
         f"/v1/{plural}/{{name}}/release",
         f"{kind}_release",
-        f"Force a {kind} to pass or break",
+        f"Force a {kind} to release its waiting parties or to fail them",
         BarrierReleaseInfo,
         permission="operate",
         retry=RetrySafety.NOT_IDEMPOTENT,

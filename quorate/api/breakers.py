@@ -45,12 +45,12 @@ class BreakerInfo(msgspec.Struct):
     Attributes:
         kind: `handler` or `peer`.
         name: Handler name or peer ID.
-        state: Whether the breaker is closed, open or half-open.
+        state: `closed`, `open` or `half_open`.
         since: Time of the latest state change.
         succeeded: Successful attempts in the window, while closed.
         failed: Failed attempts in the window, while closed.
         probes: Trial attempts in progress, while half-open.
-        opened: Number of consecutive times that the breaker has opened.
+        opened: Number of times that the breaker has opened. The count restarts when an idle breaker is discarded.
         half_open_in: Seconds until it becomes half-open. Null unless it is open.
         rule: Its thresholds.
     """
@@ -83,7 +83,7 @@ class BreakerResetInfo(msgspec.Struct):
     Attributes:
         kind: `handler` or `peer`.
         name: Handler name or peer ID.
-        state: State of the breaker.
+        state: Always `closed`.
     """
 
     kind: str

@@ -86,7 +86,7 @@ class BulkResultInfo(msgspec.Struct, omit_defaults=True, rename={"kind": "type"}
 
     Attributes:
         id: Task ID.
-        status: HTTP status code for this line.
+        status: HTTP status code of the action on this task.
         outcome: `done`, `refused` or `unknown`.
         cursor: Cursor that resumes after this task.
         kind: Problem type if the action did not succeed. The JSON field is named `type`.

@@ -54,7 +54,7 @@ class DrainRequest(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class FeatureLevelRequest(msgspec.Struct, forbid_unknown_fields=True):
-    """The target of a feature level upgrade.
+    """A request to raise the cluster's feature level, which enables new features after an upgrade.
 
     Attributes:
         to: New level. Defaults to the highest level that all voters support.
@@ -134,17 +134,17 @@ class ClusterInfo(msgspec.Struct):
         stale_s: Seconds since this peer last knew that its state was current, or None if it never has.
         unreachable: Members that this peer cannot reach.
         quarantined: Why this peer stopped serving, if its state diverged from the majority's.
-        incarnation: Number that increases each time the peer restarts.
+        incarnation: Restart counter of the responding peer.
         disk_id: ID of this peer's data directory.
         state_hash: Hash of the replicated state, used to detect divergence.
         live_tasks: Number of unfinished tasks.
         accepted: Number of tasks accepted since the cluster was created.
-        ended: Number of tasks finished since the cluster was created.
+        ended: Number of task completions since the cluster was created. A manually retried task counts again.
         tasks: Number of unfinished tasks in each state.
-        ready: Whether this peer passes its readiness checks.
-        island: Members of this peer's minority partition. Empty while it has quorum.
+        ready: Whether this peer passes its consensus readiness checks. `/readyz` also checks the host.
+        island: Peers on this peer's side of a network partition. Empty while it has a quorum.
         level: Feature level of the cluster.
-        next_level: Highest level that all voters support, or 0 if a voter is disconnected.
+        next_level: Highest feature level that all voters support, or 0 if a voter is disconnected.
         regions: Connectivity and replication lag by region.
     """
 
@@ -188,12 +188,12 @@ class MemberChangeInfo(msgspec.Struct):
 
 
 class PeerAddressInfo(msgspec.Struct):
-    """The HTTP address that a member announced in the given incarnation.
+    """The HTTP address that a cluster member announced.
 
     Attributes:
         id: Peer ID.
         http: HTTP address.
-        incarnation: Number that increases each time the peer restarts.
+        incarnation: The peer's restart counter when it announced the address. A higher value means a newer address.
     """
 
     id: str
@@ -207,8 +207,8 @@ class PeerListInfo(msgspec.Struct):
     Attributes:
         cluster: Cluster name.
         peer: ID of the responding peer.
-        incarnation: Number that increases each time the peer restarts.
-        ready: Whether the responding peer has quorum. If not, the list may be outdated.
+        incarnation: Restart counter of the responding peer.
+        ready: Whether the responding peer passes its consensus readiness checks. If not, the list may be outdated.
         peers: Members that have announced an HTTP address.
     """
 
@@ -246,7 +246,7 @@ class DrainInfo(msgspec.Struct):
 
 
 class FeatureLevelInfo(msgspec.Struct):
-    """The feature level of the cluster.
+    """The cluster's feature level, a version number that determines which features the peers may use.
 
     Attributes:
         level: The active feature level.
@@ -310,7 +310,7 @@ RAISE_LEVEL: Final = Endpoint(
     "POST",
     "/v1/cluster/level",
     "level_raise",
-    "Raise the feature level, which prevents downgrades to versions that lack it",
+    "Enable new features by raising the feature level; peers cannot be downgraded below it",
     FeatureLevelInfo,
     permission="operate",
     retry=RetrySafety.IDEMPOTENT,

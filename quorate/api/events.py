@@ -23,7 +23,7 @@ class TaskEventInfo(msgspec.Struct, omit_defaults=True):
         at: When the event occurred.
         attempt: Attempt number.
         fence: Fencing token.
-        peer: Peer ID.
+        peer: ID of the peer involved in the event, if any.
         detail: Additional information, or the name of a custom event.
         data: Payload of a custom event.
         description: Human-readable description of the event type.
@@ -48,7 +48,7 @@ class PeerSessionEventInfo(msgspec.Struct):
     """A `session` event: the session of a peer opened, changed or ended.
 
     Attributes:
-        kind: What happened to the session.
+        kind: `opened`, `renewed` (the peer advertised new details), `closed`, `expired` or `replaced`.
         peer: Peer ID.
         incarnation: Number that increases each time the peer restarts.
         at: When the event occurred.
@@ -64,10 +64,11 @@ class PeerFailureEventInfo(msgspec.Struct):
     """A `failure` event: a peer failed, its tasks recovered, or it returned.
 
     Attributes:
-        kind: `assessed`, `recovered` or `returned`.
+        kind: `assessed` when the failure is recorded, `recovered` when all affected tasks have restarted or finished,
+            or `returned` when the peer is back.
         failure: ID of the record in `GET /v1/failures`.
         peer: Peer ID.
-        incarnation: Number that increases each time the peer restarts.
+        incarnation: The peer's restart counter at the time of the failure.
         at: When the event occurred.
     """
 
@@ -86,8 +87,8 @@ class GroupEventInfo(msgspec.Struct):
         group: Group ID.
         namespace: Namespace name.
         name: Group name.
-        phase: Lifecycle phase of the group.
-        outcome: Final outcome, once it is known.
+        phase: `running`, `cancelling`, `compensating`, `parked` (waiting for an operator) or `ended`.
+        outcome: `done`, `failed`, `cancelled` or `compensated`. Null until the outcome is known.
         at: When the event occurred.
     """
 
@@ -139,7 +140,7 @@ class RolloutEventInfo(msgspec.Struct):
 
 
 class OccurrenceEventInfo(msgspec.Struct):
-    """An `occurrence` event: occurrences of a schedule created no task.
+    """An `occurrence` event: one or more runs of a schedule were skipped or missed, so no task was created.
 
     Attributes:
         kind: `skipped` or `missed`.
@@ -183,7 +184,7 @@ class LockEventInfo(msgspec.Struct):
         namespace: Namespace name.
         name: Name of the lock or other primitive.
         owner: Name of the holder or waiter.
-        session: Session ID.
+        session: Session ID, or `<task ID>.<fencing token>` if the owner is a task attempt.
         fence: Fencing token, or 0 if the owner was still waiting.
         data: Value that the holder published.
         detail: Human-readable details.
@@ -210,7 +211,8 @@ class BarrierEventInfo(msgspec.Struct):
         primitive: `barrier`, `latch` or `vote`.
         namespace: Namespace name.
         name: Name of the barrier, latch or vote.
-        generation: Generation number, which increases with each use of the name.
+        generation: Number that distinguishes this use of the name from earlier ones. The numbers increase but are not
+            consecutive.
         present: Number of parties that arrived or voted.
         parties: Number of parties.
         detail: Human-readable details.

@@ -20,8 +20,8 @@ class DependencyInfo(msgspec.Struct):
         state: State of the task.
         reason: Why the task is in this state.
         handler: Handler name.
-        attempt: Attempt number.
-        expected_s: Estimated remaining run time, in seconds.
+        attempt: Number of the latest attempt, or 0 before the first.
+        expected_s: Estimated remaining run time in seconds. Null if it is unknown or the task is not running.
     """
 
     id: str
@@ -36,7 +36,7 @@ class RunningAttemptInfo(msgspec.Struct):
     """The running attempt of a task.
 
     Attributes:
-        peer: Peer ID.
+        peer: ID of the peer that runs the attempt.
         attempt: Attempt number.
         since: Start time.
         elapsed_s: Seconds since the start.
@@ -61,7 +61,7 @@ class RetryProgressInfo(msgspec.Struct):
 
     Attributes:
         failures: Number of failed attempts.
-        number: Number of the next retry.
+        number: Number of the retry that is pending or running.
         max: Maximum number of retries.
         error: Type of the latest error.
         message: Message of the latest error.
@@ -82,7 +82,7 @@ class TaskGroupInfo(msgspec.Struct):
     Attributes:
         id: Group ID.
         mode: Execution mode of the group.
-        phase: Lifecycle phase of the group.
+        phase: `running`, `cancelling`, `compensating`, `parked` (waiting for an operator) or `ended`.
         stage: Role of the task in its group, such as `map` or `reduce`.
     """
 
@@ -93,7 +93,9 @@ class TaskGroupInfo(msgspec.Struct):
 
 
 class QueuePositionInfo(msgspec.Struct):
-    """The position of a ready task in its queue, which is ordered by ready time minus priority offset.
+    """The position of a ready task in its queue.
+
+    Tasks that have waited longest run first. A task's priority counts as additional waiting time.
 
     Attributes:
         ahead: Number of tasks ahead of this one.
@@ -101,7 +103,8 @@ class QueuePositionInfo(msgspec.Struct):
         queue: Queue name.
         priority: Priority, from -100 to 100.
         inherited_priority: Priority inherited from dependent tasks.
-        priority_offset_s: Offset in seconds, computed from priority, deadline, dependents and failures.
+        priority_offset_s: Seconds of waiting time credited to the task for its priority, deadline, dependents and
+            failures.
         waiting_s: Seconds since the task became ready.
         deadline: Time by which the task should finish.
     """

@@ -82,7 +82,7 @@ class AddTasksRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class AddItemsRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Items to add atomically to the work queue of an open worker pool.
+    """Work items to add atomically to the queue of a `worker_pool` group that is still open.
 
     Attributes:
         items: The items to add.
@@ -129,7 +129,7 @@ class GroupPeerInfo(msgspec.Struct):
 
 
 class SagaStepInfo(msgspec.Struct):
-    """The ref and task ID of a saga step.
+    """The name and task ID of a saga step.
 
     Attributes:
         ref: Name of the task within its group.
@@ -162,7 +162,7 @@ class SagaInfo(msgspec.Struct):
     Attributes:
         compensated: Number of compensated steps.
         resolved: Number of steps that an operator resolved manually.
-        pending: Number of steps that still need compensation.
+        pending: Number of steps that still need compensation. It is 0 until the saga starts compensating.
         intervention: The failed compensation that blocks the saga, if any.
     """
 
@@ -173,7 +173,7 @@ class SagaInfo(msgspec.Struct):
 
 
 class WorkQueueInfo(msgspec.Struct):
-    """The number of total and completed items in a worker pool.
+    """The number of total and completed work items in a `worker_pool` group.
 
     Attributes:
         items: Total number of items.
@@ -192,15 +192,15 @@ class GroupInfo(msgspec.Struct):
         name: Group name.
         mode: How the tasks are arranged.
         namespace: Namespace name.
-        health: Overall status, such as `healthy`, `degraded` or `failed`.
-        phase: Lifecycle phase, such as `running` or `ended`.
-        outcome: Final outcome, once it is known.
+        health: `healthy`, `degraded`, `failing`, `needs_intervention`, `done` or `failed`.
+        phase: `running`, `cancelling`, `compensating`, `parked` (waiting for an operator) or `ended`.
+        outcome: `done`, `failed`, `cancelled` or `compensated`. Null until the outcome is known.
         cause: Why the group failed or was cancelled.
         progress: Percentage of members that have finished. For a worker pool, percentage of items.
         members: Number of member tasks.
         counts: Number of members in each state.
         peers: Member counts by peer.
-        failovers: Number of attempts that were lost with their peer.
+        failovers: Number of attempts that were interrupted by a peer failure.
         mean_run_s: Mean run time of successful members, in seconds.
         estimated_end_at: Estimated completion time.
         max_parallel: Maximum number of members that run concurrently.
@@ -271,7 +271,7 @@ class GroupMemberInfo(msgspec.Struct):
         stage: Role of the task, such as `map` or `reduce`.
         handler: Handler name.
         state: State of the task.
-        attempt: Attempt number.
+        attempt: Number of the latest attempt, or 0 before the first.
         peer: Peer that ran the latest attempt.
         error: The task's error, if it failed.
         compensation_state: For a saga step, whether its compensation is outstanding, complete or manually resolved.
@@ -417,7 +417,7 @@ ADD_ITEMS: Final = Endpoint(
     "POST",
     "/v1/groups/{id}/items",
     "group_items",
-    "Add items to an open worker pool",
+    "Add work items to a worker-pool group that is still open",
     GroupInfo,
     permission="submit",
     retry=RetrySafety.IDEMPOTENT,
@@ -452,7 +452,7 @@ CLOSE: Final = Endpoint(
     "POST",
     "/v1/groups/{id}/close",
     "group_close",
-    "Close an open group so that it ends with its last member",
+    "Stop a group from accepting new tasks, so that it finishes when its current tasks do",
     GroupInfo,
     permission="operate",
     retry=RetrySafety.IDEMPOTENT,

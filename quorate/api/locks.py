@@ -19,17 +19,17 @@ from quorate.api.types import Key, Owner, PrimitiveName, Priority, SessionId, Sh
 from quorate.scheduling.model.limits import MAX_LOCK_NAMES, PrimitiveKind
 
 MAX_QUEUE_WAIT_S: Final = 365 * 24 * 3600
-"""Longest time in a wait queue. A single HTTP request waits less, and the client repeats it."""
+"""Maximum seconds that a client can wait for a lock. A long wait spans several HTTP requests."""
 MAX_DELAY_S: Final = 3600
 
 Wait = Annotated[float, Meta(ge=0, le=MAX_QUEUE_WAIT_S, description=f"seconds, 0 to {MAX_QUEUE_WAIT_S:,}")]
 Delay = Annotated[float, Meta(ge=0, le=MAX_DELAY_S, description=f"seconds, 0 to {MAX_DELAY_S:,}")]
 Permits = Annotated[int, Meta(ge=1, le=1000000, description="an integer from 1 to 1,000,000")]
-Fence = Annotated[int, Meta(ge=1, le=1 << 60, description="the fencing token of the grant")]
+Fence = Annotated[int, Meta(ge=1, le=1 << 60, description="the fencing token returned on acquisition")]
 
 
 class OwnerRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """Identifies the owner of an acquisition. At least one field is required.
+    """Identifies who holds or requests a lock or other primitive. At least one field is required.
 
     Attributes:
         session: Session ID. If omitted, the server manages an implicit session for `owner`.
@@ -41,10 +41,11 @@ class OwnerRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_o
 
 
 class AcquireRequest(OwnerRequest, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """The fields that all acquisitions share.
+    """The fields shared by all requests to acquire a lock, semaphore or other coordination primitive.
 
     Attributes:
-        ttl: Time to live of the implicit session, in seconds. Required if `session` is omitted.
+        ttl: Time to live in seconds of the session that the server opens if `session` is omitted. It is required in
+            that case.
         wait: Seconds to stay in the wait queue. The response blocks for this long, unless `Prefer: wait` sets another
             limit.
         priority: Waiters with a higher priority are served first.
@@ -94,33 +95,34 @@ class CampaignRequest(AcquireRequest, frozen=True, forbid_unknown_fields=True, k
 
 
 class RingRequest(AcquireRequest, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """A request for the token of a ring. The token cycles through the waiters in descending priority.
+    """A request for a turn in a token ring, a lock that rotates among its waiters in descending priority.
 
     Attributes:
-        hold: Seconds after which the token passes to the next waiter. Count them from the time when the request was
-            sent.
+        hold: Seconds after which the token passes to the next waiter. To be safe, the client should measure this time
+            from when it sent the request.
     """
 
     hold: Ttl = 10.0
 
 
 class RenewRequest(OwnerRequest, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """A request to renew the session that owns a grant.
+    """A request to renew the session that holds a lock or other primitive.
 
     Attributes:
-        fence: If set, the request fails unless the grant with this fencing token is still held.
+        fence: If set, the request fails unless the lock is still held with this fencing token.
     """
 
     fence: Fence | None = None
 
 
 class ReleaseRequest(OwnerRequest, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """A request to release a grant or to stop waiting.
+    """A request to release a lock or other primitive, or to stop waiting for it.
 
     Attributes:
-        fence: Fencing token of the grant. If omitted, the acquisition is withdrawn whether or not it was granted.
+        fence: Fencing token that the holder received. If omitted, the owner is removed whether it holds the lock or is
+            still waiting.
         key: If set, only the acquisition with this idempotency key is released.
-        also: Further locks of the acquisition to withdraw.
+        also: Names of other locks that were requested together with this one. It cannot be combined with `fence`.
     """
 
     fence: Fence | None = None
@@ -134,7 +136,7 @@ class ProclaimRequest(OwnerRequest, frozen=True, forbid_unknown_fields=True, kw_
     """A request to update the value that a leader or member publishes.
 
     Attributes:
-        fence: Fencing token of the caller's grant.
+        fence: Fencing token that the caller received when it became the leader or a member.
         value: The JSON value to publish.
     """
 
@@ -143,10 +145,10 @@ class ProclaimRequest(OwnerRequest, frozen=True, forbid_unknown_fields=True, kw_
 
 
 class ForceReleaseRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """An operator's request to revoke grants.
+    """An operator's request to take a lock or other primitive away from its holders.
 
     Attributes:
-        fence: Fencing token of the grant to revoke. If omitted, all grants are revoked.
+        fence: Fencing token of the holder to remove. If omitted, all holders are removed.
         reason: Free-text reason, recorded for operators.
     """
 
@@ -155,7 +157,7 @@ class ForceReleaseRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=Tru
 
 
 class GrantInfo(msgspec.Struct):
-    """A grant (200), or a position in the wait queue (202).
+    """The response to a request for a lock or other primitive: acquired (200), or still in the wait queue (202).
 
     After a 202, repeat the request on any peer with the same idempotency key to keep the position.
 
@@ -165,7 +167,8 @@ class GrantInfo(msgspec.Struct):
         fences: Fencing tokens of all locks acquired together, by name.
         session: Session ID.
         owner: Name of the holder or waiter.
-        expires_in: Seconds until the grant expires unless its session is renewed.
+        expires_in: Seconds until the session expires unless it is renewed, or until a ring's hold time ends if that is
+            sooner.
         ahead: Number of waiters ahead in the queue. Null once granted.
     """
 
@@ -179,14 +182,14 @@ class GrantInfo(msgspec.Struct):
 
 
 class HolderInfo(msgspec.Struct):
-    """A holder or waiter.
+    """A client or task attempt that holds or waits for a lock or other primitive.
 
     Attributes:
-        session: Session ID, or `<task>.<fence>` for a task attempt.
+        session: Session ID, or `<task ID>.<fencing token>` if the owner is a task attempt.
         owner: Name of the holder or waiter.
         fence: Fencing token. Null while waiting.
         permits: Number of permits. Null for exclusive access.
-        priority: Priority, from -100 to 100.
+        priority: Effective priority, including any that is inherited from the waiters that this owner blocks.
         since: When it made the request.
         principal: Principal that made the request.
         value: Value that the holder published.
@@ -205,14 +208,14 @@ class HolderInfo(msgspec.Struct):
 
 
 class BreakInfo(msgspec.Struct):
-    """The most recent forced release: when, by which principal and why, and which grant it revoked.
+    """The most recent forced release of a lock or other primitive by an operator.
 
     Attributes:
-        at: When the grant was revoked.
+        at: When the release was forced.
         principal: Principal that forced the release.
         reason: The reason that the principal gave.
         owner: Name of the former holder.
-        fence: Fencing token of the revoked grant.
+        fence: Fencing token of the former holder.
     """
 
     at: datetime
@@ -232,7 +235,7 @@ class PrimitiveInfo(msgspec.Struct):
         waiting: Number of waiters.
         waiters: The first 100 waiters, in queue order.
         limit: Total number of permits of a semaphore.
-        delay_remaining: Remaining lock delay, in seconds.
+        delay_remaining: Seconds for which the lock remains unavailable because its last holder's session expired.
         broken: The most recent forced release.
     """
 
@@ -264,10 +267,10 @@ class PrimitiveListInfo(msgspec.Struct):
 
 
 class RevokedFencesInfo(msgspec.Struct):
-    """The fencing tokens of the revoked grants.
+    """The result of forcibly releasing a lock or other primitive.
 
     Attributes:
-        fences: One token for each revoked grant.
+        fences: The fencing token of each holder that was removed.
     """
 
     fences: list[int]
@@ -339,7 +342,7 @@ RENEW: Final[Mapping[PrimitiveKind, Endpoint[GrantInfo]]] = {
         "POST",
         f"/v1/{kind}s/{{name}}/renew",
         f"{kind}_renew",
-        "Renew the owning session and confirm that the grant is still held",
+        "Renew the holder's session and confirm that it is still the holder",
         GrantInfo,
         permission="submit",
         retry=RetrySafety.IDEMPOTENT,
@@ -372,7 +375,7 @@ FORCE_RELEASE: Final[Mapping[PrimitiveKind, Endpoint[RevokedFencesInfo]]] = {
         "POST",
         f"/v1/{kind}s/{{name}}/force-release",
         f"{kind}_force_release",
-        "Revoke grants as an operator",
+        "Forcibly remove one or all of the current holders",
         RevokedFencesInfo,
         permission="operate",
         retry=RetrySafety.NOT_IDEMPOTENT,

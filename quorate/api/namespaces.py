@@ -50,11 +50,11 @@ class NamespaceInfo(msgspec.Struct):
     Attributes:
         name: Namespace name.
         weight: Fair-share weight relative to other namespaces.
-        live: Maximum number of unfinished tasks.
-        running: Maximum number of concurrent attempts.
-        rate: Maximum submissions per second.
+        live: Maximum number of unfinished tasks. Null if unlimited.
+        running: Maximum number of concurrent attempts. Null if unlimited.
+        rate: Maximum submissions per second. Null if unlimited.
         burst: Maximum submissions in one burst.
-        closed: Whether to reject new submissions. Existing tasks continue.
+        closed: Whether new submissions are rejected. Existing tasks continue.
         queues: Fair-share weights of the namespace's queues.
         retry: Retry policy for tasks whose handler declares none.
         live_now: Current number of unfinished tasks.

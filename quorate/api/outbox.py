@@ -10,7 +10,7 @@ from quorate.api.tasks import ErrorInfo
 
 
 class OfflineResultInfo(msgspec.Struct):
-    """The result or error of a task that ran in a minority partition and is not yet reconciled.
+    """The outcome of a task that ran on a peer without a quorum, before the cluster has committed that outcome.
 
     Attributes:
         task: Task ID.
@@ -30,12 +30,12 @@ class OfflineResultInfo(msgspec.Struct):
 
 
 class OutboxEntryInfo(msgspec.Struct):
-    """A submission in a peer's outbox.
+    """A submission that a peer without a quorum stored in its local outbox for later delivery to the cluster.
 
     Attributes:
         number: Entry number, unique on this peer.
         peer: Peer that stores the entry.
-        state: Delivery state. It is `waiting` until the cluster accepts or rejects the entry.
+        state: `waiting`, `delivered`, `refused` (rejected by the cluster) or `unreadable`.
         accepted_at: When the peer stored the entry.
         settled_at: When the cluster accepted or rejected it.
         ids: Task IDs that the peer assigned.
@@ -94,7 +94,7 @@ DELETE: Final = Endpoint(
     "DELETE",
     "/v1/outbox/{number}",
     "outbox_delete",
-    "Withdraw a waiting outbox entry or delete a settled one",
+    "Delete a submission from the outbox, withdrawing it if it has not been delivered",
     bytes,
     permission="submit",
     retry=RetrySafety.NOT_IDEMPOTENT,

@@ -63,7 +63,7 @@ class PeerFailureInfo(msgspec.Struct):
     Attributes:
         id: Failure number.
         peer: Peer ID.
-        incarnation: Number that increases each time the peer restarts.
+        incarnation: The peer's restart counter at the time of the failure.
         at: When the failure was detected.
         assessment: Impact of the failure.
         plan: The planned recovery.

@@ -13,10 +13,11 @@ ReconciliationPhase = Literal["uploading", "open", "settled"]
 
 
 class ResolveRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """An operator's resolution of a conflict.
+    """An operator's decision about a task that has conflicting outcomes after a network partition.
 
     Attributes:
-        keep: Whether to keep the cluster's result, keep the island's, merge both, or compensate the island's run.
+        keep: `cluster` keeps the majority's result, `island` keeps the minority's, `merge` combines both, and
+            `compensate` undoes the minority's run.
     """
 
     keep: ConflictResolution
@@ -41,7 +42,7 @@ class ReconciliationDurationsInfo(msgspec.Struct):
 
 
 class ReconciliationInfo(msgspec.Struct):
-    """The reconciliation of one peer's offline results after one partition.
+    """The progress of merging the task results that one peer produced during a network partition into the cluster.
 
     Attributes:
         id: Reconciliation ID.
@@ -93,7 +94,7 @@ class ReconciliationListInfo(msgspec.Struct):
 
 
 class ConflictSideInfo(msgspec.Struct):
-    """The state of a task on one side of a conflict.
+    """The state of a task on one side of a network partition.
 
     Attributes:
         state: State of the task.
@@ -115,7 +116,7 @@ class ConflictSideInfo(msgspec.Struct):
 
 
 class ConflictInfo(msgspec.Struct):
-    """A task whose offline result conflicts with its state in the cluster.
+    """A task whose result from the minority side of a network partition conflicts with its state in the cluster.
 
     Attributes:
         id: Conflict ID.
@@ -123,12 +124,14 @@ class ConflictInfo(msgspec.Struct):
         task: Task ID.
         namespace: Namespace name.
         handler: Handler name.
-        cause: State of the task in the cluster, such as `running`, `ended`, `cancelled` or `key_reused`.
+        cause: What happened to the task in the cluster: `running`, `ended`, `cancelled`, `deadline` (cancelled at its
+            deadline), `key_reused` (its idempotency key belongs to a different request) or `gone` (purged).
         on_conflict: The task's conflict policy.
-        phase: `settled`, or what the conflict is waiting for: the cluster's attempt, a merge, a compensation or an
-            operator.
-        outcome: Which result was kept. Null while the conflict is open.
-        detail: Human-readable details.
+        phase: `waiting` (for the cluster's own attempt to finish), `merging`, `compensating`, `needs_intervention` or
+            `settled`.
+        outcome: Which result was kept: `cluster`, `island` (the minority's), `merged`, or `compensated` (the cluster's,
+            after the minority's run was undone). Null while the conflict is open.
+        detail: Why the conflict needs an operator, or why its policy could not be applied.
         resolver_task: ID of the merge or compensation task in progress.
         since: When the conflict was detected.
         settled_at: When the conflict was resolved.

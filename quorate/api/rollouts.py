@@ -36,7 +36,7 @@ class RollbackRuleRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=Tru
 
 
 class RolloutRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Starts a rollout, or updates it if `new` is unchanged.
+    """A request to start a rollout, or to update the existing rollout if it has the same `new` value.
 
     Attributes:
         kind: What is being rolled out.
@@ -70,13 +70,13 @@ class RolloutDecisionRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=
 
 
 class VariantInfo(msgspec.Struct):
-    """Attempt statistics of one variant during a rollout.
+    """Statistics of the attempts that used either the old or the new version during a rollout.
 
     Attributes:
         value: Version or name of the variant.
         succeeded: Number of successful attempts.
         failed: Number of failed attempts.
-        lost: Number of attempts that were lost with their peer.
+        lost: Number of attempts that were interrupted by a peer failure.
         failed_percent: Percentage of attempts that failed or were lost. Null if none has finished.
         mean_run: Mean run time of successful attempts, in seconds.
     """
@@ -129,8 +129,8 @@ class RolloutInfo(msgspec.Struct):
         old: The version or value that the remaining tasks use.
         new: The version or value being rolled out.
         percent: Percentage of tasks that get the new variant.
-        namespaces: Namespaces to include. If empty, all are included.
-        peers: Peers to include. If empty, all are included.
+        namespaces: Namespaces that take part in the rollout. If empty, all do.
+        peers: Peers that take part in the rollout. If empty, all do.
         auto_rollback: Thresholds for automatic rollback. If null, only an operator can roll back.
         variants: Statistics of the old and the new variant, in that order.
         history: Recent changes, oldest first.

@@ -74,10 +74,10 @@ class ScheduleInfo(msgspec.Struct):
         overlap: What to do when the task of an earlier occurrence has not finished.
         catch_up: Which occurrences still run after being missed by more than a minute.
         catch_up_window: Maximum age in seconds of a missed occurrence that still runs.
-        deadline_after: Deadline of each task, in seconds after its scheduled time.
+        deadline_after: Deadline of each task, in seconds after its scheduled time. 0 means no deadline.
         paused: Whether the schedule is paused.
         next: Time of the next occurrence. Null if the schedule is paused or has no further occurrence.
-        last: Time of the latest occurrence.
+        last: Scheduled time of the latest occurrence that was processed.
         last_task: ID of the latest task.
         live: IDs of the schedule's unfinished tasks.
         waiting: Number of occurrences queued behind those tasks.

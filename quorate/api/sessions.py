@@ -34,7 +34,7 @@ class SessionRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class BatchItemRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """One acquisition in a batch.
+    """A request for one lock or other primitive within a batch.
 
     Attributes:
         kind: Type of the primitive.
@@ -52,7 +52,7 @@ class BatchItemRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class BatchAcquireRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Several independent acquisitions for one session.
+    """Several independent requests for locks or other primitives, all for one session.
 
     Attributes:
         requests: The acquisitions.
@@ -73,7 +73,8 @@ class SessionInfo(msgspec.Struct):
         id: Session ID.
         ttl: Time to live, in seconds.
         label: Label that the client gave the session.
-        expires_in: Seconds until expiry. Count them from the time when the request was sent.
+        expires_in: Seconds until the session expires. To be safe, the client should measure this time from when it sent
+            the request.
         acquisition_count: Number of primitives that the session holds or waits for.
     """
 
@@ -105,7 +106,7 @@ class AcquisitionInfo(msgspec.Struct):
 
 
 class SessionDetailInfo(SessionInfo):
-    """A client session with its oldest 1,000 acquisitions.
+    """A client session with the locks and other primitives that it holds or waits for (the oldest 1,000).
 
     Attributes:
         acquisitions: What the session holds or waits for.
@@ -115,7 +116,7 @@ class SessionDetailInfo(SessionInfo):
 
 
 class BatchItemInfo(msgspec.Struct, omit_defaults=True):
-    """The status of one acquisition in a batch.
+    """One line of the streamed response to a batch of lock requests.
 
     Each acquisition gets one line immediately. A waiting acquisition gets a second line when it is granted or fails. If
     the response ends first, repeat the request with the same key.
@@ -151,7 +152,7 @@ GET: Final = Endpoint(
     "GET",
     "/v1/sessions/{id}",
     "session",
-    "Get a session and its acquisitions",
+    "Get a session and the locks that it holds or waits for",
     SessionDetailInfo,
     permission="read",
     retry=RetrySafety.READ_ONLY,
@@ -173,7 +174,7 @@ ACQUIRE: Final = Endpoint(
     "POST",
     "/v1/sessions/{id}/acquire",
     "session_acquire",
-    "Request several locks or other primitives and stream the grants",
+    "Request several locks or other primitives and stream the result of each request",
     BatchItemInfo,
     permission="submit",
     retry=RetrySafety.IDEMPOTENT,

@@ -181,9 +181,10 @@ class TaskRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_on
         on_failure: Handler to run after the final failure.
         labels: User-defined labels for filtering.
         on_dependency_failure: Whether the task fails or still runs when a dependency fails or is cancelled.
-        compensate: Handler that undoes the task, in a saga or after a conflict.
-        on_partition: What happens to a running attempt when its peer loses quorum. This field and the next three
-            default to the handler's settings, then to the queue's.
+        compensate: Handler that undoes the task if its saga fails, or if its run during a network partition conflicts
+            with the majority's.
+        on_partition: What happens to a running attempt when its peer loses quorum. This field, `island`, `on_conflict`
+            and `merge` default to the handler's settings, then to the queue's.
         island: Whether a peer that accepted the task in a minority partition (an island) may run it there.
         on_conflict: How to resolve a conflict between an island's result and the majority's.
         merge: Handler that combines the two results when `on_conflict` is `merge`.
@@ -303,7 +304,7 @@ class RetryInfo(msgspec.Struct, omit_defaults=True):
         max: Maximum number of retries.
         schedule: Seconds to wait before each retry. The last delay repeats.
         on: Errors to retry. If empty, all errors are retried.
-        preset: A built-in schedule.
+        preset: Name of the built-in retry schedule that was selected, if any.
     """
 
     max: int
@@ -347,7 +348,7 @@ class RecoveryPlanInfo(msgspec.Struct):
         failure: Failure type, such as `handler_error` or `peer_lost`.
         action: The chosen action, such as `retry` or `fail`.
         strategy: Recovery strategy that made the decision.
-        attempt: Attempt number.
+        attempt: Number of the attempt that failed.
         impact: Number of unfinished tasks that depend on this one.
         delay: Seconds until the next attempt.
         recovery: Estimated seconds until the task succeeds, or 0 if success is not expected.
@@ -383,7 +384,7 @@ class TaskInfo(msgspec.Struct):
         on_dependency_failure: Whether the task fails or still runs when a dependency fails or is cancelled.
         not_before: Earliest start time.
         deadline: Time by which the task should finish.
-        timeout: Timeout of each attempt, in seconds.
+        timeout: Timeout of each attempt, in seconds. 0 means no timeout.
         retry: Retry policy.
         labels: User-defined labels for filtering.
         attempt: Number of the latest attempt, or 0 before the first.
@@ -411,9 +412,9 @@ class TaskInfo(msgspec.Struct):
         throttle: Concurrency and rate limits shared with other tasks.
         group: ID of the task's group.
         stage: Role of the task in its group, such as `map` or `reduce`.
-        compensate: Handler that undoes the task, in a saga or after a conflict.
-        on_partition: What happens to a running attempt when its peer loses quorum. This field and the next three
-            default to the handler's settings, then to the queue's.
+        compensate: Handler that undoes the task if its saga fails, or if its run during a network partition conflicts
+            with the majority's.
+        on_partition: What happens to a running attempt when its peer loses quorum.
         island: Whether a peer that accepted the task in a minority partition (an island) may run it there.
         on_conflict: How to resolve a conflict between an island's result and the majority's.
         merge: Handler that combines the two results when `on_conflict` is `merge`.
@@ -543,7 +544,7 @@ class MissingTaskInfo(msgspec.Struct):
 
     Attributes:
         id: Task ID.
-        status: HTTP status code for this line.
+        status: HTTP status code of the error.
         problem: The error.
     """
 
@@ -559,7 +560,7 @@ class TimelineEventInfo(msgspec.Struct, omit_defaults=True):
         kind: Event type. Custom events have the type `event`.
         at: When the event occurred.
         attempt: Attempt number.
-        peer: Peer ID.
+        peer: ID of the peer involved in the event, if any.
         detail: Additional information, or the name of a custom event.
         data: Payload of a custom event.
         description: Human-readable description of the event type.

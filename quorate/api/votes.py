@@ -57,10 +57,11 @@ class VoteInfo(msgspec.Struct):
     Attributes:
         namespace: Namespace name.
         name: Vote name.
-        generation: Generation number, which increases with each use of the name.
+        generation: Number that distinguishes this use of the name from earlier ones. The numbers increase but are not
+            consecutive.
         state: `open`, `accepted`, `rejected`, or `undecided` if the quorum was not reached.
         detail: Human-readable details.
-        value: Any JSON value up to 4 KiB.
+        value: The proposed value.
         rule: `majority` ignores weights, `weighted` uses them, and `unanimous` fails on any "no".
         quorum: Number or weight of ballots required.
         voters: Weight of each voter.

@@ -16,7 +16,7 @@ from quorate.node.http.route import route
 from quorate.node.http.service import HttpService
 
 BACKUP_TIMEOUT_S = 300.0
-"""The timeout is long because the whole state is written to disk before streaming starts."""
+"""Seconds allowed for preparing a backup. The whole state must be written to disk before the download starts."""
 
 
 @route(api.BACKUP)

@@ -37,7 +37,11 @@ _EVENT_ID: Final = re.compile(r"(\d{1,19})\.(\d{1,9})", re.ASCII)
 
 
 class StreamFormat(NamedTuple):
-    """The framing of an event stream. `frame` takes the event's ID (empty for a gap), name and JSON body."""
+    """The wire format of an event stream: server-sent events or NDJSON.
+
+    `frame` encodes one event from its ID, name and JSON body. A `gap` event, which reports lost events, has an empty
+    ID.
+    """
 
     content_type: str
     preamble: bytes
@@ -64,7 +68,10 @@ def negotiate_format(request: HttpRequest) -> StreamFormat:
 
 
 class WatchTarget(NamedTuple):
-    """The primitive or key to watch instead of tasks. A `name` of None matches everything of that kind."""
+    """Selects the events of a lock, election, key-value entry or similar object instead of task events.
+
+    A `name` of None matches every object of that kind.
+    """
 
     kind: str
     name: str | None
@@ -195,7 +202,10 @@ class _EventStream:
             self._size -= size
 
     def _on_events(self, events: Sequence[IndexedEvent]) -> None:
-        """Buffer events without blocking the peer's step. They are encoded now because their records are mutable."""
+        """Buffer events for the client without blocking the peer.
+
+        Events are encoded immediately, because the state that they refer to may change before they are sent.
+        """
         if not events:
             self._add(
                 self.encode_gap(

@@ -1,8 +1,8 @@
 """`/livez`, `/readyz` and `/v1/cluster`: health checks and cluster status.
 
 Invariants:
-- Readiness requires progress, not just a running process.
-- These endpoints report the local view and work without quorum.
+- A peer is ready only if it is in contact with a leader and keeps up with the log. A running process is not enough.
+- These endpoints report this peer's own view and work without a quorum.
 """
 
 import math

@@ -38,7 +38,7 @@ from quorate.node.http.service import HttpService
 TOKEN: Final = re.compile(r"quorate_join_([a-z0-9]{6,31})\.([A-Za-z0-9_-]{43})(?:\.([A-Za-z0-9_-]{43}))?")
 """Matches a token's ID, its secret, and the optional fingerprint of the cluster's CA certificates."""
 ID_ALPHABET: Final = "abcdefghjkmnpqrstuvwxyz23456789"
-"""Omits characters that are easily confused."""
+"""The characters used in generated IDs, without those that look alike."""
 
 
 @route(api.CREATE)

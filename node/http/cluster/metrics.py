@@ -55,7 +55,7 @@ class PeerCollector(Collector):
         yield from self._cluster()
 
     def describe(self) -> list[Metric]:
-        """Return no descriptions, so that registration does not trigger a collection."""
+        """Return an empty list. Without this method, the Prometheus client would call `collect` on registration."""
         return []
 
     def _http(self) -> Iterator[Metric]:

@@ -1,7 +1,7 @@
-"""Handlers for leadership transfer, feature level upgrades and draining a peer.
+"""HTTP handlers that transfer leadership, raise the cluster's feature level and drain a peer.
 
-A transfer is acknowledged when this peer hears from the new leader, and a drain when it is committed. Requesting the
-current state succeeds.
+A transfer request returns when this peer hears from the new leader. A drain request returns as soon as it is committed,
+while tasks may still be running. A request that changes nothing, such as a transfer to the current leader, succeeds.
 """
 
 from aiohttp import web

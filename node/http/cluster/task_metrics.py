@@ -55,7 +55,7 @@ class OccurrenceMetrics(Collector):
         yield family
 
     def describe(self) -> list[Metric]:
-        """Return no descriptions, so that registration does not trigger a collection."""
+        """Return an empty list. Without this method, the Prometheus client would call `collect` on registration."""
         return []
 
 
@@ -156,5 +156,5 @@ class TaskMetrics(Collector):
         yield retries
 
     def describe(self) -> list[Metric]:
-        """Return no descriptions, so that registration does not trigger a collection."""
+        """Return an empty list. Without this method, the Prometheus client would call `collect` on registration."""
         return []

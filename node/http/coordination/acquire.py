@@ -1,8 +1,9 @@
-"""Acquires a lock, semaphore, election, membership or ring, and responds when it is granted or the wait ends.
+"""Handles requests to acquire a lock or similar primitive, and responds when it is granted or the wait ends.
 
 Invariants:
-- The queue position is replicated. A client keeps it by repeating the request with the same key on any peer.
-- While an owner with an implicit session waits, the server renews that session for as long as the request is open.
+- The wait queue is replicated. A client keeps its position by repeating the request with the same idempotency key on
+  any peer.
+- If the client gives no session, the server opens an implicit one and renews it for as long as the request is waiting.
 """
 
 import asyncio
@@ -27,7 +28,7 @@ from quorate.node.http.service import HttpService
 from quorate.scheduling.model.limits import PrimitiveKind
 
 RENEWAL_FRACTION: Final = 1 / 3
-"""Renewal interval of a waiting owner's implicit session, as a fraction of its TTL."""
+"""How often the server renews a session that it opened for a waiting client, as a fraction of the session's TTL."""
 
 
 @route_kinds(api.ACQUIRE)
@@ -54,7 +55,11 @@ async def acquire(kind: PrimitiveKind, service: HttpService, request: HttpReques
 async def _propose_acquire(
     service: HttpService, request: HttpRequest, owner: ResolvedOwner, body: AcquireRequest, command: Acquire
 ) -> Outcome:
-    """Propose the acquisition. An implicit session is opened concurrently, so both can share one log entry."""
+    """Propose the command that acquires the lock or other primitive.
+
+    If the client gave no session, also propose opening one. The two commands are sent together so that they can share
+    one Raft log entry.
+    """
     timeout_s = request.timeout_s()
     if not owner.has_implicit_session:
         if body.ttl is not None:
@@ -109,7 +114,7 @@ def require_fences(
 
 
 class _PendingAcquisition:
-    """An HTTP request whose acquisition is in the wait queue."""
+    """An open HTTP request that is waiting for a lock or other coordination primitive."""
 
     def __init__(
         self, service: HttpService, request: HttpRequest, owner: ResolvedOwner, address: Address, request_id: int
@@ -121,7 +126,10 @@ class _PendingAcquisition:
         self._request_id = request_id
 
     async def run(self, wait_s: float) -> web.Response:
-        """Respond with the grant, or with 202 after `wait_s`. Raise `ProblemError` if the acquisition fails."""
+        """Respond when the lock is acquired, or with 202 if the request is still queued after `wait_s` seconds.
+
+        Raise `ProblemError` if the lock cannot be acquired.
+        """
         loop = asyncio.get_running_loop()
         deadline = loop.time() + wait_s
         interval_s = self._renewal_interval_s()
@@ -144,7 +152,10 @@ class _PendingAcquisition:
         return session.ttl_ms / 1000 * RENEWAL_FRACTION
 
     async def _renew(self) -> None:
-        """Renew the implicit session. Quorum errors are ignored, because sessions cannot expire without quorum."""
+        """Renew the session that the server opened for the waiting client.
+
+        A failure to reach a quorum is ignored, because the cluster cannot expire the session without a quorum either.
+        """
         try:
             await self._service.gateway.renew_session(self._owner.session, self._request.timeout_s())
         except ProblemError as problem:

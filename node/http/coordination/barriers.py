@@ -1,7 +1,7 @@
-"""HTTP handlers for barriers and countdown latches.
+"""HTTP handlers for barriers and countdown latches. Each use of a barrier or latch is called a generation.
 
-Invariant: arrivals are replicated. A client that repeats its request with the same key on another peer gets the outcome
-of the same generation.
+Invariant: arrivals are replicated. A client that repeats its request on another peer with the same idempotency key gets
+the outcome of its original arrival, even if the barrier has been reused since.
 """
 
 from itertools import islice
@@ -182,7 +182,7 @@ async def _propose(service: HttpService, request: HttpRequest, command: Command)
 async def _propose_and_wait(
     service: HttpService, request: HttpRequest, command: Arrive | Depart | CreateLatch, timeout_s: float
 ) -> web.StreamResponse:
-    """Propose the command, then wait until the generation ends or `Prefer: wait` expires."""
+    """Propose the command, then wait until the barrier or latch passes or fails, or `Prefer: wait` expires."""
     generation = await _propose(service, request, command)
     parties = 0 if isinstance(command, Depart) else command.parties
     if generation.state == "open":
@@ -206,7 +206,7 @@ def _respond(
     is_waiting: bool,
     headers: dict[str, str] | None = None,
 ) -> web.Response:
-    """Respond with the generation's status. Raise `ProblemError` (409) if it broke or timed out."""
+    """Respond with the status of the barrier or latch. Raise `ProblemError` (409) if it broke or timed out."""
     if generation.state not in ("passed", "open"):
         raise ProblemError(409, generation.state, f"barrier or latch {name!r} failed: {generation.detail}")
     record = service.peer.machine.coordination.generation(generation.number)

@@ -1,9 +1,10 @@
-"""`POST /v1/sessions/{id}/acquire`: requests many acquisitions and streams their results on one connection.
+"""`POST /v1/sessions/{id}/acquire`: requests many locks or other primitives and streams the results as NDJSON.
 
 Invariants:
-- Each acquisition gets a line immediately: granted, waiting or failed. A waiting one gets a second line with its
-  result. If the response ends first, it stays queued and the client repeats it with the same key.
-- Each acquisition costs one command and at most two lines, regardless of how many others are waiting.
+- Each lock request immediately gets a response line: granted, waiting or failed. A waiting request gets a second line
+  with its result. If the stream ends before that, the request stays queued, and the client resumes waiting by sending
+  it again with the same idempotency key.
+- Each lock request costs one log command and at most two lines, regardless of how many others are waiting.
 """
 
 import asyncio
@@ -91,13 +92,14 @@ class _BatchAcquisition:
             raise self._batch_problem
 
     def _parse(self, entry: BatchItemRequest) -> _BatchItem | None:
-        """Parse one acquisition. If it is invalid, emit a problem line and return None."""
+        """Parse one lock request of the batch. If it is invalid, add an error line to the response and return None."""
         try:
             self._request.authorize(entry.namespace)
             body, options = parse_acquire(entry.kind, bytes(entry.body))
             if body.session is not None or body.ttl is not None:
                 raise invalid_field(
-                    "session", "a batch uses the session in its path; remove `session` and `ttl` from the request"
+                    "session",
+                    ("all requests in a batch use the session in the URL; remove `session` and `ttl` from the request"),
                 )
         except ProblemError as problem:
             self._reject(entry.key, problem)
@@ -109,7 +111,7 @@ class _BatchAcquisition:
         )
 
     def _on_outcome(self, item: _BatchItem, outcome: Outcome) -> None:
-        """Handle an outcome within the peer step that applied the command."""
+        """Handle the result of one acquire command. This runs in the same `Peer.step()` call that applied it."""
         if isinstance(outcome, Done):
             number, *fences = map(int, outcome.value)
             if fences:

@@ -1,7 +1,7 @@
-"""Handlers that renew, release, update and revoke grants.
+"""HTTP handlers that renew, release, update and revoke a held lock, semaphore or other coordination primitive.
 
-Invariant: only the owner can release a grant or update its value, and only with the grant's fencing token. A forced
-release records the principal that requested it.
+Invariant: only the holder can release a lock or update the value that it publishes, and a request with an outdated
+fencing token is rejected. When an operator forces a release, the operator's principal is recorded.
 """
 
 from aiohttp import web
@@ -38,7 +38,7 @@ from quorate.scheduling.model.limits import PrimitiveKind
 
 @route_kinds(api.RENEW)
 async def renew(kind: PrimitiveKind, service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    """Renew the owning session, and fail with 409 if it no longer holds the grant."""
+    """Renew the session of a lock's holder. Fail with 409 if the session no longer holds the lock."""
     address = parse_address(request, kind)
     body = decode(await request.json_body(), RenewRequest)
     owner = await resolve_owner(service, request, body)
@@ -65,7 +65,10 @@ async def renew(kind: PrimitiveKind, service: HttpService, request: HttpRequest)
 
 @route_kinds(api.RELEASE)
 async def release(kind: PrimitiveKind, service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    """Release the grant with the given fencing token. Without a token, withdraw the acquisition, granted or not."""
+    """Release the lock that is held with the given fencing token.
+
+    Without a token, release the lock if the caller holds it, or remove the caller from its wait queue.
+    """
     _, namespace, name = parse_address(request, kind)
     body = decode(await request.json_body(), ReleaseRequest)
     owner = await resolve_owner(service, request, body)

@@ -1,8 +1,9 @@
-"""Determines which primitive a request addresses and which owner it acts for.
+"""Determines which lock or other primitive a request refers to, and on behalf of which owner and session.
 
 Invariants:
 - Only the principal that opened a session can use it.
-- The ID of an implicit session is derived from the principal and the owner name, so every peer computes the same ID.
+- A request without a session gets an implicit one. Its ID is derived from the principal and the owner name, so every
+  peer computes the same ID.
 """
 
 from hashlib import blake2b
@@ -19,11 +20,11 @@ from quorate.node.http.request import HttpRequest, parse_namespace
 from quorate.node.http.service import HttpService
 
 NO_KEY: Final = " "
-"""The key of an acquisition without an `Idempotency-Key` header. No valid header has this value."""
+"""Placeholder key for a lock request without an `Idempotency-Key` header. No valid header has this value."""
 
 
 class ResolvedOwner(NamedTuple):
-    """An owner and its session. The session is implicit if the request named only an owner."""
+    """The owner name and session of a lock request. If the request gave no session, the server manages one for it."""
 
     session: str
     name: str

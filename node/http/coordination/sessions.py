@@ -31,8 +31,8 @@ MAX_LISTED_ACQUISITIONS: Final = 1_000
 async def open_session(service: HttpService, request: HttpRequest) -> web.StreamResponse:
     """Open a session. Repeating an idempotency key renews the same session, or fails with 404 if it has ended.
 
-    A delayed duplicate must not reopen the session. The next renewal would succeed, and the client would rely on locks
-    that others have acquired in the meantime.
+    A delayed duplicate request must not reopen an expired session. If it did, the client's next renewal would succeed,
+    and the client would never learn that it had lost its locks.
     """
     body = decode(await request.json_body(), SessionRequest)
     key = request.idempotency_key()
@@ -47,7 +47,10 @@ async def open_session(service: HttpService, request: HttpRequest) -> web.Stream
 
 
 async def _renew_after_open(service: HttpService, session: str, deadline: float) -> int:
-    """Renew a session that was just opened. A failure is an unknown outcome, because the session already exists."""
+    """Renew a session that was just opened.
+
+    A failure is reported as "outcome unknown". A rejection would wrongly imply that no session was created.
+    """
     try:
         return await service.gateway.renew_session(session, max(0.0, deadline - service.peer.now()))
     except ProblemError as problem:
@@ -101,7 +104,7 @@ def _render_session(service: HttpService, session: str) -> SessionInfo:
 
 
 def expires_in(service: HttpService, session: ClientSession, held: Sequence[LockTicket] = ()) -> float:
-    """Return the seconds until the session expires or a grant in `held` reaches its maximum hold time."""
+    """Return the seconds until the session expires or, if sooner, an item in `held` reaches its maximum hold time."""
     machine = service.peer.machine
     deadlines = [machine.coordination.expires_at(session), *[ticket.until for ticket in held if ticket.hold_ms]]
     return max(0, min(deadlines) - machine.elapsed) / 1000

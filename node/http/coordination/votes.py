@@ -1,6 +1,8 @@
-"""`/v1/votes`: proposals, ballots and results.
+"""`/v1/votes`: lets applications propose a value, vote on it and read the result.
 
-Invariant: votes are replicated, so every peer can return a result until its retention ends.
+This is unrelated to Raft elections.
+
+Invariant: votes are replicated, so any peer can return a result until its retention period ends.
 """
 
 from itertools import islice

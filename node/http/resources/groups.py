@@ -77,7 +77,7 @@ async def post_group(service: HttpService, request: HttpRequest) -> web.StreamRe
 
 @route(api.ADD_TASKS)
 async def add_tasks(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    """Add tasks to an open group. Their `after` fields may use task IDs or refs from this request."""
+    """Add tasks to a group that is still open. They may depend on existing tasks or on each other."""
     timeout_s = request.timeout_s()
     _check_id(request)
     body = decode(await request.json_body(), AddTasksRequest)
@@ -111,7 +111,11 @@ async def add_tasks(service: HttpService, request: HttpRequest) -> web.StreamRes
 
 
 def _attach_to_group(task: NewTask, body: TaskRequest, group: TaskId) -> NewTask:
-    """Make the task a group member. Drop a throttle inherited from the group's config, which the group enforces."""
+    """Make the task a member of the group.
+
+    If the task inherited a concurrency limit from the group's task config, remove it, because the group already
+    enforces that limit.
+    """
     options = task.options or TaskOptions()
     throttle = options.throttle if body.throttle or body.config else None
     options = msgspec.structs.replace(options, group=group, stage="added", ref=body.ref or "", throttle=throttle)
@@ -120,7 +124,7 @@ def _attach_to_group(task: NewTask, body: TaskRequest, group: TaskId) -> NewTask
 
 @route(api.ADD_ITEMS)
 async def add_items(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    """Add items to an open worker pool, at most once per idempotency key."""
+    """Add work items to the queue of a `worker_pool` group that is still open, at most once per idempotency key."""
     body = decode(await request.json_body(), AddItemsRequest)
     return await _apply_and_respond(
         service, request, make_idempotent(request, AddItems(request.task_id, encode_items(body.items)))
@@ -209,7 +213,10 @@ async def close_group(service: HttpService, request: HttpRequest) -> web.StreamR
 
 @route(api.RESOLVE)
 async def resolve_group(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    """Mark the failed compensation as resolved. The idempotency key stops a repeat from resolving the next one."""
+    """Record that an operator has manually undone the saga step whose compensation failed.
+
+    With an idempotency key, a repeated request cannot accidentally resolve another step that has failed since.
+    """
     decode(await request.optional_json_body(), EmptyRequest)
     return await _apply_and_respond(
         service, request, make_idempotent(request, ResumeSaga(request.task_id, resolved=True))

@@ -162,7 +162,7 @@ def _normalize_value(body: bytes, limit: int) -> bytes:
 
 
 def _render_page(service: HttpService, found: list[KvRecord]) -> list[KeyValueInfo]:
-    """Render entries up to the page size limit in bytes, always including the first."""
+    """Render as many key-value entries as fit in the page's byte limit, but at least one."""
     page: list[KeyValueInfo] = []
     size = 0
     for value in found:

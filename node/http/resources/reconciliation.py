@@ -1,6 +1,7 @@
-"""`/v1/reconciliations` and `/v1/conflicts`: shows the results uploaded after a partition and resolves conflicts.
+"""`/v1/reconciliations` and `/v1/conflicts`: reports on tasks that peers ran during a network partition.
 
-A conflict is visible to every principal that can read its namespace.
+Those peers upload their results when the network recovers. An operator can resolve any result that conflicts with the
+cluster's state. A conflict is visible to every principal that can read the task's namespace.
 """
 
 import asyncio

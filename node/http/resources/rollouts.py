@@ -110,7 +110,7 @@ def _resolve_variants(service: HttpService, body: RolloutRequest, existing: Roll
         if body.new is not None or body.old is not None:
             raise invalid_field(
                 "new" if body.new is not None else "old",
-                "a flag rollout always goes from off to on; remove `old` and `new`",
+                "a feature flag rollout always changes the flag from off to on; remove `old` and `new`",
             )
         return OFF, ON
     if body.new is None:

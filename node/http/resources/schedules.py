@@ -51,7 +51,10 @@ from quorate.scheduling.model.task import NewTask, TaskId
 MAX_OCCURRENCES: Final = 1_000
 FORBIDDEN_TEMPLATE_FIELDS: Final = ("key", "ref", "after", "not_before", "deadline", "compensate")
 PLACEHOLDER_DEADLINE: Final = datetime(2000, 1, 1, tzinfo=UTC)
-"""Lets a template with `at_deadline` pass validation. Each occurrence computes the real deadline."""
+"""A dummy deadline for validating a schedule's task template, because `at_deadline` requires a deadline.
+
+The real deadline is computed each time the schedule creates a task.
+"""
 
 
 def render_schedule(schedule: ScheduleRecord, schedules: ScheduleQueries) -> ScheduleInfo:

@@ -17,7 +17,10 @@ from quorate.scheduling.model.task import State
 
 
 async def authorize_task(service: HttpService, request: HttpRequest) -> None:
-    """Check that the caller may access the task's namespace. Unrestricted callers need no lookup."""
+    """Check that the caller may access the task's namespace.
+
+    This is skipped for callers with access to all of them.
+    """
     if request.permissions.is_namespace_scoped:
         await service.gateway.read_index(request.timeout_s())
         request.authorize(service.require_task(request.task_id).namespace)
@@ -65,7 +68,7 @@ async def retry(service: HttpService, request: HttpRequest) -> web.StreamRespons
 
 
 def _refine_not_found(service: HttpService, request: HttpRequest, rejection: ProblemError) -> ProblemError:
-    """Turn a 404 into a 409 if the task has left the state machine but is still in history."""
+    """Turn a 404 into a 409 if the task has already finished and now exists only in the task history."""
     task = service.peer.find(request.task_id) if rejection.kind == "not_found" else None
     if task is None:
         return rejection

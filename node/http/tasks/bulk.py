@@ -40,7 +40,10 @@ from quorate.node.http.tasks.search import find_ended_tasks, find_live_tasks, ma
 from quorate.scheduling.model.task import TERMINAL_STATES, State, Task
 
 MAX_LOOKUPS: Final = 3
-"""Maximum number of lookups for a batch when history keeps changing during a purge."""
+"""Maximum tries to purge a batch.
+
+The cluster rejects a purge if the task history changed after the batch was read.
+"""
 STALE_LOOKUP: Final = "stale_lookup"
 ALL_STATES: Final = frozenset(State)
 
@@ -58,10 +61,10 @@ SAMPLE_SIZE: Final = 10
 
 
 class BulkScope(msgspec.Struct, frozen=True):
-    """The task states to which an action applies, and the order in which tasks are processed.
+    """The task states to which a bulk action applies, and the order in which it processes tasks.
 
-    Dependents are newer than their dependencies. They are therefore cancelled and purged first, and retried last, once
-    their dependencies are live again.
+    A task is always newer than its dependencies. Cancel and purge go from newest to oldest, so that they reach a task
+    before its dependencies. Retry goes from oldest to newest, so that the dependencies are restarted first.
     """
 
     states: frozenset[State]
@@ -96,7 +99,10 @@ class BulkExecutor:
         }
 
     async def apply(self, tasks: Sequence[Task], index: int) -> Sequence[ActionResult]:
-        """Apply the action and return one result per task. `index` is the read index of the lookup."""
+        """Apply the action and return one result per task.
+
+        `index` is the Raft log index at which the tasks were read.
+        """
         return await self._actions[self._body.action](tasks, index)
 
     async def _cancel(self, tasks: Sequence[Task], _index: int) -> Sequence[ActionResult]:
@@ -147,7 +153,10 @@ def _purge_problem(task: Task, reason: str) -> ActionResult:
 
 
 class BulkCursor(msgspec.Struct, frozen=True):
-    """The range of sequence numbers still to process. Its far end is fixed, which excludes later submissions."""
+    """The range of task sequence numbers that a bulk action has yet to process.
+
+    The range never grows, so it excludes tasks that are submitted after the action started.
+    """
 
     window: SeqRange
 

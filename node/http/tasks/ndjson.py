@@ -32,7 +32,7 @@ RESPONSE_BUFFER_BYTES: Final = 16 * 1024 * 1024
 BATCH_WIDE_REJECTIONS: Final = frozenset(
     {"no_quorum", "overloaded", "stopping", "quarantined", "disk_full", "history_incomplete"}
 )
-"""Rejections that do not depend on the tasks, so resubmitting line by line would not help."""
+"""Rejection reasons that apply to any submission, so retrying the batch's tasks one at a time would not help."""
 
 
 class _InputLine(msgspec.Struct):

@@ -68,7 +68,7 @@ async def get_entry(service: HttpService, request: HttpRequest) -> web.StreamRes
 
 @route(api.DELETE)
 async def delete_entry(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    """Withdraw a waiting entry or delete a settled one."""
+    """Delete a submission from this peer's outbox. If it has not reached the cluster yet, this withdraws it."""
     number = _parse_number(request.path_param, "number")
     if number not in service.peer.islands.outbox.entries:
         raise _no_such_entry(service, request)

@@ -1,9 +1,10 @@
-"""`GET /v1/tasks`: lists live and finished tasks together, newest first.
+"""`GET /v1/tasks`: lists unfinished and finished tasks together, newest first.
 
 Invariants:
 - Tasks are ordered by their immutable sequence number, so pages are stable while tasks are submitted and finish.
-- Live tasks are read before history. A task that finishes in between is seen twice, and its final record wins.
-- A task that is retried in between is looked up again, so it is not missed either.
+- Unfinished tasks are read first, and the history of finished tasks second. A task that finishes between the two reads
+  appears in both, and only its finished record is returned.
+- A finished task that is retried between the two reads could be missed by both, so it is looked up separately.
 """
 
 import asyncio
@@ -45,7 +46,7 @@ async def list_tasks(service: HttpService, request: HttpRequest) -> web.StreamRe
 
 
 def _encode_page(service: HttpService, found: Sequence[Task]) -> list[bytes]:
-    """Encode tasks up to the page size limit in bytes, always including the first."""
+    """Encode as many tasks as fit in the page's byte limit, but at least one."""
     machine = service.peer.machine
     page: list[bytes] = []
     size = 0
@@ -94,7 +95,10 @@ def _track_retries(service: HttpService) -> Iterator[Set[TaskId]]:
 
 
 def matches_filter(service: HttpService, task_filter: TaskFilter, task: Task) -> bool:
-    """Return whether the task matches the filter, including its computed `reason`."""
+    """Return whether the task matches the filter.
+
+    A `reason` filter also matches what currently blocks a ready task.
+    """
     return task_filter.matches(task) and task_filter.reason in (None, current_reason(task, service.peer.machine))
 
 

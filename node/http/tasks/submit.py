@@ -77,9 +77,10 @@ async def post_tasks(service: HttpService, request: HttpRequest) -> web.StreamRe
 async def _post_locally(
     service: HttpService, request: HttpRequest, body: bytes, key: str, context: SubmissionContext
 ) -> web.StreamResponse:
-    """Submit to the cluster if it has quorum, and to the outbox otherwise.
+    """Submit tasks to the cluster or, if this peer has no quorum, store them in its local outbox.
 
-    Checks that need the cluster's state, such as those of dependencies, happen on delivery.
+    For stored tasks, checks that need the cluster's state, such as whether dependencies exist, happen when the outbox
+    delivers them.
     """
     if is_batch(body):
         tasks = await admit_batch(_decode_batch(service, body), key, context, service.peer.new_id)

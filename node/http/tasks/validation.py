@@ -31,7 +31,10 @@ class InvalidTask(NamedTuple):
 async def check_handlers(
     service: HttpService, tasks: Sequence[TaskRequest], prefixes: Sequence[str], timeout_s: float
 ) -> None:
-    """Raise `ProblemError` for the first invalid task, after ruling out a lagging local replica."""
+    """Check the handler name and arguments of each task, and raise `ProblemError` for the first invalid one.
+
+    Before rejecting a task, catch up with the leader, in case the handler was registered only recently.
+    """
     if not find_invalid_tasks(service, tasks):
         return
     await service.gateway.read_index(timeout_s)
@@ -78,7 +81,10 @@ def check_strategy(service: HttpService, strategy: str) -> None:
 
 
 def _has_strategy(service: HttpService, strategy: str) -> bool:
-    """Return whether this peer or any live peer provides the strategy. Peers that lack it use the default."""
+    """Return whether this peer or any live peer provides the placement strategy.
+
+    One peer is enough, because the others fall back to the default strategy.
+    """
     if service.settings.placement.has_strategy(strategy):
         return True
     return any(strategy in session.info.strategies for session in service.peer.machine.sessions.values())

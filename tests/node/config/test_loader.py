@@ -296,7 +296,7 @@ def test_bracketed_ipv6_address_is_accepted(tmp_path: Path) -> None:
             "cluster: shop\ntimeouts:\n  session_renew_s: 2.5",
             2,
             "timeouts.session_ttl_s",
-            "got 5, expected more than two renewals (5)",
+            "got 5, expected more than twice session_renew_s (5)",
             "lower `session_renew_s`",
         ),
         # --- non-loopback addresses
@@ -412,7 +412,7 @@ def warnings_of(directory: Path, text: str) -> list[ConfigProblem]:
         (VALID[: VALID.index("  - id: c")], 2, "peers", "2 peers tolerate no more failures", "list 1 or 3"),
         (VALID[: VALID.index("  - id: b")], 2, "peers", "a single peer", "list three"),
         (VALID + "insecure: true\n", 15, "insecure", "has full access", "set up `tls`"),
-        (VALID + "drills: {allowed: true}\n", 15, "drills.allowed", "may freeze peers", "when drills are over"),
+        (VALID + "drills: {allowed: true}\n", 15, "drills.allowed", "may freeze peers", "when you have finished"),
         (VALID + "builtin_shell: true\n", 15, "builtin_shell", "may run any command", "remove the line"),
         (VALID + "timeouts: {session_ttl_s: 3}\n", 15, "timeouts.session_ttl_s", "may expire", "above 3.4 s"),
         (VALID + "timeouts: {election_max_ms: 700}\n", 15, "timeouts.election_max_ms", "close to", "raise it to 1200"),
