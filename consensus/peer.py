@@ -71,7 +71,10 @@ class Peer:
         return recovery
 
     def _connect_callbacks(self) -> None:
-        """Set the callbacks through which an object calls one that was built after it."""
+        """Connect the components that call each other.
+
+        These callbacks cannot be constructor arguments, because their targets are built later.
+        """
         attempts = self.execution.attempts
         self.replica.forwarder.send_to_local_leader = self.leadership.leader.accept_local
         self.replica.on_snapshot_installed = attempts.resync
@@ -132,7 +135,7 @@ class Peer:
 
     @property
     def can_send_hello(self) -> bool:
-        """Whether the new incarnation is durable. Nothing may be sent before that."""
+        """Whether this peer's new incarnation (its restart counter) is on disk. No message may be sent before that."""
         return self.raft.can_send_hello
 
     def hello(self) -> Hello:
@@ -201,7 +204,7 @@ class Peer:
         self.intake.retry(task, deadline, reply, key)
 
     def propose(self, command: Command, deadline: float, reply: Reply) -> None:
-        """Replicate a client command that needs no history lookup."""
+        """Replicate a client command that needs no data from the history of finished tasks."""
         self.intake.propose(command, deadline, reply)
 
     def read(self, deadline: float, reply: ReadReply) -> None:
@@ -209,7 +212,7 @@ class Peer:
         self.replica.read(deadline, reply)
 
     def find(self, task: TaskId) -> Task | None:
-        """Look up a live or finished task in the local state and history."""
+        """Look up an active or finished task in the local state and history."""
         return self.replica.find(task)
 
     def wait(self, task: TaskId, callback: TaskCallback) -> Callable[[], None]:
@@ -228,7 +231,10 @@ class Peer:
         return status_of(self.replica, self.execution, self.leadership, self.admin, self.islands)
 
     def wall_ms(self) -> int:
-        """Return the Unix time to use in commands. It is corrected for a fast clock and is never behind the log."""
+        """Return the Unix time to use in commands.
+
+        It is corrected if the local clock is too far ahead, and it is never earlier than the last applied log entry.
+        """
         return max(self.leadership.leader.wall_ms(), hlc.wall_ms_of(self.machine.stamp))
 
     @property

@@ -122,13 +122,15 @@ def status_of(
             abandoned_by=raft.abandoned_by,
         ),
         "applied": ReadinessCheck(lag < LAG_READY, f"{lag} committed entries to apply"),
-        "session": ReadinessCheck(session_ok, "trusted" if session_ok else "not open or expired"),
+        "session": ReadinessCheck(session_ok, "trusted" if session_ok else "this peer has no valid session"),
         "version": ReadinessCheck(admin.upgrades.supports_cluster_level, admin.upgrades.describe()),
         "state": ReadinessCheck(
-            not replica.divergence.quarantined, replica.divergence.quarantined or "matches the majority"
+            not replica.divergence.quarantined,
+            replica.divergence.quarantined or "this peer's state matches the majority's",
         ),
         "history": ReadinessCheck(
-            replica.history_complete, "complete" if replica.history_complete else "being fetched from another peer"
+            replica.history_complete,
+            "complete" if replica.history_complete else "missing task history is being fetched from another peer",
         ),
     }
     return PeerStatus(

@@ -89,7 +89,10 @@ class BackupStream:
             yield self._replica.ports.disk.read_at(self._name, offset, size)
 
     def _history(self) -> Iterator[Sequence[Task]]:
-        """Yield pages of history. They can include tasks that ended after the snapshot, which a restore skips."""
+        """Yield the task history in pages.
+
+        The pages can include tasks that ended after the snapshot was taken; a restore skips those tasks.
+        """
         last, upto = self._replica.machine.history_floor()[0], self._replica.machine.end_seq
         while rows := self._replica.ports.history.rows_between(last, upto, SLICE_BYTES):
             yield rows

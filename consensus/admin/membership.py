@@ -22,7 +22,9 @@ RESUME_TIMEOUT_S = 10.0
 
 
 class RemovedPeerCleanup:
-    """Deletes the pause of a removed peer, which would otherwise block a later peer with the same ID.
+    """Deletes the pause record of a paused or drained peer once that peer is removed from the cluster.
+
+    Otherwise, a new peer that joins with the same ID would start out paused.
 
     Every peer tracks removals and the current leader proposes the cleanup, because the removed peer may have been the
     previous leader.
@@ -51,7 +53,10 @@ class RemovedPeerCleanup:
 
 
 def _ignore(_outcome: Outcome, _index: int) -> None:
-    """Ignore the outcome. After a failure, the next leader or an operator deletes the pause."""
+    """Ignore the outcome of the cleanup proposal.
+
+    If it failed, the next leader or an operator deletes the removed peer's pause record.
+    """
 
 
 REPLACE_CHECK_S = 0.5
@@ -105,7 +110,7 @@ class VoterReplacer:
             raft.change(ConfChange(max(candidates, key=lambda peer: (raft.match_index(peer), peer)), "voter"))
 
     def _may_vote(self, peer: PeerId) -> bool:
-        """Exclude drained peers and peers whose version is too old for the cluster."""
+        """Return whether a peer may be promoted: it must not be drained or run a version too old for the cluster."""
         return self._upgrades.is_compatible(peer) and not is_drained(self._replica.machine, peer)
 
     def _live_members(self, role: str) -> list[PeerId]:
@@ -137,7 +142,10 @@ class MembershipManager:
         self._me = replica.settings.me
         self._pending: dict[int, _PendingChange] = {}
         self._number = replica.proposer.incarnation << 16
-        """The last request number. It includes the incarnation, because replies can outlive a restart."""
+        """The number of the last membership request that this peer sent.
+
+        It includes the peer's incarnation, so a reply to a request from before a restart cannot match a new request.
+        """
         self._awaiting_commit: dict[tuple[PeerId, int], int] = {}
         """On the leader, the log index that each (peer, request number) is waiting for."""
         self._contacts_version = 0

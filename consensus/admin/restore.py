@@ -34,7 +34,7 @@ def _single_voter_members(
 def last_entry(disk: Disk, identity: DiskIdentity) -> tuple[int, int]:
     """Return the (term, index) of the last log entry on disk.
 
-    The survivor with the highest value has lost the least.
+    After the quorum is lost, the surviving peer with the highest value has the most complete log.
     """
     log = read_data_dir(disk, identity, fresh=False).log
     return (log.entries[-1][2], log.entries[-1][1]) if log.entries else (log.base_term, log.base_index)

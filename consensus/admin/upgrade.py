@@ -19,7 +19,7 @@ from quorate.consensus.replica.proposer import Reply
 from quorate.consensus.replica.replica import Replica
 
 CHECK_INTERVAL_S = 0.1
-"""The interval at which the leader checks whether the level can be raised."""
+"""The interval at which the leader checks whether the cluster's feature level can be raised."""
 RAISE_TIMEOUT_S = 5.0
 
 
@@ -29,14 +29,14 @@ class UpgradeManager:
         self._proctor = proctor
         settings = replica.settings
         self.peer_levels: dict[PeerId, tuple[int, int]] = {settings.me: settings.levels}
-        """The range of levels that each peer reported when it last connected."""
+        """The range of supported feature levels that each peer reported when it last connected."""
         self._newest = settings.levels[1]
         self._raise_at = float("-inf")
         self._seen = OLDEST
 
     @property
     def supports_cluster_level(self) -> bool:
-        """Whether this version can apply entries at the cluster's current level."""
+        """Whether this version of Quorate can apply log entries at the cluster's current feature level."""
         return self._replica.machine.level <= self._newest
 
     def describe(self) -> str:
@@ -66,13 +66,13 @@ class UpgradeManager:
         return reason
 
     def _level(self) -> int:
-        """Return the cluster's level, or 0 if no entry has been applied yet."""
+        """Return the cluster's feature level, or 0 if no log entry has been applied yet."""
         return self._replica.machine.level if self._replica.machine.index else 0
 
     # --- raising the level
 
     def wake_at(self) -> float:
-        """Report no timer, because heartbeats wake the leader often enough."""
+        """Request no wake-up, because Raft heartbeats already wake the leader often enough to check for upgrades."""
         return float("inf")
 
     def step(self, now: float) -> None:
@@ -96,7 +96,10 @@ class UpgradeManager:
             replica.propose_reserved(RaiseLevel(to), now + RAISE_TIMEOUT_S, _ignore)
 
     def highest_common_level(self) -> int:
-        """Return the highest level that all voters and connected learners support, or 0 if a voter is disconnected."""
+        """Return the highest feature level that all voters and connected learners support.
+
+        Return 0 if a voter is disconnected.
+        """
         supported = [self.peer_levels[peer][1] if self._is_connected(peer) else 0 for peer in self._relevant_peers()]
         return min(supported, default=0)  # There are no voters before bootstrap.
 
@@ -107,7 +110,7 @@ class UpgradeManager:
         return sorted({*raft.voters, *filter(self._is_connected, learners)})
 
     def is_compatible(self, peer: PeerId) -> bool:
-        """Return whether a peer supports the cluster's level."""
+        """Return whether a peer supports the cluster's feature level."""
         return peer in self.peer_levels and self.peer_levels[peer][1] >= self._replica.machine.level
 
     def _is_connected(self, peer: PeerId) -> bool:
@@ -116,7 +119,10 @@ class UpgradeManager:
         )
 
     def raise_level(self, to: int, deadline: float, reply: Reply) -> None:
-        """Raise the level to `to`, or as far as possible if `to` is 0. The result is the new level."""
+        """Raise the cluster's feature level to `to`, or as far as possible if `to` is 0.
+
+        The result is the new level.
+        """
         missing = [voter for voter in sorted(self._replica.raft.voters) if not self._is_connected(voter)]
         if missing:
             detail = f"voters are not connected: {', '.join(missing)}; start them or remove them from the cluster"
@@ -132,7 +138,10 @@ class UpgradeManager:
 
 
 def _incompatibility(peer: PeerId, levels: tuple[int, int], level: int) -> str | None:
-    """Explain why a peer cannot run at the cluster's `level` (0 if unknown), or return None if it can."""
+    """Explain why a peer cannot run at the cluster's feature level, or return None if it can.
+
+    `level` is 0 if the cluster's feature level is not known yet.
+    """
     oldest, newest = levels
     if newest < level:
         return (
@@ -149,4 +158,4 @@ def _incompatibility(peer: PeerId, levels: tuple[int, int], level: int) -> str |
 
 
 def _ignore(_outcome: Outcome, _index: int) -> None:
-    """Ignore the outcome. The proposal is repeated if it is still needed."""
+    """Ignore the outcome of a proposal to raise the feature level. The leader repeats it if it is still needed."""

@@ -2,10 +2,12 @@
 
 Invariants:
 
-- A handler starts only after its claim is applied locally, and only while the session is trusted.
+- A handler starts only after its claim is applied locally, and only while this peer is sure that its session has not
+  expired.
 - Each handler outcome becomes one `Finish` command with the attempt's fencing token. The state machine decides whether
   the token is still current.
-- A slot counts as free once its `Finish` is proposed, so the next claim can share a log entry with it.
+- A worker slot counts as free as soon as the attempt's `Finish` is proposed, so that `Finish` and the next claim can
+  share one log entry.
 """
 
 from collections.abc import Callable, Collection, Mapping, Sequence
@@ -107,7 +109,10 @@ def _failure_handled_by(task: Task) -> TaskError | None:
 
 
 FINISH_DEADLINE_S = 3_600.0
-"""The timeout of one `Finish` proposal. It is retried until it is applied, or the task would stay running forever."""
+"""The timeout of one `Finish` proposal.
+
+A proposal that times out is sent again, because the task stays in the running state until `Finish` is applied.
+"""
 TRANSIENT_REJECTIONS = frozenset({"no_quorum", "overloaded"})
 """Rejection codes meaning that the command never reached the log."""
 CLAIM_DEADLINE_S = 5.0
@@ -133,21 +138,24 @@ class IslandHooks(Protocol):
     """Callbacks for attempts that keep running after the lease is lost (see `on_partition`)."""
 
     def tasks(self) -> Collection[TaskId]:
-        """Return the tasks that ran offline. This peer must not claim them until their results are uploaded."""
+        """Return the tasks that ran without a quorum.
+
+        This peer must not claim them until their results are uploaded.
+        """
 
     def on_lease_lost(self, held: Mapping[TaskId, int], /) -> None: ...
 
     def is_continued(self, task: TaskId, fence: int, /) -> bool: ...
 
     def on_work_done(self, task: TaskId, fence: int, result: AttemptOutcome, /) -> bool:
-        """Return True if the island takes over reporting this outcome."""
+        """Return True if the code for minority partitions will report this outcome, so that the caller must not."""
 
 
 class AttemptManager:
     """Tracks the attempts of this peer from claim to commit."""
 
     island: IslandHooks
-    """Set by `Peer`."""
+    """The callbacks for attempts that run during a network partition. `Peer` sets them after construction."""
 
     def __init__(self, replica: Replica, proctor: Proctor, meter: LoadMeter, annotator: TaskAnnotator) -> None:
         settings, ports = replica.settings, replica.ports
@@ -172,14 +180,17 @@ class AttemptManager:
         self.busy = True
         """Whether the next step has work to do even if no task is ready."""
         self._finish_retries: list[Callable[[], None]] = []
-        """Completions to retry, because they timed out or are waiting for the history backfill."""
+        """`Finish` proposals to retry, because they timed out or need task history that is still being fetched."""
 
     @property
     def held(self) -> int:
         return len(self._held)
 
     def free_slots(self) -> int:
-        """Return the number of tasks that can be claimed now, by both the local and the replicated slot count."""
+        """Return the number of tasks that this peer can claim now.
+
+        This is limited both by the free local worker slots and by the free slots of the peer's replicated session.
+        """
         session = self._replica.machine.sessions.get(self._settings.me)
         if session is None or session.incarnation != self._replica.proposer.incarnation or not self._replica.serving:
             return 0
@@ -267,10 +278,10 @@ class AttemptManager:
     def _claim(
         self, claims: list[tuple[TaskId, int]], propose: ProposeFunction, then: Callable[[], None] = _noop
     ) -> None:
-        """Propose a claim.
+        """Propose a `Claim` command.
 
-        A claim for a new submission uses the regular queue, so that it follows the submission. Other claims use the
-        reserved queue.
+        A claim for a task that was just submitted uses the same proposal queue as the submission, so that it cannot
+        overtake the submission. Other claims use the priority queue, which submissions cannot fill.
         """
         self._hit("claim.propose")
         for task, _ in claims:
@@ -332,7 +343,10 @@ class AttemptManager:
             self._finish(task, fence, self._operations(task, result))
 
     def _finish_with_staged(self, task: TaskId, fence: int, result: Succeeded) -> None:
-        """Look up the keys and dependencies of staged tasks in the history, then propose the completion."""
+        """Propose the completion of an attempt whose handler submitted new tasks.
+
+        The idempotency keys and dependencies of those tasks are first looked up in the task history.
+        """
         if not self._replica.history_complete:
             self._finishing.add((task, fence))
             self._retry_finish(partial(self._finish_with_staged, task, fence, result))
@@ -370,7 +384,7 @@ class AttemptManager:
         self._finish(task, fence, (stage, *self._operations(task, result)), on_outcome)
 
     def _fail_staged(self, task: TaskId, fence: int, refused: Refused) -> None:
-        """Fail the attempt with the error that the state machine uses for a rejected staged submission."""
+        """Fail an attempt with a `StagedRefused` error, because a task that its handler submitted was rejected."""
         message = f"a staged submission was rejected: {refused.reason}: {refused.detail}"
         self._finish(task, fence, self._operations(task, Failed(TaskError("StagedRefused", message, refused.reason))))
 
@@ -412,12 +426,12 @@ class AttemptManager:
                 self._finish(task, fence, (Requeue(reason),))
 
     def on_lease_lost(self) -> None:
-        """Notify the running handlers and the island that the session can no longer be trusted."""
+        """Notify the running handlers and the network partition hooks that this peer's session may have expired."""
         self._ports.work.notify_lease_lost()
         self.island.on_lease_lost(self._held)
 
     def requeue_unfinished(self, task: TaskId, fence: int) -> None:
-        """Requeue an attempt that continued during a partition but produced no result."""
+        """Requeue an attempt that continued during a network partition but produced no result."""
         self._finish(task, fence, (Requeue("the attempt did not finish during the partition"),))
 
     def on_reconciled(self, task: TaskId, fence: int) -> None:
@@ -425,7 +439,10 @@ class AttemptManager:
         self._finishing.discard((task, fence))
 
     def resync(self, machine: StateMachine) -> None:
-        """Start and cancel attempts to match an installed snapshot, which delivers no events."""
+        """Start and cancel local attempts to match the state in a newly installed snapshot.
+
+        Events normally trigger these actions, but installing a snapshot emits no events.
+        """
         current = {
             task.id: task
             for task in machine.running_on(self._settings.me)
@@ -440,5 +457,5 @@ class AttemptManager:
                 self._start(task, task.fence)
 
     def wake_at(self) -> float:
-        """Report no timer to the ticker. `Peer.wake_at` reads the planner's timer directly."""
+        """Request no wake-up. The only relevant timer belongs to the planner, and `Peer.wake_at` reads it directly."""
         return float("inf")

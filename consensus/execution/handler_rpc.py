@@ -31,7 +31,7 @@ from quorate.scheduling.model.task import Retry
 
 
 class PendingPoll(NamedTuple):
-    """A long poll for a lock grant, with its expiry time."""
+    """A handler's long poll that waits for a lock to be granted, with the time at which the poll expires."""
 
     until: float
     stop: Callable[[], None]

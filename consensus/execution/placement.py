@@ -1,7 +1,7 @@
 """Rank the peers for a task, and explain the ranking.
 
-Invariant: both are read-only functions of the replicated state. The explanation uses the planner's ranking and the
-state machine's own eligibility checks.
+Invariant: the ranking and the explanation are read-only functions of the replicated state. The explanation uses the
+planner's ranking and the state machine's own eligibility checks.
 """
 
 from collections.abc import Mapping
@@ -30,7 +30,7 @@ def strategy_of(task: Task, policy: PlacementPolicy) -> str:
 
 
 def placement_policy_for(task: Task, rollouts: Mapping[str, RolloutRecord], policy: PlacementPolicy) -> PlacementPolicy:
-    """Return the placement policy for a task, taking strategy rollouts into account."""
+    """Return the placement policy for a task, which can differ while a new placement strategy is being rolled out."""
     for rollout in rollouts.values():
         if (
             rollout.kind == "strategy"
@@ -183,7 +183,11 @@ def explain_placement(machine: PlacementState, task: Task, policy: PlacementPoli
 
 
 def _starts_in_ms(recommended: list[RecommendedPeer], slots: int, ahead: int | None, run_ms: int) -> int | None:
-    """Estimate the wait as one run time per full set of slots ahead, plus one if no slot is free."""
+    """Estimate how long a ready task will wait before it starts, or return None if that is unknown.
+
+    The tasks ahead of it are assumed to run in batches of `slots`, each taking `run_ms`. If no slot is free now, one
+    more batch is added.
+    """
     if ahead is None or not slots:
         return None
     is_free = any(not peer.blocking_reason for peer in recommended)

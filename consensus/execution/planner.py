@@ -25,14 +25,14 @@ from quorate.scheduling.placement.strategies import SPREAD, PlacementPolicy
 from quorate.scheduling.policy.priority import PRIORITY_STEP_MS
 
 MAX_URGENT = 64
-"""The capacity of the urgent queue. Further tasks are claimed by the planner as usual."""
+"""The capacity of `UrgentQueue`. High-priority tasks that do not fit are claimed in the normal way."""
 
 
 class UrgentQueue:
-    """Tasks submitted through this peer that outrank all ready tasks and get its next free slots.
+    """High-priority tasks submitted through this peer, which get its next free worker slots.
 
-    This is only an optimization that skips the wait for the claim in flight. Another peer may still claim the task
-    first.
+    A peer normally waits for its previous claim to be answered before it claims more. These tasks skip that wait. This
+    is only an optimization, and another peer may still claim them first.
     """
 
     def __init__(self) -> None:
@@ -42,7 +42,10 @@ class UrgentQueue:
         return bool(self._tasks)
 
     def add(self, urgent: Iterable[NewTask], machine: StateMachine, session: PeerSession, now_ms: int) -> None:
-        """Queue the tasks that outrank the first ready task and share its queue. Fair share decides between queues."""
+        """Add the tasks that sort ahead of the first ready task and belong to the same task queue.
+
+        Tasks of other queues are ignored, because fair sharing rather than priority decides the order between queues.
+        """
         head = next(iter(machine.assignment_candidates(session, 1)), None)
         if head is None:
             return
@@ -118,7 +121,10 @@ class CapacityLedger:
         return [peer for peer in eligible if self._has_free(peer, requires)] if requires else eligible
 
     def reserve(self, peer: PeerId, requires: Mapping[str, int]) -> list[PeerId]:
-        """Reserve the resources that a task lacks on `peer`, unless it has a reservation. Return no eligible peers."""
+        """Reserve the resources that a starved task lacks on `peer`, unless that peer already has a reservation.
+
+        Always return an empty list of eligible peers, because the task cannot start yet.
+        """
         if peer and peer not in self._reserved:
             self._reserved[peer] = frozenset([name for name in requires if self._lacks(peer, name, requires[name])])
         return []
@@ -158,7 +164,10 @@ class Planner:
         self.due = NEVER
         """The earliest time at which this peer may claim a task assigned to another peer."""
         self._last_empty_plan: tuple[int, int, int] | None = None
-        """The inputs of the last pass that chose nothing. The same inputs need no new pass before `due`."""
+        """The inputs of the last planning pass that found nothing to claim.
+
+        While the inputs stay the same, planning is skipped until the time `due`.
+        """
 
     def is_idle(self, machine: StateMachine) -> bool:
         """Return True, and clear the caches, if every ready task is already being claimed."""
@@ -245,7 +254,7 @@ class Planner:
         return infos
 
     def can_claim_immediately(self, task: NewTask, machine: StateMachine) -> bool:
-        """Return whether the accepting peer may claim a task along with its submission, without ranking peers."""
+        """Return whether the peer that received a task may claim it right away, without ranking the other peers."""
         in_rollout = any(
             rollout.kind == "strategy" or name == task.handler for name, rollout in machine.rollouts.items()
         )

@@ -206,7 +206,7 @@ class PriorityOffsets:
     def for_occurrence(
         self, schedule: ScheduleRecord, created: TaskId, machine: StateMachine, now_ms: int
     ) -> int | None:
-        """Return the offset of the task that a schedule is about to create, or None for the built-in policy."""
+        """Return the priority offset of a schedule's next task, or None if the built-in priority policy applies."""
         spec = schedule.spec
         deadline_ms = now_ms + spec.deadline_after_ms if spec.deadline_after_ms else 0
         task = replace(spec.task, id=created, namespace=schedule.namespace, deadline_ms=deadline_ms)

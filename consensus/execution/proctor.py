@@ -2,9 +2,9 @@
 
 Invariants:
 
-- The session is trusted for its TTL minus the clock drift bound, counted from when the renewal was sent. The cluster
-  counts from the later time at which the leader timestamped it, so local trust ends before the cluster can reassign the
-  peer's tasks.
+- The peer considers its session valid for its TTL minus the clock drift bound, counted from when the renewal was sent.
+  The cluster counts from the later time at which the leader timestamped the renewal, so the peer stops relying on the
+  session before the cluster can reassign the peer's tasks.
 - Wall clocks are never compared.
 """
 
@@ -34,7 +34,7 @@ class Proctor:
     """Opens and renews the session, and reports when its lease is lost."""
 
     on_lease_lost: Callable[[], None]
-    """Set by `Peer`."""
+    """Called when this peer's session may have expired. `Peer` sets the callback after construction."""
 
     def __init__(self, replica: Replica, meter: LoadMeter) -> None:
         self._replica = replica
@@ -55,7 +55,7 @@ class Proctor:
         return now < self._trusted_until
 
     def describe(self, info: PeerDescriptor) -> None:
-        """Set the peer's descriptor. A change is proposed immediately."""
+        """Set the address, handlers and capacity that this peer advertises. A change is proposed immediately."""
         if info == self._info:
             return
         self._info = info
@@ -65,7 +65,10 @@ class Proctor:
         self._replica.ticker.request_tick()
 
     def resend_descriptor(self) -> None:
-        """Propose the descriptor again after a feature level change, because newer fields may have been omitted."""
+        """Advertise this peer's handlers and capacity again after the cluster's feature level has changed.
+
+        The previous proposal omitted any fields that the old feature level did not support.
+        """
         if self._info is not None and (self._info.declared or self._info.versions):
             self._info = replace(self._info)  # The copy makes a proposal in flight count as outdated.
             self._open = False
@@ -147,17 +150,20 @@ class Proctor:
 
 
 JUMP_BITS = 16
-"""The size of the random jump, which avoids unrecorded incarnations of the old disk and those of another new disk."""
+"""The number of random bits in the amount by which an outdated incarnation number is raised.
+
+A large random increase avoids numbers that this peer used with another disk but that the cluster has not recorded.
+"""
 
 
 class IncarnationAdvancer:
-    """Raises this peer's incarnation if the cluster has already seen a higher one.
+    """Raises this peer's incarnation (its restart counter) if the cluster has already seen a higher one.
 
-    A new data directory derives its first incarnation from the wall clock. If that clock is or was wrong, the state
-    machine rejects the peer as superseded.
+    A new data directory derives its first incarnation from the wall clock. If that clock is or was wrong, the number
+    can be lower than an earlier one, and the state machine rejects the peer as an outdated process.
 
-    Only an incarnation that never had a session advances, so one that really was replaced stays rejected. The new
-    number is durable before it is used.
+    The number is raised only if this process has never had a session, so a process that really was replaced stays
+    rejected. The new number is written to disk before it is used.
     """
 
     def __init__(self, replica: Replica) -> None:

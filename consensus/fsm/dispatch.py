@@ -45,7 +45,11 @@ from quorate.consensus.protocol.commands import (
 from quorate.consensus.protocol.commands.namespaces import Pause, Resume, SetNamespace, SetPriority
 
 MALFORMED = reject("malformed")
-"""Omits the decoder's error message, which would become replicated state and can differ between versions."""
+"""The rejection of a command that cannot be decoded.
+
+It omits the decoder's error message, because rejections are replicated state and that message can differ between
+library versions.
+"""
 
 
 def set_limits(store: Store, command: SetLimits) -> Applied:

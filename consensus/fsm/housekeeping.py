@@ -58,7 +58,10 @@ class Housekeeper:
         self._store = store
         self._steps = [job.step for job in JOBS]
         self._queues = [attrgetter(job.queue)(store) for job in JOBS]
-        """The queue of each job. Most are empty in most entries, which can be checked without a function call."""
+        """The work queue of each housekeeping job.
+
+        They are usually empty, and holding direct references lets `run` skip them without a function call.
+        """
         self._jobs = [(job.next_due, queue) for job, queue in zip(JOBS, self._queues, strict=True)]
         self._tracked = [pair for job, pair in zip(JOBS, self._jobs, strict=True) if job.queue in TRACKED_QUEUES]
         self._untracked = [
@@ -127,7 +130,10 @@ def _start_one(store: Store) -> bool:
 
 
 def _expire_one_tombstone(store: Store) -> bool:
-    """Delete one expired, unused tombstone. One that is still needed is deleted when its last use ends."""
+    """Delete one expired tombstone (the record of an ended task).
+
+    A tombstone that another task still needs is deleted later, when it is no longer needed.
+    """
     expiry, elapsed = store.tombstone_expiry, store.now.elapsed
     while expiry and expiry[0][0] <= elapsed:
         _, ended, end_seq = expiry.popleft()
@@ -153,7 +159,7 @@ def _due_now(_store: Store, _queue: Any) -> int:
 
 
 def _due_by_wall_clock(_store: Store, _queue: Any) -> None:
-    """Return None, because this queue is ordered by wall-clock time."""
+    """Return None as the due time in cluster monotonic time, because this job's timers use the wall clock instead."""
 
 
 def _due_from(first: Callable[[Store], int | None]) -> NextDue:
@@ -209,4 +215,7 @@ TRACKED_QUEUES = frozenset(
         "breaker_index.timers.head",
     )
 )
-"""Queues whose writers call `TaskTimers.expect`. `quiet_until` covers these and the peer sessions."""
+"""The housekeeping queues that need no check before the time `TaskTimers.quiet_until`.
+
+Code that adds a timer to one of them, or to a peer session, must call `TaskTimers.expect` to update that time.
+"""

@@ -35,7 +35,10 @@ def apply_once(store: Store, command: IdempotentCommand, apply_command: Callable
 
 
 def _without_lookup(data: bytes) -> bytes:
-    """Strip history lookup data from a command, because it can differ between repetitions of one request."""
+    """Return a command without the data that the proposing peer added from its task history.
+
+    That data can differ between retries of one request, so it must be ignored when the retries are compared.
+    """
     command = read_command(data)
     return msgspec.msgpack.encode(RetryTask(command.task)) if isinstance(command, RetryTask) else data
 

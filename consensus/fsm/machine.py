@@ -57,7 +57,7 @@ class ApplyResult(msgspec.Struct):
     ended: list[Task]
     """Final records of the tasks that ended, in order, to be written to history."""
     purged: list[int]
-    """The `end_seq` of each row to delete from history."""
+    """The completion sequence numbers (`end_seq`) of the tasks to delete from the task history."""
 
 
 class StateMachine:
@@ -89,7 +89,7 @@ class StateMachine:
         """The cluster's feature level."""
         self.ready_count = self._store.ready.count
         self._next_due: tuple[int | None, int | None] | None = None
-        """Cached result of `next_due`, cleared by every entry."""
+        """Cached result of `next_due`, cleared by every log entry."""
         self.join_tokens: dict[str, JoinTokenRecord] = self._store.join_tokens.records
         self.rollouts: dict[str, RolloutRecord] = self._store.rollouts.records
         self.failures: dict[int, PeerFailure] = self._store.failures.records
@@ -170,7 +170,10 @@ class StateMachine:
 
     @property
     def lookup_floor(self) -> int:
-        """Commands based on a history lookup older than this log index are rejected with `stale_lookup`."""
+        """The oldest log index at which a peer's lookup in the task history is still valid.
+
+        A command that is based on an older lookup is rejected with `stale_lookup`.
+        """
         return self._store.now.lookup_floor
 
     @property
@@ -187,7 +190,10 @@ class StateMachine:
         return self._store.state_hash
 
     def history_floor(self) -> tuple[int, int]:
-        """Return the (`end_seq`, Unix ms) retention bounds. A task at or below either bound counts as pruned."""
+        """Return the retention limits of the task history, as (completion sequence number, Unix ms).
+
+        A task that ended at or before either limit counts as deleted.
+        """
         now, bounds = self._store.now, self._store.bounds
         return max(0, now.end_seq - bounds.history_rows), max(0, wall_ms_of(now.stamp) - bounds.history_ms)
 
@@ -196,7 +202,7 @@ class StateMachine:
         return is_purged(self._store, end_seq)
 
     def purged_spans(self) -> list[Span]:
-        """Return the inclusive ranges of purged `end_seq` values, in ascending order."""
+        """Return the completion sequence numbers (`end_seq`) of purged tasks, as ascending inclusive ranges."""
         return list(purged_spans(self._store))
 
     def ready_head(self, handlers: Collection[str], limit: int) -> list[Task]:
@@ -216,11 +222,14 @@ class StateMachine:
         return [by_seq[seq] for seq in store.ready.head(session.info.handlers, limit, eligible_keys)]
 
     def assignment_candidates(self, session: PeerSession, limit: int) -> list[Task]:
-        """Return the tasks of `ready_for`, interleaved with starved tasks that may need a capacity reservation."""
+        """Return the ready tasks that a peer may claim, plus tasks that have waited too long for resources.
+
+        A peer may need to reserve capacity for the latter.
+        """
         return reservations.assignment_candidates(self._store, session, limit)
 
     def with_version(self, task: Task) -> Mapping[str, PeerSession]:
-        """Return the peer sessions that a rollout of the task's handler version does not exclude."""
+        """Return the sessions of the peers that have the handler version that a rollout selects for the task."""
         if task.current_handler not in self.rollouts:
             return self.sessions
         return {peer: session for peer, session in self.sessions.items() if has_version(self._store, session, task)}
@@ -230,7 +239,7 @@ class StateMachine:
         return reservations.reserving_peer(self._store, task)
 
     def live_in(self, namespace: str) -> int:
-        """Return the number of live tasks in a namespace."""
+        """Return the number of unfinished tasks in a namespace."""
         return self._store.live_in(namespace)
 
     def running_in(self, namespace: str) -> int:
@@ -238,7 +247,7 @@ class StateMachine:
 
     @property
     def live_namespaces(self) -> list[str]:
-        """Names of the namespaces that have live tasks."""
+        """Names of the namespaces that have unfinished tasks."""
         return sorted(self._store.namespace_counts)
 
     def count_by_blocking_reason(self) -> dict[str, int]:
@@ -250,7 +259,7 @@ class StateMachine:
         return blocking_reason(self._store, task, None)
 
     def peer_eligibility(self, task: Task) -> tuple[PeerEligibility, ...]:
-        """Return each peer's eligibility to run a live task, assuming that the task is ready."""
+        """Return each peer's eligibility to run an unfinished task, assuming that the task is ready."""
         return peer_eligibility(self._store, task)
 
     def explain(self, task: Task) -> TaskExplanation:
@@ -270,16 +279,16 @@ class StateMachine:
         return self._store.running.get(peer, {}).values()
 
     def by_key(self, namespace: str, key: str) -> TaskId | None:
-        """Return the ID of the live task or tombstone with this idempotency key."""
+        """Return the ID of the unfinished task or tombstone with this idempotency key."""
         return self._store.keys.get((namespace, key))
 
     def dependents_of(self, task: TaskId) -> Iterator[Task]:
-        """Iterate over the live tasks that depend on `task`, in submission order."""
+        """Iterate over the unfinished tasks that depend on `task`, in submission order."""
         by_seq = self._store.by_seq
         return (by_seq[seq] for seq in self._store.dependents.get(task, ()))
 
     def dependent_count(self, task: TaskId) -> int:
-        """Return the number of live tasks that depend on `task`."""
+        """Return the number of unfinished tasks that depend on `task`."""
         return len(self._store.dependents.get(task, ()))
 
     def results_for(self, task: Task) -> dict[TaskId, bytes]:
@@ -292,17 +301,17 @@ class StateMachine:
         }
 
     def select(self, task_filter: TaskFilter, above: int, limit: int, scan: int = SCAN_LIMIT) -> TaskSelection:
-        """Return matching live tasks with `seq > above`, oldest first."""
+        """Return matching unfinished tasks with `seq > above`, oldest first."""
         return tasks.select(self._store, task_filter, self._store.seqs.irange(above + 1, None), limit, scan)
 
     def select_newest(self, task_filter: TaskFilter, below: int, limit: int, scan: int = SCAN_LIMIT) -> TaskSelection:
-        """Return matching live tasks with `seq < below`, newest first."""
+        """Return matching unfinished tasks with `seq < below`, newest first."""
         return tasks.select(
             self._store, task_filter, self._store.seqs.irange(None, below - 1, reverse=True), limit, scan
         )
 
     def counts(self) -> dict[str, dict[State, int]]:
-        """Count live tasks by queue and state."""
+        """Count unfinished tasks by queue and state."""
         return tasks.counts(self._store)
 
     def latest_incarnation(self, peer: str) -> int:

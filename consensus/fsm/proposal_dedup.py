@@ -14,11 +14,14 @@ from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.protocol.commands import Applied, Op, Refused, reject
 
 WINDOW = 8192
-"""A proposer may use operation numbers up to this far above its floor."""
+"""How far a peer's operation numbers may run ahead of its oldest unanswered operation."""
 MAX_PROPOSERS = 4096
 
 ACKNOWLEDGED = reject("acknowledged")
-"""Sentinel for an operation below the floor. It is not applied, and no result is reported because none is retained."""
+"""Sentinel for a duplicate of an operation whose result the proposing peer has already acknowledged.
+
+The duplicate is not applied, and no result is reported, because the original result has been discarded.
+"""
 
 ResultsKey = tuple[str, int, int]
 
@@ -34,7 +37,7 @@ class ProposerCache:
         self.batches: deque[tuple[int, ResultsKey]] = deque()
         """(highest operation number, key) of each `ProposalResults` record, in log order."""
         self.pending: list[tuple[int, Applied]] = []
-        """(operation number, result) pairs produced by the current entry."""
+        """(operation number, result) pairs produced by the current log entry."""
 
 
 class ProposalDedup:
@@ -44,7 +47,7 @@ class ProposalDedup:
         self._store = store
         self._caches = {peer: ProposerCache(proposer) for peer, proposer in store.proposers.records.items()}
         self._dirty: dict[str, ProposerCache] = {}
-        """Proposers that have new results in the current entry."""
+        """Proposers that have new results in the current log entry."""
         for key in sorted(store.proposal_results.records, key=lambda key: key[2]):
             results = store.proposal_results.records[key].results
             cache = self._caches[key[0]]
@@ -88,7 +91,7 @@ class ProposalDedup:
         return outcome
 
     def flush(self) -> None:
-        """Store the results produced by the current entry."""
+        """Store the results produced by the current log entry."""
         store = self._store
         for peer, cache in self._dirty.items():
             results, cache.pending = cache.pending, []
@@ -125,5 +128,5 @@ class ProposalDedup:
 
 
 def _max_number(results: list[tuple[int, Applied]]) -> int:
-    """Return the highest operation number. Numbers are unique, so `max` never compares the results."""
+    """Return the highest operation number in a list of (number, result) pairs."""
     return max(results)[0]

@@ -1,6 +1,7 @@
 """Submit and retry task groups.
 
-Invariant: as in `intake/tasks.py`, history lookups happen here and their results are passed in the command.
+Invariant: the state machine never reads the task history. This module looks up the finished tasks that a command needs
+and includes them in the command.
 """
 
 from collections.abc import Sequence

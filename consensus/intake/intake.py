@@ -12,11 +12,15 @@ from quorate.consensus.replica.replica import Replica
 from quorate.scheduling.model.task import NewTask, TaskId
 
 RELEASE_COMMANDS = (Release, Withdraw, CloseClientSession)
-"""Commands that free resources. They use reserved capacity, so that overload cannot block them."""
+"""Commands that free resources. They use reserved space in the proposal queue, so overload cannot block them."""
 
 
 class Intake:
-    """Checks that this peer can accept a write, adds plugin decisions and history lookups, and proposes it."""
+    """Accepts client writes and proposes them to Raft.
+
+    It first checks that this peer is available, and adds plugin decisions and data from the task history to each
+    command.
+    """
 
     def __init__(self, replica: Replica, execution: Execution) -> None:
         self._replica = replica

@@ -1,8 +1,9 @@
 """Submit and retry tasks, adding the data that the state machine needs from the history.
 
 Invariant: `apply` never reads the history. This module looks up idempotency keys, finished dependencies and tasks to
-retry, and the command carries the log index of the lookup. If a newer tombstone has expired since then, the state
-machine rejects the command with `stale_lookup` and the lookup is repeated.
+retry, and the command carries the log index of the lookup. If a task ended after that index and has already left the
+replicated state, the lookup may have missed it. The state machine then rejects the command with `stale_lookup` and the
+lookup is repeated.
 """
 
 from collections.abc import Callable
@@ -18,7 +19,7 @@ from quorate.consensus.replica.replica import Replica
 from quorate.scheduling.model.task import NewTask, TaskId
 
 MAX_DEFERRED = 1_000
-"""The maximum number of requests that can wait for the history backfill."""
+"""The maximum number of requests that can wait while this peer fetches missing task history from other peers."""
 
 
 class DeferredRequest(NamedTuple):

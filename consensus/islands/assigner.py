@@ -1,7 +1,9 @@
-"""Choose which peer of a minority partition runs each outbox task. The island's leader runs this code.
+"""Choose which peer of a minority partition runs each task that was submitted there.
+
+The peer that acts as the leader of the minority partition runs this code.
 
 Invariant: a reachable leader assigns each idempotency key to one peer at a time. This is best effort: a leader change
-or lost message can cause a duplicate run, which handlers must tolerate in order to opt in.
+or lost message can cause a duplicate run, so only tasks that tolerate duplicates may run without a quorum.
 """
 
 from collections.abc import Collection, Sequence
@@ -14,7 +16,7 @@ from quorate.scheduling.model.task import TaskId
 MAX_KEYS = 50_000
 """The number of idempotency keys remembered. Older keys can be assigned again."""
 DUPLICATE: PeerId = ""
-"""The assignment for a task whose idempotency key another outbox is already running."""
+"""Returned instead of a peer ID if a task with the same idempotency key is already assigned."""
 
 
 class RunnerCapacity(NamedTuple):
@@ -32,7 +34,7 @@ class KeyOwner(NamedTuple):
 class IslandAssigner:
     def __init__(self) -> None:
         self._key_owners: dict[tuple[str, str], KeyOwner] = {}
-        """The owner of each (namespace, key), oldest first."""
+        """The peer and task that use each (namespace, idempotency key), oldest first."""
         self._reserved: dict[PeerId, int] = {}
         """The slots assigned to each peer since it last reported its capacity."""
 
@@ -42,7 +44,7 @@ class IslandAssigner:
     def assign(
         self, owner: PeerId, tasks: Sequence[UnassignedTask], capacities: dict[PeerId, RunnerCapacity]
     ) -> dict[TaskId, PeerId]:
-        """Return a runner for each task that fits on a reachable peer."""
+        """Choose a peer to run each task, omitting the tasks that no reachable peer can take."""
         runners: dict[TaskId, PeerId] = {}
         for task in tasks:
             key = (task.namespace, task.key)
@@ -66,7 +68,10 @@ class IslandAssigner:
         return runners
 
     def _choose_runner(self, owner: PeerId, handler: str, capacities: dict[PeerId, RunnerCapacity]) -> PeerId | None:
-        """Return the peer with the most free slots. Ties go to the owner, which saves a message."""
+        """Return the peer with the most free slots.
+
+        In a tie, the peer that stores the task wins, because the task then does not have to be sent anywhere.
+        """
         free = {
             peer: capacity.free_slots - self._reserved.get(peer, 0)
             for peer, capacity in capacities.items()
@@ -76,6 +81,6 @@ class IslandAssigner:
         return min(eligible, key=lambda peer: (-free[peer], peer != owner, peer), default=None)
 
     def reset(self) -> None:
-        """Discard all assignments when the partition ends."""
+        """Discard all assignments when the network partition ends."""
         self._key_owners.clear()
         self._reserved.clear()

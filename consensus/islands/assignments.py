@@ -1,4 +1,6 @@
-"""Track which peer runs each task of this peer's outbox during a partition.
+"""Track which peer runs each task of this peer's outbox during a network partition.
+
+The outbox stores the tasks that were submitted without a quorum. A runner is the peer that runs one of them.
 
 Invariants:
 
@@ -21,7 +23,10 @@ from quorate.scheduling.model.task import NewTask, TaskId
 MAX_REQUESTED = 128
 """The maximum number of tasks in one assignment request."""
 DUPLICATE_HOLD_S = 10.0
-"""How long a duplicate waits after the partition heals, so that the outbox that ran its key delivers first."""
+"""How long a task that was skipped as a duplicate waits for delivery after a network partition heals.
+
+This lets the peer whose task with the same idempotency key did run deliver its result first.
+"""
 DELIVERY_TIMEOUT_S = 1.0
 """The time after which an assigned task must appear in its runner's heartbeats."""
 
@@ -47,14 +52,14 @@ class OutboxAssignments:
         self._queue.extend([task for task in tasks if can_run_offline(task)])
 
     def begin(self, tasks: Iterable[NewTask]) -> None:
-        """Queue the outbox's tasks at the start of a partition."""
+        """Queue the outbox's tasks at the start of a network partition."""
         self._queue.clear()
         self._unassigned.clear()
         self._duplicates.clear()
         self.enqueue([task for task in tasks if task.id not in self.active])
 
     def end(self, now: float) -> None:
-        """Drop unassigned tasks at the end of a partition."""
+        """Drop unassigned tasks at the end of a network partition."""
         self._queue.clear()
         self._unassigned.clear()
         self._duplicates = dict.fromkeys(self._duplicates, now + DUPLICATE_HOLD_S)
@@ -66,7 +71,7 @@ class OutboxAssignments:
     def unassigned(
         self, is_runnable: Callable[[NewTask], bool], limit: int = MAX_REQUESTED
     ) -> tuple[UnassignedTask, ...]:
-        """Return up to `limit` runnable tasks that need a runner."""
+        """Return up to `limit` runnable tasks that are not assigned to a peer yet."""
         for task in [task for task in self._unassigned.values() if not is_runnable(task)]:
             del self._unassigned[task.id]
         while self._queue and len(self._unassigned) < limit:

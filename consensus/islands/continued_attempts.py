@@ -1,10 +1,10 @@
-"""Track attempts that were claimed before a partition and keep running (`on_partition: finish` or `continue`).
+"""Track attempts that keep running after their peer loses the quorum (`on_partition: finish` or `continue`).
 
 Invariants:
 
 - Their handlers are notified of the lost lease at the same time as all other handlers.
-- A success is stored as an offline result and reconciled later. An attempt without a result is requeued or failed under
-  its fencing token as usual.
+- A successful result is stored locally and uploaded after the network partition heals. An attempt without a result is
+  requeued or failed under its fencing token as usual.
 """
 
 from collections.abc import Callable, Mapping
@@ -25,7 +25,7 @@ AttemptKey = tuple[TaskId, int]
 
 
 class ContinuationHost(Protocol):
-    """The operations of `Island` that continued attempts use."""
+    """The interface to the peer's minority partition mode (`Island`) for attempts that outlive their lease."""
 
     @property
     def active(self) -> bool: ...
@@ -51,7 +51,7 @@ class ContinuedAttempts:
         """The `on_partition` mode of each attempt that outlived its lease."""
 
     def on_lease_lost(self, held: Mapping[TaskId, int]) -> None:
-        """Start tracking the held attempts that opted to keep running."""
+        """Start tracking this peer's attempts whose `on_partition` option lets them run on without a lease."""
         tasks = self._island.machine.tasks
         for task, fence in held.items():
             record = tasks.get(task)
@@ -59,7 +59,10 @@ class ContinuedAttempts:
                 self.running[task, fence] = on_partition(record)
 
     def on_work_done(self, task: TaskId, fence: int, outcome: AttemptOutcome) -> bool:
-        """Store the result of a continued attempt or retry it offline. Return False if neither applies."""
+        """Handle the end of an attempt that outlived its lease: store its result, or retry the task locally.
+
+        Return False if neither applies, in which case the caller reports the outcome as usual.
+        """
         mode = self.running.pop((task, fence), None)
         if mode is None:
             return False
@@ -76,7 +79,7 @@ class ContinuedAttempts:
         return False
 
     def _retry_offline(self, record: Task, fence: int, failed: Failed) -> bool:
-        """Schedule an unfenced retry if the task's retry policy allows one."""
+        """Schedule a local retry, which has no fencing token, if the task's retry policy allows one."""
         failures = record.failures + 1
         delay_ms = next_retry_ms(record.retry, record.id, failures, failed.error, failed.kinds)
         if delay_ms is None or failed.retry_override == "fail" or record.current_handler != record.handler:

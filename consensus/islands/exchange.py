@@ -32,7 +32,7 @@ ORPHANED_S = 10.0
 
 
 class ExchangeHost(Protocol):
-    """The operations of `Island` that the exchange uses."""
+    """The interface through which this protocol uses the peer's minority partition mode (`Island`)."""
 
     @property
     def active(self) -> bool: ...
@@ -83,7 +83,7 @@ class IslandExchange:
         return bool(self.assignments.active or self._unacked)
 
     def end(self, now: float) -> None:
-        """Stop assigning tasks because the partition has healed."""
+        """Stop assigning tasks because the network partition has healed."""
         self._assigner.reset()
         self.assignments.end(now)
 
@@ -119,7 +119,7 @@ class IslandExchange:
     # --- assignments
 
     def request_assignments(self, now: float) -> None:
-        """Ask the island's leader to assign the runnable tasks in this peer's outbox."""
+        """Ask the leader of the minority partition to assign the runnable tasks in this peer's outbox."""
         unassigned = self.assignments.unassigned(self._island.is_runnable)
         if not unassigned:
             return
@@ -162,7 +162,7 @@ class IslandExchange:
     # --- results
 
     def report_result(self, owner: PeerId, task: NewTask, result: OfflineResult | None) -> None:
-        """Deliver the result of a local run to the outbox that owns the task."""
+        """Deliver the result of a task that ran on this peer to the peer that accepted the task."""
         if owner == self._me:
             self._accept_result(task.id, result, _noop)
             return

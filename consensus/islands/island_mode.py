@@ -3,7 +3,7 @@
 Invariants:
 
 - A peer enters island mode after `island_after_s` without a quorum, unless the peers it can reach could elect a leader.
-  It then distrusts its session and notifies all running handlers.
+  It then treats its session as expired and notifies all running handlers.
 - Offline attempts start only in island mode, which ends as soon as a leader or a majority of voters is reachable.
 - A result is durable before it is reported, and results are uploaded in order (see `upload.py`).
 """
@@ -30,17 +30,17 @@ from quorate.scheduling.model.task import AttemptOutcome, HlcTimestamp, NewTask,
 
 NO_TASKS: frozenset[TaskId] = frozenset()
 QUORUM_SUSPECT_S = 1.0
-"""The time without a quorum after which a peer starts sending island heartbeats."""
+"""The time without a quorum after which a peer starts sending heartbeats to find other peers that are cut off."""
 
 
 class Island:
-    """The island mode of one peer."""
+    """Coordinates the work of one peer while it is in a minority partition (an island)."""
 
     def __init__(self, replica: Replica, proctor: Proctor, attempts: AttemptManager, outbox: Outbox) -> None:
         self.active = False
-        """Whether this peer is in island mode."""
+        """Whether this peer has concluded that it is in a minority partition."""
         self.members: tuple[PeerId, ...] = ()
-        """The mutually reachable peers at the last check, including this one. Empty outside island mode."""
+        """The peers in this minority partition at the last check, including this one. Empty in normal operation."""
         self._replica = replica
         self._proctor = proctor
         self._attempts = attempts
@@ -66,11 +66,11 @@ class Island:
 
     @property
     def has_pending_work(self) -> bool:
-        """Whether any work that could produce an offline result is unfinished."""
+        """Whether any work that could produce a result from a minority partition is unfinished."""
         return bool(self._runner.jobs or self.continued.running or self.exchange.has_pending_work)
 
     def tasks(self) -> AbstractSet[TaskId]:
-        """Return the tasks that are running offline or have results to upload."""
+        """Return the tasks that are running without a quorum or have results to upload."""
         results, jobs = self.offline_log.results, self._runner.jobs
         return results.keys() | jobs.keys() if results or jobs else NO_TASKS
 
@@ -85,7 +85,7 @@ class Island:
             self.exchange.assignments.enqueue(tasks)
 
     def on_lease_lost(self, held: Mapping[TaskId, int]) -> None:
-        """Open a partition episode. `held` maps this peer's running tasks to their fencing tokens."""
+        """Start recording a network partition. `held` maps this peer's running tasks to their fencing tokens."""
         self.offline_log.begin(self._replica.ports.clock.wall_ms() - round(self.without_quorum_s * 1000))
         self.continued.on_lease_lost(held)
         self._replica.ticker.request_tick()
@@ -95,7 +95,10 @@ class Island:
         return (task, fence) in self.continued.running
 
     def on_work_done(self, task: TaskId, fence: int, outcome: AttemptOutcome) -> bool:
-        """Handle the outcome of an offline or continued attempt. Return False for any other attempt."""
+        """Handle the outcome of an attempt that started or kept running without a quorum.
+
+        Return False for any other attempt.
+        """
         if fence == NO_FENCE:
             self._runner.on_work_done(task, outcome)
             return True
@@ -116,7 +119,10 @@ class Island:
         return min(self._check_at, self._runner.wake_at())
 
     def _check_quorum(self, now: float) -> None:
-        """Enter or leave island mode, send heartbeats if needed, and schedule the next check."""
+        """Check whether this peer is in a minority partition.
+
+        Also send heartbeats if needed, and schedule the next check.
+        """
         without_quorum_s, after_s = self.without_quorum_s, self._replica.settings.island_after_s
         if without_quorum_s < QUORUM_SUSPECT_S or (self.active and self._can_elect(now)):
             self._leave(now)

@@ -1,8 +1,10 @@
-"""Store results produced during a partition on the local disk until they are uploaded.
+"""Store results produced during a network partition on the local disk until they are uploaded.
+
+An episode is one period that this peer spent without a quorum.
 
 Invariants:
 
-- A result is durable before it is reported. It is deleted once the cluster has committed its whole partition episode.
+- A result is durable before it is reported. It is deleted once the cluster has committed its whole episode.
 - An episode has one file of checksummed records per incarnation. Records after a corrupt one are ignored, and their
   tasks run again.
 - The log is bounded. Callers check `capacity` before they start a task.
@@ -26,7 +28,7 @@ HEADER_BYTES = 8
 
 
 class OfflineRecord(msgspec.Struct, frozen=True, array_like=True):
-    """One record of an episode file: a result, the peers seen, or the time at which the partition healed."""
+    """One record in the log of a network partition: a task result, the reachable peers, or the time of healing."""
 
     result: OfflineResult | None = None
     seen: tuple[PeerId, ...] = ()
@@ -41,20 +43,20 @@ class WritePosition(NamedTuple):
 
 
 class EpisodeLog:
-    """The results and upload progress of one partition episode. Times use this peer's wall clock."""
+    """The task results from one network partition, and their upload progress. Times use this peer's wall clock."""
 
     def __init__(self, started_ms: int) -> None:
         self.started_ms = started_ms
         self.healed_ms = 0
-        """The time at which the partition healed, or 0 if it is ongoing."""
+        """The time at which the network partition healed, or 0 if it is ongoing."""
         self.seen: set[PeerId] = set()
         self.results: list[OfflineResult] = []
         self.durable = 0
         """The number of results that are on disk."""
         self.uploaded = 0
-        """The number of results that this incarnation knows to be committed."""
+        """The number of results that the cluster has confirmed as committed since this peer started."""
         self.closing = False
-        """Whether the final upload of the episode has been proposed."""
+        """Whether the final batch of results from this network partition has been proposed."""
         self.size_bytes = 0
         self.files: list[str] = []
         self.position: WritePosition | None = None
@@ -73,13 +75,16 @@ class DurableWriter(Protocol):
 
 class OfflineLog:
     def __init__(self, disk: Disk, writer: DurableWriter, last_uploaded_ms: Callable[[], int]) -> None:
-        """Load existing episodes. `last_uploaded_ms` returns the start of the latest uploaded episode, or 0."""
+        """Load the logs of earlier network partitions from disk.
+
+        `last_uploaded_ms` returns the start time of the latest partition that was uploaded to the cluster, or 0.
+        """
         self._writer = writer
         self._last_uploaded_ms = last_uploaded_ms
         self.episodes: dict[int, EpisodeLog] = {}
-        """Episodes by start time, oldest first. The last one may be ongoing."""
+        """The log of each network partition by start time, oldest first. The last partition may be ongoing."""
         self.results: dict[TaskId, OfflineResult] = {}
-        """The latest durable result of each task, across all episodes."""
+        """The latest durable result of each task, across all network partitions."""
         self._recorded: set[tuple[TaskId, PeerId, int]] = set()
         for name in disk.names():
             if name.startswith(PREFIX):
@@ -112,12 +117,12 @@ class OfflineLog:
 
     @property
     def current(self) -> EpisodeLog | None:
-        """The episode that receives new results, if any."""
+        """The log of the network partition to which new results are added, if any."""
         last = next(reversed(self.episodes.values()), None)
         return None if last is None or last.closing else last
 
     def begin(self, started_ms: int) -> EpisodeLog:
-        """Start an episode, or continue one that had not healed when the peer restarted."""
+        """Start the log of a new network partition, or continue one that had not healed when the peer restarted."""
         current = self.current
         if current is None or current.healed_ms:
             # The start time identifies the episode, so it must increase even if the wall clock goes backwards.
@@ -126,7 +131,10 @@ class OfflineLog:
         return current
 
     def append(self, result: OfflineResult, on_durable: Callable[[], None]) -> None:
-        """Append a result to the current episode, starting one if necessary. Duplicates are ignored."""
+        """Append a result to the current network partition's log, starting one if necessary.
+
+        Duplicates are ignored.
+        """
         key = (result.task, result.peer, result.ended_stamp)
         if key in self._recorded:
             self._writer.write_durably([], on_durable)
@@ -152,20 +160,20 @@ class OfflineLog:
             self._write_metadata(current, OfflineRecord(seen=tuple(sorted(peers))))
 
     def mark_healed(self, wall_ms: int) -> None:
-        """Record that the partition has healed. Attempts that are still running can add results afterwards."""
+        """Record that the network partition has healed. Attempts that are still running can add results afterwards."""
         current = self.current
         if current is not None and not current.healed_ms:
             self._write_metadata(current, OfflineRecord(healed_ms=max(wall_ms, 1)))
 
     def _write_metadata(self, episode: EpisodeLog, record: OfflineRecord) -> None:
-        """Write metadata, or keep it in memory until the episode's first result creates a file."""
+        """Write a network partition's metadata, or keep it in memory until the first result creates the log file."""
         if episode.files:
             self._write(episode, record, _noop)
         else:
             self._apply_record(episode, record, 0)
 
     def delete(self, episode: EpisodeLog) -> None:
-        """Delete an episode that is empty or fully uploaded."""
+        """Delete the log of a network partition that has no results or is fully uploaded."""
         del self.episodes[episode.started_ms]
         for result in episode.results:
             self._recorded.discard((result.task, result.peer, result.ended_stamp))

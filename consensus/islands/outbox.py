@@ -5,7 +5,7 @@ Invariants:
 - An accepted entry is durable on this disk only, which the HTTP status 202 indicates.
 - Entries are delivered in order with idempotency keys, so resending creates no duplicates. A rejected entry is retained
   with its reason until an operator deletes it.
-- A task that ran during the partition is held back until its result has been uploaded.
+- A task that ran during the network partition is held back until its result has been uploaded.
 - A full outbox rejects submissions. Entry numbers are never reused.
 """
 
@@ -80,7 +80,7 @@ class OutboxEntry(msgspec.Struct, array_like=True):
 
 
 class OutboxHooks(Protocol):
-    """Callbacks for outbox tasks that may run offline before they are delivered."""
+    """Callbacks for outbox tasks that may run without a quorum before they are delivered."""
 
     def holds_back(self, tasks: Iterable[TaskId]) -> bool:
         """Return whether the delivery of these tasks must wait."""
@@ -92,7 +92,7 @@ class Outbox:
     """A durable local queue of submissions."""
 
     island: OutboxHooks
-    """Set by `Peer`."""
+    """The callbacks for tasks that may run during a network partition. `Peer` sets them after construction."""
 
     def __init__(self, replica: Replica, submitter: TaskSubmitter) -> None:
         self._replica = replica
@@ -241,7 +241,10 @@ class Outbox:
         return self._pause_until if self._waiting and not self._sending else float("inf")
 
     def mark_reconciled(self, tasks: Collection[TaskId]) -> None:
-        """Record that these tasks reached the cluster as offline results, and mark complete entries as delivered."""
+        """Record that the cluster already has these tasks, because their results were uploaded.
+
+        An outbox entry that contains only such tasks is marked as delivered.
+        """
         self._reconciled.update([task for task in tasks if task in self._tasks])
         if not self._reconciled:
             return

@@ -1,4 +1,4 @@
-"""Run attempts without a quorum: outbox tasks, and retries of tasks that were claimed before the partition.
+"""Run attempts without a quorum: outbox tasks, and retries of tasks that were claimed before the network partition.
 
 Invariants:
 
@@ -34,7 +34,7 @@ PREFETCH = 32
 
 
 class OfflineJob(msgspec.Struct):
-    """A task to run offline. `owner` is the peer whose outbox holds it, or this peer for a claimed task."""
+    """A task to run without a quorum. `owner` is the peer whose outbox holds it, or this peer for a claimed task."""
 
     owner: PeerId
     attempt: Attempt
@@ -43,10 +43,10 @@ class OfflineJob(msgspec.Struct):
     new: NewTask | None
     """The outbox task, or None if the task is already in the Raft log."""
     fence: int = NO_FENCE
-    """The fencing token of the attempt that was claimed before the partition."""
+    """The fencing token of the attempt that was claimed before the network partition."""
     attempts: int = 0
     failures: int = 0
-    """The number of failed attempts, including those before the partition."""
+    """The number of failed attempts, including those before the network partition."""
     started_stamp: HlcTimestamp = 0
     not_before: float = 0.0
     """The earliest monotonic time at which the next attempt can start."""
@@ -58,7 +58,7 @@ class OfflineJob(msgspec.Struct):
 
 
 class RunnerHost(Protocol):
-    """The operations of `Island` that the runner uses."""
+    """The interface through which the task runner uses the peer's minority partition mode (`Island`)."""
 
     @property
     def ports(self) -> Ports: ...

@@ -1,10 +1,10 @@
-"""Upload offline results to the Raft log after a partition heals, one episode at a time and in order.
+"""Upload the task results that were produced during a network partition to the Raft log, in order.
 
 Invariants:
 
-- A result is resent until it is committed. The state machine tracks the upload position of each episode, so resends,
-  crashes and further partitions never apply a result twice.
-- An episode is deleted locally once all of it is committed.
+- A result is resent until it is committed. The state machine counts the results received from each partition, so
+  resends, crashes and further partitions never apply a result twice.
+- The local log of a network partition is deleted once all of its results are committed.
 """
 
 from collections.abc import Sequence
@@ -23,7 +23,7 @@ from quorate.consensus.replica.replica import Replica
 from quorate.scheduling.model.task import TaskError
 
 BATCH_RESULTS = 250
-"""The maximum number of results per command. Each blocks every peer's event loop for about 0.1 ms."""
+"""The maximum number of results per command. Applying one result blocks every peer's event loop for about 0.1 ms."""
 BATCH_BYTES = 1 << 20
 MAX_RESULT_BYTES = MAX_OP_BYTES - (64 << 10)
 """The maximum size of one result, leaving space for the rest of the command."""
@@ -65,7 +65,10 @@ class ResultUploader:
         return self._pause_until if self._island.offline_log.episodes and not self._in_flight else float("inf")
 
     def _upload(self, episode: EpisodeLog, now: float) -> bool:
-        """Propose the next batch of an episode. Return False if there is nothing to upload yet."""
+        """Propose the next batch of results from a network partition.
+
+        Return False if there is nothing to upload yet.
+        """
         island = self._island
         is_over = episode is not island.offline_log.current or (bool(episode.healed_ms) and not island.has_pending_work)
         if not episode.results:
@@ -153,5 +156,5 @@ class ResultUploader:
 
 
 def _staging_error(reason: str, detail: str) -> SetError:
-    """Build the error for an attempt whose staged submission was rejected."""
+    """Build the error for an attempt whose handler submitted a task that was rejected."""
     return SetError(TaskError("StagedRefused", f"a staged submission was rejected: {reason}: {detail}", reason), None)

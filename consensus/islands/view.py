@@ -1,6 +1,7 @@
 """Determine the members and the leader of a minority partition from heartbeats.
 
-Invariant: two peers share an island only if each has recently heard the other. A one-way link does not count.
+Invariant: two peers belong to the same partition only if each has recently heard the other. A one-way link does not
+count.
 """
 
 from typing import NamedTuple
@@ -33,7 +34,7 @@ class IslandView:
     def members(self, now: float) -> list[PeerId]:
         """Return this peer and the mutually reachable peers without a quorum, sorted.
 
-        The first is the island's leader.
+        The first peer in the list acts as the leader of the minority partition.
         """
         seen = [peer for peer in self.recent_peers(now) if self._is_mutual(self.latest[peer].heartbeat)]
         return sorted([self._me, *seen])

@@ -6,7 +6,7 @@ Invariants:
   so it never runs faster than real time.
 - `stamp` is a hybrid logical clock (HLC). It never goes backwards and otherwise follows the wall clock.
 - A leader whose wall clock is more than `max_skew_ms` from the voters' median transfers leadership. If no peer can take
-  over, a leader that is ahead uses the median instead.
+  over, a leader whose clock is ahead uses the median instead.
 """
 
 from quorate.consensus.protocol.ports import Clock, PeerId
@@ -16,7 +16,10 @@ SAMPLE_TTL_S = 10.0
 
 
 class LeaderClock:
-    """The clock of one leadership term. It starts from the state's times once all earlier entries are applied."""
+    """The clock with which a leader timestamps log entries during one term.
+
+    It continues from the timestamps in the state machine, once all entries of earlier terms are applied.
+    """
 
     def __init__(self, clock: Clock, elapsed: int, stamp: int, now: float) -> None:
         self._clock = clock
@@ -28,7 +31,7 @@ class LeaderClock:
         return self._elapsed + int((now - self._since) * 1000)
 
     def stamp(self, ahead_ms: int) -> int:
-        """Return the next HLC timestamp, correcting a wall clock that is `ahead_ms` fast."""
+        """Return the next hybrid logical clock timestamp, correcting for a wall clock that is `ahead_ms` too fast."""
         self._stamp = hlc.next_stamp(self._stamp, self._clock.wall_ms() - ahead_ms)
         return self._stamp
 
@@ -41,8 +44,8 @@ def origin_ms(wall_ms: int, now: float) -> int:
 class SkewTracker:
     """Tracks the wall clocks of the other voters.
 
-    Samples include network latency, so they suit thresholds of seconds. They are stored relative to the monotonic
-    clock, which exposes a jump of the local wall clock immediately.
+    Samples include network latency, so they can only detect skew on the order of seconds. They are stored relative to
+    the monotonic clock, which exposes a jump of the local wall clock immediately.
     """
 
     def __init__(self) -> None:
@@ -56,7 +59,7 @@ class SkewTracker:
         return [origin for at, origin in self._origins.values() if now - at < SAMPLE_TTL_S]
 
     def is_known(self, now: float, voters: int) -> bool:
-        """Return whether there are samples for a majority, counting this peer."""
+        """Return whether the wall clocks of a majority of voters are known, counting this peer."""
         return 1 + len(self.recent_origins(now)) > voters // 2
 
     def own_from_median_ms(self, wall_ms: int, now: float, voters: int) -> int:

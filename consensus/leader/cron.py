@@ -4,7 +4,8 @@ Invariants:
 
 - Only the leader reads its wall clock and time zone database, and the command carries the result. Replicas stay equal
   even if their databases differ, and each occurrence is processed once.
-- A leader with an untrusted clock computes nothing, because a proposal can outlive its term.
+- A leader fires no schedules while it is handing over leadership because its wall clock is skewed. Its pending
+  proposals would be resent to the next leader, which would commit times computed from the wrong clock.
 - There is at most one proposal in flight per schedule, and at most `MAX_IN_FLIGHT` in total.
 - If the next occurrence cannot be computed, the schedule records the problem and stalls until a leader can compute it.
 """
@@ -29,7 +30,7 @@ MAX_BACKOFF_S = 60.0
 STALLED_RETRY_S = 10.0
 """The interval for retrying stalled schedules, such as those with an unknown time zone."""
 POLL_S = 0.25
-"""The polling interval while a schedule is backing off or the leader's clock is untrusted."""
+"""The polling interval while a schedule is backing off or the leader cannot rely on its wall clock."""
 
 _parse_cached = lru_cache(maxsize=1_000)(parse_rule)
 
@@ -81,7 +82,10 @@ class CronScheduler:
             self._propose(schedule, wall_ms, now)
 
     def wake_at(self) -> float:
-        """Return the time of the next occurrence. A proposal in flight triggers its own step when it is answered."""
+        """Return when the next schedule is due.
+
+        Schedules with a pending proposal need no timer, because the reply to the proposal wakes the scheduler.
+        """
         due_ms = self._replica.machine.schedules.next_ms()
         if not self._replica.raft.leading:
             return float("inf")
@@ -119,7 +123,7 @@ class CronScheduler:
         self._replica.propose(self._build_command(schedule, wall_ms), now + PROPOSAL_TIMEOUT_S, on_outcome)
 
     def _retry_stalled(self, now: float) -> None:
-        """Restart stalled schedules from their last occurrence.
+        """Retry the schedules whose next occurrence could not be computed, starting from their last occurrence.
 
         Missed occurrences are caught up as after any outage.
         """

@@ -2,8 +2,8 @@
 
 Invariants:
 
-- The leader accepts operations only after applying an entry of its own term. It rejects earlier ones immediately, and
-  they are in no log.
+- The leader accepts operations only after applying an entry of its own term. Operations that arrive before then are
+  rejected immediately and never reach the log.
 - At most one entry is being flushed. Operations that arrive in the meantime form the next entry.
 - A leader whose wall clock is skewed transfers leadership instead of timestamping entries.
 """
@@ -86,7 +86,7 @@ class Leader:
             self._clock, self._limits = clock, None
 
     def _sync_limits(self, now: float) -> None:
-        """Replicate the limits in the leader's cluster file, at most once per term."""
+        """Propose the limits in the leader's configuration file for the whole cluster, at most once per term."""
         limits, term = self._replica.settings.limits, self._replica.raft.term
         self._limits = self._replica.machine.limits
         if self._limits_term == term or self._limits == limits:
@@ -208,7 +208,11 @@ class Leader:
         return abs(skew_ms) <= replica.settings.max_skew_ms
 
     def _can_stamp(self, now: float) -> bool:
-        """Require clock samples from a majority, because a wrong timestamp is permanent."""
+        """Return whether this leader may timestamp log entries.
+
+        It must first compare its wall clock with those of a majority, because a wrong timestamp in the log cannot be
+        corrected.
+        """
         return self._skew.is_known(now, len(self._replica.raft.voters)) and not self._transfer_if_skewed()
 
     def on_status_report(self, peer: PeerId, message: StatusReport) -> None:
@@ -233,4 +237,4 @@ class Leader:
 
 
 def _ignore(_outcome: Outcome, _index: int) -> None:
-    """Ignore the outcome. The next leader proposes the limits again if necessary."""
+    """Ignore the outcome of proposing the cluster-wide limits. The next leader proposes them again if necessary."""

@@ -19,7 +19,10 @@ class StatusReporter:
         self._next_at = float("-inf")
 
     def step(self, now: float) -> None:
-        """Send a report when one is due or the leader has changed. A new leader needs reports before it can write."""
+        """Send a status report when one is due or the leader has changed.
+
+        A new leader cannot append entries until it has checked its wall clock against these reports.
+        """
         leader = self._replica.raft.leader
         if now < self._next_at and leader == self._leader:
             return

@@ -2,8 +2,8 @@
 
 Invariants:
 
-- A stopping or draining leader transfers immediately. Transfers for health or region wait for `min_tenure_s`, which
-  prevents flapping.
+- A stopping or draining leader transfers immediately. A leader that is slow or in a less preferred region first serves
+  for `min_tenure_s`, which prevents flapping.
 - A leader counts as slow only after several seconds of bad reports, and transfers only to a much healthier peer. If all
   peers are slow, it stays.
 - A manual transfer succeeds when the requesting peer sees the new leader. The leader rejects a target that cannot take

@@ -165,7 +165,7 @@ class ValueEvent(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     @property
     def primitive(self) -> str:
-        """The primitive name, so that watchers can filter this event like a `LockEvent`."""
+        """The kind of resource that changed, so that watchers can filter this event like a `LockEvent`."""
         return "value"
 
 

@@ -124,7 +124,7 @@ OLDEST, NEWEST = min(LEVELS), max(LEVELS)
 
 _KINDS = {kind: number for number, level in LEVELS.items() for kind in level.commands}
 _FIELDS: dict[Kind, dict[str, int]] = {}
-"""The level that introduced each added field or hint."""
+"""The feature level that introduced each field that was added to a struct."""
 for _number, _level in LEVELS.items():
     for _kind, _names in (*_level.fields.items(), *_level.hints.items()):
         _FIELDS.setdefault(_kind, {}).update(dict.fromkeys(_names, _number))
@@ -147,7 +147,7 @@ class FeatureLevelError(Exception):
 def encode(command: commands.Command, level: int) -> bytes:
     """Encode a command for the given feature level, or raise `FeatureLevelError`.
 
-    Older levels are slower to encode.
+    Encoding for an older feature level is slower, because newer fields must be removed first.
     """
     if level >= NEWEST:
         return _encode(command)
@@ -168,7 +168,10 @@ def encode_state_record(record: msgspec.Struct, level: int) -> bytes:
 
 
 def _downgrade(value: Any, level: int, hints: Hints) -> Any:
-    """Return an encodable copy without newer fields. Raise `FeatureLevelError` if a non-hint field would be lost."""
+    """Return an encodable copy of a value without the fields that are newer than the given feature level.
+
+    Raise `FeatureLevelError` if such a field is set and is not listed as safe to omit (`FeatureLevel.hints`).
+    """
     if isinstance(value, commands.IdempotentCommand):
         return structs.replace(value, command=encode(_decode(value.command), level))
     if isinstance(value, msgspec.Struct):
@@ -202,12 +205,12 @@ def _defaults(kind: Kind) -> dict[str, Any]:
 
 @cache
 def _has_newer_fields(kind: Kind) -> bool:
-    """Return whether a struct, or any struct nested in it, has gained fields since the oldest level."""
+    """Return whether a struct, or any struct nested in it, has gained fields since the oldest feature level."""
     return not structs_in(kind, NEWEST).isdisjoint(_FIELDS)
 
 
 def structs_in(kind: Any, level: int) -> frozenset[Kind]:
-    """Return the struct types that a type can contain at the given level, including the type itself."""
+    """Return the struct types that a type can contain at the given feature level, including the type itself."""
     found: dict[Kind, None] = {}
     waiting: list[Any] = [inspect.type_info(kind)]
     while waiting:

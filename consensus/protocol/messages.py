@@ -27,7 +27,7 @@ class Hello(msgspec.Struct, frozen=True, array_like=True, tag="hello"):
     config: int = 0
     """The index of the latest configuration in the sender's log."""
     member: bool = False
-    """Whether that configuration includes the sender."""
+    """Whether the latest configuration in the sender's log includes the sender."""
     address: str = ""
     """The sender's Raft address, as `host:port`."""
     levels: tuple[int, int] = (1, 1)
@@ -59,7 +59,7 @@ class RequestVote(msgspec.Struct, frozen=True, array_like=True, tag="rv"):
     last_index: int
     last_term: int
     disk: str = ""
-    """See `PreVote.disk`."""
+    """The recipient's disk ID in the candidate's configuration, as in `PreVote.disk`."""
 
 
 class RequestVoteReply(msgspec.Struct, frozen=True, array_like=True, tag="v"):
@@ -146,7 +146,11 @@ class ReadIndexReply(msgspec.Struct, frozen=True, array_like=True, tag="rir"):
 
 # --- operations and history
 class Forward(msgspec.Struct, frozen=True, array_like=True, tag="f"):
-    """Encoded operations for the leader to append. Renewals, completions and releases set `reserved`."""
+    """Encoded operations that a peer forwards to the leader to append.
+
+    `reserved` marks session renewals, task completions and lock releases, which use reserved space in the leader's
+    queue.
+    """
 
     ops: list[msgspec.Raw]
     reserved: bool
@@ -165,10 +169,10 @@ class HistoryRequest(msgspec.Struct, frozen=True, array_like=True, tag="ah"):
 
 
 class HistoryReply(msgspec.Struct, frozen=True, array_like=True, tag="hr"):
-    """Finished tasks, encoded as msgpack.
+    """A page of finished tasks, encoded as msgpack, for a peer whose task history has gaps.
 
-    Every row up to `upto_end` is either included or past retention. An `upto_end` of 0 means that the sender's own
-    history is incomplete.
+    It contains every requested task up to the completion sequence number `upto_end`, except those past retention. An
+    `upto_end` of 0 means that the sender's own history is incomplete.
     """
 
     rows: list[bytes]
@@ -256,7 +260,7 @@ class UnassignedTask(msgspec.Struct, frozen=True, array_like=True):
 
 
 class AssignmentRequest(msgspec.Struct, frozen=True, array_like=True, tag="iap"):
-    """Ask the island's leader to choose peers for outbox tasks."""
+    """Ask the leader of a minority partition to choose peers for tasks that were submitted without a quorum."""
 
     tasks: tuple[UnassignedTask, ...]
 
@@ -274,14 +278,14 @@ class AssignTask(msgspec.Struct, frozen=True, array_like=True, tag="iln"):
 
 
 class IslandResult(msgspec.Struct, frozen=True, array_like=True, tag="irn"):
-    """Return the result of an assigned task to its outbox. `result` is None if the task was not completed."""
+    """Return a task's result to the peer that accepted the task. `result` is None if the task was not completed."""
 
     task: TaskId
     result: OfflineResult | None
 
 
 class IslandResultAck(msgspec.Struct, frozen=True, array_like=True, tag="ith"):
-    """Confirm that the outbox's peer has written an `IslandResult` to disk."""
+    """Confirm that a task result from a minority partition is on the disk of the peer that accepted the task."""
 
     task: TaskId
 

@@ -103,8 +103,8 @@ class Disk(Protocol):
     def submit(self, ticket: int, ops: Sequence[DiskOp]) -> None:
         """Execute `ops` in order and make them durable. The driver then calls `Peer.on_flushed(ticket)`.
 
-        Batches run in submission order, and tickets increase. Any error is fatal to the peer, because a failed fsync
-        cannot be retried safely.
+        Batches run in submission order, and each is identified by an increasing number, its ticket. Any error is fatal
+        to the peer, because a failed fsync cannot be retried safely.
         """
 
     def free_bytes(self) -> int:
@@ -121,7 +121,7 @@ class WorkerPort(Protocol):
         """Signal `ctx.cancelled` to a running handler. Its result will be rejected."""
 
     def slots_for(self, handler: str) -> int:
-        """Return how many attempts this peer should hold, running or prefetched, if the next one uses this handler."""
+        """Return how many running and prefetched attempts this peer should hold, given its next task's handler."""
 
     def notify_lease_lost(self) -> None:
         """Signal `ctx.lost` to every running handler."""
@@ -152,10 +152,10 @@ class HistoryPort(Protocol):
         """Return rows with `after_end < end_seq <= upto_end` in order, up to about `limit_bytes` but at least one."""
 
     def last_end(self) -> int:
-        """Return the highest `end_seq` up to which no row is missing, or 0."""
+        """Return the highest completion sequence number (`end_seq`) up to which no task is missing, or 0."""
 
     def fill(self, rows: Sequence[Task]) -> None:
-        """Insert backfilled rows. This is idempotent."""
+        """Insert finished tasks that were missing from the local history. This is idempotent."""
 
     def purge(self, spans: Sequence[tuple[int, int]]) -> None:
         """Hide the rows in these inclusive `end_seq` ranges immediately, and delete them in the background.

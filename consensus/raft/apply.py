@@ -51,9 +51,10 @@ class Applier:
                 return
 
     def _run(self, command: bytes, index: int, term: int) -> None:
-        """Apply one entry, advancing the applied index first so that it cannot run twice (defect S9).
+        """Apply one log entry, advancing the applied index first so that the entry cannot run twice.
 
-        Only regular commands run. Version entries are unused (S11), and configurations take effect on append (S7).
+        Only regular commands reach the state machine. PySyncObj's code version entries are not used, and membership
+        changes already take effect when they are appended. See defects S7, S9 and S11 in `consensus/DESIGN.md`.
         """
         self._state.applied_index = index
         if command[:1] == REGULAR:

@@ -36,14 +36,14 @@ class Bootstrap:
         self._disks: dict[PeerId, str] = {identity.peer: identity.disk}
         self._reported_disks: dict[PeerId, dict[PeerId, str]] = {}
         self.abandoned_by: PeerId = ""
-        """A voter that has since forced a new cluster, which means that this cluster was abandoned."""
+        """A voter that has left to start a new cluster with `quorate recover`, which makes this cluster obsolete."""
 
     @property
     def done(self) -> bool:
         return bool(self._voters.identity.bootstrap_id)
 
     def disks(self) -> dict[PeerId, str]:
-        """Return the bootstrap disk IDs, or the ones discovered so far."""
+        """Return the disk ID of each initial member or, before bootstrap, of each peer discovered so far."""
         return self._voters.identity.disks if self.done else dict(self._disks)
 
     def on_hello(self, hello: Hello) -> str | None:

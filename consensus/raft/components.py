@@ -161,7 +161,7 @@ def _next_identity(stored: DiskIdentity | None, arguments: RaftArguments) -> Dis
 
 
 def _first_incarnation(arguments: RaftArguments) -> int:
-    """Derive the first incarnation of a new data directory from the wall clock and random bits.
+    """Derive the first incarnation (restart counter) of a new data directory from the wall clock and random bits.
 
     It cannot start at 1, because the cluster remembers the incarnations from before a disk was wiped. The value stays
     in range until the year 2109. `IncarnationAdvancer` corrects it if the clock was wrong.

@@ -36,7 +36,7 @@ class ConfChanger:
         self._replication = replication
         self._transfer = transfer
         self._goal = self._next_goal = 0
-        """The index that a learner must reach now, and the one that applies from `_goal_until`."""
+        """The log index that a learner must reach to be promoted, and the index that replaces it at `_goal_until`."""
         self._goal_until = float("-inf")
         self._began_at = 0.0
 
@@ -76,7 +76,10 @@ class ConfChanger:
         return progress.connected and progress.confirmed and progress.match >= self._goal
 
     def _next_step(self, peer: PeerId) -> RaftMember | None:
-        """Return the next membership record on the way to making a peer a voter with its current disk."""
+        """Return a peer's membership record after the next configuration change needed to make it a voter.
+
+        A voter whose disk was replaced needs two changes: it is first demoted and then promoted with the new disk.
+        """
         member, disk = self._roster.config.members[peer], self._voters.disk_of(peer)
         if disk is None or (member.role == "voter" and member.disk == disk):
             return None

@@ -37,7 +37,7 @@ class ElectionManager:
     # --- campaigning
 
     def may_campaign(self) -> bool:
-        """Return whether the engine may start an election now that its timer has expired."""
+        """Return whether PySyncObj may start an election now that its timer has expired."""
         return self._won_term == self._state.term + 1 and self._voters.can_campaign and not self.withdrawn
 
     def run_pre_vote(self, now: float) -> bool:

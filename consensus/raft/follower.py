@@ -2,9 +2,12 @@
 
 Invariants:
 
-- The log is truncated only at a real conflict, and never at or below the commit index (defect S2).
-- The commit index advances only over entries verified against the current leader's log (S1).
-- Acknowledgements are cumulative. They cover only verified, flushed entries and are sent only in a flushed term.
+- The log is truncated only at a real conflict, and never at or below the commit index.
+- The commit index advances only over entries verified against the current leader's log.
+- Acknowledgements are cumulative. They cover only verified, flushed entries and are sent only once the current term is
+  on disk.
+
+The first two rules correct PySyncObj's defects S2 and S1, which `consensus/DESIGN.md` describes.
 """
 
 from collections.abc import Callable
@@ -56,7 +59,10 @@ class RaftFollower:
         return True
 
     def _adopt_leader(self, sender: PeerId, term: int) -> bool:
-        """Handle the first message from a leader. A new term resets the verified index."""
+        """Handle the first message from a leader.
+
+        In a new term, the local log must be checked against the leader's log again.
+        """
         state = self._state
         if term < state.term:
             self._counters.stale_terms += 1
@@ -125,7 +131,7 @@ class RaftFollower:
         return True
 
     def on_snapshot_installed(self, sender: PeerId, index: int, term: int) -> None:
-        """Mark the log as verified up to the index of a snapshot from the current leader."""
+        """Record that the log matches the current leader's up to the index of the snapshot that it sent."""
         if self._term == term and self._state.leader == sender:
             self._verified = max(self._verified, index)
 
@@ -138,10 +144,10 @@ class RaftFollower:
         self._gate.send(sender, reply)
 
     def send_ack(self, now: float) -> None:
-        """Acknowledge the verified entries once they are flushed.
+        """Acknowledge the entries that match the leader's log, once they are flushed.
 
-        During a flush, respond only to a new read probe or an overdue heartbeat, reporting the flushed prefix. A slow
-        disk therefore does not make the follower look dead.
+        While a flush is in progress, respond only to a new ReadIndex round or an overdue heartbeat, and acknowledge
+        only the entries that are already flushed. A slow disk therefore does not make the follower look dead.
         """
         state = self._state
         leader = state.leader

@@ -10,7 +10,7 @@ class FollowerProgress:
         match: The highest index that the follower has verified and flushed.
         next: The next index to send.
         epoch: Increases when `next` is corrected or the connection is replaced. Rejections from older epochs are
-            ignored (defect L1).
+            ignored (see defect L1 in `consensus/DESIGN.md`).
         floor: The first epoch of this connection and term. All older replies are dropped.
         confirmed: Whether the follower has accepted an append in this epoch, which enables pipelining.
     """

@@ -64,7 +64,7 @@ class Raft(RaftView):
     ) -> None:
         super().__init__()
         if len(set(listed)) != len(listed):
-            raise ValueError(f"listed must name each peer once; got {', '.join(listed)}")
+            raise ValueError(f"the list of initial peers must name each peer once; got {', '.join(listed)}")
         self.me = me
         self.listed = listed
         self.address = address
@@ -116,7 +116,7 @@ class Raft(RaftView):
 
     @property
     def can_send_hello(self) -> bool:
-        """Whether the new incarnation is durable. Nothing may be sent before that."""
+        """Whether this peer's new incarnation (its restart counter) is on disk. No message may be sent before that."""
         return self._identity_durable
 
     def advance_incarnation(self, incarnation: int, durable: Callable[[], object]) -> None:
@@ -201,7 +201,7 @@ class Raft(RaftView):
                 self._components.follower.send_ack(self.clock.monotonic())
 
     def propose(self, entry: bytes) -> bool:
-        """Append an entry at `last_index`.
+        """Append an entry to the log. On success, `last_index` is the index of the new entry.
 
         Return False if this peer is not the leader or is transferring leadership.
 

@@ -2,8 +2,8 @@
 
 Invariants:
 
-- The leader returns an index only after it has committed an entry of its term and a majority has echoed a probe sent
-  after the read began. Concurrent reads share a probe.
+- The leader returns an index only after it has committed an entry of its term and a majority has answered a heartbeat
+  (a probe) sent after the read began. Concurrent reads share a probe.
 - Followers ask the leader. A read that begins while a request is in flight waits for the next request.
 """
 
@@ -18,7 +18,7 @@ IndexReply = Callable[[int | None], None]
 
 
 class _ReadRound:
-    """Reads that share one probe on the leader, or one request on a follower."""
+    """Reads that share one round of heartbeats on the leader, or one ReadIndex request on a follower."""
 
     __slots__ = ("deadline", "index", "number", "replies")
 

@@ -4,8 +4,11 @@ Invariants:
 
 - Entries are sent without waiting for the leader's own flush. They commit only once both the follower and the leader
   have flushed them.
-- The messages and bytes in flight to each follower are bounded. The next index is corrected once per epoch (defect L1).
-- A reply counts only for the current term, connection, disk and incarnation (S14).
+- The messages and bytes in flight to each follower are bounded. Once a follower's next index has been corrected,
+  rejections of earlier messages are ignored.
+- A reply counts only for the current term, connection, disk and incarnation.
+
+The last two rules correct PySyncObj's defects L1 and S14, which `consensus/DESIGN.md` describes.
 """
 
 from typing import TypeVar
@@ -220,7 +223,10 @@ class Replication:
         return progress is not None and progress.voter and peer in self._voters.eligible
 
     def has_more_to_commit(self) -> bool:
-        """Return whether a majority has entries beyond the commit index, assuming that this peer has flushed some."""
+        """Return whether a majority of voters has entries beyond the commit index.
+
+        The leader counts itself, so the caller must check that the leader has flushed such entries.
+        """
         roster, committed = self._roster, self._state.committed
         holding = int(roster.is_voter)
         for peer in roster.others:
@@ -229,14 +235,14 @@ class Replication:
         return holding >= roster.majority
 
     def publish_match_indexes(self) -> None:
-        """Give the engine each voter's match index, capped at the leader's flushed index."""
+        """Give PySyncObj each voter's match index, capped at the leader's flushed index."""
         own = self._state.flushed_index
         for peer in self._roster.others:
             match = self.progress[peer].match
             self._engine.set_match_index(peer, (match if match < own else own) if self.counts(peer) else 0)
 
     def echoed_by_majority(self) -> int:
-        """Return the latest read probe that a majority of voters has confirmed."""
+        """Return the number of the latest ReadIndex round that a majority of voters has confirmed."""
         echoes = [self.progress[peer].probe_echoed if self.counts(peer) else 0 for peer in self._roster.others]
         return self._quorum_value([*echoes, self.probe if self._roster.is_voter else 0])
 

@@ -2,7 +2,8 @@
 
 Invariants:
 
-- A snapshot at or below the local commit index is ignored, so the state never goes backwards (defect S8).
+- A snapshot at or below the local commit index is ignored, so the state never goes backwards (unlike in PySyncObj; see
+  defect S8 in `consensus/DESIGN.md`).
 - A snapshot is used only after its checksums, index and term are verified.
 - It is acknowledged once it is durable and installed. Matching log entries after it are retained.
 """
@@ -122,7 +123,8 @@ class SnapshotReceiver:
         header = incoming.parser.finish()
         if (self._core.cluster, *incoming.key[:2]) != (header.cluster, header.index, header.term):
             raise InvalidSnapshotError(
-                f"the snapshot header (index {header.index}, cluster {header.cluster!r}) does not match the message"
+                f"the received snapshot (index {header.index}, cluster {header.cluster!r}) is not the one "
+                "that the leader announced"
             )
         return header
 

@@ -16,7 +16,7 @@ class RaftView(RaftState):
         super().__init__()
         self._components: RaftComponents
         self._core: RaftContext
-        """Set by `open()`."""
+        """The objects that the Raft components share. `open()` sets this attribute."""
         self._led_until = float("-inf")
         """The time of the last contact with a quorum during this peer's previous leadership."""
         self._campaigned_at = float("-inf")

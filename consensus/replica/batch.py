@@ -1,7 +1,7 @@
 """Group commit: operations that reach the leader during one disk flush share the next log entry.
 
-Invariant: the batch is bounded by count and size. Renewals, completions and releases have reserved capacity, so a flood
-of submissions cannot block them.
+Invariant: the batch is bounded by count and size. Session renewals, task completions and lock releases have reserved
+capacity, so a flood of submissions cannot block them.
 """
 
 from collections import deque
@@ -14,7 +14,7 @@ MAX_BYTES = 16 * 1024 * 1024
 RESERVED_OPS = 65_536
 RESERVED_BYTES = 32 * 1024 * 1024
 ENTRY_OPS = 2_048
-"""The maximum number of operations per entry. It limits one `apply` call to tens of milliseconds."""
+"""The maximum number of operations per log entry. It limits one `apply` call to tens of milliseconds."""
 ENTRY_BYTES = 5 * 1024 * 1024
 """The maximum entry size. It exceeds the largest request (4 MiB) and fits in one frame."""
 
@@ -51,9 +51,10 @@ class OpBatch:
         return True
 
     def add_reserved(self, op: QueuedOp) -> bool:
-        """Queue a renewal, completion or release. Return False if the reserved queue is full.
+        """Queue a session renewal, task completion or lock release in the space reserved for them.
 
-        The reserved queue is sized for everything that the peers can hold, so only a misbehaving peer can fill it.
+        Return False if that space is full. It is sized for the most such operations that the peers can have pending, so
+        only a misbehaving peer can fill it.
         """
         if op.data in self.waiting:
             return True
@@ -65,7 +66,10 @@ class OpBatch:
         return True
 
     def take(self) -> list[bytes]:
-        """Remove and return the operations for the next entry, reserved ones first, each queue in arrival order.
+        """Remove and return the operations for the next log entry.
+
+        The queue reserved for session renewals, task completions and lock releases goes before the regular queue. Each
+        queue is in arrival order.
 
         At least one operation is taken from each non-empty queue, so neither queue starves.
         """
@@ -88,7 +92,7 @@ class OpBatch:
         return taken
 
     def drain(self) -> list[QueuedOp]:
-        """Remove and return all queued operations, reserved ones first."""
+        """Remove and return all queued operations, starting with renewals, completions and releases."""
         everything = [*self._reserved, *self._ops]
         self._reserved.clear()
         self._ops.clear()

@@ -1,6 +1,6 @@
 """Measure the disk latency and event-loop lag that decide whether a peer is fit to lead.
 
-Invariant: a report contains the best value of its interval, so only sustained slowness counts.
+Invariant: a report contains the lowest latency measured since the previous report, so only sustained slowness counts.
 """
 
 from collections.abc import Sequence

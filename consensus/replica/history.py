@@ -2,8 +2,8 @@
 
 Invariants:
 
-- A row that is not yet durable in the history still has a tombstone in the replicated state. The peer stops applying
-  entries once its oldest unwritten row is half a tombstone lifetime old.
+- A finished task stays in the replicated state for a short time, as a tombstone. Its history row must be durable before
+  the tombstone expires, so the peer stops applying log entries if a row is still unwritten after half of that time.
 - After a restart or snapshot install, rows are rewritten from tombstones and older rows are fetched from another peer.
   Until then, requests that need the full history wait.
 """
@@ -76,7 +76,7 @@ class HistoryBackfill:
         self.complete = False
         """Whether the local history has no missing rows."""
         self._complete_to = 0
-        """The `end_seq` up to which all rows are present."""
+        """The completion sequence number up to which all rows are present."""
         self._target = 0
         self._request_at = -inf
         self._last_source: PeerId | None = None
@@ -125,7 +125,7 @@ class HistoryBackfill:
         self._unwritten.append((index, elapsed))
 
     def purge(self, index: int, ends: Sequence[int]) -> None:
-        """Delete the rows with the given `end_seq` values."""
+        """Delete the rows with the given completion sequence numbers (`end_seq`)."""
         self._ports.history.purge(list(spans_of(sorted(ends))))
         self.on_rows_appended(index, self._machine().elapsed)
 

@@ -74,7 +74,8 @@ def find_group_by_key(replica: Replica, group: NewGroup) -> Task | None:
 def _find_by_key(replica: Replica, task: NewTask) -> Task | None:
     """Return the finished task with the same idempotency key. The state machine checks unfinished tasks itself.
 
-    Tombstones count too, because they may already have expired on replicas that are further ahead.
+    Recently finished tasks that are still in the replicated state are returned too, because they may have left that
+    state by the time the command is applied.
     """
     if not task.key:
         return None

@@ -36,7 +36,10 @@ MAX_OP_BYTES = ENTRY_BYTES
 """The maximum size of an operation, including the dependency results that are added after request validation."""
 NOW = float("-inf")
 WINDOW = 8_000
-"""The maximum range of unanswered operation numbers. The state machine accepts 8,192."""
+"""The maximum distance between the oldest unanswered operation number and the newest.
+
+It must stay below the state machine's limit of 8,192.
+"""
 
 
 def _feature_level_message(level: int) -> str:
@@ -74,13 +77,17 @@ class Proposer:
         self._level = level
         self._next = 1
         self.pending: dict[int, PendingOp] = {}
-        """Unanswered operations in numeric order. The first key is sent as the deduplication floor."""
+        """Unanswered operations in numeric order.
+
+        The lowest number is sent with each operation, so that the state machine can discard the results of earlier
+        ones.
+        """
         self.due = NOW
         """The time at which the pending operations next need attention."""
         self._unsent: dict[int, PendingOp] = {}
         self._deadlines: list[tuple[float, int]] = []
         self._overflow: deque[tuple[Command, float, Reply]] = deque()
-        """Reserved operations that are waiting for the window of operation numbers to advance."""
+        """Renewals, completions and releases that must wait until older operations are answered (see `WINDOW`)."""
         self._target: tuple[PeerId, int] | None = None
         self._paused_until = 0.0
         self._oldest_sent = 0.0
@@ -102,9 +109,18 @@ class Proposer:
         self._add(command, deadline, False, reply)
 
     def propose_reserved(self, command: Command, deadline: float, reply: Reply) -> None:
-        """Queue a renewal, completion or release, using capacity that submissions cannot exhaust."""
+        """Queue a session renewal, task completion or lock release, using capacity that submissions cannot exhaust."""
         if len(self.pending) + len(self._overflow) >= self._limit + RESERVED_EXTRA:
-            reply(Refused("overloaded", "this peer has too many pending completions; retry later"), 0)
+            reply(
+                Refused(
+                    "overloaded",
+                    (
+                        "too many task completions, session renewals and lock releases are pending on this peer; "
+                        "retry later"
+                    ),
+                ),
+                0,
+            )
         elif self._overflow or not self._window_is_open():
             self._overflow.append((command, deadline, reply))
         else:
@@ -214,7 +230,10 @@ class Proposer:
                 self._abandon(number)
 
     def expire_requests(self) -> None:
-        """Fail all regular operations now. Reserved ones are retained, in case this peer rejoins the cluster."""
+        """Fail all pending operations except session renewals, task completions and lock releases.
+
+        Those are retained in case this peer rejoins the cluster.
+        """
         for number in [number for number, pending in self.pending.items() if not pending.reserved]:
             self._abandon(number)
 
@@ -261,8 +280,8 @@ FORWARD_BYTES = 512 * 1024
 class Forwarder:
     """Sends pending operations to the leader, which may be this peer.
 
-    A frame contains either reserved or regular operations, in numeric order. Operations that could not be sent stay
-    pending.
+    Operations are sent in numeric order. Session renewals, task completions and lock releases travel in separate
+    messages, because the leader reserves queue space for them. Operations that could not be sent stay pending.
     """
 
     send_to_local_leader: Callable[[Sequence[PendingOp], float], None]

@@ -125,7 +125,7 @@ class Reactor:
         return list(self._waiters)
 
     def wake(self, task: Task) -> None:
-        """Wake the waiters of a task whose end arrived in a snapshot or backfill instead of an event."""
+        """Wake the waiters of a task that this peer found to be finished in a snapshot or in fetched history."""
         callbacks = self._waiters.pop(task.id, [])
         self._waiting -= len(callbacks)
         for callback in callbacks:

@@ -122,7 +122,7 @@ class Replica:
         self.proposer.propose(command, deadline, reply)
 
     def propose_reserved(self, command: Command, deadline: float, reply: Reply) -> None:
-        """Replicate a renewal, completion or release, which backpressure from submissions must not block."""
+        """Replicate a session renewal, task completion or lock release, even if submissions have filled the queue."""
         self.proposer.propose_reserved(command, deadline, reply)
 
     def reject_submission_if_unavailable(self, reply: Reply) -> bool:
@@ -135,7 +135,7 @@ class Replica:
         return False
 
     def reject_write_if_unavailable(self, reply: Reply) -> bool:
-        """Reply with a rejection and return True if this peer is quarantined or stopping."""
+        """Reply with a rejection and return True if this peer is stopping or replica divergence was detected."""
         if self.divergence.quarantined:
             reply(Refused("quarantined", self.divergence.quarantined), 0)
             return True
@@ -154,12 +154,15 @@ class Replica:
         self.reads.add(deadline, reply)
 
     def step_reads(self, leader: PeerId | None, now: float) -> None:
-        """Answer confirmed reads. They wait for the history backfill, because they can return finished tasks."""
+        """Answer the linearizable reads that the leader has confirmed.
+
+        Reads can ask for finished tasks, so they wait while this peer is fetching missing task history.
+        """
         self.reads.has_leader = leader is not None
         self.reads.step(now, self.raft.applied_index if self.backfill.complete else 0)
 
     def find(self, task: TaskId) -> Task | None:
-        """Look up a live or finished task in the local state and history."""
+        """Look up an active or finished task in the local state and history."""
         return find_task(self.machine, self.ports.history, task)
 
     @property
@@ -183,7 +186,10 @@ class Replica:
         self.reactor.restart(index)
 
     def _finish_install(self, index: int, _term: int) -> None:
-        """Switch to the leader's snapshot. It delivers no events, so check every waiter against the new state."""
+        """Switch to the state from the leader's snapshot.
+
+        A snapshot emits no events, so every waiting request is checked against the new state.
+        """
         self._finish_restore(index)
         proposer = self.proposer
         for number in proposer.numbers():

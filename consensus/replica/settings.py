@@ -50,7 +50,10 @@ class PeerSettings(msgspec.Struct, frozen=True, kw_only=True):
     clock_rate_bound: float = 0.05
     """The maximum relative drift between two clocks. A lease is treated as lost this fraction of its TTL early."""
     steal_delay_s: float = 0.05
-    """The peer at rank k for a task may claim it once it has been ready for k times this delay."""
+    """How long each peer defers to the next better-ranked peer before it claims a task.
+
+    The peer at rank k may claim a task once the task has been ready for k times this delay.
+    """
     placement: PlacementPolicy = PlacementPolicy()
     """The strategies that rank the peers for a task."""
     policy: PriorityPolicy | None = None
@@ -67,7 +70,10 @@ class PeerSettings(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def island_after_s(self) -> float:
-        """The time without a quorum before island mode: half the session TTL, but at least two election timeouts."""
+        """The time without a quorum after which a peer concludes that it is in a minority partition.
+
+        It is half the session TTL, but at least two election timeouts.
+        """
         return max(self.session_ttl_s / 2, 2 * self.election_max_s)
 
     pending_ops: int = 6_000

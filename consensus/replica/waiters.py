@@ -61,7 +61,7 @@ class CoordinationWaiters:
                 self._wake(event.number, WaitResult(event.kind, event.detail))
 
     def resync(self) -> None:
-        """Check all waiters against an installed snapshot, which delivers no events."""
+        """Wake the requests whose wait has ended according to a newly installed snapshot, which emits no events."""
         for request in list(self._waiters):
             result = self._current_result(request)
             if result is not None:

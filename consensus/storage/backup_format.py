@@ -108,7 +108,7 @@ def read(file: Readable) -> Iterator[BackupPart]:
         offset += len(frame) + len(payload)
         yield _decode_part(kind, payload, offset)
     if payload != digest.digest() or file.read(1):
-        raise InvalidBackupError("the backup has a wrong digest or trailing data")
+        raise InvalidBackupError("the backup is corrupt: it does not end with the checksum of its contents")
 
 
 def _next_frame(file: Readable, offset: int) -> tuple[int, bytes, bytes]:

@@ -125,7 +125,9 @@ class SnapshotParser:
         elif kind == _END and self.header is not None and payload == self._digest.digest():
             self.complete = True
         else:
-            raise InvalidSnapshotError(f"unexpected frame or wrong digest at offset {self._offset}")
+            raise InvalidSnapshotError(
+                f"the snapshot is corrupt: the frame at offset {self._offset} is inconsistent with the data before it"
+            )
 
     def _consume(self, size: int) -> None:
         self._digest.update(self._buffer[:size])
@@ -135,7 +137,9 @@ class SnapshotParser:
     def finish(self) -> SnapshotHeader:
         """Check that the snapshot is complete and return its header."""
         if not self.complete or self._buffer or self.header is None:
-            raise InvalidSnapshotError(f"the snapshot is truncated or has trailing data at offset {self._offset}")
+            raise InvalidSnapshotError(
+                f"the snapshot is corrupt: it does not end with an end frame (valid up to offset {self._offset})"
+            )
         return self.header
 
 

@@ -50,7 +50,7 @@ def segment_number(name: str) -> int | None:
 class Segment(msgspec.Struct, frozen=True):
     number: int
     last_index: int
-    """The last log index when the segment was created. Later entries do not depend on older segments."""
+    """The last log index when the segment was created. Later log entries do not depend on older segments."""
 
 
 class WalTail(msgspec.Struct, frozen=True):

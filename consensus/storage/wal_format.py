@@ -67,7 +67,10 @@ def _header_check(at: Position, length: int, rest: bytes) -> int:
 
 
 def _mask_for(payload: bytes, offset: int) -> int:
-    """Return an XOR mask that leaves no sector of the payload all zero."""
+    """Return an XOR mask that leaves no sector of the payload all zero.
+
+    Recovery would mistake an all-zero sector for one that was never written.
+    """
     first = -(offset + HEADER_BYTES) % SECTOR
     inner = [payload[at : at + SECTOR] for at in range(first, len(payload) - SECTOR + 1, SECTOR)]
     if _ZERO_SECTOR not in inner:
@@ -131,7 +134,7 @@ def _has_zero_sector(data: bytes, start: int, end: int) -> bool:
 
 
 def highest_mark_after(data: bytes, segment: int, offset: int) -> Position:
-    """Return the highest flush mark of any valid record after `offset`, or 0 if there is none."""
+    """Return the furthest log position that any valid record after `offset` reports as flushed, or 0."""
     greatest = 0
     end = len(data.rstrip(b"\0"))
     at = offset + 8

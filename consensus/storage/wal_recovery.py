@@ -3,7 +3,7 @@
 Invariants:
 
 - Flushed data is never discarded. An incomplete record counts as a torn write only if one of its sectors is missing and
-  no flush mark covers it. Anything else is corruption and prevents startup.
+  no later record or identity file reports it as flushed. Anything else is corruption and prevents startup.
 - A torn write was never acknowledged, so it is discarded along with everything after it.
 """
 
@@ -79,10 +79,11 @@ def recover(disk: Disk, cluster: str, disk_id: str, covered: int, flushed: Posit
         cluster: The expected cluster name.
         disk_id: The expected disk ID.
         covered: The index of the newest valid snapshot, or 1.
-        flushed: The flush mark from the identity file, or 0.
+        flushed: The log position that the identity file reports as flushed, or 0.
 
     Returns:
-        The log. It starts after `covered` if older segments were lost, and the caller must reject that.
+        The log. If older segments were lost, there is a gap between `covered` and its first entry, which the caller
+        must treat as an error.
 
     Raises:
         CorruptWalError: Flushed data is corrupt or missing.
@@ -119,9 +120,10 @@ def _read(disk: Disk, names: list[str]) -> Iterator[_SegmentFile]:
 
 
 def _newest_chain(files: dict[int, _SegmentFile], covered: int, flushed: Position) -> tuple[list[_SegmentFile], int]:
-    """Return the newest chain of linked segments, oldest first, and the number of torn bytes after it.
+    """Return the newest unbroken sequence of segments, oldest first, and the number of bytes discarded after it.
 
-    A torn batch can leave a segment whose predecessor has no header. Such a segment was never flushed.
+    A crash during a write can leave a segment whose predecessor has no header. Such a segment was never flushed, so it
+    is discarded.
     """
     dropped = 0
     left = dict(files)
@@ -193,7 +195,10 @@ class _WalReplay:
         return RecoveredLog(*self._base, self._entries, tail, dropped)
 
     def _rewrites(self, chain: list[_SegmentFile], end: int) -> Iterator[Write]:
-        """Rewrite data that no flush mark covers, because a killed process may have left it in the page cache."""
+        """Return operations that write again any data not known to be flushed.
+
+        After a process is killed, such data can be readable from the page cache without being on disk.
+        """
         for file in chain:
             upto = end if file is chain[-1] else self._bounds[file.number]
             start = max(self._proven - position(file.number, 0), 0)
@@ -231,7 +236,7 @@ class _WalReplay:
             raise CorruptWalError(last.name, len(last.data), reason)
 
     def _check_never_flushed(self, file: _SegmentFile, offset: int, later: list[_SegmentFile]) -> None:
-        """Raise if any flush mark covers the incomplete record at `offset`."""
+        """Raise `CorruptWalError` if the incomplete record at `offset` is known to have been flushed."""
         mark = max(self._proven, highest_mark_after(file.data, file.number, offset))
         for other in later:
             mark = max(mark, other.header.mark, highest_mark_after(other.data, other.number, SECTOR - 8))
@@ -244,7 +249,9 @@ class _WalReplay:
         if record.kind == ENTRY:
             index, term = INDEX_TERM.unpack_from(payload)
             if index != last_index + 1:
-                raise CorruptWalError(file.name, offset, f"entry {index} follows entry {last_index}")
+                raise CorruptWalError(
+                    file.name, offset, f"log indexes are not consecutive: entry {index} follows entry {last_index}"
+                )
             self._entries.append((payload[INDEX_TERM.size :], index, term))
         elif record.kind == TRUNCATE:
             index, term_before = INDEX_TERM.unpack_from(payload)

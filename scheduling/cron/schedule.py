@@ -70,7 +70,11 @@ class FireDecision(NamedTuple):
 
 
 def decide(spec: ScheduleSpec, rule: ScheduleRule, zone: tzinfo, due_ms: int, now_ms: int) -> FireDecision:
-    """Decide which occurrence fires now. `due_ms` is the oldest undecided one and must not be after `now_ms`."""
+    """Decide which occurrence of a schedule fires now.
+
+    `due_ms` is the time of the oldest occurrence that has been neither fired nor skipped, and it must not be after
+    `now_ms`.
+    """
     if due_ms >= now_ms - MISFIRE_GRACE_MS:
         return _fire(rule, zone, due_ms, due_ms)
     oldest_ms = now_ms - spec.window_ms

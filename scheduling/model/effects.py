@@ -1,7 +1,9 @@
-"""Effects that an attempt can stage: key-value writes, a checkpoint, events, lock releases and barrier arrivals.
+"""Side effects that a handler can stage, which means that they are applied only if its attempt succeeds.
 
-Invariant: an effect is self-contained data. All effects of an attempt commit atomically with its result. To add a kind
-of effect, extend the `Effect` union.
+They are key-value writes, a checkpoint, events, lock releases and barrier arrivals.
+
+Invariant: a side effect is self-contained data. All side effects of an attempt commit atomically with its result. To
+add a new kind, extend the `Effect` union.
 """
 
 from hashlib import blake2b
@@ -77,7 +79,10 @@ class CustomEvent(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_f
 
 
 class StagedRelease(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="staged_release"):
-    """Release the grant with this fencing token. If the attempt has lost the grant, the whole commit is rejected."""
+    """Release the lock with this fencing token when the attempt's result is committed.
+
+    If the attempt no longer holds the lock, its result and all its side effects are rejected.
+    """
 
     kind: str
     """The kind of primitive: `lock`, `semaphore` or `election`."""

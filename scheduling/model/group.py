@@ -32,7 +32,10 @@ MEMBERS_MAX = 100_000
 """Maximum size of a group, including members added later."""
 COMPENSATION_STAGE = "compensation"
 GROUP_KEY_PREFIX = "\x1f"
-"""Turns a group's idempotency key into the key of its first task. User keys cannot contain control characters."""
+"""The prefix under which a group's idempotency key is stored on its first task.
+
+It cannot collide with users' keys, because those cannot contain control characters.
+"""
 
 
 class NewGroup(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, forbid_unknown_fields=True):

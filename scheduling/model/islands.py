@@ -1,7 +1,8 @@
 """Resolve how a task behaves on an island (a minority partition).
 
-Options on the task take precedence over those of its handler, then those of its queue. An inherited `island="run"` is
-ignored if the task is unsafe to run twice. An option set on the task is either honored or rejected.
+Options on the task take precedence over those of its handler, then those of its queue. The option `island="run"` lets a
+task run without a quorum. If it comes from the handler or queue, it is ignored if the task is unsafe to run twice. An
+option set on the task is either honored or rejected.
 """
 
 from collections.abc import Sequence
@@ -17,14 +18,14 @@ Name = Annotated[str, msgspec.Meta(min_length=1, max_length=128)]
 
 
 class IslandRule(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True, gc=False):
-    """The partition options of a task, handler or queue. None means that an option is unset."""
+    """The network partition options of a task, handler or queue. None means that an option is unset."""
 
     on_partition: OnPartition | None = None
     """Whether a task that is running when its peer loses the quorum stops, finishes its attempt or continues."""
     island: Literal["wait", "run"] | None = None
     """Whether a task submitted in a minority partition waits for a quorum or runs there."""
     on_conflict: OnConflict | None = None
-    """How to choose the result if the task ran on both sides of a partition."""
+    """How to choose the result if the task ran on both sides of a network partition."""
     merge: Name | None = None
     """Name of the handler that combines both results if `on_conflict` is `merge`."""
 
@@ -33,7 +34,7 @@ EMPTY_ISLAND_RULE = IslandRule()
 
 
 class InvalidIslandRuleError(ValueError):
-    """The partition options contradict each other. `field` names the offending option."""
+    """The network partition options contradict each other. `field` names the offending option."""
 
     def __init__(self, field: str, problem: str) -> None:
         super().__init__(problem)
@@ -43,7 +44,7 @@ class InvalidIslandRuleError(ValueError):
 def resolve_island_options(
     task_rule: IslandRule, defaults: Sequence[IslandRule], compensation: Compensation | None, *, idempotent: bool
 ) -> IslandOptions | None:
-    """Merge a task's partition options with its inherited defaults.
+    """Merge a task's network partition options with its inherited defaults.
 
     Args:
         task_rule: Options set on the task.
@@ -84,14 +85,18 @@ def resolve_island_options(
 
 
 def check_handler_rule(rule: IslandRule, *, idempotent: bool) -> None:
-    """Raise `InvalidIslandRuleError` if a handler's partition options are inconsistent."""
+    """Raise `InvalidIslandRuleError` if a handler's network partition options are inconsistent."""
     if rule.island == "run" and not idempotent:
         raise InvalidIslandRuleError("island", "`run` requires `idempotent=True`, because the task may run twice")
     _check_common(rule)
 
 
 def check_queue_rule(rule: IslandRule) -> None:
-    """Validate a queue's partition options. Its `run` applies only to tasks that are safe to run twice."""
+    """Validate a queue's options for network partitions.
+
+    A queue may always allow running without a quorum, because that setting affects only the tasks that are safe to run
+    twice.
+    """
     _check_common(rule)
 
 

@@ -21,4 +21,4 @@ MAX_ROLLOUT_TARGETS = 100
 
 PrimitiveKind = Literal["lock", "semaphore", "election", "membership", "ring"]
 ConflictResolution = Literal["cluster", "island", "merge", "compensate"]
-"""An operator's decision on a conflict: keep one side's result, merge both, or compensate the island's run."""
+"""An operator's decision on conflicting results: keep one side's, merge both, or undo the minority side's run."""

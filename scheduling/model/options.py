@@ -85,12 +85,12 @@ class IslandOptions(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unkn
     on_partition: OnPartition = "stop"
     """What a running attempt does when its peer loses contact with the majority."""
     run: bool = False
-    """Whether the island that accepted the task may run it. Otherwise the task waits for a quorum."""
+    """Whether a task submitted in a minority partition may run there. Otherwise the task waits for a quorum."""
     on_conflict: OnConflict = "keep_majority"
     merge: str = ""
     """The handler that merges two conflicting results."""
     compensation: Compensation | None = None
-    """The task that undoes the island's execution."""
+    """The task that undoes a run in a minority partition."""
 
 
 class TaskOptions(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True, gc=False):
@@ -133,7 +133,7 @@ class TaskOptions(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknow
     occurrence_ms: Ms = 0
     island: IslandOptions | None = None
     precomputed_recovery: tuple[PrecomputedRecovery, ...] = ()
-    """The accepting peer's decisions for failures that the state machine detects."""
+    """Recovery decisions made at submission for lost peers, failed dependencies and total timeouts."""
 
 
 class RecoveryPlan(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -173,7 +173,9 @@ class TaskRuntime(msgspec.Struct, omit_defaults=True, gc=False):
     latest_ms: Ms = 0
     """The latest start, in Unix time, that lets dependents meet their deadlines. 0 means that they have none."""
     boost_ms: PriorityOffset = 0
-    """The priority offset beyond the task's own priority, computed when the task becomes ready or its inputs change.
+    """Milliseconds that the task moves ahead in its queue because of its dependents, deadline and failures.
+
+    It is computed when the task becomes ready and when these inputs change.
     """
     total_due: Instant = 0
     """The cluster monotonic time at which the total timeout expires, or 0 for never."""

@@ -1,7 +1,8 @@
 """Assign tasks to the old or the new variant of a canary rollout, by hashing as feature-flag systems do.
 
 Invariant: the variant depends only on the rollout, the task and the peer's ID, so all peers agree on it. Increasing the
-share never moves a task back to the old variant. Waiting tasks store nothing, so a rollback takes constant time.
+new variant's share never moves a task back to the old variant. The variant is not stored in waiting tasks, so a
+rollback takes constant time.
 """
 
 import re
@@ -19,7 +20,7 @@ FIRST_VERSION: Final = "1"
 VERSION_PATTERN: Final = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.+-]{0,31}", re.ASCII)
 VERSION_DESCRIPTION: Final = "1 to 32 letters, digits or `_.+-`, starting with a letter, a digit or `_`"
 FULL_SHARE: Final = 10_000
-"""Shares are measured in hundredths of a percent."""
+"""The share of a rollout that covers all tasks. Shares are measured in hundredths of a percent."""
 OFF, ON = "off", "on"
 """The old and the new variant of a feature flag."""
 

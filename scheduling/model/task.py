@@ -225,7 +225,7 @@ class Attempt(msgspec.Struct, frozen=True):
     group: str = ""
     """The group that tasks submitted by this attempt join, if any."""
     mode: str = ""
-    """The mode of that group."""
+    """The mode, such as `saga`, of the group that tasks submitted by this attempt join."""
     config: str = ""
     """Name of the task config that the task was submitted with, if any."""
     checkpoint_interval_ms: Ms = 0
@@ -255,7 +255,11 @@ def attempt_owner_id(task: TaskId, fence: int) -> str:
 
 
 class Succeeded(msgspec.Struct, frozen=True, tag=True):
-    """The attempt returned a JSON result. The `staged` tasks and the ordered `effects` commit with it."""
+    """The attempt returned a JSON result.
+
+    The tasks that it submitted (`staged`) and its other side effects (`effects`, in order) are committed atomically
+    with the result.
+    """
 
     result: bytes
     staged: tuple[NewTask, ...] = ()

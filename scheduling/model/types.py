@@ -10,7 +10,10 @@ TaskId = NewType("TaskId", str)
 
 MAX_MS = 1 << 46
 Ms = Annotated[int, msgspec.Meta(ge=0, le=MAX_MS)]
-"""A duration, or a Unix time up to the year 4199, in milliseconds. The bound keeps small sums encodable."""
+"""A duration, or a Unix time up to the year 4199, in milliseconds.
+
+The upper bound ensures that the sum of a few such values can still be encoded.
+"""
 Instant = Annotated[int, msgspec.Meta(ge=0, le=1 << 48)]
 """A time in milliseconds whose bound allows for the sum of a few `Ms` values."""
 Count = Annotated[int, msgspec.Meta(ge=0, le=1 << 48)]

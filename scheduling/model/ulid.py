@@ -27,9 +27,9 @@ def make(wall_ms: int, randomness: int) -> TaskId:
 
 
 def derive(parent: TaskId, nth: int) -> TaskId:
-    """Return the ID of the nth task that `parent` stages.
+    """Return the ID of the nth task that the handler of `parent` submits.
 
-    It is the same in every attempt, which prevents duplicates.
+    The ID is the same in every attempt of `parent`, so a retry creates no duplicates.
     """
     digest = blake2b(f"{parent}/{nth}".encode(), digest_size=RANDOM_BITS // 8, person=b"staged").digest()
     return make(wall_ms_of(parent), int.from_bytes(digest, "big"))

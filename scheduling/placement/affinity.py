@@ -1,7 +1,8 @@
 """Rank peers for a task by rendezvous hashing (Thaler and Ravishankar, 1998).
 
 Invariant: all peers compute the same ranking from the task ID and replicated state, without communicating. When a peer
-joins or leaves, only its share of the tasks moves. The ranking is advisory, and the claim decides.
+joins or leaves, only its share of the tasks moves. The ranking is only a preference: the first peer whose claim is
+committed runs the task.
 """
 
 from collections.abc import Iterable
@@ -24,9 +25,9 @@ def affinity(task: TaskId, peer: str) -> int:
 
 
 def _mix(bits: int) -> int:
-    """Apply the SplitMix64 finalizer (Steele et al., 2014).
+    """Scramble a hash with the SplitMix64 finalizer (Steele et al., 2014).
 
-    CRC alone is linear, so peers would differ by a constant.
+    CRC is linear, so without this step the weights of two peers would be correlated across tasks.
     """
     bits = (bits ^ bits >> 30) * 0xBF58476D1CE4E5B9 & MASK
     bits = (bits ^ bits >> 27) * 0x94D049BB133111EB & MASK

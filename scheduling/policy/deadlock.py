@@ -79,7 +79,10 @@ def _blocked_by(requester: P, waits: dict[P, list[WaitEdge[P]]]) -> dict[P, tupl
 
 
 def _blocking_holder(wait: WaitEdge[P], blocked: dict[P, tuple[str, P]], requester: P) -> P | None:
-    """Return a holder that links `wait` to the requester, unless an unblocked holder could end the wait."""
+    """Return a holder of the awaited resource that is the requester or is blocked by it, or None.
+
+    Also return None if any one release would end the wait and some holder is not blocked.
+    """
     stuck = [holder for holder in wait.holders if holder == requester or holder in blocked]
     if not stuck or (wait.any_release_suffices and len(stuck) < len(wait.holders)):
         return None

@@ -7,7 +7,7 @@ index, and each depends only on members with a lower index.
 import msgspec
 
 MEMBERS_PER_REQUEST_MAX = 10_000
-"""Equal to the maximum number of tasks in one request."""
+"""Maximum number of group members that one request can create. It equals the limit on tasks per request."""
 
 
 class PlannedTask(msgspec.Struct, frozen=True, gc=False):

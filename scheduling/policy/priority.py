@@ -16,11 +16,11 @@ from quorate.scheduling.model.types import Ms, Priority
 PRIORITY_STEP_MS: Final = 10_000
 """One priority level is equivalent to ten seconds of waiting."""
 DEADLINE_HORIZON_MS: Final = 600_000
-"""A task's offset starts to grow when its latest start time is this close."""
+"""A task starts to move ahead in its queue when it must start within this time to meet a deadline."""
 MAX_CHAIN_BOOST_MS: Final = 300_000
-"""Maximum offset that a task gains from the expected run time of its dependents."""
+"""The furthest that a task moves ahead in its queue because of the expected run time of its dependents."""
 FAILURE_PENALTY_MS: Final = 1_000
-"""Offset that a task loses for each failed attempt."""
+"""How far a task moves back in its queue for each failed attempt."""
 MAX_PENALIZED_FAILURES: Final = 30
 PRIORITY_STEPS: Final = 200
 MAX_OVERTAKE_MS: Final = (

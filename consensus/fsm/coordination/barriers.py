@@ -1,5 +1,7 @@
 """Barriers and latches, which release their parties once all of them have arrived.
 
+A party is one participant, and a generation is one round of a reusable barrier.
+
 Invariants:
 - All parties of a generation pass, or none does. The entry that ends a generation does no per-party work, so its cost
   does not depend on the number of parties.
@@ -58,7 +60,7 @@ def validate_arrival(store: Store, command: Arrive) -> Refused | None:
 
 
 def _is_rejoining(store: Store, known: BarrierArrival) -> bool:
-    """Return whether a lost party is arriving again while its generation is still open."""
+    """Return whether a party whose lease ended is arriving again while the barrier is still waiting."""
     return known.is_lost and store.generations.records[known.generation].state == "open"
 
 
@@ -161,7 +163,7 @@ def _add_arrival(
 
 
 def _count(store: Store, generation: BarrierGeneration) -> None:
-    """Count one more party as present. The caller must have called `touch` for the generation."""
+    """Count one more party as arrived. The caller must have marked the generation record as changed with `touch`."""
     generation.present += 1
     if generation.is_complete:
         _end(store, generation, "passed")
@@ -198,7 +200,7 @@ def depart(store: Store, command: Depart) -> Applied:
 
 
 def _open_exit(store: Store, entered: BarrierGeneration) -> None:
-    """Open the generation in which the parties of a double barrier leave together."""
+    """Start the exit phase of a double barrier, in which the parties wait for each other before they leave."""
     now = store.now
     now.tickets += 1
     entered.exit_generation = now.tickets
@@ -259,7 +261,7 @@ def _retained_until(store: Store, generation: BarrierGeneration) -> int:
 
 
 def force_end(store: Store, command: ResolveBarrier) -> Applied:
-    """End the current generation at an operator's request, and return its number."""
+    """End a barrier's current generation (round) at an operator's request, and return the generation number."""
     current = _current(store, (command.kind, command.namespace, command.name))
     if current is None:
         return reject("not_found.barrier", field="name", kind=command.kind, name=command.name)
@@ -301,7 +303,10 @@ def _shrink(store: Store, generation: BarrierGeneration, arrival: BarrierArrival
 
 
 def expire_one_barrier(store: Store) -> bool:
-    """Time out one open generation, or delete one record past its retention. Return False if nothing is due."""
+    """Time out one waiting barrier, or delete one barrier record past its retention.
+
+    Return False if nothing is due.
+    """
     timers = store.barrier_index.timers.head
     if not timers or timers[0][0] > store.now.elapsed:
         return False
@@ -346,7 +351,7 @@ def _detach_from_lease(store: Store, arrival: BarrierArrival) -> None:
 
 
 def _drop_if_unused(store: Store, generation: BarrierGeneration) -> None:
-    """Delete an ended generation once no arrival can refer to its outcome."""
+    """Delete the record of a finished barrier generation (round) once no party can still ask for its outcome."""
     is_needed = (
         generation.is_current
         or generation.number in store.barrier_index.members

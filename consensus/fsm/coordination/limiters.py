@@ -41,7 +41,7 @@ def reserve_permits(store: Store, command: ReservePermits) -> Applied:
 
 
 def expire_one(store: Store) -> bool:
-    """Delete one limiter whose full burst is available again. Return False if there is none."""
+    """Delete one rate limiter that has been idle long enough to refill completely. Return False if there is none."""
     due = next_expiry(store)
     if due is None or due > store.now.elapsed:
         return False

@@ -2,8 +2,9 @@
 
 Invariants:
 - Only a live client session or a running attempt can hold or wait for a lock.
-- A repeated request maps to the same ticket. A different request from the same owner acquires the lock reentrantly.
-- Only the owner can release a lock, and it must present the fencing token of the grant.
+- A repeated request keeps its original place as a holder or waiter. A different request from the same owner acquires
+  the lock reentrantly.
+- Only the owner can release a lock, and it must present the fencing token that it received with the lock.
 """
 
 from collections.abc import Callable
@@ -92,7 +93,10 @@ def acquire(store: Store, command: Acquire) -> Applied:
 
 
 def _with_inherited_priority(store: Store, command: Acquire) -> Acquire:
-    """Apply priority inheritance before validation, so that deadlock detection sees the actual queue position."""
+    """Raise a request's priority to that of the waiters that its owner blocks (priority inheritance).
+
+    This happens before validation, so that deadlock detection sees the request's actual queue position.
+    """
     inherited = command.priority if command.kind == RING else inherited_priority(store, (command.lease, command.owner))
     return command if inherited <= command.priority else msgspec.structs.replace(command, priority=inherited)
 
@@ -161,7 +165,7 @@ def _validate(store: Store, command: Acquire) -> Refused | None:
 
 
 def _check_deadlock(store: Store, command: Acquire) -> Refused | None:
-    """Reject a request that would deadlock on the first of its locks that is not free."""
+    """Reject a request if waiting for the first unavailable lock that it names would cause a deadlock."""
     addresses = [_address(command, name) for name in command.names]
     for number, address in enumerate(addresses):
         if not is_free_for(store, address, command.share, command.priority):
@@ -296,7 +300,10 @@ def _address(command: Acquire | Release | Withdraw | Proclaim | ForceRelease, na
 
 
 def time_out_one(store: Store) -> bool:
-    """Remove one ticket that exceeded its wait timeout or hold limit. Return False if none is due."""
+    """Remove one waiter that has timed out, or one holder that has exceeded its maximum hold time.
+
+    Return False if there is none.
+    """
     waiting = store.lock_index.timeouts.head
     if not waiting or waiting[0][0] > store.now.elapsed:
         return False
@@ -309,7 +316,10 @@ def time_out_one(store: Store) -> bool:
 
 
 def end_one_lock_delay(store: Store) -> bool:
-    """Make one lock available whose lock delay has passed. Return False if none is due."""
+    """Make one lock available again after the delay that follows the expiry of its holder's lease.
+
+    Return False if no such delay has ended.
+    """
     delays = store.lock_index.lock_delays.head
     if not delays or delays[0][0] > store.now.elapsed:
         return False

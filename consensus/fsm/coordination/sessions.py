@@ -3,9 +3,10 @@
 Invariants:
 - Sessions expire by cluster monotonic time only. A new leader's first entry renews all of them by storing one
   timestamp, so the cost does not depend on their number.
-- Housekeeping releases the tickets of an ended lease one at a time. The session record remains until then, so its ID
-  cannot be reused early.
-- An attempt that reports its outcome releases its locks in the same entry. The locks of a lost attempt become orphans.
+- Housekeeping releases the locks and lock requests of an ended session one at a time. The session record remains until
+  then, so its ID cannot be reused early.
+- An attempt that reports its outcome releases its locks in the same log entry. The locks of a lost attempt are released
+  later by housekeeping.
 """
 
 from quorate.consensus.fsm.coordination.barriers import remove_party
@@ -116,7 +117,7 @@ def release_attempt_locks(store: Store, task: Task) -> None:
 
 
 def remove_one_orphan(store: Store) -> bool:
-    """Remove one ticket or barrier arrival whose lease has ended. Return False if there is none."""
+    """Remove one lock holder, lock waiter or barrier arrival whose lease has ended. Return False if there is none."""
     orphans = store.lock_index.orphans.head
     if not orphans:
         return False

@@ -19,14 +19,14 @@ from quorate.scheduling.model.task import State, TaskId
 from quorate.scheduling.policy.deadlock import SEARCH_LIMIT, WaitEdge, find_deadlock
 
 MAX_INHERITANCE_VISITS = 1_000
-"""Maximum number of tickets visited when propagating a new waiter's priority."""
+"""Maximum number of holders and waiters visited when propagating a new waiter's priority."""
 MIN_PRIORITY = -100
 RING = "ring"
 """In a token ring, `priority` is the member's position in the ring, so priority inheritance does not apply."""
 
 
 def next_grantable(store: Store, address: Address) -> LockTicket | None:
-    """Return the waiting ticket that can be granted now, or None."""
+    """Return the waiter that can be granted the lock now, or None."""
     queue, primitive = store.lock_index.queues.get(address), store.primitives.records.get(address)
     if queue is None or primitive is None or queue.waiting is None or primitive.delayed_until:
         return None
@@ -57,13 +57,13 @@ def _fits(primitive: Primitive, queue: WaitQueue, share: int) -> bool:
 
 
 def holders_of(store: Store, address: Address, limit: int) -> list[LockTicket]:
-    """Return up to `limit` holders of a lock, oldest ticket first."""
+    """Return up to `limit` holders of a lock, oldest request first."""
     queue = store.lock_index.queues.get(address)
     return [] if queue is None else [store.tickets.records[number] for number in queue.held[:limit]]
 
 
 def find_holder(store: Store, address: Address, fence: int, numbers: list[int]) -> LockTicket | None:
-    """Return the ticket that holds a lock with fencing token `fence`. `numbers` lists the owner's tickets."""
+    """Return the holder record that has fencing token `fence`, searching the owner's records listed in `numbers`."""
     queue = store.lock_index.queues.get(address)
     if queue is None:
         return None
@@ -86,7 +86,7 @@ def is_alive(store: Store, lease: str) -> bool:
 
 
 def enqueue(store: Store, ticket: LockTicket) -> None:
-    """Add a validated ticket to its wait queue, and grant it immediately if possible."""
+    """Add a validated lock request to the wait queue, and grant the lock immediately if possible."""
     store.tickets.put(ticket.number, ticket)
     store.attach_ticket(ticket)
     if next_grantable(store, ticket.address) is ticket:
@@ -98,7 +98,7 @@ def enqueue(store: Store, ticket: LockTicket) -> None:
 
 
 def restore_ticket(store: Store, ticket: LockTicket) -> None:
-    """Index a ticket from a snapshot. Sessions, tasks and primitives must be restored first."""
+    """Index a lock holder or waiter from a snapshot. Sessions, tasks and locks must be restored first."""
     store.attach_ticket(ticket)
     if not is_alive(store, ticket.lease):
         store.lock_index.orphans.add(ticket.number)
@@ -143,7 +143,10 @@ def _acquire_next(store: Store, ticket: LockTicket) -> None:
 
 
 def open_primitive(store: Store, address: Address, limit: int) -> None:
-    """Create a primitive if it does not exist. The first request for an idle primitive sets its limit."""
+    """Create the record of a lock, semaphore or election if it does not exist.
+
+    The first request for an unused name sets the number of permits.
+    """
     primitive = store.primitives.records.get(address)
     if primitive is None:
         store.primitives.put(address, Primitive(*address, limit))
@@ -153,7 +156,7 @@ def open_primitive(store: Store, address: Address, limit: int) -> None:
 
 
 def grant_one(store: Store) -> bool:
-    """Grant one waiting ticket whose lock is available. Return False if there is none."""
+    """Grant one available lock to its next waiter. Return False if there is none."""
     grantable = store.lock_index.grantable.head
     if not grantable:
         return False
@@ -164,7 +167,9 @@ def grant_one(store: Store) -> bool:
 
 
 def remove_ticket(store: Store, ticket: LockTicket, kind: str, detail: str = "") -> None:
-    """Remove a ticket, and the other tickets of its request if that request is incomplete.
+    """Remove a lock holder or waiter.
+
+    If it belongs to a request for several locks that is not fully granted yet, the whole request is removed.
 
     `kind` is the event to emit: `released`, `lost` (the lease ended), `abandoned`, `overdue`, `deadlock` or `broken`.
     """
@@ -183,7 +188,10 @@ def _incomplete_siblings(store: Store, ticket: LockTicket) -> list[LockTicket]:
 
 
 def _mark_complete(store: Store, first: int) -> None:
-    """Keep a fully granted request complete after its last lock is released individually."""
+    """Record that a fully granted request for several locks has no more locks to acquire.
+
+    Without this, releasing only its last lock would make the request look as if it were still waiting for that lock.
+    """
     numbers = store.lock_index.by_request.get(first)
     last = store.tickets.records[numbers[-1]] if numbers else None
     if last is not None and last.remaining:
@@ -213,7 +221,7 @@ def drop_session_if_drained(store: Store, lease: str) -> None:
 
 
 def set_lock_delay(store: Store, primitive: Primitive, until: int) -> None:
-    """Block grants until cluster time `until` (ms). 0 clears the delay."""
+    """Prevent a lock from being granted until cluster time `until` (ms). 0 clears the delay."""
     store.primitives.touch(primitive.address)
     store.lock_index.remove_primitive(primitive)
     primitive.delayed_until = max(primitive.delayed_until, until) if until else 0
@@ -221,7 +229,10 @@ def set_lock_delay(store: Store, primitive: Primitive, until: int) -> None:
 
 
 def close_if_idle(store: Store, primitive: Primitive) -> None:
-    """Delete a primitive that has no tickets, lock delay or forced-release record, and refresh its wait queue."""
+    """Delete a lock's record if it is unused, and refresh its wait queue.
+
+    A lock is unused if it has no holders, waiters, lock delay or record of a forced release.
+    """
     if primitive.address not in store.lock_index.queues and not primitive.delayed_until and primitive.broken is None:
         store.primitives.drop(primitive.address)
     refresh(store, primitive.address)
@@ -272,7 +283,10 @@ def _wait_at(store: Store, address: Address) -> WaitEdge[Party]:
 
 
 def propagate_priority(store: Store, ticket: LockTicket) -> None:
-    """Raise the waiting tickets of every party that blocks `ticket` to its priority (priority inheritance)."""
+    """Pass a waiter's priority on to the lock holders that block it (priority inheritance).
+
+    If those holders are themselves waiting for other locks, they move ahead in those wait queues.
+    """
     boosted, left = [ticket], MAX_INHERITANCE_VISITS
     for current in boosted:  # Breadth-first search: the list grows during iteration.
         for holder in holders_of(store, current.address, MAX_INHERITANCE_VISITS):

@@ -28,7 +28,7 @@ class CoordinationQueries:
         return self._store.primitives.records.get(address)
 
     def holders(self, address: Address) -> list[LockTicket]:
-        """Return the holders of a lock, semaphore or election, oldest ticket first."""
+        """Return the holders of a lock, semaphore or election, oldest request first."""
         return wait_queues.holders_of(self._store, address, locks.MAX_TICKETS)
 
     def waiting(self, address: Address, limit: int) -> list[LockTicket]:
@@ -43,7 +43,7 @@ class CoordinationQueries:
         return 0 if queue is None or queue.waiting is None else len(queue.waiting)
 
     def tickets_of(self, request: int) -> list[LockTicket]:
-        """Return the remaining tickets of a request in acquisition order."""
+        """Return the records of the locks that a request still holds or waits for, in acquisition order."""
         numbers = self._store.lock_index.by_request.get(request)
         found = [self._store.tickets.records.get(number) for number in numbers or (request,)]
         return [ticket for ticket in found if ticket is not None]
@@ -58,7 +58,7 @@ class CoordinationQueries:
         return bool(tickets) and tickets[-1].fence > 0 and not tickets[-1].remaining
 
     def held_by(self, session: str, limit: int) -> list[LockTicket]:
-        """Return up to `limit` tickets owned by a session, oldest first."""
+        """Return up to `limit` records of the locks that a session holds or waits for, oldest first."""
         tickets = self._store.tickets.records
         held = (tickets.get(number) for number in self._store.lock_index.by_lease.get(session, ()))
         return list(islice((ticket for ticket in held if ticket is not None), limit))
@@ -72,7 +72,10 @@ class CoordinationQueries:
         return self._store.generations.records.get(number)
 
     def current_generation(self, address: Address) -> BarrierGeneration | None:
-        """Return the open generation of a barrier, or the passed generation of a one-shot barrier."""
+        """Return the generation (round) of a barrier that new arrivals join.
+
+        For a one-shot barrier, this generation may already have released its parties.
+        """
         number = self._store.barrier_index.current.get(address)
         return None if number is None else self._store.generations.records[number]
 
@@ -95,7 +98,7 @@ class CoordinationQueries:
 
     @property
     def ticket_counts(self) -> Mapping[tuple[str, bool], int]:
-        """Number of tickets by (primitive kind, whether the ticket is granted)."""
+        """Number of holders and waiters, keyed by (kind of lock, True for holders or False for waiters)."""
         return self._store.lock_index.ticket_counts
 
     def ticket_count_of(self, session: str) -> int:
@@ -105,7 +108,7 @@ class CoordinationQueries:
         )
 
     def ahead_of(self, ticket: LockTicket) -> int:
-        """Return the number of waiters ahead of a ticket."""
+        """Return the number of waiters ahead of this one in the lock's wait queue."""
         queue = self._store.lock_index.queues.get(ticket.address)
         return 0 if queue is None or queue.waiting is None or ticket.fence else queue.waiting.bisect_left(ticket.rank)
 

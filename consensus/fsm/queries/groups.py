@@ -12,7 +12,7 @@ NO_GROUP = TaskId("")
 
 
 class GroupQueries:
-    """Read-only view of task groups. Later entries modify the returned records in place, so do not retain them."""
+    """Read-only view of task groups. Later log entries modify the returned records in place, so do not retain them."""
 
     def __init__(self, store: Store) -> None:
         self._store = store
@@ -28,7 +28,10 @@ class GroupQueries:
         return self._store.group_index.keys.get((namespace, key))
 
     def group_for_children(self, task: Task) -> TaskId:
-        """Return the group that tasks submitted by `task` join. Tasks submitted by a compensation join no group."""
+        """Return the group to which tasks are added when the handler of `task` submits them.
+
+        Tasks submitted by a saga compensation are not added to any group.
+        """
         if task.options is None or task.options.stage == COMPENSATION_STAGE:
             return NO_GROUP
         return TaskId(task.options.group)
@@ -65,7 +68,7 @@ class GroupQueries:
         return list(islice((task for task in tasks if records[task].outcome in ("failed", "cancelled")), limit))
 
     def live_counts(self, group: TaskId) -> Mapping[State, int]:
-        """Count the group's live tasks by state, including compensations."""
+        """Count the group's unfinished tasks by state, including compensations."""
         return self._store.group_index.states.get(group, {})
 
     def work_queue(self, group: TaskId) -> list[WorkItem]:

@@ -1,4 +1,4 @@
-"""Queries for partition episodes and conflicts. Callers must not modify the returned records."""
+"""Queries for past network partitions and their result conflicts. Callers must not modify the returned records."""
 
 from quorate.consensus.fsm.records.conflicts import ConflictRecord, EpisodeKey, ReconciliationRecord
 from quorate.consensus.fsm.store.store import Store
@@ -12,7 +12,7 @@ class ReconciliationQueries:
         return self._store.reconciliations.records.get(key)
 
     def latest_partition_ms(self, peer: str) -> int:
-        """Return the start time of a peer's latest partition episode, or 0 if it has none."""
+        """Return the start time of the latest network partition that a peer has reported, or 0 if there is none."""
         return max(
             (started_ms for owner, started_ms in self._store.reconciliations.records if owner == peer), default=0
         )
@@ -25,7 +25,7 @@ class ReconciliationQueries:
         return self._store.reconciliations.records[found[1]] if found is not None and found[0] == number else None
 
     def episodes(self, below: int | None = None) -> list[ReconciliationRecord]:
-        """Return the episodes numbered below `below` (all if None), newest first."""
+        """Return the records of network partitions numbered below `below` (all if None), newest first."""
         end = None if below is None else (below, ("", 0))
         found = self._store.conflict_index.episodes.irange(None, end, (True, False), reverse=True)
         return [self._store.reconciliations.records[key] for _, key in found]

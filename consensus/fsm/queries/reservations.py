@@ -3,8 +3,8 @@
 One peer stops giving the required resources to tasks queued behind the starved task. Tasks ahead of it still go first.
 This is EASY backfilling (Lifka, 1995) without run time estimates.
 
-Invariant: reservations are computed from the state alone, so all peers agree on them. They guide planners, but claims
-do not enforce them.
+Invariant: reservations are computed from the state alone, so all peers agree on them. Peers respect them when they
+choose tasks, but the state machine does not reject a claim that ignores one.
 """
 
 from collections.abc import Iterable
@@ -20,15 +20,22 @@ from quorate.scheduling.model.task import Task
 from quorate.scheduling.placement.affinity import by_affinity
 
 STARVATION_MS = 10_000
-"""How long a ready task waits for resources before it gets a reservation. This equals one priority step."""
+"""How long a ready task waits for resources before a peer reserves capacity for it.
+
+This equals the waiting time that one priority level is worth.
+"""
 MAX_STARVED_CLASSES = 16
-"""Maximum number of starved scheduling classes considered at once. This exceeds the usual number of peers."""
+"""Maximum number of scheduling classes (sets of tasks with equal requirements) considered for reservations.
+
+Each peer makes only one reservation, and clusters usually have fewer peers than this.
+"""
 
 
 def assignment_candidates(store: Store, session: PeerSession, limit: int) -> list[Task]:
     """Return the first `limit` tasks that may be granted to a peer, in order.
 
-    The first task of each starved scheduling class is included at its position and does not count towards `limit`.
+    The list also includes tasks that have waited too long for resources, one per set of tasks with equal requirements.
+    These appear at their queue position and do not count towards `limit`.
     """
     by_seq = store.by_seq
     starved: set[int] = set()

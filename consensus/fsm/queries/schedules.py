@@ -26,7 +26,7 @@ class ScheduleQueries:
         return [records[key] for key in sorted(records) if not namespace or key[0] == namespace]
 
     def live(self, schedule: ScheduleRecord) -> list[TaskId]:
-        """Return the IDs of a schedule's live tasks, oldest first."""
+        """Return the IDs of a schedule's unfinished tasks, oldest first."""
         tasks = self._store.tasks.records
         return sorted(self._store.schedule_index.live.get(schedule.full_name, ()), key=lambda task: tasks[task].seq)
 

@@ -1,8 +1,8 @@
-"""Task filters and queries over live tasks.
+"""Task filters and queries over unfinished tasks.
 
 Invariants:
-- A filter reads only the task record, so the same code filters live tasks, tombstones and history. The exception is the
-  blocking reason of a ready task, which `reason_of` computes.
+- A filter reads only the task record, so the same code filters unfinished tasks, tombstones and history. The exception
+  is the blocking reason of a ready task, which `reason_of` computes.
 - A query scans a bounded number of tasks and reports where to continue.
 """
 
@@ -36,7 +36,7 @@ class TaskFilter(msgspec.Struct, frozen=True):
     submitted_before_ms: Ms | None = None
     submitted_after_ms: Ms | None = None
     ended_before_ms: Ms | None = None
-    """Exclusive bound in Unix ms. Live tasks match neither this field nor `ended_after_ms`."""
+    """Exclusive bound in Unix ms. Unfinished tasks match neither this field nor `ended_after_ms`."""
     ended_after_ms: Ms | None = None
     ids: frozenset[TaskId] | None = None
 
@@ -115,14 +115,14 @@ def select(store: Store, task_filter: TaskFilter, seqs: Iterator[int], limit: in
 
 
 def reason_of(store: Store, task: Task) -> str:
-    """Return the code that explains why a live task is waiting, or "" if there is none."""
+    """Return the code that explains why an unfinished task is waiting, or "" if there is none."""
     if task.reason or task.state is not State.READY:
         return task.reason
     return blocking_reason(store, task, None)
 
 
 def counts(store: Store) -> dict[str, dict[State, int]]:
-    """Count live tasks by queue and state, omitting zero counts."""
+    """Count unfinished tasks by queue and state, omitting zero counts."""
     by_queue: dict[str, dict[State, int]] = {}
     live = [state for state in State if state not in TERMINAL_STATES]
     for name in sorted(store.counts):

@@ -1,8 +1,8 @@
-"""Adoption of an attempt that ran in a minority partition into the replicated state.
+"""Record an attempt that ran in a minority partition as a regular attempt in the replicated state.
 
-Invariant: an adopted attempt gets a new fencing token and ends in the same entry. Retries, dependents, groups and
-staged effects therefore behave as for any other attempt. A peer that is still running the task finds its own token
-stale.
+Invariant: the adopted attempt gets a new fencing token and ends in the same log entry. Retries, dependents, groups and
+staged side effects therefore behave as for any other attempt. If another peer is still running the task, its fencing
+token becomes stale.
 """
 
 import msgspec
@@ -31,7 +31,7 @@ def outcome_of(offline_result: OfflineResult) -> SetResult | SetError | None:
 
 
 def admit(store: Store, new: NewTask) -> Task:
-    """Accept a task that was submitted and run offline. Such a task has no dependencies."""
+    """Accept a task that was submitted and run in a minority partition. Such a task has no dependencies."""
     if new.options is not None and (new.options.group or new.options.throttle is not None):
         new = _without_rejected_options(store, new, new.options)
     held = msgspec.structs.replace(new, held=True)  # Keep the task out of the ready queue.
@@ -40,7 +40,10 @@ def admit(store: Store, new: NewTask) -> Task:
 
 
 def _without_rejected_options(store: Store, new: NewTask, options: TaskOptions) -> NewTask:
-    """Drop a group or throttle that would cause a rejection, because the task has already run."""
+    """Return the task without its group or throttle option if that option would get it rejected.
+
+    The task has already run in a minority partition, so it is too late to reject it.
+    """
     if options.group and validate_members(store, (new,), NO_GROUP) is not None:
         options = msgspec.structs.replace(options, group="", stage="", ref="", compensate=None)
     if options.throttle is not None and store.throttle_index.check_capacity((new,)) is not None:
@@ -49,7 +52,7 @@ def _without_rejected_options(store: Store, new: NewTask, options: TaskOptions) 
 
 
 def adopt(store: Store, task: Task, offline_result: OfflineResult) -> None:
-    """Apply an offline result to a live task in any state."""
+    """Apply a result from a minority partition to an unfinished task in any state."""
     outcome = outcome_of(offline_result)
     if outcome is None:
         return
@@ -70,7 +73,7 @@ def adopt(store: Store, task: Task, offline_result: OfflineResult) -> None:
 
 
 def check_effects(store: Store, offline_result: OfflineResult) -> Refused | None:
-    """Return why the staged effects of an offline result cannot be committed, or None if they can."""
+    """Return why the staged side effects of an offline result cannot be committed, or None if they can."""
     staged = [op for op in offline_result.ops if isinstance(op, effects.Operation)]
     result = effects.validate_all(store, "", staged) if staged else None
     return result.rejection if isinstance(result, effects.RejectedEffect) else None
@@ -123,5 +126,5 @@ def _error_of(failure: Refused | TaskError) -> TaskError:
 
 
 def has_stale_submission(store: Store, offline_result: OfflineResult) -> bool:
-    """Return whether the staged submissions of an offline result rely on an outdated history lookup."""
+    """Return whether the tasks submitted by an offline attempt were checked against an outdated task history."""
     return any(isinstance(op, StageTasks) and op.lookup_index < store.now.lookup_floor for op in offline_result.ops)

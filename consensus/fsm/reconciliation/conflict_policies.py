@@ -1,5 +1,8 @@
 """Automatic resolution of conflicts according to each task's `on_conflict` policy.
 
+A conflict arises when a result from a minority partition (an offline result) disagrees with the cluster's state of the
+same task.
+
 Invariants:
 - `keep_first` and `keep_latest` compare outcomes by (timestamp, peer), and a failure loses to any other outcome. The
   winner therefore does not depend on the order in which partitions heal. Between two offline results, `keep_majority`
@@ -25,7 +28,10 @@ FAILED, CANCELLED = State.FAILED, State.CANCELLED
 
 
 def decide(store: Store, conflict: ConflictRecord) -> None:
-    """Apply a conflict's policy. This runs when the conflict is created and again when the awaited task ends."""
+    """Try to resolve a conflict with its `on_conflict` policy.
+
+    This runs when the conflict is created. If the conflict has to wait for a task to end, it runs again then.
+    """
     island, cluster, rule = conflict.island, conflict.cluster, conflict.rule
     if not _may_have_effects(island):
         conflicts.settle(store, conflict, "cluster")
@@ -62,7 +68,7 @@ def _compare(store: Store, conflict: ConflictRecord, rule: OnConflict, cluster: 
 
 
 def _has_majority(store: Store, conflict: ConflictRecord) -> bool:
-    """Return whether `keep_majority` applies: the task has ended, and not with another offline result."""
+    """Return whether the policy is `keep_majority` and the task has ended on the majority side of the partition."""
     if conflict.rule != "keep_majority" or conflict.cluster is None or conflict.cluster.state not in TERMINAL_STATES:
         return False
     task = current_task(store, conflict)
@@ -70,7 +76,10 @@ def _has_majority(store: Store, conflict: ConflictRecord) -> bool:
 
 
 def _may_have_effects(island: ConflictSide) -> bool:
-    """Return False only if the handler raised its own error, which is assumed to leave no side effects."""
+    """Return whether an attempt may have had side effects.
+
+    Only an attempt whose handler raised its own error is assumed to have had none.
+    """
     return island.state is not FAILED or (island.error is not None and island.error.type in AMBIGUOUS_ERRORS)
 
 
@@ -89,13 +98,13 @@ def current_task(store: Store, conflict: ConflictRecord) -> Task | None:
 
 
 def accept_island_result(store: Store, conflict: ConflictRecord) -> None:
-    """Resolve a conflict in favor of the offline result."""
+    """Resolve a conflict in favor of the minority partition's result."""
     assert conflict.offline_result is not None
     _replace_result(store, conflict, conflict.offline_result, "island")
 
 
 def _replace_result(store: Store, conflict: ConflictRecord, offline_result: OfflineResult, outcome: Outcome) -> None:
-    """Replace the task's outcome with an offline result if possible, and settle the conflict."""
+    """Replace the task's outcome with a result from a minority partition if possible, and settle the conflict."""
     rejection = check_replaceable(store, conflict, offline_result)
     if rejection is not None:
         conflicts.settle(store, conflict, "cluster", f"the cluster's result was kept: {summarize(rejection)}")
@@ -109,7 +118,7 @@ def _replace_result(store: Store, conflict: ConflictRecord, offline_result: Offl
 
 
 def check_replaceable(store: Store, conflict: ConflictRecord, offline_result: OfflineResult) -> Refused | None:
-    """Return why an offline result cannot replace the task's outcome, or None if it can."""
+    """Return why a result from a minority partition cannot replace the task's outcome, or None if it can."""
     task = current_task(store, conflict)
     if task is None:
         return reject("impossible.purged")
@@ -121,7 +130,10 @@ def check_replaceable(store: Store, conflict: ConflictRecord, offline_result: Of
 
 
 def advance_one(store: Store) -> bool:
-    """Advance the next conflict whose awaited task has ended. Return False if there is none."""
+    """Continue resolving one conflict that was waiting for a task that has now ended.
+
+    Return False if there is none.
+    """
     if not store.conflict_index.due.head:
         return False
     conflict = store.conflicts.records[store.conflict_index.due.head[0]]
@@ -154,7 +166,7 @@ def _decide_by_end(store: Store, conflict: ConflictRecord, ended: Task | None) -
 
 
 def _commit_merged(store: Store, conflict: ConflictRecord, merged: Task) -> None:
-    """Commit a merged result by compare-and-set on the task's `end_seq`."""
+    """Replace a task's result with the merged result, provided that the task has not changed since the merge began."""
     task = current_task(store, conflict)
     if task is None or task.end_seq == conflict.merge_base:
         offline_result = conflict.offline_result

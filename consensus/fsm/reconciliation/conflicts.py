@@ -1,4 +1,4 @@
-"""Conflicts between an offline result and the cluster's state of the same task.
+"""Conflicts between a result from a minority partition and the cluster's state of the same task.
 
 Invariant: every conflict is recorded with both sides, its policy and its outcome. Open conflicts are never deleted.
 Settled conflicts expire with history retention, oldest first, or earlier if there are too many.
@@ -108,7 +108,10 @@ def update_cluster_side(store: Store, conflict: ConflictRecord, task: Task) -> N
 
 
 def record_ended_tasks(store: Store) -> None:
-    """Copy the tasks that ended in this entry into their open conflicts, which may outlive the tombstones."""
+    """Copy each task that ended in this log entry into its open conflicts.
+
+    A conflict needs its own copy, because it can stay open after the task has left the replicated state.
+    """
     for task in store.rows:
         for number in store.conflict_index.open_for(task.id):
             update_cluster_side(store, store.conflicts.records[number], task)
@@ -133,7 +136,10 @@ def expire_one(store: Store) -> bool:
 
 
 def next_expiry(store: Store) -> int | None:
-    """Return the cluster time (ms) at which the next conflict expires, 0 if a limit is exceeded, or None."""
+    """Return the cluster time (ms) at which the next conflict expires, or None.
+
+    Return 0, meaning now, if a storage limit is exceeded.
+    """
     if not store.conflict_index.settled.head:
         return None
     has_too_many = len(store.conflicts.records) > CONFLICTS_MAX or store.conflict_index.size > CONFLICT_BYTES_MAX

@@ -1,4 +1,6 @@
-"""Upload progress and retention of partition episodes. An episode is one peer's period without quorum.
+"""Upload progress and retention of the records of network partitions.
+
+Each record covers one episode: a period that one peer spent without a quorum.
 
 Invariant: an episode with open conflicts is never deleted. Closed episodes expire with history retention, or earlier if
 there are too many.
@@ -12,7 +14,7 @@ MAX_EPISODES = 1_000
 
 
 def check_capacity(store: Store) -> Refused | None:
-    """Return a rejection if too many episodes are still being reconciled."""
+    """Return a rejection if the results of too many network partitions are still being reconciled."""
     if len(store.reconciliations.records) - len(store.conflict_index.closed_episodes) < MAX_EPISODES:
         return None
     return reject("too_many_episodes", limit=MAX_EPISODES)
@@ -27,7 +29,7 @@ def begin(store: Store, episode: PartitionEpisode) -> ReconciliationRecord:
 
 
 def close_if_settled(store: Store, record: ReconciliationRecord) -> None:
-    """Close an episode if its upload is complete and it has no open conflicts."""
+    """Close the record of a network partition if all its results are uploaded and it has no open conflicts."""
     if record.uploaded_stamp and not record.open:
         store.reconciliations.touch(record.key)
         store.conflict_index.remove_episode(record)
@@ -36,7 +38,10 @@ def close_if_settled(store: Store, record: ReconciliationRecord) -> None:
 
 
 def add_open_conflict(store: Store, record: ReconciliationRecord) -> None:
-    """Count an open conflict. This may reopen the episode, since a restarted peer can upload more results."""
+    """Count a new open conflict in the record of a network partition.
+
+    This reopens the record if it was closed, which can happen when a restarted peer uploads more results.
+    """
     record.open += 1
     if record.until:
         store.conflict_index.remove_episode(record)
@@ -45,7 +50,7 @@ def add_open_conflict(store: Store, record: ReconciliationRecord) -> None:
 
 
 def expire_one(store: Store) -> bool:
-    """Delete the next expired episode. Return False if none is due."""
+    """Delete the next expired record of a network partition. Return False if none is due."""
     due = next_expiry(store)
     if due is None or due > store.now.elapsed:
         return False
@@ -56,7 +61,10 @@ def expire_one(store: Store) -> bool:
 
 
 def next_expiry(store: Store) -> int | None:
-    """Return the cluster time (ms) at which the next episode expires, 0 if there are too many, or None."""
+    """Return the cluster time (ms) at which the next record of a network partition expires, or None.
+
+    Return 0, meaning now, if there are too many records.
+    """
     if not store.conflict_index.closed_episodes.head:
         return None
     return 0 if len(store.reconciliations.records) > MAX_EPISODES else store.conflict_index.closed_episodes.head[0][0]

@@ -17,7 +17,7 @@ class TaskMatch(msgspec.Struct, frozen=True):
     task: Task | None
     """The matching live or ended task, or None if there is none."""
     cause: Cause | None = None
-    """Why the offline result conflicts with the task, or None if it does not."""
+    """Why the minority partition's result conflicts with the task, or None if it does not."""
     is_duplicate: bool = False
     """Whether the task has already ended with this same result."""
 
@@ -47,7 +47,7 @@ def is_in_state(store: Store, offline_result: OfflineResult) -> bool:
 
 
 def id_of(store: Store, offline_result: OfflineResult) -> TaskId | None:
-    """Return the ID of the live task or tombstone that matches by ID, or else by idempotency key."""
+    """Return the ID of the unfinished task or tombstone that matches by ID, or else by idempotency key."""
     if offline_result.task in store.tasks.records or offline_result.task in store.tombstones.records:
         return offline_result.task
     new = offline_result.new

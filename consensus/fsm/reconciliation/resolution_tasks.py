@@ -18,7 +18,10 @@ ID_ENTROPY = 1 << 79
 
 
 def merge(store: Store, conflict: ConflictRecord, task: Task | None) -> None:
-    """Submit the merge handler, passing both results as the keyword arguments `cluster` and `island`."""
+    """Submit a task that merges two conflicting results.
+
+    Its handler receives the majority's result as the keyword argument `cluster` and the minority's result as `island`.
+    """
     options = conflict.options
     if task is None or options is None or not options.merge:
         conflicts.set_phase(store, conflict, "needs_intervention", detail="the task was purged or has no merge handler")
@@ -46,7 +49,10 @@ def merge(store: Store, conflict: ConflictRecord, task: Task | None) -> None:
 
 
 def compensate(store: Store, conflict: ConflictRecord) -> None:
-    """Submit the task's compensation. References to the task's own result resolve to the offline result."""
+    """Submit the compensation task that undoes a run in a minority partition.
+
+    If its arguments refer to the original task's result, they receive the result of that run.
+    """
     offline_result, spec = conflict.offline_result, None if conflict.options is None else conflict.options.compensation
     if offline_result is None or spec is None:
         conflicts.set_phase(store, conflict, "needs_intervention", detail="the task has no compensation")
@@ -69,7 +75,7 @@ def compensate(store: Store, conflict: ConflictRecord) -> None:
 
 
 def _store_result(store: Store, result: bytes | None) -> TaskId:
-    """Store a result in a new tombstone, so that a task can reference it as a dependency."""
+    """Store a result as if it came from an ended task, so that another task can read it as a dependency result."""
     name = _new_id(store)
     restore_tombstone(store, FinishedDependency(name, State.FAILED if result is None else State.SUCCEEDED, result))
     return name

@@ -1,7 +1,7 @@
 """The `Reconcile` command, which uploads the results that a peer produced while it had no quorum.
 
 Invariants:
-- The state counts the results received for each partition episode, so a repeated upload changes nothing and an
+- The state counts the results received for each network partition, so a repeated upload changes nothing and an
   interrupted one can resume.
 - Each result is handled independently. It creates a task, completes an existing task, is recognized as a duplicate, or
   is recorded as a conflict.

@@ -1,7 +1,7 @@
 """Barrier and latch records, and their index.
 
-Invariant: the outcome is stored in the generation and not in each arrival, so one entry ends a generation for all
-parties at once. Field order is the storage format, so only append fields.
+Invariant: the outcome is stored in the record of the generation (one round of the barrier) and not in each arrival, so
+one entry ends a generation for all parties at once. Field order is the storage format, so only append fields.
 """
 
 from collections import Counter
@@ -20,7 +20,7 @@ class BarrierGeneration(msgspec.Struct, array_like=True, gc=False):
     """One use of a barrier or latch. A cyclic barrier has a new record for each generation."""
 
     number: Count
-    """Unique, increasing number, taken from the same sequence as lock tickets."""
+    """Unique, increasing number. Barriers and lock requests share one counter."""
     kind: str
     namespace: str
     name: str
@@ -29,8 +29,9 @@ class BarrierGeneration(msgspec.Struct, array_like=True, gc=False):
     style: str
     retention_ms: Ms
     until: Instant
-    """Cluster time (ms) of the timeout while the generation is open, and of its deletion afterwards. 0 while its
-    parties are inside a double barrier.
+    """Cluster time (ms) at which this generation times out or, once it has ended, is deleted.
+
+    The value is 0 while the parties have entered a double barrier and not yet left.
     """
     since: HlcTimestamp
     present: Count = 0
@@ -39,9 +40,9 @@ class BarrierGeneration(msgspec.Struct, array_like=True, gc=False):
     state: GenerationState = "open"
     detail: str = ""
     entry_generation: Count = 0
-    """In the exit phase of a double barrier, the number of the generation that entered. Otherwise 0."""
+    """For the exit phase of a double barrier, the generation number of the matching entry phase. Otherwise 0."""
     exit_generation: Count = 0
-    """For a double barrier that has been entered, the number of the generation in which its parties leave."""
+    """For the entry phase of a double barrier, the generation number of the matching exit phase."""
 
     @property
     def address(self) -> Address:

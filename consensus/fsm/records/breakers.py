@@ -13,9 +13,10 @@ from quorate.scheduling.model.breaker import BreakerRule, WindowBucket
 from quorate.scheduling.model.task import Count, HlcTimestamp, Instant
 
 BreakerKind = Literal["handler", "peer", "peers"]
-"""`peers` is an internal marker that never opens.
+"""What a circuit breaker covers: one handler or one peer.
 
-It exists after a recent failure on any peer, and makes the state machine count outcomes on all peers.
+The third kind, `peers`, is an internal marker and never opens. It exists after a recent failure on any peer, and makes
+the state machine count outcomes on all peers so that they can be compared.
 """
 BreakerState = Literal["closed", "open", "half_open"]
 Key = tuple[str, str]

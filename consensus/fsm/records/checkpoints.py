@@ -14,7 +14,10 @@ class TaskCheckpoints(msgspec.Struct, array_like=True, gc=False):
     saved: list[SavedCheckpoint] = []
     """Retained checkpoints, oldest first."""
     chosen: Count = 0
-    """Checkpoint selected by an operator for attempts granted after `chosen_at`. 0 selects the newest."""
+    """Number of the checkpoint from which an operator chose to resume, or 0 for the newest.
+
+    The choice applies to attempts whose fencing token is greater than `chosen_at`.
+    """
     chosen_at: Count = 0
     """Highest fencing token issued when `chosen` was set."""
     final: Count = 0

@@ -1,4 +1,8 @@
-"""Records for partition episodes and conflicts. Field order is the storage format, so only append fields."""
+"""Records of network partitions and of the result conflicts that they caused.
+
+An episode is one peer's period without a quorum, and an offline result is a task result produced during it. Field order
+is the storage format, so only append fields.
+"""
 
 from typing import Literal
 
@@ -13,7 +17,7 @@ EpisodeKey = tuple[str, int]
 """(peer ID, time at which the peer lost quorum)."""
 
 Cause = Literal["running", "ended", "cancelled", "deadline", "key_reused", "gone"]
-"""Why an offline result conflicts.
+"""Why a result from a minority partition conflicts.
 
 In the cluster, the task is running, has ended, was cancelled by a user or at its deadline, has a different body under
 the same idempotency key, or was purged.
@@ -33,13 +37,13 @@ NO_TASK = TaskId("")
 
 
 class ReconciliationRecord(msgspec.Struct, array_like=True, gc=False):
-    """The reconciliation progress of one partition episode."""
+    """The progress of reconciling the results that one peer produced during one network partition."""
 
     episode: PartitionEpisode
     number: Count
     """Sequence number, from a counter shared with conflicts."""
     since: HlcTimestamp
-    """Time of the episode's first upload."""
+    """Time at which the peer first uploaded results from this network partition."""
     uploaded: Count = 0
     """Number of offline results received."""
     taken: Count = 0
@@ -58,7 +62,7 @@ class ReconciliationRecord(msgspec.Struct, array_like=True, gc=False):
     settled_stamp: HlcTimestamp = 0
     """Time at which the upload was complete and all conflicts were resolved."""
     until: Instant = 0
-    """Cluster time (ms) at which the record expires, or 0 while the episode is open."""
+    """Cluster time (ms) at which the record expires, or 0 while reconciliation is unfinished."""
 
     @property
     def key(self) -> EpisodeKey:
@@ -66,7 +70,7 @@ class ReconciliationRecord(msgspec.Struct, array_like=True, gc=False):
 
 
 class ConflictSide(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The outcome of a task on one side of a partition."""
+    """The outcome of a task on one side of a network partition."""
 
     state: State
     peer: str
@@ -78,7 +82,7 @@ class ConflictSide(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class ConflictRecord(msgspec.Struct, array_like=True, gc=False):
-    """A conflict between an offline result and the cluster's state of the same task."""
+    """A conflict between a result from a minority partition and the cluster's state of the same task."""
 
     number: Count
     episode: EpisodeKey
@@ -102,11 +106,14 @@ class ConflictRecord(msgspec.Struct, array_like=True, gc=False):
     """The ended task as msgpack, retained while the conflict is open."""
     phase: Phase = "settled"
     options: IslandOptions | None = None
-    """The task's partition options, retained while the conflict is open."""
+    """The task's network partition options, retained while the conflict is open."""
     awaits: TaskId = NO_TASK
     """The task that must end next: the conflicting task itself, or a merge or compensation task."""
     merge_base: Count = 0
-    """The `end_seq` of the outcome that the merged result may replace."""
+    """The task's completion sequence number (`end_seq`) when the merge began.
+
+    The merged result is committed only if this number is unchanged.
+    """
     detail: str = ""
     """Why the conflict needs an operator, or why its policy could not be applied."""
     by: str = ""
@@ -126,13 +133,13 @@ class ConflictRecord(msgspec.Struct, array_like=True, gc=False):
 
 
 class ConflictIndex:
-    """In-memory index of partition episodes and conflicts, rebuilt on restore."""
+    """In-memory index of network partitions and conflicts, rebuilt on restore."""
 
     def __init__(self) -> None:
         self.episodes: UniqueSortedIndex[tuple[int, EpisodeKey]] = UniqueSortedIndex()
-        """(number, key) of every episode."""
+        """(number, key) of every recorded network partition."""
         self.closed_episodes: UniqueSortedIndex[tuple[int, int, EpisodeKey]] = UniqueSortedIndex()
-        """(expiry time, number, key) of each closed episode."""
+        """(expiry time, number, key) of each network partition that is fully reconciled."""
         self.settled: UniqueSortedIndex[tuple[int, int]] = UniqueSortedIndex()
         """(expiry time, number) of each settled conflict."""
         self.numbers: UniqueSortedIndex[int] = UniqueSortedIndex()
@@ -154,7 +161,7 @@ class ConflictIndex:
             self.closed_episodes.add((record.until, record.number, record.key))
 
     def remove_episode(self, record: ReconciliationRecord) -> None:
-        """Remove an episode from the index. Call this before changing the record."""
+        """Remove a network partition's record from the index. Call this before changing the record."""
         self.episodes.discard((record.number, record.key))
         self.closed_episodes.discard((record.until, record.number, record.key))
 
@@ -180,7 +187,7 @@ class ConflictIndex:
         return [number for _, number in self.disputed.irange((task, 0), (task, 1 << 63), (True, True))]
 
     def wait(self, conflict: ConflictRecord, *, is_live: bool) -> None:
-        """Register a conflict as waiting for a task. It is due immediately unless that task `is_live`."""
+        """Register a conflict as waiting for a task to end. If `is_live` is false, the wait is already over."""
         self.awaiting.setdefault(conflict.awaits, []).append(conflict.number)
         if not is_live:
             self.due.add(conflict.number)
@@ -193,7 +200,7 @@ class ConflictIndex:
         self.due.discard(conflict.number)
 
     def mark_live(self, task: TaskId) -> None:
-        """Make conflicts wait again for a task that has become live."""
+        """Make the conflicts that awaited an ended task wait again, because that task is being run again."""
         for number in self.awaiting.get(task, ()):
             self.due.discard(number)
 

@@ -28,17 +28,20 @@ class StateCounters(msgspec.Struct, array_like=True, gc=False):
     end_seq: Count = 0
     """Number of tasks ended."""
     lookup_floor: Count = 0
-    """Highest log index at which a task ended whose tombstone has been deleted. Only history covers such tasks."""
+    """Highest log index at which a task ended that is no longer in the replicated state.
+
+    Such tasks can be found only in the task history, so a history lookup made before this index may have missed one.
+    """
     groups: Count = 0
     """Number of groups accepted."""
     version: Count = 0
     """The most recently issued key-value version."""
     tickets: Count = 0
-    """The last number given to a lock ticket, barrier generation, arrival or vote."""
+    """The last number given to a lock request, barrier generation, barrier arrival or vote."""
     idempotency_seq: Count = 0
     """Number of idempotency records created."""
     reconciled: Count = 0
-    """The last number given to a partition episode, a conflict or a task ID generated to resolve one."""
+    """The last value of the counter that numbers network partitions, conflicts and conflict resolution tasks."""
     clients_renewed: Ms = 0
     """Cluster time (ms) at which a new leader last renewed all client sessions."""
     failures: Count = 0
@@ -85,7 +88,7 @@ class Tombstone(msgspec.Struct, array_like=True, gc=False):
     """Index of the log entry in which the task ended."""
     end_seq: Count
     until_elapsed: Instant
-    """Earliest cluster time (ms) of deletion. The tombstone also remains while a live task depends on it."""
+    """Earliest cluster time (ms) of deletion. The tombstone also remains while an unfinished task depends on it."""
     size: Count
     """Size of the arguments and result, which counts towards `Limits.live_bytes`."""
     packed: bytes
@@ -122,7 +125,10 @@ class ProposalResults(msgspec.Struct, array_like=True):
 
 
 class PeerLoss(msgspec.Struct, array_like=True):
-    """A peer failure that may still turn out to be correlated with others. See `tasks.poison`."""
+    """A recent peer failure, retained until it is known whether other peers failed at the same time.
+
+    A failure of several peers is not blamed on the tasks that they were running. See `tasks.poison`.
+    """
 
     peer: str
     incarnation: Count
@@ -157,7 +163,10 @@ PURGED_BLOCK_SIZE = 4_096
 
 
 class PurgedBlock(msgspec.Struct, array_like=True, gc=False):
-    """A bitmap of purged `end_seq` values starting at `block * PURGED_BLOCK_SIZE`, least significant bit first."""
+    """One block of the bitmap of purged tasks, with one bit per completion sequence number (`end_seq`).
+
+    The block starts at `block * PURGED_BLOCK_SIZE`, least significant bit first.
+    """
 
     block: Count
     bits: bytes

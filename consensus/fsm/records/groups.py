@@ -69,7 +69,7 @@ class WorkItem(msgspec.Struct, array_like=True, gc=False):
 
 
 class GroupMember(msgspec.Struct, array_like=True, gc=False):
-    """A live or ended task of a group."""
+    """An active or finished task of a group."""
 
     task: TaskId
     group: TaskId
@@ -88,15 +88,17 @@ class GroupMember(msgspec.Struct, array_like=True, gc=False):
     result: bytes | None = None
     """JSON result of a saga step, retained for its compensation until the saga ends."""
     compensation_state: str = ""
-    """Empty until the step may have had effects.
+    """The compensation status of a saga step.
 
-    Then `pending`, and finally `compensated` or `resolved` (manually).
+    It is empty while there is nothing to undo, `pending` once the step may have had side effects, and finally
+    `compensated`, or `resolved` if an operator undid the step manually.
     """
     compensates: TaskId = TaskId("")
     """For a compensation, the step that it compensates."""
     effects_unknown: bool = False
-    """Whether an attempt of this step ended ambiguously, so that it may have had effects whatever later attempts
-    report.
+    """Whether an attempt of this saga step was interrupted, for example by a timeout.
+
+    The step may then have had side effects, whatever later attempts report.
     """
     priority: Priority = 0
     labels: dict[str, str] | None = None

@@ -1,5 +1,7 @@
 """Records for locks, client sessions and rate limiters, and the lock index.
 
+A primitive is a lock, semaphore, election or token ring. A ticket represents one of its holders or waiters.
+
 Invariant: code that changes a ticket or primitive removes it from `LockIndex` first and adds it again afterwards. The
 index is not stored. Field order is the storage format, so only append fields.
 """
@@ -15,7 +17,10 @@ from quorate.consensus.fsm.records.sorted_index import UniqueSortedIndex
 from quorate.scheduling.model.task import Count, HlcTimestamp, Instant, Ms, Task, attempt_owner_id
 
 MAX_PER_ATTEMPT = 16
-"""Maximum number of tickets and barrier arrivals per attempt, because one entry must release all of them."""
+"""Maximum number of lock requests and barrier arrivals per attempt.
+
+The limit exists because a single log entry must release all of them when the attempt ends.
+"""
 
 Address = tuple[str, str, str]
 """The (kind, namespace, name) that identifies a lock, barrier or other primitive."""
@@ -51,7 +56,10 @@ class ForcedRelease(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Primitive(msgspec.Struct, array_like=True, gc=False):
-    """A lock, semaphore, election or token ring. It exists while it has tickets, a lock delay or an audit record."""
+    """A lock, semaphore, election or token ring.
+
+    The record exists while it has holders, waiters, a lock delay or an audit record of a forced release.
+    """
 
     kind: str
     namespace: str
@@ -59,7 +67,7 @@ class Primitive(msgspec.Struct, array_like=True, gc=False):
     limit: Count
     """Maximum number of permits held at once."""
     delayed_until: Instant = 0
-    """Cluster time (ms) until which grants are blocked because a holder lost its lease. 0 means no lock delay."""
+    """Cluster time (ms) until which nobody can acquire the lock, because a holder lost its lease. 0 means no delay."""
     broken: ForcedRelease | None = None
     """The most recent forced release."""
     ring_position: int = 0
@@ -74,27 +82,30 @@ class LockTicket(msgspec.Struct, array_like=True, gc=False):
     """A holder of or waiter for a lock. The ticket receives a fencing token when the lock is granted."""
 
     number: Count
-    """Unique, increasing ticket number."""
+    """Unique, increasing number of this holder or waiter."""
     kind: str
     namespace: str
     name: str
     lease: str
     owner: str
     keys: list[str]
-    """Idempotency keys of the requests that hold the ticket, one per reentrant acquisition."""
+    """Idempotency keys of the owner's requests for this lock, one per reentrant acquisition."""
     share: Count
     priority: int
     """Effective priority, including any inherited from waiters that this party blocks."""
     until: Instant
-    """Cluster time (ms) at which the wait times out or, once granted with `hold_ms`, the hold ends. 0 means never."""
+    """Cluster time (ms) at which a waiter times out or a holder reaches its maximum hold time. 0 means never."""
     delay_ms: Ms
     data: bytes
     principal: str
     since: HlcTimestamp
     fence: Count = 0
-    """Fencing token of the grant, or 0 while waiting."""
+    """Fencing token issued when the lock was granted, or 0 while waiting."""
     first: Count = 0
-    """Number of the first ticket of the same request. For a single lock, this equals `number`."""
+    """If several locks were requested together, the `number` of the record for the first.
+
+    Otherwise equal to `number`.
+    """
     remaining: tuple[str, ...] = ()
     """Names of the locks that the request acquires after this one."""
     hold_ms: Ms = 0
@@ -135,26 +146,26 @@ class WaitQueue:
 
     def __init__(self) -> None:
         self.held: list[int] = []
-        """Numbers of the granted tickets, in ascending order."""
+        """Record numbers of the current holders, in ascending order."""
         self.taken = 0
         """Total number of permits held."""
         self.waiting: UniqueSortedIndex[tuple[int, int]] | None = None
-        """Sort keys of the waiting tickets. Allocated on demand, because most locks are uncontended."""
+        """Sort keys of the waiters. Allocated on demand, because most locks are uncontended."""
 
 
 class LockIndex:
-    """In-memory index of tickets, primitives and client sessions, rebuilt on restore."""
+    """In-memory index of locks, their holders and waiters, and client sessions. It is rebuilt on restore."""
 
     def __init__(self) -> None:
         self.queues: dict[Address, WaitQueue] = {}
         self.addresses: UniqueSortedIndex[Address] = UniqueSortedIndex()
         self.by_identity: dict[TicketKey, int] = {}
         self.parties: dict[Party, list[int]] = {}
-        """Sorted ticket numbers of each party."""
+        """For each lock owner, the sorted numbers of its `LockTicket` records."""
         self.by_lease: dict[str, list[int]] = {}
-        """Numbers of the tickets and barrier arrivals that each lease owns."""
+        """Numbers of the `LockTicket` records and barrier arrivals that each lease owns."""
         self.by_request: dict[int, list[int]] = {}
-        """Ticket numbers of each multi-lock request, keyed by its first ticket."""
+        """For each request for several locks, the numbers of its `LockTicket` records, keyed by the first number."""
         self.timeouts: UniqueSortedIndex[tuple[int, int]] = UniqueSortedIndex()
         """(cluster time in ms, ticket number) for each wait timeout and hold limit."""
         self.lock_delays: UniqueSortedIndex[tuple[int, Address]] = UniqueSortedIndex()
@@ -163,9 +174,9 @@ class LockIndex:
         self.expiring: UniqueSortedIndex[tuple[int, str]] = UniqueSortedIndex()
         """(expiry time, session ID) for each live client session."""
         self.orphans: UniqueSortedIndex[int] = UniqueSortedIndex()
-        """Tickets and barrier arrivals whose lease has ended and that await removal."""
+        """Lock holders, lock waiters and barrier arrivals whose lease has ended and that await removal."""
         self.ticket_counts: Counter[tuple[str, bool]] = Counter()
-        """Number of tickets by (primitive kind, whether the ticket is granted)."""
+        """Number of holders and waiters, keyed by (kind of lock, True for holders or False for waiters)."""
         self.grantable: UniqueSortedIndex[Address] = UniqueSortedIndex()
         """Primitives whose first waiter can be granted now."""
 
@@ -189,7 +200,7 @@ class LockIndex:
             self.break_expiry.discard((primitive.broken.until_elapsed, primitive.address))
 
     def attach_to_lease(self, lease: str, number: int) -> None:
-        """Register a ticket or arrival for removal when `lease` ends. An empty lease is ignored."""
+        """Register a lock request or barrier arrival for removal when `lease` ends. An empty lease is ignored."""
         if lease:
             insort(self.by_lease.setdefault(lease, []), number)
 
@@ -198,7 +209,7 @@ class LockIndex:
             _remove_number(self.by_lease, lease, number)
 
     def attach(self, ticket: LockTicket, limit: int) -> None:
-        """Index a new or changed ticket. `limit` is the permit limit of its primitive."""
+        """Index a new or changed holder or waiter. `limit` is the number of permits of its lock or semaphore."""
         queue = self.queues.get(ticket.address)
         if queue is None:
             queue = self.queues[ticket.address] = WaitQueue()
@@ -222,7 +233,7 @@ class LockIndex:
             insort(self.by_request.setdefault(ticket.first, []), ticket.number)
 
     def detach(self, ticket: LockTicket, limit: int) -> None:
-        """Remove a ticket from the index. Call this before changing the record."""
+        """Remove a holder or waiter from the index. Call this before changing the record."""
         queue = self.queues[ticket.address]
         if ticket.fence:
             del queue.held[bisect_left(queue.held, ticket.number)]

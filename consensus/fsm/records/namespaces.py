@@ -12,7 +12,11 @@ ThrottleKey = tuple[str, str]
 
 
 class VirtualTime(msgspec.Struct, array_like=True, gc=False):
-    """A fair-share virtual time. `kind` is `namespace`, `queue`, `clock` (global) or `queue_clock` (per namespace)."""
+    """A counter of weighted fair queueing, which measures how much service a namespace or queue has received.
+
+    `kind` is `namespace` or `queue`, or names the reference clock for all namespaces (`clock`) or for the queues of one
+    namespace (`queue_clock`).
+    """
 
     kind: str
     namespace: str
@@ -48,9 +52,10 @@ class PauseRecord(msgspec.Struct, array_like=True):
 
 
 class ThrottleState(msgspec.Struct, array_like=True):
-    """A throttle, with the limits of the latest task that used it.
+    """The concurrency and rate limits of the tasks that share a throttle key.
 
-    It exists while it has live tasks or recent starts.
+    The most recently submitted task sets the limits. The record exists while any of these tasks is unfinished or
+    started within the rate limit's window.
     """
 
     namespace: str
@@ -59,7 +64,10 @@ class ThrottleState(msgspec.Struct, array_like=True):
     starts: Count
     per_ms: Ms
     recent: list[Instant]
-    """Cluster times (ms) of the starts in the current window, oldest first. Bounded by the highest recent `starts`."""
+    """Cluster times (ms) at which attempts started within the rate limit's window, oldest first.
+
+    The list is no longer than the highest rate limit that applied during the window.
+    """
 
 
 class RunTime(msgspec.Struct, array_like=True, gc=False):

@@ -34,7 +34,7 @@ class PeerFailure(msgspec.Struct, array_like=True):
     quarantined: Count
     """Number of the lost tasks that are held because they may have crashed the peer."""
     dependents: Count
-    """Number of live tasks that depend on the lost tasks."""
+    """Number of unfinished tasks that depend on the lost tasks."""
     unserved: list[str]
     """Sorted names of the lost tasks' handlers that no other peer provides."""
     plan: FailoverPlan

@@ -20,7 +20,7 @@ class VariantStats(msgspec.Struct, array_like=True, gc=False):
     failed: Count = 0
     """Number of attempts that raised an error or timed out."""
     lost: Count = 0
-    """Number of attempts lost to an isolated peer failure."""
+    """Number of attempts lost because their peer failed, excluding failures of several peers at once."""
     run_ms: Count = 0
     """Total run time of the successful attempts."""
     slots: list[WindowBucket] = []

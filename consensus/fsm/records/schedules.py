@@ -1,7 +1,7 @@
 """Schedule records and their index.
 
-Invariant: a record stores only counters for past occurrences. Its live tasks are derived from the task table, so the
-two cannot disagree.
+Invariant: a record stores only counters for past occurrences. Its unfinished tasks are derived from the task table, so
+the two cannot disagree.
 """
 
 import msgspec
@@ -65,9 +65,9 @@ class ScheduleIndex:
         self.due: SortedIndex[Due] = SortedIndex()
         """(time of the next occurrence, namespace, name) for each active schedule."""
         self.releasable: SortedIndex[Due] = SortedIndex()
-        """(0, namespace, name) for each schedule that has a queued occurrence and no live task."""
+        """(0, namespace, name) for each schedule that has a queued occurrence and no unfinished task."""
         self.live: dict[str, dict[TaskId, None]] = {}
-        """Live tasks by the full name of their schedule."""
+        """Unfinished tasks by the full name of their schedule."""
         self.stopped: dict[Address, None] = {}
         """Schedules that are not paused but have no next occurrence."""
 

@@ -33,7 +33,10 @@ def order_key(task: Task) -> int:
 
 
 def priority_offset_of(task: Task) -> int:
-    """Return the offset in ms set by a priority policy, or else the one derived from the task's priority and boost."""
+    """Return how many milliseconds a task moves ahead in its queue.
+
+    A priority plugin can set this offset. Otherwise it is computed from the task's priority and its `boost_ms`.
+    """
     options, runtime = task.options, task.runtime
     if options is not None and options.priority_offset_ms is not None:
         return options.priority_offset_ms

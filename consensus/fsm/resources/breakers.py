@@ -38,7 +38,7 @@ def record_failure(store: Store, task: Task) -> None:
 
 
 def start_probe(store: Store, task: Task) -> None:
-    """Register a newly granted attempt as a probe of each half-open breaker that covers it."""
+    """Register a new attempt as a trial (probe) if the circuit breaker of its handler or peer is half-open."""
     for breaker in _tripped_for(store, task):
         if breaker.state == "half_open":
             store.breakers.touch(breaker.key)
@@ -46,7 +46,7 @@ def start_probe(store: Store, task: Task) -> None:
 
 
 def end_probe(store: Store, task: Task) -> None:
-    """Free the probe slots of an attempt that is ending, whatever its outcome."""
+    """Stop counting an ending attempt as a trial of any half-open circuit breaker, whatever its outcome."""
     for breaker in _tripped_for(store, task):
         if task.fence in breaker.probe_fences:
             store.breakers.touch(breaker.key)
@@ -146,7 +146,7 @@ def _should_open(store: Store, breaker: Breaker) -> bool:
 
 
 def _count_other_peers(store: Store, breaker: Breaker) -> WindowTotals:
-    """Sum the recent outcomes on other peers. Tripped peers have empty windows, so they do not contribute."""
+    """Sum the recent attempt outcomes on all other peers whose circuit breakers are closed."""
     found = [store.breakers.records.get(("peer", peer)) for peer in store.sessions.records if peer != breaker.name]
     totals = [window_totals(other.slots, other.rule, store.now.elapsed) for other in found if other is not None]
     return WindowTotals(sum([other.succeeded for other in totals]), sum([other.failed for other in totals]))

@@ -22,7 +22,7 @@ RETENTION_MS = 24 * 3_600_000
 """How long an expired token is retained, so that peers can finish an interrupted join."""
 
 REVOKED_DIGEST = bytes(DIGEST_BYTES)
-"""Replaces the digest of a peer that may not rejoin. No known secret hashes to this value."""
+"""Stored instead of the hash of a peer's secret to stop that peer from rejoining. No known secret has this hash."""
 
 UNKNOWN_TOKEN = reject("unknown_join_token", field="token")
 

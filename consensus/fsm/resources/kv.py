@@ -1,4 +1,4 @@
-"""The replicated key-value store, written by clients and by the staged effects of tasks.
+"""The replicated key-value store, written by clients and by the staged side effects of tasks.
 
 Invariants:
 - Every write gets a version greater than all earlier versions in the cluster. A version is never reused, even after the
@@ -75,7 +75,7 @@ def apply_changes(store: Store, changes: KvChanges, task: str, principal: str) -
 
 
 def index_value(store: Store, value: KvRecord) -> None:
-    """Index a new or restored entry. Its session may have ended, because an increment keeps the existing session."""
+    """Index a new or restored key-value entry, and queue it for deletion if its owning session has already ended."""
     store.value_index.add(value)
     if value.session and not is_alive(store, value.session):
         store.value_index.orphans.add(value.address)

@@ -29,9 +29,9 @@ READY = State.READY
 RUNNING = State.RUNNING
 
 MAX_VISITS = 1_000
-"""Maximum number of existing tasks to which one command propagates urgency."""
+"""Maximum number of existing tasks to which one command propagates priorities and deadlines."""
 STEP_MS = 1_000
-"""Time changes smaller than this are not propagated."""
+"""A change to an inherited deadline or run time is not passed on to dependencies if it is smaller than this."""
 FRACTION_BITS = 8
 """Number of fractional bits in a fixed-point mean run time."""
 MAX_RUN_MS = 31 * 24 * 3600 * 1000
@@ -72,7 +72,10 @@ def expected_ms(store: Store, handler: str) -> int:
 
 
 def update_boost(store: Store, task: Task) -> None:
-    """Recompute a task's boost. The caller must have called `touch` and removed the task from the ready queue."""
+    """Recompute how far a task moves ahead in its queue because of its dependents, deadline and failures.
+
+    The caller must have marked the task as changed with `touch` and removed it from the ready queue.
+    """
     runtime = task.runtime
     if runtime is None and not (task.deadline_ms or task.failures):
         return
@@ -120,7 +123,7 @@ class Urgency(msgspec.Struct, frozen=True, gc=False):
 
 
 def propagate_urgency(store: Store, waiting: list[Task], first: int) -> None:
-    """Propagate the urgency of `waiting` tasks to their dependencies.
+    """Propagate the priorities and deadlines of the `waiting` tasks to their dependencies.
 
     Tasks with `seq >= first` belong to the same submission. Dependents are processed first, so each task propagates
     only once.
@@ -156,7 +159,11 @@ def _dependents_first(waiting: list[Task]) -> list[Task]:
 
 
 def _propagate(store: Store, task: Task, first: int, budget: int) -> int:
-    """Propagate one task's urgency and return the remaining budget. Do not recurse into the current submission."""
+    """Pass a task's priority and deadline on to its direct and indirect dependencies.
+
+    `budget` limits the number of tasks visited, and the unused budget is returned. The search does not continue through
+    tasks of the current submission, because the caller processes those itself.
+    """
     stack = [task]
     while stack and budget > 0:
         current = stack.pop()
@@ -179,7 +186,7 @@ def urgency_of(store: Store, task: Task) -> Urgency:
 
 
 def _inherit(store: Store, task: Task, urgency: Urgency) -> bool:
-    """Apply a dependent's urgency to `task`, and return whether anything changed."""
+    """Let `task` inherit the priority and deadline of a dependent task, and return whether anything changed."""
     runtime = task.runtime if task.runtime is not None else EMPTY_RUNTIME
     higher = urgency.priority > effective_priority(task)
     longer = urgency.tail_ms >= runtime.tail_ms + max(STEP_MS, runtime.tail_ms >> 2)

@@ -1,11 +1,11 @@
 """Recomputation of inherited priority after a dependent ends or changes its priority.
 
 Invariants:
-- A task keeps only the urgency of the dependents that still wait, at the granularity used by `priority`. Changes
-  propagate to its own dependencies.
+- A task inherits priorities and deadlines only from the dependents that still wait for it. As in `priority.py`, very
+  small time differences are ignored. Changes propagate to its own dependencies.
 - One entry visits at most `MAX_VISITS` tasks. A task with more than `MAX_DEPENDENTS` dependents keeps its inherited
   values, so cancelling them one by one does not take quadratic time.
-- All changes in one entry are processed together, so a shared dependency is recomputed once.
+- All changes in one log entry are processed together, so a shared dependency is recomputed once.
 """
 
 from quorate.consensus.fsm.resources.priority import (
@@ -21,11 +21,11 @@ from quorate.scheduling.model.task import State, Task, TaskRuntime
 
 MAX_DEPENDENTS = 100
 MAX_VISITS = 10_000
-"""Maximum number of tasks visited per entry, which takes about 10 ms."""
+"""Maximum number of tasks visited per log entry, which takes about 10 ms."""
 
 
 def recompute_priorities(store: Store) -> None:
-    """Recompute the inherited urgency of the tasks that the current entry marked as stale, last marked first."""
+    """Recompute the inherited priority and deadline of each task whose dependents changed in this log entry."""
     stack, store.stale_priorities = [*store.stale_priorities], {}
     budget = MAX_VISITS
     while stack and budget > 0:
@@ -41,7 +41,10 @@ def recompute_priorities(store: Store) -> None:
 
 
 def _recompute(store: Store, task: Task, urgencies: list[Urgency]) -> bool:
-    """Set a task's inherited urgency from its remaining dependents, and return whether it changed."""
+    """Recompute a task's inherited priority and deadline from its remaining dependents.
+
+    Return whether they changed.
+    """
     runtime = EMPTY_RUNTIME if task.runtime is None else task.runtime
     run_ms = expected_ms(store, task.current_handler)
     highest = max((urgency.priority for urgency in urgencies), default=task.priority)

@@ -26,9 +26,12 @@ from quorate.scheduling.model.task import Task, TaskRuntime
 TEXT_CHARS = 500
 DONE = Done()
 EXCLUSIVE_KINDS = ("strategy", "policy")
-"""Kinds that allow only one rollout at a time, because two would conflict."""
+"""Kinds of rollout of which only one can exist at a time, because two would change the same setting."""
 PER_PEER_KINDS = ("handler", "flag")
-"""Kinds that can be limited to certain peers. The other kinds take effect before a task has a peer."""
+"""Kinds of rollout that can be limited to certain peers.
+
+The others take effect before a task is assigned to a peer.
+"""
 
 
 def set_rollout(store: Store, command: SetRollout) -> Applied:
@@ -113,7 +116,10 @@ def assign_variants(store: Store, task: Task) -> None:
 
 
 def _covers(rollout: RolloutRecord, task: Task) -> bool:
-    """Return whether a rollout applies to the task. A task with an explicit strategy ignores strategy rollouts."""
+    """Return whether a rollout applies to the task.
+
+    A rollout of a placement strategy does not apply to a task that names its own strategy.
+    """
     if rollout.kind == "handler":
         return rollout.name == task.current_handler
     return rollout.kind != "strategy" or task.options is None or not task.options.strategy
@@ -177,7 +183,10 @@ def _without_window(stats: VariantStats) -> VariantStats:
 
 
 def _record_step(store: Store, rollout: RolloutRecord, action: str, principal: str, detail: str) -> None:
-    """Append to the rollout's history and emit an event. The caller must have called `touch`."""
+    """Append to the rollout's history and emit an event.
+
+    The caller must have marked the record as changed with `touch`.
+    """
     principal, detail = principal[:TEXT_CHARS], detail[:TEXT_CHARS]
     rollout.history = [*rollout.history[1 - MAX_HISTORY :], RolloutStep(store.now.stamp, action, principal, detail)]
     rollout.steps += 1

@@ -1,5 +1,7 @@
 """Weighted fair sharing between namespaces and queues: start-time fair queueing (Goyal, Vin and Cheng, 1996).
 
+A member is a namespace or queue, and it is active while it has ready tasks. A grant is the start of one of its tasks.
+
 Invariants:
 - Each member has a virtual time, which every grant advances by `SCALE / weight`. The member with the lowest virtual
   time goes first.
@@ -21,10 +23,13 @@ from quorate.consensus.fsm.records.sorted_index import SortedIndex
 from quorate.consensus.fsm.store.tables import StateTable
 
 SCALE = 1_000_000
-"""Virtual time charged per grant at weight 1. It is large enough to keep rounding small for weights up to 1,000."""
+"""The virtual time charged for starting one task of a namespace or queue with weight 1.
+
+It is large enough to keep rounding errors small for weights up to 1,000.
+"""
 MAX_LAG = 4 * SCALE
 IDLE_DROP_BATCH = 16
-"""Maximum number of virtual times deleted at once when the last member becomes idle."""
+"""Maximum number of fair-share records deleted at once when no namespace or queue has ready tasks any more."""
 
 Shares = StateTable[ShareKey, VirtualTime]
 
@@ -40,7 +45,7 @@ C = TypeVar("C", bound=ShareMember)
 
 
 class FairScheduler(Generic[C]):
-    """Shares grants between all namespaces or, if `namespace` is given, between the queues of that namespace."""
+    """Shares task starts fairly between namespaces or, if `namespace` is given, between that namespace's queues."""
 
     __slots__ = ("_active", "_idle", "_namespace", "_shares", "clock", "members")
 
@@ -49,14 +54,14 @@ class FairScheduler(Generic[C]):
         self._namespace = namespace
         self.clock = 0
         self.members: dict[str, C] = {}
-        """Members that have ready tasks, by name."""
+        """The namespaces or queues that have ready tasks, by name."""
         self._active: SortedIndex[tuple[int, str]] = SortedIndex()
-        """(virtual time, name) of each active member. Empty unless there are at least two."""
+        """(virtual time, name) of each namespace or queue with ready tasks. Empty unless at least two compete."""
         self._idle: SortedIndex[tuple[int, str]] = SortedIndex()
-        """(virtual time, name) of each idle member whose virtual time is ahead of the clock."""
+        """(virtual time, name) of each idle namespace or queue that has recently used more than its share."""
 
     def add(self, member: C) -> None:
-        """Activate a member that now has ready tasks."""
+        """Start scheduling a namespace or queue that now has ready tasks."""
         recorded = self._recorded(member.name) if self._idle.head else 0
         if recorded:
             self._idle.remove((recorded, member.name))
@@ -74,7 +79,7 @@ class FairScheduler(Generic[C]):
             self._active.add((member.virtual_time, member.name))
 
     def remove(self, member: C) -> None:
-        """Deactivate a member that has no more ready tasks."""
+        """Stop scheduling a namespace or queue that has no more ready tasks."""
         del self.members[member.name]
         if self._active.head:
             self._active.remove((member.virtual_time, member.name))
@@ -100,7 +105,7 @@ class FairScheduler(Generic[C]):
         self._shares.drop(self._key(first[1]))
 
     def charge(self, member: C, weight: int) -> None:
-        """Advance a member's virtual time by one grant."""
+        """Count one started task against the fair share of a namespace or queue, by advancing its virtual time."""
         if len(self.members) < 2:
             return
         start = max(member.virtual_time, self.clock - MAX_LAG)
@@ -116,7 +121,7 @@ class FairScheduler(Generic[C]):
                 self._drop_first_idle()
 
     def iter_keys(self, keys_of: Callable[[C], Iterator[int]], weight_of: Callable[[str], int]) -> Iterator[int]:
-        """Lazily yield the sort keys of the members' tasks in the order in which they would be granted."""
+        """Lazily yield the sort keys of the ready tasks in the order in which fair sharing would start them."""
         if len(self.members) == 1:
             for only in self.members.values():
                 return keys_of(only)
@@ -147,7 +152,7 @@ class FairScheduler(Generic[C]):
             heapreplace(heap, (virtual_time + SCALE // weight_of(name), name, following, keys))
 
     def restore(self) -> None:
-        """Load the clock and the members' virtual times from the restored records."""
+        """Load the fair-queueing counters (virtual times) from the records of a restored snapshot."""
         clock = self._shares.records.get(self._clock_key())
         self.clock = 0 if clock is None else clock.virtual_time
         for member in self.members.values():

@@ -21,11 +21,11 @@ class GroupIndex:
         self.members: dict[TaskId, list[TaskId]] = {}
         """Task IDs of each group, ordered by member number."""
         self.live: dict[TaskId, SortedInts] = {}
-        """Sequence numbers of each group's live tasks."""
+        """Sequence numbers of each group's unfinished tasks."""
         self.states: dict[TaskId, dict[State, int]] = {}
-        """Number of live tasks in each state, per group."""
+        """Number of unfinished tasks in each state, per group."""
         self.uncompensated: dict[TaskId, SortedInts] = {}
-        """For each saga, the `end_seq` of the steps that a rollback would compensate."""
+        """For each saga, the completion sequence numbers of the steps that a rollback would compensate."""
         self.by_end: dict[int, TaskId] = {}
         """Task IDs of uncompensated steps, by `end_seq`."""
         self.results: dict[TaskId, SortedInts] = {}
@@ -149,7 +149,10 @@ class GroupIndex:
         return (self.by_seq[seq] for seq in self.seqs.irange(None, below - 1, reverse=True))
 
     def refresh(self, group: GroupRecord) -> None:
-        """Update whether a group has pending work. Call this after any change to the group or its live members."""
+        """Update whether a group has pending work.
+
+        Call this after any change to the group or its unfinished members.
+        """
         is_queued = group.seq in self._due
         if bool(self.next_action(group)) is not is_queued:
             (self.due.remove if is_queued else self.due.add)(group.seq)

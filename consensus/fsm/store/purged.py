@@ -1,8 +1,8 @@
 """A replicated bitmap of history rows that were purged or superseded by a manual retry.
 
-Invariant: every peer's history follows this bitmap, which has one bit per `end_seq`. A peer that was offline, restarted
-or installed a snapshot therefore removes the same rows and never reports an outdated outcome. Rows that retention has
-already dropped need no bit.
+Invariant: every peer's history follows this bitmap, which has one bit per finished task. A peer that was offline,
+restarted or installed a snapshot therefore removes the same rows and never reports an outdated outcome. Rows that
+retention has already dropped need no bit.
 """
 
 from collections.abc import Iterable, Iterator
@@ -11,7 +11,7 @@ from quorate.consensus.fsm.records.core import PURGED_BLOCK_SIZE, PurgedBlock
 from quorate.consensus.fsm.store.store import Store
 
 Span = tuple[int, int]
-"""An inclusive range of `end_seq` values."""
+"""An inclusive range of completion sequence numbers (`end_seq`)."""
 
 
 def mark_purged(store: Store, end_seq: int) -> None:

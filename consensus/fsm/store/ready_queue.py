@@ -90,7 +90,7 @@ class NamespaceNode:
 
 
 class ReadyQueue:
-    """All ready tasks, in grant order."""
+    """All ready tasks, in the order in which they should start."""
 
     def __init__(self, shares: Shares, weight_of: WeightLookup) -> None:
         self.count = 0
@@ -175,7 +175,7 @@ class ReadyQueue:
             del self._namespaces[parent.name]
 
     def charge(self, task: Task) -> None:
-        """Charge a grant to the fair shares of the task's namespace and queue, if several queues are active."""
+        """Count a started task against the fair shares of its namespace and queue, if several queues compete."""
         if self.active < 2:
             return
         queue = self._classes[_class_key(task)].queue
@@ -184,7 +184,10 @@ class ReadyQueue:
         parent.scheduler.charge(queue, self._weight_of(parent.name, queue.name))
 
     def iter_seqs(self, handlers: Collection[str], select: ClassFilter) -> Iterator[int]:
-        """Yield the `seq` of the selected tasks in grant order. Costs one check per class plus O(log n) per task."""
+        """Yield the sequence numbers of the selected tasks in the order in which they should start.
+
+        This costs one filter call per `SchedulingClass`, plus O(log n) per task.
+        """
         offered = dict.fromkeys(handlers)
         weight_of = self._weight_of
         keys = self._scheduler.iter_keys(
@@ -210,7 +213,7 @@ class ReadyQueue:
         )
 
     def begin_loading(self) -> None:
-        """Accept tasks and virtual times in any order until `end_loading` is called."""
+        """Begin restoring from a snapshot. Records can be added in any order until `end_loading` is called."""
         self._loading = True
 
     def end_loading(self) -> None:

@@ -1,4 +1,4 @@
-"""The store: replicated tables, their in-memory indexes, and the output of the current entry.
+"""The store: replicated tables, their in-memory indexes, and the output of the current log entry.
 
 Invariants:
 - Tasks change only through `attach`, `detach` and `tasks.transitions`, which keeps indexes consistent with tables.
@@ -54,23 +54,26 @@ class Store(Tables):
     def __init__(self) -> None:
         super().__init__()
         self.now = StateCounters()
-        """The only record of `counters`: the current log position, times and sequence numbers."""
+        """The current log position, times and sequence numbers. This is the single record of the `counters` table."""
         self.counters.put("", self.now)
         self.bounds = Limits()
-        """The only record of `limits`."""
+        """The cluster-wide limits. This is the single record of the `limits` table."""
         self.limits.put("", self.bounds)
         # Indexes, rebuilt on restore.
         self.by_seq: dict[int, Task] = {}
         self.seqs: SortedInts = SortedIndex()
         self.keys: dict[tuple[str, str], TaskId] = {}
         self.dependents: dict[TaskId, list[int]] = {}
-        """For each task, the sorted `seq` of the live tasks that depend on it."""
+        """For each task, the sorted `seq` of the unfinished tasks that depend on it."""
         self.running: dict[str, dict[TaskId, Task]] = {}
         self.resource_usage = ResourceUsage()
         self.counts: dict[str, int] = {}
-        """Live task counts, keyed by state name plus queue name. No state name is a prefix of another."""
+        """Counts of unfinished tasks, keyed by the state name concatenated with the queue name.
+
+        The keys are unambiguous, because no state name is a prefix of another.
+        """
         self.namespace_counts: dict[str, NamespaceCounts] = {}
-        """Task counts for each namespace that has live tasks."""
+        """Task counts for each namespace that has unfinished tasks."""
         self.ready = ReadyQueue(self.shares, self.weight_of)
         self.throttle_index = ThrottleIndex(self.throttles, self.ready, self.by_seq)
         self.timers = TaskTimers()
@@ -101,9 +104,9 @@ class Store(Tables):
         compute the same result."""
         self.events: list[Event] = []
         self.rows: list[Task] = []
-        """The tasks that ended in the current entry, to be written to history."""
+        """The tasks that ended in the current log entry, to be written to history."""
         self.newly_purged: list[int] = []
-        """The `end_seq` values purged by the current entry."""
+        """The completion sequence numbers (`end_seq`) purged by the current log entry."""
         self.stale_priorities: dict[TaskId, None] = {}
         """Tasks whose inherited priority is recomputed at the end of the entry."""
 
@@ -127,7 +130,7 @@ class Store(Tables):
         return wall_ms_of(self.now.stamp)
 
     def attach(self, task: Task) -> None:
-        """Index a task that has become live. Call `enter` afterwards, once its state is set."""
+        """Index a new or retried task. Call `enter` afterwards, once its state is set."""
         task.handler, task.namespace, task.queue = intern(task.handler), intern(task.namespace), intern(task.queue)
         self.by_seq[task.seq] = task
         self.seqs.add(task.seq)
@@ -277,7 +280,7 @@ class Store(Tables):
         self.lock_index.attach(ticket, self.primitives.records[ticket.address].limit)
 
     def detach_ticket(self, ticket: LockTicket) -> None:
-        """Remove a ticket from the indexes. Call this before changing the record."""
+        """Remove a lock holder or waiter from the indexes. Call this before changing the record."""
         self.live_bytes -= len(ticket.data)
         self.lock_index.detach(ticket, self.primitives.records[ticket.address].limit)
 

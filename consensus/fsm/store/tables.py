@@ -55,9 +55,10 @@ from quorate.scheduling.model.task import Task, TaskId
 HASH_BYTES = 16
 HASH_MODULUS = 1 << (8 * HASH_BYTES)
 MAX_UNHASHED = 1_000
-"""Number of touched records in a table that triggers rehashing.
+"""Number of changed records in a table at which the state hash is updated.
 
-Deferring the hash skips short-lived tasks entirely, and this limit bounds the pause when the hash is requested.
+Hashing is deferred, so a task that is created and deleted between two updates is never hashed. This limit bounds the
+work that remains when the hash is requested.
 """
 
 K = TypeVar("K", bound=Hashable)
@@ -243,7 +244,7 @@ class Tables:
         )
 
     def rehash(self) -> None:
-        """Update the state hash for all touched records."""
+        """Update the state hash for all records that changed since the last update."""
         total = self._hash
         for touched, records, hashes, hasher in compress(self._hashed, self._touched):
             for key in touched:
@@ -255,9 +256,9 @@ class Tables:
         self._hash = total % HASH_MODULUS
 
     def rehash_if_needed(self) -> None:
-        """Rehash if many records are touched.
+        """Update the state hash if many records have changed since the last update.
 
-        Checking the three busiest tables is enough, as they bound the others.
+        Only the three busiest tables are checked, because changes accumulate fastest there.
         """
         if max(map(len, self._growing)) > MAX_UNHASHED:
             self.rehash()

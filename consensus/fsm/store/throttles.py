@@ -2,10 +2,12 @@
 
 Invariants:
 - Ready tasks wait in their throttle's own queue. Only as many as the limits allow are admitted to the ready queue, so
-  no grant can exceed a limit.
-- Limits and recent start times are stored, including starts made under a higher limit. Alternating limits therefore
-  never admit more than the highest one. Starts are not recorded while there is no rate limit.
-- Queues and counts are derived. A timer is set only if expiring a start would admit a task or delete the throttle.
+  no claim can exceed a limit.
+- The limits and the recent start times are stored. Lowering a rate limit does not discard start times, so switching
+  between limits never starts more tasks than the highest limit allows. Starts are not recorded while there is no rate
+  limit.
+- Queues and counts are rebuilt from the tasks on restore. A throttle has a timer only while it holds back a task or
+  waits to be deleted.
 """
 
 from collections.abc import Sequence
@@ -26,11 +28,15 @@ MAX_ADMITTED = 100
 
 
 THROTTLES_MAX = 100_000
-"""Maximum number of throttles. A throttle outlives its tasks by its rate window, which can be days."""
+"""Maximum number of throttles.
+
+Task limits do not bound this number, because a throttle remains after its last task until its rate limit's window has
+passed, which can take days.
+"""
 
 
 class ThrottleQueue:
-    """The live tasks of one throttle."""
+    """The unfinished tasks of one throttle."""
 
     __slots__ = ("admitted", "due", "live", "running", "waiting")
 
@@ -69,7 +75,7 @@ class ThrottleIndex:
         return reject("too_many_throttles", field="throttle", count=new_count, limit=THROTTLES_MAX)
 
     def attach(self, task: Task) -> None:
-        """Register a live task. A newly accepted task also sets its throttle's limits."""
+        """Register an unfinished task. A newly accepted task also sets its throttle's limits."""
         key = key_of(task)
         if key is None or task.options is None or task.options.throttle is None:
             return
@@ -153,7 +159,10 @@ class ThrottleIndex:
         return 0 if key is None else self._queues[key].waiting.bisect_left(order_key(task))
 
     def wake_one(self, elapsed: int) -> bool:
-        """Expire old starts of the next throttle whose timer is due. Return False if none is due."""
+        """Update one throttle whose timer is due, dropping the start times that have left its rate limit's window.
+
+        Return False if no timer is due.
+        """
         timers = self.timers.head
         if not timers or timers[0][0] > elapsed:
             return False

@@ -45,7 +45,7 @@ class TaskTimers:
         self._kind(task).remove(with_seq(task.due_ms, task.seq))
 
     def watch(self, task: Task) -> None:
-        """Add the timers for a live task's deadline and total timeout."""
+        """Add the timers for an unfinished task's deadline and total timeout."""
         if _has_pending_deadline(task):
             self.deadlines.add(with_seq(task.deadline_ms, task.seq))
         if task.runtime is not None and task.runtime.total_due:

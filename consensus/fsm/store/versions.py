@@ -1,7 +1,8 @@
 """Selection of handler versions during a rollout.
 
 Invariant: a task's version is determined by the task and its handler's rollout, and a peer without that version is
-never granted the task. Tasks with different versions share a scheduling class, so the class is scanned for matches.
+never granted the task. The ready queue does not separate tasks by version, so it is scanned for tasks that a peer can
+run.
 """
 
 from collections.abc import Iterable, Iterator, Mapping
@@ -19,7 +20,7 @@ if TYPE_CHECKING:
     from quorate.consensus.protocol.commands import PeerDescriptor
 
 SCAN_LIMIT = 500
-"""Number of tasks scanned in each of two windows of a scheduling class, for a peer that lacks one version."""
+"""Number of ready tasks in each of the two ranges that `_scan` searches for a handler version that a peer has."""
 
 
 def version_for(store: "Store", task: Task, peer: str) -> str:
@@ -68,9 +69,10 @@ def runnable_keys(store: "Store", session: "PeerSession", keys: SortedInts) -> I
 
 
 def _scan(store: "Store", keys: SortedInts) -> Iterator[int]:
-    """Yield the first keys, then a window that moves with the log index.
+    """Yield the sort keys at the front of the queue, then a further range that changes with every log entry.
 
-    Tasks whose version is unavailable accumulate at the front and must not block those behind them.
+    Tasks whose handler version is unavailable accumulate at the front. The second range lets peers find runnable tasks
+    behind them.
     """
     yield from islice(iter(keys), SCAN_LIMIT)
     remaining = len(keys) - SCAN_LIMIT

@@ -1,7 +1,7 @@
-"""Operator actions on tasks: purging ended tasks and changing the priority of live ones.
+"""Operator actions on tasks: purging ended tasks and changing the priority of unfinished ones.
 
-Invariant: each task in a purge is handled independently. A live task, or one on which a live task depends, is never
-purged.
+Invariant: each task in a purge is handled independently. An unfinished task, or one on which an unfinished task
+depends, is never purged.
 """
 
 from msgspec.structs import replace
@@ -47,7 +47,7 @@ DONE = Done()
 
 
 def set_priority(store: Store, command: SetPriority) -> Applied:
-    """Change the priority of a live task. A running task keeps it for any later attempts."""
+    """Change the priority of an unfinished task. For a running task, the new priority applies to later attempts."""
     task = store.tasks.records.get(command.task)
     if task is None:
         tombstone = store.tombstones.records.get(command.task)

@@ -54,7 +54,7 @@ def finish(store: Store, command: Finish) -> Applied:
 
 
 def _finish_staged(store: Store, task: Task, outcome: OutcomeOp, staged: list[effects.Operation]) -> Applied:
-    """Commit a result and its staged effects atomically."""
+    """Commit a result and its staged side effects atomically."""
     if not isinstance(outcome, SetResult):
         return reject("malformed.effects_without_result", field="ops")
     failure = effects.commit(store, task, staged)
@@ -70,7 +70,7 @@ def _finish_staged(store: Store, task: Task, outcome: OutcomeOp, staged: list[ef
 
 
 def cancel(store: Store, command: Cancel) -> Applied:
-    """Cancel a live task. Cancelling an already cancelled task succeeds."""
+    """Cancel an unfinished task. Cancelling an already cancelled task succeeds."""
     task = store.tasks.records.get(command.task)
     if task is not None:
         transitions.cancel(store, task, command.reason)
@@ -82,7 +82,10 @@ def cancel(store: Store, command: Cancel) -> Applied:
 
 
 def release(store: Store, command: MakeReady) -> Applied:
-    """Release a held task and reset the count of peer failures that may have quarantined it."""
+    """Let a task that is on hold run.
+
+    This also resets its count of peer crashes, in case it was put on hold because it was suspected of causing them.
+    """
     task = store.tasks.records.get(command.task)
     if task is None:
         return _reject_not_live(store, command.task)

@@ -1,7 +1,8 @@
 """The `Claim` command, which grants ready tasks to a peer by compare-and-set.
 
-Invariant: a grant requires a ready and eligible task, the attempt count that the peer observed, and a live session with
-a free slot. Every grant gets a fencing token greater than all earlier ones.
+Invariant: a claim succeeds only if the task is ready and eligible, its attempt count is still the one that the peer
+observed, and the peer has a live session with a free slot. Every successful claim gets a fencing token greater than all
+earlier ones.
 """
 
 from quorate.consensus.fsm.store.store import Store

@@ -26,7 +26,7 @@ def start_total_timeout(store: Store, task: Task) -> None:
 
 
 def restart_total_timeout(store: Store, task: Task) -> None:
-    """Restart the total timeout when an operator releases a task that was held because it ran out."""
+    """Restart a task's total timeout when an operator releases the task from a hold caused by that timeout."""
     if task.runtime is None or task.runtime.total_due or is_in_failure_handler(task):
         return
     store.timers.unwatch(task)
@@ -61,7 +61,7 @@ def enforce_one_deadline(store: Store) -> bool:
 
 
 def _escalate(store: Store, task: Task) -> None:
-    """Give a task the highest priority. A running task keeps it for any later attempts."""
+    """Give a task the highest priority. For a running task, the new priority applies to later attempts."""
     store.tasks.touch(task.id)
     store.timers.unwatch(task)
     is_ready = task.state is State.READY

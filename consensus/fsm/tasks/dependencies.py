@@ -37,7 +37,11 @@ def notify_one(store: Store) -> bool:
 
 
 def _next_tombstone(store: Store) -> Tombstone | None:
-    """Return the next tombstone to process. Skipping stale entries uses no budget, as a restored queue has none."""
+    """Return the record of the next ended task whose dependents must be notified, or None.
+
+    Outdated queue items are skipped without counting as housekeeping steps. A peer that was restored from a snapshot
+    does not have these items, so counting them would make the replicas diverge.
+    """
     while store.notify_queue:
         ended, end_seq = store.notify_queue[0]
         tombstone = store.tombstones.records.get(ended)

@@ -1,8 +1,10 @@
-"""Atomic commit of an attempt's staged effects together with its result.
+"""Atomic commit of an attempt's staged side effects together with its result.
+
+A staged side effect is a change that a handler requests while it runs, such as a key-value write or a new task.
 
 Invariant: all effects are validated before any is applied. If one is rejected, none is applied and the attempt fails
 with a `StagedRefused` error. The exception is `stale_lookup`, which rejects the whole command and leaves the attempt
-running, so that the peer can repeat the lookup.
+running, so that the peer can repeat its outdated lookup in the task history.
 """
 
 from typing import NamedTuple
@@ -34,7 +36,7 @@ Operation = StageTasks | Effect
 
 
 class ValidatedEffects(msgspec.Struct):
-    """Staged effects that passed validation. `lease` identifies the attempt that owns the locks."""
+    """Staged side effects that passed validation. `lease` identifies the attempt that owns the locks."""
 
     lease: str
     tasks: SubmissionPlan | None = None
@@ -53,7 +55,7 @@ class RejectedEffect(NamedTuple):
 
 
 def commit(store: Store, task: Task, staged: list[Operation]) -> Refused | TaskError | None:
-    """Apply all staged effects or none.
+    """Apply all staged side effects or none.
 
     Return None on success, a `TaskError` if the attempt must fail, or a rejection if the peer must repeat its history
     lookup.
@@ -67,7 +69,7 @@ def commit(store: Store, task: Task, staged: list[Operation]) -> Refused | TaskE
 
 
 def validate_all(store: Store, lease: str, staged: list[Operation]) -> ValidatedEffects | RejectedEffect:
-    """Validate the staged effects of the attempt identified by `lease`, without changing the state."""
+    """Validate the staged side effects of the attempt identified by `lease`, without changing the state."""
     validated = ValidatedEffects(lease)
     for kind, step in _STEPS:
         rejection = step(store, staged, validated)

@@ -41,7 +41,10 @@ def blocking_reason(store: Store, task: Task, session: PeerSession | None) -> st
 
 
 def class_blocking_reason(store: Store, task: Task, session: PeerSession | None) -> str:
-    """Run the checks that a whole scheduling class shares, which are all except the handler version check."""
+    """Run the checks whose result is the same for all tasks with the same queue, handler and requirements.
+
+    These are all the eligibility checks except the one for the handler version.
+    """
     if task.options is None and session is not None:
         is_unrestricted = not (store.pauses.records or store.namespaces.records or store.breaker_index.tripped)
         return "" if is_unrestricted else _plain_blocking_reason(store, task, session)
@@ -65,7 +68,8 @@ def _plain_blocking_reason(store: Store, task: Task, session: PeerSession) -> st
 def count_by_blocking_reason(store: Store) -> dict[str, int]:
     """Count ready tasks by the reason that blocks them on every peer. Eligible tasks are counted under "".
 
-    Only the first task of each scheduling class is checked. Throttled tasks are counted separately.
+    Of the tasks with the same queue, handler and requirements, only the first is checked. Throttled tasks are counted
+    separately.
     """
     counts: dict[str, int] = {}
     for seq, count in store.ready.class_heads():

@@ -42,7 +42,7 @@ def succeed(store: Store, task: Task, result: bytes) -> None:
 def fail_attempt(
     store: Store, task: Task, error: TaskError, retry_ms: int | None, planned: PlannedRecovery | None
 ) -> None:
-    """Count a failed attempt, and apply the decision `planned` or else the default policy."""
+    """Count a failed attempt, and apply the recovery decision in `planned` or, without one, the default policy."""
     failures = task.failures + 1
     if task.options is not None and task.options.group:
         record_member_failure(store, task, error)
@@ -199,7 +199,7 @@ def _record_error(task: Task, error: TaskError) -> None:
 
 
 def _start_failure_handler(store: Store, task: Task, error: TaskError) -> None:
-    """Make the failure handler ready, ignoring the task's dependencies and total timeout."""
+    """Queue a failed task to run its failure handler, ignoring the task's dependencies and total timeout."""
     transitions.stop(store, task)
     if task.options is not None:
         store.timers.unwatch(task)

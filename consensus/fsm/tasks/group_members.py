@@ -22,9 +22,9 @@ SUCCEEDED, FAILED, CANCELLED = State.SUCCEEDED, State.FAILED, State.CANCELLED
 
 ERROR_CHARS = 300
 STAGE_OF_CHILD = "child"
-"""Stage of a task submitted by another member. It can join the group even if the group is closed."""
+"""The `stage` of a task that a group member's handler submitted. Such a task can join even a closed group."""
 AMBIGUOUS_ERRORS = frozenset({"TimeoutError", "TotalTimeout", "StagedRefused", "ProcessDied"})
-"""Errors that the handler did not raise itself, so its side effects may have occurred."""
+"""Errors that interrupt a handler from outside, so that it is unknown which of its side effects occurred."""
 _OUTCOMES: dict[State, MemberOutcome] = {SUCCEEDED: "succeeded", FAILED: "failed", CANCELLED: "cancelled"}
 
 
@@ -225,7 +225,10 @@ def is_being_evicted(group: GroupRecord) -> bool:
 
 
 def record_member_failure(store: Store, task: Task, error: TaskError) -> None:
-    """Flag a saga step whose attempt failed ambiguously, because a later attempt would overwrite the error."""
+    """Flag a saga step as possibly having side effects if its attempt was interrupted, for example by a timeout.
+
+    A separate flag is needed because a later attempt overwrites the task's error.
+    """
     if error.type not in AMBIGUOUS_ERRORS:
         return
     member = store.members.records.get(task.id)

@@ -91,7 +91,10 @@ def _validate(store: Store, command: SubmitGroup) -> Refused | None:
 
 
 def _check_purged_key(store: Store, new: NewGroup) -> Refused | None:
-    """Reject an idempotency key whose group was purged while the group's first task is still known."""
+    """Reject a group whose idempotency key belongs to a group that has been purged.
+
+    This can be detected as long as the purged group's first task, which also stores the key, is still in the state.
+    """
     known = store.keys.get((new.namespace, first_task_key(new.key))) if new.key else None
     if known is None:
         return None
@@ -100,7 +103,10 @@ def _check_purged_key(store: Store, new: NewGroup) -> Refused | None:
 
 
 def reject_purged_key(new: NewGroup, first: TaskId, digest: bytes) -> Refused:
-    """Build the rejection for the key of a purged group. `first` and `digest` describe the group's first task."""
+    """Build the rejection for reusing the idempotency key of a purged group.
+
+    `first` and `digest` are the ID and the request hash of that group's first task.
+    """
     if digest != new.digest:
         return reject("key_reused.purged_group", field="key", key=new.key, task=first)
     return reject("group_purged", field="key", key=new.key, task=first)
@@ -307,7 +313,10 @@ def _drop_result(store: Store, step: GroupMember) -> None:
 
 
 def purge_one(store: Store) -> bool:
-    """Delete one item or member of the oldest expired group, or the empty group. Return False if none is due."""
+    """Delete one work item or member of the oldest expired group, or the group itself once it is empty.
+
+    Return False if no group is due for deletion.
+    """
     due = next_purge(store)
     if due is None or due > store.now.elapsed:
         return False
@@ -335,7 +344,10 @@ def purge_one(store: Store) -> bool:
 
 
 def next_purge(store: Store) -> int | None:
-    """Return the cluster time (ms) at which the next group is purged, 0 if a limit is exceeded, or None."""
+    """Return the cluster time (ms) at which the next group is purged, or None.
+
+    Return 0, meaning now, if a storage limit is exceeded.
+    """
     index = store.group_index
     if not index.ended.head:
         return None
@@ -350,7 +362,11 @@ def next_purge(store: Store) -> int | None:
 
 
 def _eviction_candidate(store: Store) -> GroupRecord | None:
-    """Return the oldest ended group with leftover items, if live bytes exceed half of their limit."""
+    """Return an ended group to delete early in order to free memory, or None.
+
+    Once the cluster's task data exceeds half of `Limits.live_bytes`, this is the oldest ended group that still has
+    unprocessed work items.
+    """
     candidates = store.group_index.ended_with_items
     if not candidates or store.live_bytes * 2 <= store.bounds.live_bytes:
         return None
@@ -359,7 +375,10 @@ def _eviction_candidate(store: Store) -> GroupRecord | None:
 
 
 def _start_eviction(store: Store, group: GroupRecord) -> None:
-    """Move a group to the front of the purge order. It is purged completely, even if space is freed sooner."""
+    """Make an ended group the next one to be deleted.
+
+    The whole group is deleted, even if deleting part of it frees enough memory.
+    """
     store.group_index.remove_ended(group)
     store.groups.touch(group.id)
     group.ended_elapsed = 0

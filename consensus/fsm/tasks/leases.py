@@ -2,8 +2,8 @@
 
 Invariants:
 - Sessions expire by cluster monotonic time only, and a new leader's first entry renews all of them for a full TTL.
-- When a session ends, its attempts are requeued in the same entry. A session cannot hold more attempts than one entry
-  may requeue.
+- When a session ends, its attempts are requeued in the same log entry. A session cannot hold more attempts than one
+  entry may requeue.
 """
 
 from operator import attrgetter
@@ -124,7 +124,10 @@ def first_to_expire(store: Store) -> PeerSession | None:
 
 
 def expire_one(store: Store, budget: int) -> int:
-    """Expire the first overdue session and return the budget used, or 0 if none is due or the budget is too small."""
+    """Expire the first overdue peer session, and return the number of housekeeping steps that this took.
+
+    Return 0 if no session is overdue or if requeueing its attempts would take more than `budget` steps.
+    """
     session = first_to_expire(store)
     if session is None or session.expires_elapsed > store.now.elapsed:
         return 0

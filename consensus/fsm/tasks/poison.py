@@ -21,7 +21,10 @@ READY = State.READY
 
 
 def record_peer_loss(store: Store, session: PeerSession, lost: list[Task]) -> bool:
-    """Recover the attempts of a peer whose session ended unexpectedly. Return whether the failure is correlated."""
+    """Recover the attempts of a peer whose session ended unexpectedly.
+
+    Return whether the peer probably failed together with another peer.
+    """
     detail = f"peer {session.peer} was lost"
     if _correlate_with_earlier_losses(store, session.peer):
         for task in lost:
@@ -43,7 +46,7 @@ def record_peer_loss(store: Store, session: PeerSession, lost: list[Task]) -> bo
 
 
 def record_peer_activity(store: Store, peer: str, incarnation: int) -> None:
-    """Record that a peer is alive, so that a later failure of it is not correlated with earlier ones."""
+    """Record that a peer is alive, which shows that it did not fail together with the peers that failed earlier."""
     session = store.sessions.records.get(peer)
     if session is None or session.incarnation != incarnation:
         return
@@ -52,7 +55,10 @@ def record_peer_activity(store: Store, peer: str, incarnation: int) -> None:
 
 
 def _correlate_with_earlier_losses(store: Store, peer: str) -> bool:
-    """Revert the counts of failures since which `peer` has been silent. Return whether there were any."""
+    """Stop blaming tasks for earlier peer failures that probably had the same cause as the failure of `peer`.
+
+    These are the failures after which `peer` showed no activity. Return whether there were any.
+    """
     shared = [name for name in sorted(store.peer_losses.records) if peer in store.peer_losses.records[name].awaited]
     for name in shared:
         loss = store.peer_losses.records[name]

@@ -1,6 +1,7 @@
 """Recovery plans, which record the decision made after each failure of a task and its outcome.
 
-Invariant: only the last plan of a task can be open. Callers must `touch` the task before closing it.
+Invariant: only the last plan of a task can be without an outcome. Callers must mark the task as changed with `touch`
+before they set that outcome.
 """
 
 import msgspec
@@ -47,7 +48,7 @@ def _add(
 
 
 def close_plan(task: Task, outcome: str) -> None:
-    """Set the outcome of the task's open plan, if it has one."""
+    """Set the outcome of the task's latest recovery plan, if that plan has no outcome yet."""
     if task.runtime is None or not task.runtime.plans or task.runtime.plans[-1].outcome:
         return
     last = msgspec.structs.replace(task.runtime.plans[-1], outcome=outcome)

@@ -35,7 +35,7 @@ from quorate.scheduling.model.types import MAX_MS
 
 MAX_SCHEDULES = 10_000
 MAX_LIVE = 100
-"""Maximum number of live tasks per schedule. This bounds the work of the `replace` overlap policy."""
+"""Maximum number of unfinished tasks per schedule. This bounds the work of the `replace` overlap policy."""
 MAX_WAITING = 100
 MAX_RECENT_KEYS = 32
 DONE = Done()

@@ -1,4 +1,4 @@
-"""Admission of tasks from submissions, staged effects and manual retries, including idempotency key checks.
+"""Admission of tasks from submissions, staged side effects and manual retries, including idempotency key checks.
 
 Invariant: a request is validated completely before any change, so it is either accepted whole or changes nothing.
 """
@@ -199,7 +199,7 @@ def apply_submission(store: Store, plan: SubmissionPlan) -> None:
 
 
 def restore_tombstone(store: Store, found: FinishedDependency) -> None:
-    """Recreate a tombstone for a dependency found in history. It remains while a live task depends on it."""
+    """Recreate a tombstone for a dependency found in history. It remains while an unfinished task depends on it."""
     if found.id in store.tombstones.records:
         return
     size = len(found.result or b"")
@@ -235,7 +235,11 @@ def _new_record(store: Store, new: NewTask, args: bytes, after: tuple[TaskId, ..
 
 
 def _begin(store: Store, task: Task, held: bool, kind: str) -> Tombstone | None:
-    """Make a task live. Return an unsuccessful dependency if the caller must now fail the task."""
+    """Add a new or retried task to the unfinished tasks.
+
+    If one of its dependencies has already ended unsuccessfully and the caller must therefore fail the task, return that
+    dependency.
+    """
     failed_dependency = None
     for dependency in task.after:
         tombstone = store.tombstones.records.get(dependency)
@@ -258,7 +262,10 @@ def _begin(store: Store, task: Task, held: bool, kind: str) -> Tombstone | None:
 
 
 def _fail_immediately(store: Store, task: Task, failed_dependency: Tombstone) -> None:
-    """Fail a new task because of a dependency. If a strategy holds it instead, it no longer waits for that one."""
+    """Fail a new task because one of its dependencies has already ended unsuccessfully.
+
+    The dependency stops counting as pending, in case a recovery strategy puts the task on hold instead of failing it.
+    """
     store.tasks.touch(task.id)
     task.pending_dependencies -= 1
     fail_dependent(store, task, failed_dependency)

@@ -1,7 +1,9 @@
 """Expiry of the tombstones of ended tasks.
 
-Invariant: a tombstone is deleted only when it has expired, no live task depends on it, and all dependents have been
-notified. Deleting it raises `lookup_floor`, which invalidates history lookups made before the task ended.
+A tombstone keeps an ended task in the replicated state until every peer can find the task in its local history.
+
+Invariant: a tombstone is deleted only when it has expired, no unfinished task depends on it, and all dependents have
+been notified. Deleting it raises `lookup_floor`, which invalidates history lookups made before the task ended.
 """
 
 from quorate.consensus.fsm.records.core import NotifyState, Tombstone
@@ -12,7 +14,8 @@ from quorate.scheduling.model.task import TaskId
 def next_expiry(store: Store) -> int | None:
     """Return the cluster time (ms) at which the next tombstone expires, or None.
 
-    Queue entries of retried or purged tasks are skipped, because a restored state does not have them.
+    Leftover expiry times of retried or purged tasks are skipped. A peer that was restored from a snapshot does not have
+    them, and all peers must compute the same result.
     """
     while store.tombstone_expiry:
         until, task, end_seq = store.tombstone_expiry[0]

@@ -211,7 +211,7 @@ def _schedule_attempt(store: Store, task: Task, delay_ms: int, kind: str, detail
 
 
 def park(store: Store, task: Task, detail: str) -> None:
-    """Hold a live task until an operator intervenes."""
+    """Hold an unfinished task until an operator intervenes."""
     stop(store, task)
     task.state, task.reason = HELD, NEEDS_INTERVENTION
     store.enter(task)
@@ -251,7 +251,7 @@ def cancel(store: Store, task: Task, reason: str) -> None:
 
 
 def _end(store: Store, task: Task, state: State, detail: str) -> None:
-    """Replace a live task with a tombstone, and queue its final record for history."""
+    """Replace an unfinished task with a tombstone, and queue its final record for history."""
     now = store.now
     now.end_seq += 1
     if task.runtime is not None:
@@ -305,7 +305,10 @@ def tombstone_of(task: Task, index: int, until_elapsed: int) -> Tombstone:
 
 
 def _without_oldest(timeline: bytes) -> bytes:
-    """Drop the oldest event. A timeline is concatenated msgpack values, so adding an array header makes it a list."""
+    """Return an encoded task timeline without its oldest event.
+
+    The timeline consists of concatenated msgpack values, so it is decoded as a list by prepending an array header.
+    """
     try:
         events = _timeline_decoder.decode(b"\xdc" + MAX_TIMELINE_EVENTS.to_bytes(2, "big") + timeline)
     except msgspec.MsgspecError:

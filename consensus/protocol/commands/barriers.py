@@ -23,8 +23,8 @@ OptionalLeaseId = Annotated[str, msgspec.Meta(max_length=64)]
 class Arrive(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="arrive"):
     """Record that `party` has arrived at a barrier or latch.
 
-    The first arrival sets the parameters of the generation, and later arrivals must match them. `key` is an idempotency
-    key. Result: the generation's number, state and detail.
+    The first arrival sets the parameters of the barrier's current generation (round), and later arrivals must match
+    them. `key` is an idempotency key. Result: the generation's number, state and detail.
     """
 
     kind: BarrierKind
@@ -67,7 +67,10 @@ class CreateLatch(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_f
 
 
 class ResolveBarrier(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="resolve_barrier"):
-    """Force a barrier or latch to pass or break. A one-shot barrier that has already passed is cleared for reuse."""
+    """Force a barrier or latch to release its waiters, either successfully or with an error.
+
+    A one-shot barrier that has already released them is reset for reuse.
+    """
 
     kind: BarrierKind
     namespace: Text

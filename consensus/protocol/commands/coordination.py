@@ -9,9 +9,9 @@ from quorate.scheduling.model.task import Count, Ms, Priority
 
 DATA_BYTES_MAX = 4_096
 EXCLUSIVE = 0
-"""The share that requests exclusive access."""
+"""The value of `Acquire.share` that requests exclusive access instead of a number of permits."""
 UNLIMITED = 1 << 40
-"""The share limit of a read lock, which is high enough never to be reached."""
+"""The number of permits of a read lock, which is high enough never to be reached."""
 
 MEMBERS_MAX = 1_000
 """The maximum size of a membership group. Watchers receive the whole member list."""
@@ -66,7 +66,7 @@ class Acquire(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_field
     key: Key
     share: Share = EXCLUSIVE
     limit: Annotated[int, msgspec.Meta(ge=1, le=UNLIMITED)] = UNLIMITED
-    """The maximum sum of all shares. The first request sets it."""
+    """The maximum number of permits held at once. The first request sets it."""
     priority: Priority = 0
     wait_ms: Ms = 0
     """The maximum wait in cluster monotonic time. 0 fails immediately."""

@@ -6,7 +6,7 @@ from quorate.scheduling.model.task import Count, HlcTimestamp, Ms
 
 
 class Op(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """A command with its deduplication ID. `floor` is the proposer's lowest unanswered number.
+    """A command with its deduplication ID. `floor` is the proposer's lowest unanswered operation number.
 
     `command` stays encoded until it is applied.
     """
@@ -19,7 +19,10 @@ class Op(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=Tru
 
 
 class LogEntry(msgspec.Struct, frozen=True, array_like=True):
-    """A batch of operations, stamped with the cluster's monotonic time (`elapsed`) and an HLC timestamp (`stamp`)."""
+    """A batch of operations with two timestamps.
+
+    `elapsed` is the cluster's monotonic time, and `stamp` is a hybrid logical clock timestamp.
+    """
 
     elapsed: Ms
     stamp: HlcTimestamp

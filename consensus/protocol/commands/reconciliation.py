@@ -1,4 +1,4 @@
-"""Commands that reconcile work done in a minority partition after the partition heals."""
+"""Commands that reconcile work done in a minority partition after the network partition heals."""
 
 from typing import Annotated
 
@@ -22,11 +22,11 @@ class PartitionEpisode(msgspec.Struct, frozen=True, array_like=True, forbid_unkn
     started_ms: Ms
     """The peer's wall-clock time at its last contact with a quorum.
 
-    Together with `peer`, it identifies the episode.
+    Together with `peer`, it identifies the network partition.
     """
     healed_ms: Ms
     seen: tuple[str, ...] = ()
-    """The sorted IDs of the peers that were reachable during the partition, including this one."""
+    """The sorted IDs of the peers that were reachable during the network partition, including this one."""
 
 
 class OfflineResult(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
@@ -34,23 +34,25 @@ class OfflineResult(msgspec.Struct, frozen=True, array_like=True, forbid_unknown
 
     task: TaskId
     new: NewTask | None
-    """The task as accepted by an outbox, or None if the attempt was claimed before the partition."""
+    """The task as accepted by an outbox, or None if the attempt was claimed before the network partition."""
     fence: Count
-    """The fencing token of the claimed attempt, or 0 if the task started offline."""
+    """The fencing token of the claimed attempt, or 0 if the task started without a quorum."""
     peer: str
     """The peer that ran the task."""
     attempts: Annotated[int, msgspec.Meta(ge=0, le=ATTEMPTS_MAX)]
-    """The number of attempts made offline."""
+    """The number of attempts made without a quorum."""
     started_stamp: HlcTimestamp
     ended_stamp: HlcTimestamp
     ops: tuple[FinishOp, ...]
-    """A result with its staged effects, or an error, as in `Finish`."""
+    """A result with its staged side effects, or an error, as in `Finish`."""
     record: bytes = b""
     """The msgpack history record of a finished task with the same ID or key, needed once its tombstone has expired."""
 
 
 class Reconcile(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="reconcile"):
-    """Upload the offline results of an episode, in order. Results that were already uploaded are ignored.
+    """Upload the task results that a peer produced during one network partition, in order.
+
+    Results that were already uploaded are ignored.
 
     See `Submit` for `lookup_index`. Result: one status per processed offline result. If the list is shorter than
     `results`, the peer must look up and upload the remainder again.
@@ -58,10 +60,10 @@ class Reconcile(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fie
 
     episode: PartitionEpisode
     first: Count
-    """The zero-based position of the first of these results within the episode."""
+    """The zero-based position of the first of these results among all results from the network partition."""
     results: Annotated[tuple[OfflineResult, ...], msgspec.Meta(max_length=RESULTS_MAX)]
     last: bool
-    """Whether this is the final upload of the episode."""
+    """Whether this is the final batch of results from the network partition."""
     lookup_index: Count = 0
 
 

@@ -15,7 +15,7 @@ ScopeNames = Annotated[tuple[ShortText, ...], msgspec.Meta(max_length=MAX_ROLLOU
 
 
 class SetRollout(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="rollout"):
-    """Start a rollout, or change its share if `old` and `new` are unchanged.
+    """Start a rollout, or change the share of tasks that it covers if `old` and `new` are unchanged.
 
     For a handler version rollout, `name` is the handler. The rollout is rolled back automatically if the new variant
     exceeds the failure thresholds in `rule` and fails more often than the old one.

@@ -11,7 +11,10 @@ from quorate.scheduling.placement.candidate import PeerLoad
 from quorate.scheduling.placement.resources import MAX_RESOURCES
 
 MAX_SLOTS = 999
-"""The maximum number of attempts per peer. Requeueing all of them must fit in one entry's housekeeping budget."""
+"""The maximum number of attempts per peer.
+
+If the peer fails, one log entry must requeue all of them, and the work per log entry is limited.
+"""
 
 MAX_LABELS = 64
 MAX_STRATEGIES = 100

@@ -9,7 +9,7 @@ from quorate.scheduling.model.task import Count, Ms, NewTask, State, TaskError, 
 from quorate.scheduling.policy.recovery import FailureType, RecoveryAction
 
 MAX_PURGE = 1_000
-"""The maximum number of tasks per purge command. It equals the housekeeping budget of one entry."""
+"""The maximum number of tasks per purge command. It equals the limit on housekeeping steps per log entry."""
 
 
 class PurgeTasks(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="purge"):
@@ -72,7 +72,10 @@ class PlannedRecovery(msgspec.Struct, frozen=True, array_like=True, forbid_unkno
     delay_ms: Ms = 0
     recovery_ms: Ms = 0
     counts: bool = True
-    """Whether circuit breakers count the failure. They ignore `quorate.Fail`, which blames the input."""
+    """Whether circuit breakers count the failure.
+
+    They ignore `quorate.Fail`, because it indicates bad input rather than a faulty handler or peer.
+    """
 
 
 class SetError(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="error"):

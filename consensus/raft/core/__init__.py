@@ -1,1 +1,1 @@
-"""The state, log, engine and flush gate that all Raft components share."""
+"""The parts that all Raft components share: the state, the log, the PySyncObj adapter and the disk write queue."""

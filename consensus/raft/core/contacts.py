@@ -47,7 +47,7 @@ class Contacts:
         self._when_changed.append(listener)
 
     def begin(self, *, bootstrapped: bool) -> None:
-        """Compute the initial set. Call this after registering all listeners."""
+        """Compute the initial set of peers to connect to. Call this after registering all listeners."""
         self._bootstrapped = bootstrapped
         self._recompute()
 
@@ -74,7 +74,11 @@ class Contacts:
                 listener()
 
     def on_commit(self, commit_index: int, now: float) -> None:
-        """Start the disconnect timers of removed members, and drop guests whose configuration is now known."""
+        """Update the set of peers to connect to after the commit index advances.
+
+        Members whose removal is now committed are disconnected after a delay. An unknown peer that was accepted because
+        it reported a newer configuration loses that exemption once the commit index reaches that configuration.
+        """
         if self._roster.config.index <= commit_index:
             for peer, until in self.leaving.items():
                 if until == float("inf"):

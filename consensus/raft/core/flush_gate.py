@@ -30,10 +30,10 @@ class FlushGate:
         first: Sequence[DiskOp],
         record_flush: Callable[[Position], Sequence[DiskOp]],
     ) -> None:
-        """Create the gate.
+        """Create the queue of disk writes and held messages.
 
-        `first` is written before anything else. `record_flush` returns the operations, if any, that persist a flush
-        mark outside the WAL.
+        The operations in `first` are written before anything else. `record_flush` returns the operations, if any, that
+        record in a separate file how far the write-ahead log has been flushed.
         """
         self._disk = disk
         self._hit = failpoints.hit
@@ -106,7 +106,10 @@ class FlushGate:
         self._disk.submit(self._ticket, ops)
 
     def flushed(self, ticket: int) -> bool:
-        """Run the callbacks that waited for a batch. Return False if the ticket is unknown."""
+        """Run the callbacks that waited for a batch of writes.
+
+        Return False if `ticket` identifies no pending batch.
+        """
         if self._in_flight is None or self._in_flight[0] != ticket:
             return False
         self._hit("flush.done")

@@ -36,7 +36,7 @@ class DiskIdentity(msgspec.Struct, frozen=True, array_like=True):
     role: DiskRole
     """The role in the latest configuration known to be committed, or "" if this peer was never a member."""
     config_index: int
-    """The log index of that configuration, or 0 for the bootstrap configuration."""
+    """The log index of the configuration from which `role` was taken, or 0 for the bootstrap configuration."""
     flushed: Position
     """A WAL position known to be flushed. It is updated once per segment, to detect truncated or missing segments."""
 
@@ -46,7 +46,7 @@ RECOVERED, RESTORED = "recovered", "restored"
 
 
 def origin(identity: DiskIdentity) -> str:
-    """Return `RECOVERED` or `RESTORED` on the first start after that operation, and otherwise ""."""
+    """Return `RECOVERED` or `RESTORED` on the first start after a forced recovery or a restore, and otherwise ""."""
     prefix = identity.bootstrap_id.partition("-")[0]
     return prefix if prefix in (RECOVERED, RESTORED) and not identity.config_index else ""
 

@@ -70,7 +70,7 @@ class RaftLog:
         return self._entries[-1][2]
 
     def has(self, index: int) -> bool:
-        """Return whether the term at `index` is known. This includes the base."""
+        """Return whether the term at `index` is known, as it is for retained entries and the last compacted one."""
         return self._entries[0][1] <= index <= self._entries[-1][1]
 
     def term_at(self, index: int) -> int:
@@ -103,7 +103,7 @@ class RaftLog:
         return self._configs[-1]
 
     def config_at(self, index: int) -> RaftConfig:
-        """Return the configuration in effect at `index`, which must not precede the base."""
+        """Return the configuration in effect at `index`, which must not precede the last compacted entry."""
         return next(config for config in reversed(self._configs) if config.index <= index or config is self._configs[0])
 
     def bootstrap(self, config: RaftConfig) -> None:
@@ -156,7 +156,7 @@ class RaftLog:
         self._flushing_index = max(self._flushing_index, index)
 
     def compact_to(self, index: int) -> None:
-        """Drop entries up to `index` from memory and make it the base."""
+        """Drop the entries up to `index` from memory, remembering only the index and term of the last one."""
         obsolete = index - self._entries[0][1]
         if obsolete <= 0:
             return
@@ -212,7 +212,7 @@ class RaftLog:
         """Do nothing. The commit index is volatile, as in the Raft paper."""
 
     def onOneSecondTimer(self) -> None:  # noqa: N802 - name required by PySyncObj
-        """Do nothing. All writes go through the flush gate."""
+        """Ignore PySyncObj's periodic timer, because `FlushGate` schedules all disk writes."""
 
 
 def _config(command: bytes, index: int) -> RaftConfig:

@@ -56,7 +56,7 @@ def audited_code() -> CodeType:
 
 
 class EngineHost(Protocol):
-    """The callbacks that the engine invokes on `Raft`."""
+    """The callbacks that the PySyncObj adapter invokes on `Raft`."""
 
     def replicate(self) -> None: ...
     def apply_committed(self) -> None: ...
@@ -231,7 +231,7 @@ class Engine:
         self.random_timeout: Callable[[], float] = self._sync._SyncObj__generateRaftTimeout
         """Returns a randomized election timeout in seconds."""
         self._counted: tuple[EngineNode, ...] = ()
-        """The voters that the engine counts in addition to this peer."""
+        """The voters that PySyncObj counts in addition to this peer."""
         self.quorum_valid_until = float("-inf")
         """The time until which check-quorum passes even without further responses."""
         self._sync_voters()
@@ -244,10 +244,11 @@ class Engine:
         return node
 
     def _sync_voters(self) -> None:
-        """Give the engine the current voters.
+        """Give PySyncObj the current voters.
 
-        PySyncObj always counts itself. If this peer is not a voter, a placeholder that never responds cancels that
-        vote: with k of n voters, 1 + k > (n + 2) / 2 is equivalent to k > n / 2.
+        PySyncObj always counts this peer's own vote. If this peer is not a voter, a dummy voter that never responds is
+        added to cancel out that vote. With k of n real voters agreeing, PySyncObj's test 1 + k > (n + 2) / 2 is then
+        equivalent to the correct test k > n / 2.
         """
         sync, roster = self._sync, self._roster
         counted = [self._node(peer) for peer in roster.others]
@@ -266,7 +267,7 @@ class Engine:
 
     @property
     def role(self) -> str:
-        """The engine's role, regardless of whether this peer is a voter."""
+        """The Raft role according to PySyncObj, regardless of whether this peer is a voter."""
         return ROLES[self._sync._SyncObj__raftState]
 
     def _role_changed(self, _old: int, new: int) -> None:
@@ -282,7 +283,7 @@ class Engine:
     # --- driving
 
     def tick(self) -> None:
-        """Run the engine's election and commit rules, then apply and replicate entries."""
+        """Run PySyncObj's election and commit rules, then apply and replicate entries."""
         self._sync._onTick(0.0)
 
     def propose(self, entry: bytes) -> None:

@@ -11,19 +11,26 @@ class RaftSettings(msgspec.Struct, frozen=True, kw_only=True):
     heartbeat_s: float = 0.1
     election_min_s: float = 0.6
     election_max_s: float = 1.2
-    """Also the check-quorum timeout, after which a leader without a majority steps down (Raft thesis, section 6.2)."""
+    """The longest election timeout.
+
+    A leader also steps down after this long without hearing from a majority (Raft thesis, section 6.2).
+    """
 
     snapshot_entries: int = 50_000
     snapshot_bytes: int = 16 * MIB
     """The log growth that triggers a snapshot. The threshold is at least the size of the previous snapshot."""
     keep_entries: int = 10_000
     keep_bytes: int = 16 * MIB
-    """The amount of log retained before a snapshot for lagging followers. The lower of the two limits applies."""
+    """The bytes of log retained after compaction for lagging followers. `keep_entries` also limits this log."""
     snapshot_step_bytes: int = 64 * 1024
     """The amount of snapshot data encoded per step, which takes less than a millisecond."""
 
     segment_bytes: int = 2 * MIB
-    """The size of a WAL segment. Preallocation blocks commits on all peers at once (about 25 ms for 8 MiB)."""
+    """The size of a write-ahead log segment.
+
+    It is small because all peers preallocate the next segment at the same time, which blocks commits (about 25 ms for 8
+    MiB).
+    """
     append_bytes: int = 256 * 1024
     inflight_bytes: int = 4 * MIB
     inflight_messages: int = 64

@@ -5,8 +5,8 @@ Invariants:
 - A peer counts in commits, elections and check-quorum only with the disk named in the latest configuration.
 - This peer may campaign if it is a voter in the latest or the last committed configuration. It may be the only peer
   that has the newest entries (Raft thesis, section 4.2.2).
-- A replacement disk is a new voter. The old disk's removal commits first, which proves that its forgotten votes elected
-  no leader.
+- A peer with a replacement disk counts as a new voter, because it has forgotten its earlier votes. It can vote only
+  after the removal of the old disk is committed, so it cannot help to elect two leaders in one term.
 - This peer's role in the last committed configuration is stored in the identity file.
 """
 
@@ -73,7 +73,11 @@ class VoterEligibility:
         return known[0] if known else None
 
     def on_hello(self, hello: Hello) -> str | None:
-        """Record a peer's identity. Return the reason to reject it if a newer incarnation of its disk is known."""
+        """Record the identity in a peer's handshake.
+
+        Return a reason to reject the connection if it comes from an outdated process, because the peer has since
+        restarted with the same disk.
+        """
         known = self._identities.get(hello.peer)
         if known is not None and known[0] == hello.disk and hello.incarnation < known[1]:
             return f"{hello.peer} connected with stale incarnation {hello.incarnation}; the latest is {known[1]}"
@@ -96,7 +100,10 @@ class VoterEligibility:
         self._save(self.identity)
 
     def record_flush(self, mark: Position) -> list[DiskOp]:
-        """Return operations that store the flush mark in the identity file, on the first flush of each segment."""
+        """Return disk operations that record in the identity file how far the write-ahead log is flushed.
+
+        This is done only on the first flush of each log segment.
+        """
         if segment_of(mark) <= segment_of(self.identity.flushed):
             return []
         self.identity = msgspec.structs.replace(self.identity, flushed=mark)
