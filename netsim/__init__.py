@@ -1,7 +1,7 @@
 """Deterministic simulation of whole Quorate clusters under injected faults.
 
 Time, the network, disks and handlers are simulated. The peers are the production `Peer` objects, driven through the
-same ports that `node` implements.
+same I/O interfaces (ports) that the `node` package implements for real servers.
 
 Invariants:
 - A run depends only on its scenario and seed.

@@ -59,7 +59,8 @@ from quorate.netsim.world.world import World
 def all_checkers(world: World, record: ClientRecord) -> list[Checker]:
     """Create all checkers. Call this before any peer starts.
 
-    Checkers run in list order. The first two track what a step changed, and the others depend on them.
+    Checkers run in list order. `ProgressTracker` and `MergedEventLog` come first, because they record what changed in
+    each iteration of a peer's event loop, and the other checkers read that record.
     """
     progress, logs, disks = ProgressTracker(), DurableLogs(world), DiskTracker()
     event_log, commits = MergedEventLog(progress), CommitTracker(progress, logs)

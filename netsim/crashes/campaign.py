@@ -1,7 +1,8 @@
 """Run many crash, bit-flip and truncation trials on the files of one peer in a three-peer cluster.
 
 Invariants:
-- Each trial has its own named random stream, so the failure message is enough to reproduce it.
+- Each trial seeds its random number generator with its own name, so the name in a failure message is enough to
+  reproduce it.
 - After a crash, the peer starts, keeps all flushed data and restores a state that the cluster really had.
 - Corruption either causes a specific startup error, affects no acknowledged data, or is detected and recovered from
   other files.
@@ -33,7 +34,7 @@ from quorate.netsim.world.clock import SeededEntropy
 STATES_PER_RECORDING = 1_000
 FAULTS_PER_RECORDING = 10
 OFFLINE_TRIALS_PER_CLUSTER_TRIAL = 50
-"""Number of offline corruption trials for each trial in the running cluster."""
+"""Number of corruption trials that only run recovery on the files, for each one that uses a running cluster."""
 KILL_PROBABILITY = 0.2
 """Probability that a crash is a process kill rather than a power loss."""
 CLEAN_STOP_PROBABILITY = 0.5
@@ -56,12 +57,12 @@ class CorruptionCounts(msgspec.Struct):
 
 
 class CrashReport(msgspec.Struct):
-    """Outcome counts for a whole campaign."""
+    """Outcome counts for a whole series of crash and corruption trials."""
 
     states: int = 0
     kills: int = 0
     with_unflushed_records: int = 0
-    """Crash states in which part of the unflushed batch survived."""
+    """Number of simulated crashes after which some records had survived although they were never flushed."""
     starts: int = 0
     """Verified restarts after a crash in a running cluster."""
     flips: CorruptionCounts = msgspec.field(default_factory=CorruptionCounts)
@@ -108,7 +109,7 @@ def _share_of(total: int, number: int, parts: int) -> int:
 
 
 class _TrialRunner:
-    """Runs trials on the disk batches of one recording."""
+    """Runs crash and corruption trials on the disk writes that were recorded during one simulation."""
 
     def __init__(self, recorder: DiskRecorder, report: CrashReport, seed: int) -> None:
         self._recorder = recorder
@@ -136,7 +137,10 @@ class _TrialRunner:
             raise Violation(CHECK, f"recording {self._seed}, {name}: {error}") from error
 
     def _pick_batch(self, rng: SeededEntropy) -> tuple[PeerId, RecordedBatch]:
-        """Pick a batch. Multi-operation batches (startup, rotation, snapshots) are rare, so they get extra weight."""
+        """Pick a random recorded batch of disk operations for a trial.
+
+        Batches with several operations (startup, WAL rotation, snapshots) are rare, so they get extra weight.
+        """
         batches = self._multi_op_batches if rng.with_probability(0.5) else self._batches
         return batches[rng.below(len(batches))]
 
@@ -194,7 +198,10 @@ class _TrialRunner:
             elif recovery.warning:
                 counts.recovered += 1
             else:
-                raise Violation(CHECK, f"{corrupted.description}: the peer recovered without a warning")
+                raise Violation(
+                    CHECK,
+                    (f"{corrupted.description}: the peer recovered from the corruption but did not warn about it"),
+                )
             verify_startup(corrupted.files, settings, after, self._recorder.hashes)
         else:
             self._check_missing_records(corrupted, batch, after, counts)

@@ -168,7 +168,7 @@ class CrashDirectory:
             self._sync_names()
 
     def reopen(self) -> None:
-        """Start a new process after a kill. It does not know which files are dirty."""
+        """Simulate a restart after a kill. The new process does not know which files still have unsynced writes."""
         self._dirty = frozenset()
         self._has_dirty_names = False
 

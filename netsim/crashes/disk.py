@@ -1,4 +1,4 @@
-"""A simulated disk that records every batch together with the directory state before it.
+"""A simulated disk that records every batch of disk operations and the directory state before that batch.
 
 Crashes follow the rules of `CrashDirectory`, and the peer restarts from whatever survives.
 """
@@ -27,16 +27,17 @@ class RecordedBatch:
         self.ops = ops
         self.log = log
         self.unacked_records = unacked_records
-        """Unacknowledged records: those left by a killed process, followed by those that `ops` writes."""
+        """WAL records whose flush was not confirmed: those left by a killed process, then those that `ops` writes."""
 
 
 OpenHook = Callable[["CrashDisk"], tuple[WrittenRecord, ...]]
 
 
 class CrashDisk(SimDisk):
-    """A recording replacement for a host's disk.
+    """A simulated disk that records all writes, so that crashes can be simulated at any point.
 
-    `on_open` inspects the directory at process start and returns the unacknowledged records that survived.
+    `on_open` is called with the directory at process start. It returns the WAL records that survived although their
+    flush was never confirmed.
     """
 
     def __init__(self, schedule: CallLater, entropy: SeededEntropy, on_open: "OpenHook") -> None:

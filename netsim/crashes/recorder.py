@@ -1,4 +1,4 @@
-"""Record the disk activity of a short simulation with rotation, snapshots, truncation, votes and disk wipes.
+"""Record the disk activity of a short simulation with WAL rotation, snapshots, log truncation, votes and disk wipes.
 
 Invariants: the seed determines the recording. Every crash follows the rules of `CrashDirectory`, and every restart is
 verified immediately.
@@ -25,7 +25,7 @@ CATCH_UP_S = 30.0
 
 
 class DiskRecorder:
-    """A simulated cluster under load whose disks record every batch. `hashes` maps log indexes to state hashes."""
+    """A simulated cluster under load whose disks record every write. `hashes` maps log indexes to state hashes."""
 
     def __init__(self, seed: int) -> None:
         conditions = Conditions(
@@ -168,7 +168,7 @@ class DiskRecorder:
 
 
 def _skip_verification(disk: CrashDisk) -> tuple[WrittenRecord, ...]:
-    """Accept any files. After corruption, convergence with the cluster is the only check."""
+    """Skip the startup check of deliberately corrupted files. The peer only has to converge with the cluster."""
     return disk.unacked_records
 
 

@@ -1,5 +1,7 @@
 """Recover a data directory as a starting peer does, and compare the result with the acknowledged log.
 
+A WAL record is acknowledged once the disk has confirmed its flush.
+
 Invariants:
 - Recovery after a crash always succeeds. It yields exactly the acknowledged log plus a prefix of the unacknowledged
   records.
@@ -55,7 +57,10 @@ class StaticDisk:
 
 
 class RecoveredState(msgspec.Struct, frozen=True):
-    """The result of recovering a data directory. `incarnation` is 0 if the directory counts as empty."""
+    """The result of recovering a data directory.
+
+    `incarnation` counts the peer's starts, and is 0 if recovery treats the directory as empty.
+    """
 
     incarnation: int = 0
     identity: tuple[object, ...] = ()
@@ -66,10 +71,10 @@ class RecoveredState(msgspec.Struct, frozen=True):
     snapshot: tuple[int, int] = (0, 0)
     """Index and term of the snapshot."""
     log_reset: bool = False
-    """Whether the log restarts after the snapshot, because the WAL does not continue from it."""
+    """Whether recovery discarded the WAL's entries because they do not continue from the snapshot."""
 
     def has_same_log(self, other: "RecoveredState") -> bool:
-        """Compare identity, term, vote and entries, ignoring compacted entries and the incarnation."""
+        """Compare peer identity, term, vote and log entries, ignoring compacted entries and the restart counter."""
         if (self.identity, self.term, self.vote) != (other.identity, other.term, other.vote):
             return False
         low = max(self.base[0], other.base[0])
@@ -107,7 +112,7 @@ def recover_state(files: Files, settings: PeerSettings) -> RecoveredState:
 def count_surviving_records(
     recovered: RecoveredState, log: WalModel, records: Sequence[WrittenRecord], durable: Files
 ) -> int | None:
-    """Return how many unacknowledged records survived, or None if the recovered state is wrong."""
+    """Return how many unflushed WAL records survived the crash, or None if the recovered state is wrong."""
     if not recovered.incarnation:
         is_empty = not (log.entries or log.term or "identity" in durable)
         return 0 if is_empty else None
@@ -143,7 +148,7 @@ def _matches(recovered: RecoveredState, expected: WalModel) -> bool:
 
 
 class _NullPorts:
-    """No-op network and worker ports for a peer that is opened but never run."""
+    """No-op network and worker implementations for a peer that is opened but never run."""
 
     def send(self, to: str, frame: bytes) -> bool:  # noqa: ARG002
         return False
@@ -180,7 +185,7 @@ def open_peer(files: Files, settings: PeerSettings) -> tuple[Peer, StaticDisk, S
 def verify_startup(
     files: Files, settings: PeerSettings, recovered: RecoveredState, hashes: Mapping[int, bytes]
 ) -> None:
-    """Open a peer, check its state, execute its first disk batch and check recovery again.
+    """Open a peer, check its state, execute its startup writes and check that the files can still be recovered.
 
     `hashes` maps log indexes to the cluster's state hashes. Raises `Violation` or one of `RECOVERY_ERRORS`.
     """
@@ -191,7 +196,10 @@ def verify_startup(
     if recovered.incarnation and recovery.incarnation != recovered.incarnation + 1:
         raise Violation(
             CHECK,
-            f"incarnation went from {recovered.incarnation} to {recovery.incarnation}; expected an increase of 1",
+            (
+                f"the peer's restart counter (incarnation) went from {recovered.incarnation} to "
+                f"{recovery.incarnation}; expected an increase of 1"
+            ),
         )
     directory = CrashDirectory.from_files(dict(files))
     ops = disk.submitted
@@ -200,7 +208,13 @@ def verify_startup(
         directory.execute(part)
         reopened = _recover_again(directory, settings)
         if reopened.incarnation != recovery.incarnation:
-            raise Violation(CHECK, f"wrote incarnation {recovery.incarnation}, but read back {reopened.incarnation}")
+            raise Violation(
+                CHECK,
+                (
+                    f"the peer wrote the restart counter (incarnation) {recovery.incarnation}, but read back "
+                    f"{reopened.incarnation}"
+                ),
+            )
         if recovered.incarnation and not recovered.log_reset and not reopened.has_same_log(recovered):
             raise Violation(CHECK, "the peer's startup writes changed the recovered log")
 

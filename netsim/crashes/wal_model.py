@@ -31,7 +31,10 @@ class WrittenRecord(msgspec.Struct, frozen=True):
 
 
 def records_written_by(ops: Sequence[DiskOp], old_segments: frozenset[int]) -> Iterator[WrittenRecord]:
-    """Yield the WAL records that `ops` writes. Writes to `old_segments` only repeat records and are skipped."""
+    """Yield the WAL records that `ops` writes.
+
+    Writes to `old_segments` are skipped, because they only rewrite records that already exist.
+    """
     for op in ops:
         number = segment_number(op.name) if isinstance(op, Write) else None
         if number is not None and number not in old_segments and isinstance(op, Write):

@@ -6,7 +6,7 @@ Invariant: a check that exceeds its budget reports `unknown` and never guesses.
 import time
 
 MAX_STEPS = 4_000_000
-"""Maximum number of cached search configurations, about 500 MB."""
+"""Maximum number of states that the search may visit. Remembering this many takes about 500 MB."""
 STEPS_PER_CLOCK_CHECK = 256
 
 

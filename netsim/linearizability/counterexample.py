@@ -1,12 +1,13 @@
 """Shrink a non-linearizable history to a minimal counterexample.
 
-Invariant: every reduction preserves linearizability, so a non-linearizable remainder proves that the full history is
-not linearizable. There are three reductions:
-- Drop everything after the first return that cannot be linearized. Operations in flight at that point become open.
-- Drop a prefix and start from the model's wildcard state, if it has one. Operations in flight become open.
-- Remove the sets that `SequentialModel.removal_set` allows, in ever smaller chunks (Zeller's ddmin).
+Invariant: no reduction can make a linearizable history non-linearizable. If the reduced history fails the check, the
+full history therefore fails too. There are three reductions:
+- Drop everything after the first response that cannot be linearized.
+- Drop the beginning of the history and allow any starting state, if the model supports that.
+- Remove the sets of operations that `SequentialModel.removal_set` allows, in ever smaller chunks (Zeller's ddmin).
 
-The result is minimal: removing any further such set makes it linearizable.
+Operations that are in flight where the history is cut become open, which means that their outcome counts as unknown.
+The result is minimal: removing any further set of operations makes it linearizable.
 """
 
 from collections.abc import Callable, Sequence
@@ -29,7 +30,8 @@ class Counterexample(msgspec.Struct, frozen=True):
     """A subhistory that is not linearizable.
 
     Attributes:
-        operations: The operations in call order. Those that cross an edge of the subhistory are marked as open.
+        operations: The operations in call order. Those that start before the subhistory or end after it have an unknown
+            outcome.
         order: The longest valid order before `stuck`.
         state: Description of the object's state after `order`.
         stuck: The first operation that cannot be linearized, or None if the budget ran out.
@@ -46,7 +48,7 @@ class Counterexample(msgspec.Struct, frozen=True):
 
 
 class KeyVerdict(NamedTuple):
-    """The verdict for one key. If a search failed, `stuck` is the operation that it could not place."""
+    """The verdict for one key. If a search failed, `stuck` is the operation that it could not linearize."""
 
     has_order: bool
     stuck: HistoryOperation | None = None
@@ -69,7 +71,7 @@ def check_key(
 
 
 def _is_valid_in_call_order(operations: Sequence[HistoryOperation], model: SequentialModel, state: ModelState) -> bool:
-    """Try the completed operations in call order. This order respects real time and is usually valid."""
+    """Return whether the completed operations are valid in call order, which usually makes a search unnecessary."""
     for operation in operations:
         if not operation.is_open:
             state = model.step(state, operation)
@@ -83,12 +85,12 @@ def sort_by_call(operations: Sequence[HistoryOperation]) -> list[HistoryOperatio
 
 
 def until(operations: Sequence[HistoryOperation], end: int) -> list[HistoryOperation]:
-    """Return the operations called before `end`, marking those that return after it as open."""
+    """Return the operations called before `end`. Those that return after it are given an unknown outcome."""
     return [_as_open(op) if op.ret > end else op for op in operations if op.call < end]
 
 
 def since(operations: Sequence[HistoryOperation], begin: int) -> list[HistoryOperation]:
-    """Return the operations that return at or after `begin`, marking those called before it as open."""
+    """Return the operations that return at or after `begin`. Those called before it are given an unknown outcome."""
     return [_as_open(op) if op.call < begin else op for op in operations if op.ret >= begin]
 
 
@@ -109,7 +111,7 @@ def minimize(
 
 
 class _Minimizer:
-    """Applies reductions while keeping `operations` non-linearizable from `start`."""
+    """Removes operations from a history for as long as it stays non-linearizable from the state `start`."""
 
     def __init__(self, operations: Sequence[HistoryOperation], model: SequentialModel, budget: SearchBudget) -> None:
         self._model = model
@@ -161,9 +163,10 @@ class _Minimizer:
         self._keep(until(self.operations, self.operations[stuck_at].ret))
 
     def _bisect_suffix(self) -> None:
-        """Find the shortest failing prefix by bisection, for histories that are decided without a search.
+        """Find the shortest non-linearizable prefix by bisection, if the model can check prefixes without a search.
 
-        This applies only to registers. Cutting a queue history creates open dequeues, which need a search.
+        Only register models can. Cutting a queue history leaves dequeues with an unknown outcome, and checking those
+        needs an expensive search.
         """
         if self._model.wildcard_state is None or self._model.decide(self.operations, self.start) is None:
             return
@@ -198,7 +201,7 @@ class _Minimizer:
             size = size if has_shrunk and size == 1 else size // 2
 
     def _remove_chunks(self, size: int) -> bool:
-        """Try to remove each chunk, last first, because fewer operations depend on late ones."""
+        """Try to remove each chunk of operations. Start at the end, because fewer operations depend on late ones."""
         has_shrunk = False
         end = len(self.operations)
         while end > 0:
@@ -217,7 +220,10 @@ class _Minimizer:
         self.operations = sort_by_call(self._model.prune(operations))
 
     def _bisect(self, positions: Sequence[int], fails: Callable[[int], bool]) -> int:
-        """Return the index of the first failing position. All later positions must fail, including the last."""
+        """Find by binary search the first position at which the cut history is not linearizable, and return its index.
+
+        The history must also be non-linearizable at every later position, including the last.
+        """
         low, high = 0, len(positions) - 1
         while low < high:
             middle = (low + high) // 2
@@ -225,7 +231,7 @@ class _Minimizer:
         return low
 
     def _fails(self, operations: Sequence[HistoryOperation], start: ModelState) -> bool:
-        """Return whether the operations provably fail. An expensive trial counts as not failing."""
+        """Return whether the operations are provably not linearizable. Returns False if the search takes too long."""
         if not self._budget.has_remaining():
             raise BudgetExhaustedError
         try:

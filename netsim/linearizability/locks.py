@@ -1,7 +1,7 @@
 """Sequential model of a non-reentrant lock with fencing tokens.
 
 `acquire` and `release` take null, and the calling process is the holder. `acquire` may return an integer fencing token,
-which must increase with every grant. Only the holder can release the lock.
+which must increase with every acquisition. Only the holder can release the lock.
 """
 
 from collections.abc import Collection, Sequence
@@ -45,7 +45,10 @@ def step(state: LockModelState | AnyLockState, operation: HistoryOperation) -> M
 
 
 def removal_set(chosen: Collection[int], operations: Sequence[HistoryOperation]) -> set[int]:
-    """Remove each acquire together with its release. Open operations stay, because their partner is unknown."""
+    """Return the operations to remove together when shrinking a counterexample: each acquire with its release.
+
+    Operations with an unknown outcome are kept, because they cannot be paired.
+    """
     removed: set[int] = set()
     last: dict[int | str, HistoryOperation] = {}
     for operation in operations:

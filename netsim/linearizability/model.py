@@ -70,14 +70,18 @@ class SequentialModel(msgspec.Struct, frozen=True, kw_only=True):
     is_read_only: Callable[[HistoryOperation], bool] = _never
     """Whether an operation never changes the state.
 
-    If such an operation is possible, `step` must return the same state object, except in `wildcard_state`.
+    If such an operation is valid in the current state, `step` must return the same state object, except in
+    `wildcard_state`.
     """
     equivalence_key: Callable[[HistoryOperation], Hashable] = _no_equivalence
-    """Returns equal keys for interchangeable operations, or None. The search tries only the one that returns first."""
+    """Returns equal keys for interchangeable operations, or None.
+
+    Among operations with equal keys, the search tries only the one that returns first.
+    """
     prune: Callable[[Sequence[HistoryOperation]], list[HistoryOperation]] = _keep_all
-    """Drops open operations that cannot affect the verdict."""
+    """Drops the operations that have an unknown outcome and cannot affect the verdict."""
     decide: Callable[[Sequence[HistoryOperation], ModelState], bool | None] = _undecided
-    """Decides a pruned history without a search, or returns None if a search is needed."""
+    """A shortcut that returns whether a history is linearizable, or None if a full search is needed."""
     faster_model: Callable[[Sequence[HistoryOperation]], "SequentialModel | None"] = _no_faster_model
     """Returns an equivalent model that is faster to search for these operations, or None."""
     wildcard_state: ModelState | None = None

@@ -2,8 +2,8 @@
 
 `enqueue` takes a non-null value. `dequeue` returns the removed value, or null if the queue is empty.
 
-An open enqueue can be pruned if no dequeue returned its value. An open dequeue cannot, because it may have removed a
-value.
+An enqueue with an unknown outcome can be ignored if no dequeue returned its value. A dequeue with an unknown outcome
+cannot, because it may have removed a value.
 """
 
 from bisect import bisect
@@ -47,7 +47,7 @@ def prune(operations: Sequence[HistoryOperation]) -> list[HistoryOperation]:
 
 
 def decide(operations: Sequence[HistoryOperation], start: ModelState) -> bool | None:
-    """Apply `unique_queues.decide` if the queue starts empty."""
+    """Try to decide linearizability without a search (`unique_queues.decide`). The queue must start empty."""
     if start != ():
         return None
     enqueues = [operation for operation in operations if operation.f == ENQUEUE]
@@ -59,7 +59,10 @@ def decide(operations: Sequence[HistoryOperation], start: ModelState) -> bool | 
 
 
 def removal_set(chosen: Collection[int], operations: Sequence[HistoryOperation]) -> set[int]:
-    """Remove an enqueue together with its dequeue. Duplicate values and unknown dequeues stay."""
+    """Return the operations to remove together when shrinking a counterexample: each enqueue with its dequeue.
+
+    Values that were enqueued more than once, and dequeues with an unknown outcome, are kept.
+    """
     by_value: dict[Value, list[HistoryOperation]] = {}
     for operation in operations:
         by_value.setdefault(_value(operation), []).append(operation)
@@ -94,11 +97,11 @@ class EnqueuedValue(NamedTuple):
 def step_lazily(state: tuple[EnqueuedValue, ...], operation: HistoryOperation) -> ModelState:
     """Apply an operation, leaving concurrently enqueued values unordered until one is dequeued.
 
-    This merges states that no operation has distinguished. `state` is sorted by call position.
+    This saves the search from trying every order of concurrent enqueues. `state` is sorted by call position.
 
     Two queued values can swap places if their enqueues overlapped: the queue was not empty in between, and any dequeue
-    removed a value ahead of both. Among equal candidates, the one whose enqueue returned first is removed, because that
-    constrains the others least.
+    removed a value ahead of both. If several queued copies of a value could be dequeued, the one whose enqueue returned
+    first is removed, because that constrains the others least.
     """
     if operation.f == ENQUEUE:
         item = EnqueuedValue(operation.call, operation.ret, operation.argument)
@@ -116,7 +119,7 @@ def step_lazily(state: tuple[EnqueuedValue, ...], operation: HistoryOperation) -
 
 
 def faster_model(operations: Sequence[HistoryOperation]) -> SequentialModel | None:
-    """Return the lazy model, or None if any dequeue has an unknown result."""
+    """Return a faster queue model that uses `step_lazily`, or None if any dequeue has an unknown result."""
     if any(operation.f == DEQUEUE and operation.result is UNKNOWN for operation in operations):
         return None
     return _LAZY_QUEUE

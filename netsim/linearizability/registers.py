@@ -3,8 +3,8 @@
 `read` returns the value, which is initially null. `write` takes the new value. `cas` takes `[old, new]`; a CAS whose
 comparison did not match is recorded as `fail`.
 
-Open reads can be pruned. So can an open write or CAS whose value was never observed, because any operation ordered
-between it and the next write would have observed it.
+A read with an unknown outcome can be ignored. So can a write or CAS with an unknown outcome whose value was never
+observed: if it did take effect, it was overwritten before any operation depended on it.
 """
 
 from collections.abc import Collection, Hashable, Sequence
@@ -16,7 +16,7 @@ from quorate.netsim.linearizability.operation import UNKNOWN, HistoryOperation, 
 
 READ, WRITE, CAS = "read", "write", "cas"
 ANY_VALUE: bytes = b"any value"
-"""The wildcard state. It is not valid JSON, so it cannot collide with a real value."""
+"""A state that matches any register value. It is not valid JSON, so it cannot collide with a real value."""
 
 
 def step(state: Any, operation: HistoryOperation) -> ModelState:
@@ -59,7 +59,7 @@ def value_observed(operation: HistoryOperation) -> Value:
 
 
 def prune(operations: Sequence[HistoryOperation]) -> list[HistoryOperation]:
-    """Drop open operations whose value is not observed by any remaining operation."""
+    """Drop each operation with an unknown outcome, unless a remaining operation observed the value that it wrote."""
     kept = [operation for operation in operations if not operation.is_open]
     open_writes = [operation for operation in operations if operation.is_open and operation.f != READ]
     seen = {value_observed(operation) for operation in kept}
@@ -72,7 +72,11 @@ def prune(operations: Sequence[HistoryOperation]) -> list[HistoryOperation]:
 
 
 def decide(operations: Sequence[HistoryOperation], start: ModelState) -> bool | None:
-    """Apply `unique_registers.decide`. The start value must be known, as a wildcard could equal a later write."""
+    """Try to decide linearizability without a search (`unique_registers.decide`).
+
+    That algorithm needs all values to be distinct. It is not used if the start value is unknown, because that value
+    could equal one that is written later.
+    """
     if start is ANY_VALUE:
         return None
     steps = [(operation, value_written(operation), value_observed(operation)) for operation in operations]
@@ -80,7 +84,10 @@ def decide(operations: Sequence[HistoryOperation], start: ModelState) -> bool | 
 
 
 def removal_set(chosen: Collection[int], operations: Sequence[HistoryOperation]) -> set[int]:
-    """Remove a read on its own, and a write together with all writers and observers of its value."""
+    """Return the operations to remove together when shrinking a counterexample.
+
+    A read can be removed alone. A write is removed with every operation that wrote or observed the same value.
+    """
     writers: dict[Value, list[HistoryOperation]] = {}
     readers: dict[Value, list[HistoryOperation]] = {}
     for operation in operations:

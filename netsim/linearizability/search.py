@@ -3,11 +3,12 @@
 A linearization is an order that the model accepts and that respects real time. The search is complete: if it ends
 within its budget without finding one, none exists.
 
-Every completed operation must be placed. The unplaced operation that returns first is the deadline, and only operations
-called before that return are candidates. Everything that returned earlier is already placed, so the other placed
-operations fit in a small bit set, in which non-overlapping operations share a bit. The configuration (deadline, bits,
-state) determines the rest of the search, so each one is visited only once. Candidates are kept in linked lists and
-restored on backtracking with Knuth's dancing links. Open operations keep their bit permanently and are tried last.
+The search builds the order by appending (placing) one operation at a time, and must place every completed operation.
+The unplaced operation that returns first is the deadline, and only operations called before that return are candidates.
+Everything that returned earlier is already placed, so the other placed operations fit in a small bit set, in which
+non-overlapping operations share a bit. The configuration (deadline, bits, state) determines the rest of the search, so
+each one is visited only once. Candidates are kept in linked lists and restored on backtracking with Knuth's dancing
+links. Operations with an unknown outcome keep their bit permanently and are tried last.
 
 Two rules prune the search. Of several equivalent concurrent operations, only the one that returns first is tried. A
 read-only operation that matches the current state is placed immediately, since moving it earlier changes no state.
@@ -22,7 +23,7 @@ from quorate.netsim.linearizability.model import IMPOSSIBLE, ModelState, Sequent
 from quorate.netsim.linearizability.operation import NEVER, HistoryOperation
 
 CHANGES, OPEN, OBSERVATIONS = range(3)
-"""The candidate lists, in the order in which the search tries them."""
+"""Indexes of the lists of candidate operations: state changes, unknown outcomes and reads, tried in that order."""
 
 
 class SearchResult(NamedTuple):
@@ -38,7 +39,7 @@ class SearchResult(NamedTuple):
 
 
 class _BacktrackFrame(NamedTuple):
-    """The data needed to undo one placement."""
+    """The data needed to take the last operation off the candidate order when the search backtracks."""
 
     operation: int
     call_list: int
@@ -49,7 +50,10 @@ class _BacktrackFrame(NamedTuple):
 
 
 def assign_slots(operations: Sequence[HistoryOperation]) -> list[int]:
-    """Assign a bit to each operation so that overlapping operations never share one. Expects call order."""
+    """Assign each operation a position in the search's bit set, so that concurrent operations never share one.
+
+    The operations must be sorted by call position.
+    """
     bits = [0] * len(operations)
     free: list[int] = []
     busy: list[tuple[int, int]] = []
@@ -163,7 +167,7 @@ def search(  # noqa: C901, PLR0912, PLR0915
 def _build_linked_lists(
     operations: Sequence[HistoryOperation], model: SequentialModel, heads: tuple[int, int, int]
 ) -> tuple[list[int], list[int]]:
-    """Return the next and previous pointers of the three circular candidate lists, each in call order."""
+    """Build the search's three circular linked lists of candidate operations, and return their pointer arrays."""
     after, before = [0] * (len(operations) + 3), [0] * (len(operations) + 3)
     tails = list(heads)
     for n, operation in enumerate(operations):
@@ -176,7 +180,7 @@ def _build_linked_lists(
 
 
 def _ranks(due: Sequence[int], count: int) -> list[int]:
-    """Rank operations by return position, with open operations last."""
+    """Rank operations by when they returned. Operations that never returned come last."""
     ranks = [len(due)] * count
     for rank, operation in enumerate(due):
         ranks[operation] = rank
@@ -184,10 +188,11 @@ def _ranks(due: Sequence[int], count: int) -> list[int]:
 
 
 def _earlier_equivalents(operations: Sequence[HistoryOperation], model: SequentialModel) -> list[list[int]]:
-    """For each operation, list the equivalent overlapping operations that return earlier.
+    """For each operation, list the interchangeable concurrent operations that return earlier.
 
-    The search skips an operation while one of these is unplaced, because the two are interchangeable. An open operation
-    lists only the previous equivalent open one, so they form a chain.
+    The search does not try an operation until all of these are linearized, because swapping interchangeable operations
+    cannot change the verdict. An operation that never returned lists only the previous interchangeable one that never
+    returned, so those are tried in call order.
     """
     equivalents: list[list[int]] = [[] for _ in operations]
     recent: dict[Hashable, list[int]] = {}

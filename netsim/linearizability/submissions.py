@@ -1,8 +1,8 @@
 """Sequential model of task submission, with one object per idempotency key.
 
-- `submit` takes a proposed task ID or null. It always returns the ID from the key's first submission (guarantee 6).
-- `get` reads the task and returns null, `[id, state]` or `[id, state, fence]`. The state "" means not found. A
-  finished task stays finished unless it is retried, and its fencing token never decreases.
+- `submit` takes a proposed task ID or null. It always returns the ID from the key's first submission.
+- `get` reads the task and returns null, `[id, state]` or `[id, state, fence]`. The state "" means not found. A finished
+  task stays finished unless it is retried, and its fencing token never decreases.
 - `cancel` takes the ID or null, and succeeds on a live or cancelled task.
 - `retry` takes the ID or null, and makes a failed task live again.
 
@@ -26,7 +26,7 @@ STATES = frozenset((NOT_FOUND, "held", "scheduled", "blocked", "ready", "running
 
 
 class SubmissionModelState(NamedTuple):
-    """The state of one key.
+    """The state of the task behind one idempotency key.
 
     `task` is UNKNOWN until an operation reveals the ID. `stage` is ALIVE or a terminal state.
     """
@@ -84,10 +84,10 @@ def prune(operations: Sequence[HistoryOperation]) -> list[HistoryOperation]:
 
 
 def removal_set(chosen: Collection[int], operations: Sequence[HistoryOperation]) -> set[int]:
-    """Return the operations to remove with the chosen ones.
+    """Return the operations to remove together with the chosen ones when shrinking a counterexample.
 
-    A read is removed alone, and a retry never. A cancel removes all cancels and the reads that observed them. A submit
-    removes everything.
+    A read can be removed alone. A retry cannot be removed on its own. Removing a cancel also removes all other cancels
+    and the reads that observed them. Removing a submit removes every operation.
     """
     names = {operation.f for operation in operations if operation.call in chosen}
     if SUBMIT in names:

@@ -51,9 +51,11 @@ def _decide_with_open_dequeues(
     remaining: Sequence[HistoryOperation],
     unknown: Sequence[HistoryOperation],
 ) -> bool | None:
-    """Match unknown dequeues to the values that FIFO order requires to have been removed.
+    """Decide linearizability when some dequeues have an unknown outcome.
 
-    An empty result may require them to have removed more. For that case, one guess is tried: oldest values first.
+    Those dequeues are matched to the values that must have been removed for FIFO order to hold. If another dequeue
+    found the queue empty, they may have had to remove further values. In that case only one matching is tried: oldest
+    values first.
     """
     due = _dequeue_deadlines(enqueues, dequeued)
     missing = sorted((enqueue for enqueue in remaining if enqueue.argument in due), key=lambda op: due[op.argument])
@@ -72,7 +74,10 @@ def _decide_with_open_dequeues(
 def _dequeue_deadlines(
     enqueues: Sequence[HistoryOperation], dequeued: dict[Value, HistoryOperation]
 ) -> dict[Value, int]:
-    """Map each value to the earliest return of a dequeue of a later value, if there is one."""
+    """Map each value to the position by which FIFO order requires it to have been dequeued.
+
+    That position is the earliest return of any dequeue of a value that was enqueued later.
+    """
     due: dict[Value, int] = {}
     later = sorted((op for op in enqueues if op.argument in dequeued), key=lambda op: op.call)
     first = NEVER

@@ -85,7 +85,10 @@ def _chain(root: Value, successors: Mapping[Value, Value]) -> Iterable[Value]:
 
 
 def _span(groups: Iterable[Sequence[HistoryOperation | None]]) -> _Span | None:
-    """Return the span of a chain, or None if the order of its groups contradicts real time."""
+    """Return the first return and the last call in a chain of operations that compare-and-set links together.
+
+    Returns None if the order that the chain requires contradicts real time.
+    """
     first_return, last_call = NEVER, BEFORE_ALL
     for group in groups:
         calls_before = last_call
@@ -100,7 +103,7 @@ def _span(groups: Iterable[Sequence[HistoryOperation | None]]) -> _Span | None:
 
 
 def _initial_chain_is_first(spans: Sequence[_Span]) -> bool:
-    """Return whether the initial value's chain can precede all other chains."""
+    """Return whether the operations that depend on the initial value can be ordered before all other operations."""
     return all(span.first_return > spans[0].last_call for span in spans[1:])
 
 

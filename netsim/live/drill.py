@@ -52,10 +52,10 @@ class DrillPeer(msgspec.Struct, frozen=True):
 
 
 class DrillSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """Settings of a drill.
+    """Settings of a drill, which is a cautious fault injection test on an existing cluster.
 
-    `families` is a subset of `FAMILIES`. The caller must check that the cluster file allows drills and, for `kill`,
-    that peers are restarted automatically.
+    `families` selects the types of fault from `FAMILIES`. The caller must check that the cluster file allows drills
+    and, for `kill`, that peers are restarted automatically.
     """
 
     cluster: str
@@ -72,7 +72,7 @@ class DrillPreconditionError(Exception):
 
 
 def drill(settings: DrillSettings, report: Reporter) -> LiveRunResult:
-    """Run a drill and check the guarantees.
+    """Inject faults into an existing cluster under light load (a drill), and check Quorate's guarantees.
 
     Raises:
         DrillPreconditionError: The cluster cannot be drilled safely.
@@ -155,7 +155,7 @@ def _describe_mechanisms(local_peers: Mapping[str, Path]) -> str:
 
 
 def plan(seed: int, peers: Sequence[str], seconds: float, families: Sequence[str]) -> tuple[Fault, ...]:
-    """Generate the drill's faults in time order. The schedule is empty if `peers` is."""
+    """Generate the faults to inject, in time order. Returns no faults if `peers` is empty."""
     rng = random.Random(f"drill {seed}")
     schedule: list[Fault] = []
     at = 0.0

@@ -2,8 +2,8 @@
 
 Invariants:
 - Each fault reverts itself. If the run ends first, `heal` reverts it.
-- At most one disk is lost at a time, and only while all peers are ready, because durability (guarantee 1) requires a
-  majority of the disks.
+- At most one disk is lost at a time, and only while all peers are ready, because durability requires a majority of the
+  disks.
 - Steps that must be atomic, such as a kill or a wipe, contain no `await`, so cancellation cannot split them.
 - An unexpected exit, or a start from corrupt files, is recorded as an incident and never attributed to the fault.
 """
@@ -332,7 +332,7 @@ class LiveFaultInjector:
         return sorted(set(found))
 
     def _format_partition(self, side: Sequence[str], other_side: Sequence[str]) -> str:
-        """Describe the sides of a partition. A peer that is listed on both sides is isolated from both."""
+        """Describe the sides of a network partition. A peer that is listed on both sides is isolated from both."""
         both = [peer for peer in side if peer in other_side]
         sides = [[peer for peer in group if peer not in both] for group in (side, other_side)]
         return " | ".join(self._format_peers(part) for part in (*sides, *([peer] for peer in both)) if part)

@@ -1,7 +1,7 @@
 """Start, monitor, heal and inspect a managed cluster, independently of the workload.
 
-Invariants: all processes are gone however the run ends. Problems that remain after healing are recorded as evidence and
-not raised.
+Invariants: all processes are gone however the run ends. Problems that remain after all faults have ended are recorded
+as evidence and not raised.
 """
 
 import asyncio

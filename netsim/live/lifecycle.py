@@ -1,4 +1,4 @@
-"""Code shared by chaos runs and drills: running load with faults, shutdown and the final result.
+"""Code shared by chaos tests of new and of existing clusters: running load with faults, shutdown and results.
 
 Invariant: a run has a time limit, and it cleans up before exiting on Ctrl-C or SIGTERM.
 """
@@ -38,7 +38,7 @@ class FaultRow(msgspec.Struct, frozen=True):
 
 
 class SummaryRow(msgspec.Struct, frozen=True):
-    """One row of the orders summary. `cents` is None if the row has no amount."""
+    """One row of the summary table of the shop orders workload. `cents` is None if the row has no amount."""
 
     label: str
     count: int

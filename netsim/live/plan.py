@@ -40,9 +40,9 @@ FAULT_GAP_S = (0.3, 2.0)
 FREQUENT_KINDS = frozenset(("kill", "freeze"))
 """Fault kinds that are scheduled twice as often as the others."""
 PARTITION_GAP_S = (2.0, 8.0)
-"""Range of the pause between partitions. It is sometimes too short for reconciliation to finish."""
+"""Range of the pause between network partitions. It is sometimes too short for reconciliation to finish."""
 THREE_WAY_PROBABILITY = 0.3
-"""Probability that a partition splits the cluster into three parts instead of two."""
+"""Probability that a network partition splits the cluster into three parts instead of two."""
 FIRST_AT_S = 1.0
 END_MARGIN_S = 0.5
 
@@ -63,7 +63,7 @@ def plan(seed: int, peers: Sequence[str], seconds: float, families: Sequence[str
 
 
 def plan_partitions(seed: int, peers: Sequence[str], seconds: float, partition_s: float) -> tuple[Fault, ...]:
-    """Generate repeated partitions that each isolate a minority for `partition_s` seconds.
+    """Generate repeated network partitions that each isolate a minority for `partition_s` seconds.
 
     Some also isolate another peer, which can leave no majority. The last one may extend past the end of the run.
     """

@@ -3,8 +3,8 @@
 Invariants:
 - A submission with an unknown outcome is retried with the same key. After a rejection the client sometimes gives up, so
   that some keys are only ever rejected.
-- A client has one request in flight. After an unknown outcome it takes a new process ID, because the old request may
-  still take effect.
+- A client has one request in flight. After an unknown outcome it takes a new process ID in the recorded history,
+  because the old request may still take effect.
 """
 
 import asyncio

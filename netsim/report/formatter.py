@@ -76,7 +76,7 @@ FAULT_TEXT = {
 }
 """Templates by fault kind. The last two kinds occur only in live chaos tests."""
 ONE_SIDED_FAULT_TEXT = {"slow_link": "latency among {on} increases"}
-"""Templates for link faults that have no other side."""
+"""Templates for network faults that name only one set of peers (`on`, but no `to`)."""
 AMOUNT_TEXT = {
     "slow_link": " by {:g} s",
     "version": " (feature levels up to {:g})",

@@ -23,7 +23,7 @@ UNLISTED_EVENTS = ("message", "commit")
 
 
 class ChartSpan(msgspec.Struct):
-    """A bar in a peer's lane. Overlapping bars have different values of `row`."""
+    """A bar in one peer's section of the timeline chart. Bars that overlap in time have different values of `row`."""
 
     peer: str
     kind: str
@@ -158,7 +158,7 @@ def _spans(
 
 
 def _next_span(current: ChartSpan, event: TraceEvent, formatter: EventFormatter) -> ChartSpan | None:
-    """Return the span that this event starts, or None if the peer's state is unchanged."""
+    """Return the chart bar that this event starts, or None if the peer's state is unchanged."""
     peer, at = event.peer, event.at
     match event.kind:
         case "start" | "thaw":

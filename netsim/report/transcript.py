@@ -36,7 +36,7 @@ MAJOR_EVENTS = (
 )
 """Event kinds that always appear. The election of a leader does too."""
 SELF_REPORTING_FAULTS = ("freeze", "kill", "power", "wipe")
-"""Faults that get no line of their own, because their effect already has one."""
+"""Faults that the transcript omits, because the resulting event (such as "a is killed") is already listed."""
 
 
 @dataclass(slots=True)
@@ -107,7 +107,7 @@ def _attempts(events: Sequence[TraceEvent]) -> list[TraceEvent]:
 
 
 def _list_requests(events: Sequence[TraceEvent], formatter: EventFormatter) -> Iterator[_TranscriptLine]:
-    """Yield one line per request and response, or two lines if a major event separates them."""
+    """Yield one line for each request with its response, or two lines if an event such as a crash came between them."""
     responses = {
         str(event.fields.get("n")): (position, event)
         for position, event in enumerate(events)

@@ -1,1 +1,1 @@
-"""Generate, load, run and shrink scenarios, individually or in campaigns."""
+"""Generate, load, run and shrink simulation scenarios, individually or in large batches (campaigns)."""

@@ -30,7 +30,7 @@ JOBS_PER_PROCESS = 2
 
 
 class CampaignJob(msgspec.Struct, frozen=True):
-    """One run: either a seed of a profile or an explicit scenario.
+    """One simulation to run: either a scenario generated from a profile and a seed, or an explicit scenario.
 
     If `scenario` is set, `profile` is only the label under which the result is counted.
     """
@@ -142,7 +142,7 @@ class ProfileStats(msgspec.Struct):
 
 
 class CampaignStats(msgspec.Struct):
-    """Totals for a campaign. Failpoints and fault kinds that never occurred have a count of 0."""
+    """Totals for a batch of simulations. Failpoints and fault kinds that never occurred have a count of 0."""
 
     profiles: dict[str, ProfileStats] = {}
     faults: dict[str, int] = {}

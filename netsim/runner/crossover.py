@@ -1,4 +1,4 @@
-"""Combine profiles, so that the workload of one runs under the faults of another.
+"""Combine scenario profiles, so that the workload of one runs under the faults of another.
 
 This finds bugs in interactions that no single profile covers, such as a saga during a membership change.
 
@@ -16,7 +16,7 @@ from quorate.netsim.world.clock import SeededEntropy
 
 
 def pick_parents(rng: SeededEntropy, count: int) -> list[Profile]:
-    """Pick `count` distinct profiles that are not combinations themselves."""
+    """Pick `count` distinct scenario profiles to combine, excluding those that are already combinations."""
     candidates = [profile for profile in PROFILES.values() if profile.parent_count is None]
     return [candidates.pop(rng.below(len(candidates))) for _ in range(count)]
 

@@ -21,13 +21,13 @@ from quorate.netsim.workload.clients import SimClients
 from quorate.netsim.world.world import World
 
 TOMBSTONES_EXPIRED_S = 17.0
-"""After this time, finished tasks have left the state machine and exist only in history."""
+"""Time after which a finished task has been removed from the state machine and exists only in the task history."""
 LEADER_WITHIN_S = 10.0
 POLL_S = 0.1
 TRACEBACK_LINES = 6
 
 Observer = Callable[[World], None]
-"""A hook that is called before any peer starts. It may add watchers to the world."""
+"""A hook that is called before any peer starts. It may register callbacks that observe the simulation."""
 
 
 class RunReport(msgspec.Struct, frozen=True, kw_only=True):

@@ -37,8 +37,8 @@ class Profile(msgspec.Struct, frozen=True, kw_only=True):
     Attributes:
         faults: Fault kinds and their weights. Each seed omits a random subset.
         always: Fault kinds that are never omitted.
-        option_share: See `Load`.
-        controls: See `Load`.
+        option_share: Fraction of tasks that get random options or a handler script.
+        controls: The rates of additional workloads, such as schedules or pauses, by name.
         rate: Operations per virtual second.
         fault_interval_s: Mean time between faults.
     """
@@ -56,7 +56,10 @@ class Profile(msgspec.Struct, frozen=True, kw_only=True):
     duration_factor: float = 1.0
     """Multiplier for the duration of faults."""
     failpoints: tuple[str, ...] = ()
-    """The failpoints that `kill_at` chooses from. Empty means all that do not require an outbox workload."""
+    """The failpoints at which a `kill_at` fault may kill a peer.
+
+    If empty, all failpoints are used, except those that are reached only by submitting tasks to a peer's outbox.
+    """
     snapshot_entries: tuple[int, int] = (400, 400)
     keep_entries: tuple[int, int] = (20, 100)
     segment_bytes: tuple[int, int] = (32_768, 65_536)

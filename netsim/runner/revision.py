@@ -1,7 +1,7 @@
 """Identify the revision of the simulated code, so that soak results can be attributed to it.
 
-Commits that change only documentation, tests or soak results do not change the revision. A repository in which Quorate
-is merely installed is never mistaken for Quorate's own.
+Commits that change only documentation, tests or soak results do not change the revision. If Quorate is installed inside
+another project's Git repository, that repository's commits are not used.
 """
 
 import subprocess
@@ -10,7 +10,7 @@ from pathlib import Path
 from zlib import crc32
 
 SIMULATED_PATHS = ("scheduling", "consensus", "netsim", "pyproject.toml", ":!*.md")
-"""Git pathspecs. `pyproject.toml` is included because it pins PySyncObj."""
+"""The Git paths whose changes affect simulations. `pyproject.toml` is included because it pins PySyncObj."""
 REPO_ROOT = Path(__file__).resolve().parents[2]
 
 

@@ -75,7 +75,7 @@ class _ShrinkSearch:
         return self.try_candidate(candidate) or any(self.try_candidate(other) for other in others)
 
     def descend(self, candidates: Candidates) -> None:
-        """Repeatedly adopt the first failing candidate, until no candidate fails."""
+        """Repeatedly replace the scenario with its first smaller variant that still fails, until no variant fails."""
         while any(self.try_candidate(candidate) for candidate in candidates(self.best)):
             continue
 
@@ -163,7 +163,7 @@ def _without_a_kind(best: Scenario) -> Iterator[Scenario]:
 
 
 def _flows_of_one_task(best: Scenario) -> Iterator[Scenario]:
-    """Yield a scenario in which every flow is a single default task."""
+    """Yield a scenario in which every submitted task graph is replaced by a single default task."""
     yield replace(best, operations=tuple(replace(operation, flow=None) for operation in best.operations))
 
 
@@ -211,7 +211,7 @@ def _smaller_flows(best: Scenario) -> Iterator[Scenario]:
 
 
 def _simpler(flow: Flow | None) -> Iterator[Flow | None]:
-    """Yield simpler versions of a flow, including each of its parts."""
+    """Yield simpler versions of a task graph, including each of its parts."""
     if flow is None:
         return
     yield None
@@ -238,7 +238,10 @@ def _simpler_operations(best: Scenario) -> Iterator[Scenario]:
 
 
 def _simpler_params(params: OperationParams | None) -> Iterator[OperationParams | None]:
-    """Yield no parameters, parameters closer to the defaults, and groups with one step removed."""
+    """Yield simpler versions of an operation's parameters.
+
+    These are None, copies with fields reset to their defaults and, for a task group, copies with one step removed.
+    """
     if params is None:
         return
     yield None

@@ -137,9 +137,10 @@ def _files() -> list[Path]:
 
 
 def soak_crash_states(path: Path, commit: str, states: int) -> Iterator[int]:
-    """Test `states` crash states, as many bit flips and a fifth as many truncations, in batches.
+    """Test recovery from `states` simulated crashes, `states` bit flips and `states / 5` file truncations.
 
-    Yields the number of states tested so far. An interrupted batch is not counted. Raises `Violation` on failure.
+    Trials run in batches. After each complete batch, this yields the number of crashes tested so far. Raises
+    `Violation` on failure.
     """
     from quorate.netsim.crashes.campaign import campaign
 

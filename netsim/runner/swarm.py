@@ -26,7 +26,7 @@ FIRST_FAULT_S = 1.5
 """Faults start after this time, by which a leader has usually been elected."""
 FIRST_OPERATION_S = 0.2
 OMIT_PROBABILITY = 0.35
-"""Probability that a seed omits a fault kind."""
+"""Probability that a given fault kind is left out of a generated scenario."""
 
 MIX = (
     ("submit", 0.40),
@@ -97,7 +97,7 @@ FAULT_RANGES: dict[str, FaultRanges] = {
 
 
 def generate_scenario(seed: int, profile: Profile) -> Scenario:
-    """Generate the scenario for a seed of a profile."""
+    """Generate a random scenario from a seed, within the ranges that the profile defines."""
     rng = SeededEntropy(f"{seed} swarm {PROFILE_STREAMS.get(profile.name, profile.name)}")
     if profile.parent_count is not None:
         profile = combine_profiles(profile, pick_parents(rng, _random_int(rng, profile.parent_count)))
@@ -199,7 +199,10 @@ def expand_load(scenario: Scenario) -> Scenario:
 def _slow_operations(
     scenario: Scenario, generated: list[Operation], until: float, ids: tuple[str, ...]
 ) -> list[Operation]:
-    """Generate subscribers and waiters from a separate random stream, so that they do not affect other operations."""
+    """Generate the operations that subscribe to events or wait for tasks.
+
+    They use their own random number generator, so that they do not change the other operations that a seed produces.
+    """
     rng = SeededEntropy(f"{scenario.seed} slow clients")
     slow = [
         Operation(at=round(rng.between(FIRST_OPERATION_S, until / 2), 4), do="subscribe", via=ids[rng.below(len(ids))])

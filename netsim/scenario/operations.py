@@ -62,7 +62,7 @@ class HandlerScript(StrictSpec, frozen=True):
 
     Attributes:
         checkpoints: Number of checkpoints that each attempt saves.
-        snoozes: Number of attempts that snooze.
+        snoozes: Number of attempts that postpone the task (snooze) instead of finishing.
         staged_tasks: Number of tasks that are committed with the result, along with a key-value write.
         stage_invalid: Whether to also stage a task that the cluster will reject.
     """

@@ -37,7 +37,7 @@ class Conditions(_Data, frozen=True):
     flush_s: tuple[float, float] = (0.0002, 0.001)
     run_s: tuple[float, float] = (0.001, 0.2)
     step_delay_s: float = 0.0
-    """Delay between an idle peer's first input and the step that processes all input received so far."""
+    """Time for which an idle peer waits after receiving input, so that it processes several inputs together."""
     history_flush_s: float = 0.02
     deadline_s: float = 5.0
     """The timeout of every request."""
@@ -54,7 +54,7 @@ class Conditions(_Data, frozen=True):
     region_delay_s: dict[str, float] = {}
     """One-way latency between regions. Each key joins two region names in alphabetical order, as in `east-west`."""
     resources: dict[str, dict[str, int]] = {}
-    """The resources of each peer, in thousandths."""
+    """The resources of each peer, in thousandths of a unit."""
     versions: dict[str, tuple[str, ...]] = {}
     """The handler versions installed on each peer. The default is version 1."""
     leader_min_tenure_s: float = 30.0
@@ -64,7 +64,10 @@ class Conditions(_Data, frozen=True):
     breaker: BreakerRule | None = None
     """The circuit breaker policy for all handlers."""
     initial_level: int = NEWEST
-    """The highest feature level that peers support at the start. Healing upgrades all peers to the newest level."""
+    """The highest feature level (protocol version) that peers support at the start.
+
+    All peers are upgraded to the newest level when the faults end.
+    """
     datagrams: bool = False
     """Whether to lose, duplicate and reorder individual frames, which TCP never does."""
 
@@ -90,7 +93,7 @@ class Fault(_Data, frozen=True):
 
 
 class TaskFlow(_Data, frozen=True, tag="task"):
-    """A flow that consists of one task.
+    """A task graph (flow) that consists of one task.
 
     Attributes:
         run_s: Run time of the handler.
@@ -108,13 +111,13 @@ class TaskFlow(_Data, frozen=True, tag="task"):
 
 
 class SequentialFlow(_Data, frozen=True, tag="sequence"):
-    """A flow in which each part depends on the previous part."""
+    """A task graph (flow) in which each part depends on the previous part."""
 
     parts: tuple["Flow", ...]
 
 
 class ParallelFlow(_Data, frozen=True, tag="parallel"):
-    """A flow whose parts run concurrently."""
+    """A task graph (flow) whose parts run concurrently."""
 
     parts: tuple["Flow", ...]
 
@@ -153,7 +156,7 @@ CONTROL_OPERATIONS = (
 )  # fmt: skip
 """Operations that `ControlClient` sends.
 
-The key of a pause is `<kind> <name>`, and that of a rollout is the handler.
+For a pause, `Operation.key` names what to pause, such as `peer a`. For a rollout, it is the handler's name.
 """
 
 
@@ -185,7 +188,8 @@ class Scenario(_Data, frozen=True):
     """A complete description of a run.
 
     Attributes:
-        seconds: Duration of the faults and the workload. Healing and settling follow.
+        seconds: Duration of the faults and the workload. Afterwards, all faults end and the cluster is given time to
+            recover.
         expect: `ok`, or the name of the checker that is expected to fail.
     """
 

@@ -1,10 +1,11 @@
-"""Fixed labels that seed the random streams of some profiles, generators, operations and faults.
+"""Fixed labels that seed the simulator's random number generators.
 
-A stream is normally seeded with the name of the thing that uses it. Regression tests and mutants depend on what
-specific seeds generate, so these tables decouple the seed from the name. Users never see the labels. Do not change
-them, and add an entry whenever you rename something that seeds a stream.
+Each profile, workload, operation and fault has its own generator, which is normally seeded with its name. Renaming it
+would therefore change what a seed produces, and regression and mutation tests depend on specific seeds. These tables
+map current names to fixed labels, which users never see. Do not change the labels, and add one whenever you rename
+something that seeds a generator.
 
-An operation's key is also part of its stream label, so renaming a key that a generator produces changes the run.
+An operation's key is also part of its seed, so renaming the keys that a workload produces changes the run.
 """
 
 PROFILE_STREAMS = {
@@ -68,4 +69,7 @@ FAILPOINT_ORDER = (
     "snapshot.chunk", "snapshot.drop", "snapshot.rename", "snapshot.taken", "term.adopt", "term.save", "waiter.wake",
     "vote.request", "vote.count", "vote.grant", "vote.save", "work.done", "work.finish", "work.start",
 )  # fmt: skip
-"""All failpoints, in the order in which seeds select them. Rename entries in place, and append new ones."""
+"""All failpoints, in a fixed order so that a given seed always selects the same one.
+
+Do not reorder the list. Append new failpoints at the end.
+"""

@@ -1,6 +1,6 @@
 """The trace: an ordered record of everything that happened in a run.
 
-Invariant: the same scenario produces the same trace digest on every machine and Python version.
+Invariant: the same scenario produces a trace with the same hash (digest) on every machine and Python version.
 """
 
 import hashlib
@@ -20,7 +20,10 @@ class TraceEvent(NamedTuple):
 
 
 class Trace:
-    """Computes the digest of a run. Stores the events if `keep` is set, and network messages if `messages` is set."""
+    """Hashes the events of a run, so that two runs can be compared.
+
+    It also stores the events if `keep` is set, and the network messages if `messages` is set.
+    """
 
     def __init__(self, *, keep: bool = False, messages: bool = False) -> None:
         self.keep = keep
@@ -38,10 +41,10 @@ class Trace:
             self.events.append(TraceEvent(at, "truncated", "", {}))
 
     def update_digest(self, line: str) -> None:
-        """Add a line to the digest without storing an event."""
+        """Include a line of text in the hash of the run without storing an event."""
         self._digest.update(line.encode())
 
     @property
     def digest(self) -> str:
-        """The digest of the run so far, as 32 hexadecimal digits."""
+        """The hash of all events of the run so far, as 32 hexadecimal digits."""
         return self._digest.hexdigest()

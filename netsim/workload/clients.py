@@ -63,7 +63,7 @@ class SimRequest:
 
 
 class SimClients:
-    """All clients of a world. The constructor registers the instance as `world.clients`."""
+    """All clients of one simulation. The constructor registers the instance as `world.clients`."""
 
     def __init__(self, world: World) -> None:
         self._world = world

@@ -4,7 +4,7 @@ The client records only what it observes. It retries only group submissions, so 
 not have been applied.
 
 When the workload stops, the client acts as an operator so that every task can finish. It removes all pauses, schedules
-and quotas, closes open groups, and resolves parked sagas.
+and quotas, closes open groups, and resolves sagas that are stuck on a failed compensation.
 """
 
 from collections.abc import Callable
@@ -67,14 +67,23 @@ SCHEDULE_NAMESPACE = "calendar"
 KV_NAMESPACE = "default"
 CLEANUP_INTERVAL_S = 0.5
 RELEASE_QUARANTINE_AFTER_S = 15.0
-"""Delay after the workload stops. By then the cluster has recorded every peer failure."""
+"""Time from the end of the workload until quarantined tasks are released.
+
+It is long enough for the cluster to have recorded every peer failure.
+"""
 DELETE_SCHEDULES_AFTER_S = 6.0
-"""Delay after the workload stops. By then every overdue occurrence has been processed."""
+"""Time from the end of the workload until schedules are deleted.
+
+It is long enough for the cluster to have processed every overdue scheduled run.
+"""
 GROUP_TRIES = 20
 
 
 class ControlClient:
-    """Sends control operations. `accepted` maps idempotency keys to acknowledged tasks."""
+    """Sends administrative operations, such as pauses and schedule changes.
+
+    `accepted` maps idempotency keys to acknowledged tasks.
+    """
 
     def __init__(
         self, world: World, record: ClientRecord, accepted: dict[str, TaskId], resubmit: Callable[[str], None]

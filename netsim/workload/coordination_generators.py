@@ -18,10 +18,13 @@ from quorate.scheduling.policy.votes import Choice, VoteRule
 
 Time = float
 OperationGenerator = Callable[[SeededEntropy, Time, int, Conditions], Iterator[Operation]]
-"""Takes (random stream, start time, number of earlier invocations, conditions) and yields operations."""
+"""Takes (random number generator, start time, number of earlier invocations, conditions) and yields operations."""
 
 CLOCK_RATES = (0.98, 1.02)
-"""Range of client clock rates. Combined with peer drift, it stays within the bound of guarantee 4."""
+"""Range of client clock speeds.
+
+Even combined with peer clock drift, it stays within the drift that leases tolerate.
+"""
 TTLS_S = (1.0, 3.0)
 FREEZE_S = (0.2, 6.0)
 """Range of client freeze durations. Most freezes outlast the session TTL."""

@@ -23,7 +23,7 @@ MAX_DEPTH = 3
 
 
 def random_flow(rng: SeededEntropy, run_s: tuple[float, float]) -> Flow:
-    """Generate a flow. Most are a single task, and the rest are nested sequential and parallel parts."""
+    """Generate a random task graph. Most are a single task, and the rest are nested sequential and parallel parts."""
     namespace = NAMESPACES[rng.below(len(NAMESPACES))]
     return _random_subflow(rng, run_s, namespace, 0 if rng.with_probability(0.2) else MAX_DEPTH)
 
@@ -45,7 +45,7 @@ def _random_subflow(rng: SeededEntropy, run_s: tuple[float, float], namespace: s
 
 
 def leaves(flow: Flow) -> Iterator[TaskFlow]:
-    """Yield the tasks of a flow in submission order."""
+    """Yield the tasks of a task graph in submission order."""
     if isinstance(flow, TaskFlow):
         yield flow
         return
@@ -54,7 +54,7 @@ def leaves(flow: Flow) -> Iterator[TaskFlow]:
 
 
 def build_tasks(flow: Flow, key: str, new_id: Callable[[], TaskId], at: float = 0.0) -> list[NewTask]:
-    """Build the tasks of a flow.
+    """Build the tasks of a task graph.
 
     The first task uses `key` as its idempotency key, and the others use `key/<position>`. Deadlines are relative to
     `at`, the time of the first try.
@@ -87,7 +87,7 @@ def _apply_options(task: NewTask, leaf: TaskFlow, at: float) -> NewTask:
 def _add(
     flow: Flow, key: str, new_id: Callable[[], TaskId], after: tuple[TaskId, ...], tasks: list[NewTask]
 ) -> tuple[TaskId, ...]:
-    """Append a flow's tasks to `tasks`, and return the IDs that a subsequent task must depend on."""
+    """Append the tasks of a task graph to `tasks`, and return the IDs that a subsequent task must depend on."""
     if isinstance(flow, TaskFlow):
         tasks.append(_task(flow, f"{key}/{len(tasks)}" if tasks else key, new_id(), after, len(tasks)))
         return (tasks[-1].id,)

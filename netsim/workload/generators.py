@@ -1,6 +1,7 @@
 """Generate random task options, handler scripts and control operations from a seed.
 
-Invariant: each generator has its own random stream, so enabling one does not change the output of the others.
+Invariant: each kind of workload has its own random number generator, so enabling one does not change the output of the
+others.
 """
 
 from collections.abc import Iterator
@@ -49,7 +50,7 @@ def add_task_options(scenario: Scenario, operations: list[Operation], share: flo
     """Return the operations with random options and handler scripts added to a fraction `share` of their tasks."""
     rng = SeededEntropy(f"{scenario.seed} wants")
     flows: dict[str, Flow] = {}
-    """Flows by idempotency key, so that duplicate submissions stay identical."""
+    """Task graphs by idempotency key, so that duplicate submissions stay identical."""
     out = []
     for operation in operations:
         if operation.do == "submit" and operation.flow is not None:
@@ -212,7 +213,7 @@ def _dynamic_groups(rng: SeededEntropy, at: Time, count: int, _conditions: Condi
 
 
 def _pools(rng: SeededEntropy, at: Time, count: int, _conditions: Conditions) -> Iterator[Operation]:
-    """Generate a worker pool whose queue is filled while its workers run."""
+    """Generate a group of worker tasks that consume a shared work queue, and add items to it while they run."""
     key = f"pool{count}"
     workers = tuple(GroupStepParams(run_s=round(rng.between(0.02, 0.3), 3)) for _ in range(1 + rng.below(3)))
     params = GroupParams(mode="worker_pool", steps=workers, items=rng.below(5), open=True)
@@ -262,9 +263,9 @@ ON_PARTITION: tuple[OnPartition, ...] = ("stop", "finish", "continue")
 
 
 def _outbox(rng: SeededEntropy, at: Time, count: int, conditions: Conditions) -> Iterator[Operation]:
-    """Generate an outbox submission, often duplicated on several peers.
+    """Generate a submission to a peer's local outbox. The same submission is often sent to several peers.
 
-    Some tasks run long enough to span a partition.
+    Some tasks run long enough to span a network partition.
     """
     failures = rng.below(3) if rng.with_probability(0.2) else 0
     is_long = rng.with_probability(0.2)
@@ -305,4 +306,4 @@ GENERATORS: dict[str, OperationGenerator] = {
     "rollouts": _rollouts,
     **COORDINATION_GENERATORS,
 }
-"""The generators that `Load.controls` can enable, by name."""
+"""The functions that generate additional workloads, by the name that enables them in `Load.controls`."""

@@ -20,11 +20,11 @@ from quorate.scheduling.model.options import Compensation, IslandOptions, OnConf
 from quorate.scheduling.model.task import NewTask, TaskOptions
 
 COMPENSATION = Compensation(HANDLER, msgspec.json.encode(HandlerBehavior(0.05, 0)))
-"""The compensation of every outbox task."""
+"""The compensating task that undoes an outbox task if it turns out to have also run elsewhere."""
 
 
 def merge_handler_for(rule: OnConflict) -> str:
-    """Return the merge handler's name for the `merge` policy, and an empty string otherwise."""
+    """Return the merge handler's name for the `merge` conflict policy, and an empty string otherwise."""
     return MERGE_HANDLER if rule == "merge" else ""
 
 

@@ -37,7 +37,7 @@ def pick_live_host(world: World, via: str, rng: SeededEntropy) -> SimHost | None
 
 
 class SlowClients:
-    """Starts the slow clients of a world."""
+    """Starts the simulated clients that read events slowly or wait for tasks."""
 
     def __init__(self, world: World, record: ClientRecord) -> None:
         self.world = world
@@ -74,7 +74,8 @@ class SlowSubscriber:
         self._buffer: deque[IndexedEvent | None] = deque()
         """Unread events. None marks a gap."""
         self._buffer_limit = 0
-        """The size of the initial backlog plus a fixed allowance."""
+        """The number of unread events at which the subscriber is disconnected: its initial backlog plus a fixed margin.
+        """
         self._subscription: Subscription | None = None
         self._host: SimHost | None = None
         self._boot_id = 0

@@ -1,4 +1,4 @@
-"""Virtual clocks and seeded random streams.
+"""Virtual clocks and seeded random number generators.
 
 Each peer has its own clock. Its monotonic clock may drift from simulation time, and its wall clock may also jump.
 
@@ -14,7 +14,7 @@ WALL_START_MS = 1_750_000_000_000
 
 
 class VirtualClock:
-    """Implements the clock port for one peer on top of simulation time."""
+    """Implements the clock interface for one peer on top of simulation time."""
 
     def __init__(self, world: "TimeSource", rate: float = 1.0, wall_offset_ms: int = 0) -> None:
         self._world = world
@@ -50,7 +50,7 @@ class VirtualClock:
         return WALL_START_MS + self._offset_ms + int(self.monotonic() * 1000)
 
     def furthest_ms(self) -> int:
-        """Return the current wall-clock time with the largest offset that this clock has ever had."""
+        """Return what the wall clock would read now if its largest forward jump were still in effect."""
         return self.wall_ms() - self._offset_ms + self._greatest_offset_ms
 
     def world_time(self, monotonic: float) -> float:
@@ -65,7 +65,7 @@ class TimeSource:
 
 
 class SeededEntropy:
-    """Implements the entropy port with a random stream that is seeded by a string."""
+    """A deterministic source of random numbers that is seeded by a string."""
 
     random: Callable[[], float]
     getrandbits: Callable[[int], int]
@@ -74,7 +74,7 @@ class SeededEntropy:
         self._seed = seed
 
     def __getattr__(self, name: str) -> Any:
-        """Create the generator on first use, because most streams are never used."""
+        """Create the underlying random number generator on first use, because most instances are never used."""
         if name not in ("random", "getrandbits"):
             raise AttributeError(name)
         stream = random.Random(self._seed)

@@ -1,7 +1,8 @@
 """A simulated disk with a page cache.
 
 Invariants:
-- Writes survive a process kill, because the kernel owns the page cache. A prefix of the batch in progress is executed.
+- Writes survive a process kill, because the kernel owns the page cache. Operations are submitted in batches, and a kill
+  stops the current batch at a random point.
 - On power loss, each unsynced 512-byte sector independently survives or is lost. A file whose creation was not synced
   may disappear.
 - A completed batch makes the files that it touched durable. It does not sync other files.
@@ -68,7 +69,7 @@ class CallLater(Protocol):
 
 
 class SimDisk:
-    """Implements the disk port for one host. The disk outlives the peer's process.
+    """Implements the disk interface for one host. The disk outlives the peer's process.
 
     `before_op` is called before each operation and may kill the process.
     """
@@ -175,7 +176,10 @@ class SimDisk:
             self._start()
 
     def _report_partial_batch(self, done: Sequence[DiskOp]) -> None:
-        """Report an interrupted batch as durable up to the last sync that left no write unsynced."""
+        """Tell the flush listeners which operations of an interrupted batch became durable.
+
+        These are the operations up to the last point at which every written file had been synced.
+        """
         cached: set[str] = set()
         durable = 0
         for count, op in enumerate(done, 1):

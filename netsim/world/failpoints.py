@@ -26,7 +26,7 @@ ALL_FAILPOINTS = frozenset(FAILPOINTS) | frozenset(DISK_FAILPOINTS.values())
 
 
 ISLAND_FAILPOINTS = tuple(point for point in FAILPOINT_ORDER if point.startswith(("outbox.", "offline.")))
-"""Failpoints that only outbox workloads reach."""
+"""Failpoints that are reached only if the workload submits tasks to a peer's local outbox."""
 
 
 class Killed(BaseException):
@@ -52,7 +52,7 @@ class FailpointCounter(Protocol):
 
 
 class SimFailpoints:
-    """Implements the failpoint port for one peer and its disk."""
+    """Implements the failpoint interface for one peer and its disk."""
 
     def __init__(self, world: FailpointCounter, host: FailpointHost) -> None:
         self._reached = world.reached

@@ -1,6 +1,6 @@
-"""An in-memory implementation of the history port.
+"""An in-memory replacement for the SQLite database that stores finished tasks.
 
-SQLite is not simulated, only the port's contract: rows are readable at once and become durable in order after a delay.
+Only its observable behavior is simulated: rows are readable at once and become durable in order after a delay.
 """
 
 from collections.abc import Callable, Sequence

@@ -46,7 +46,7 @@ class SimHost:
         self.zones: Zones = only_utc
         """The host's time zone database."""
         self.rates: list[float] = []
-        """Factors whose product is the clock rate."""
+        """The speed factor from each source of clock drift. The clock's rate is their product."""
         self.newest_level = NEWEST
         """The highest feature level that the installed release supports."""
         self.peer: Peer | None = None
@@ -54,7 +54,7 @@ class SimHost:
         self.boot_id = 0
         self.freezes = 0
         self.step_delays_s: list[float] = []
-        """Extra step latency from each active fault."""
+        """The delay that each active fault adds to every iteration of the peer's event loop."""
         self.kept_down = 0
         self.armed = None
         self.restart_after_s = 0.0
@@ -62,7 +62,7 @@ class SimHost:
         self.loses_power = False
         """Whether a kill at a failpoint also loses unsynced writes."""
         self.step_at = NEVER
-        """The time of the peer's next step."""
+        """The time of the peer's next step (one iteration of its event loop)."""
         self.wakes_at = NEVER
         """The latest wake-up time that the peer requested."""
         self.held_inputs: list[tuple[Callable[[Peer], None], int]] = []
@@ -98,7 +98,10 @@ class SimHost:
 
 
 class SimProcess:
-    """The ports of one peer process. Callbacks pass through this object and never reach a later process."""
+    """The simulated I/O interfaces of one peer process.
+
+    All callbacks pass through this object, so that a callback for a killed process never reaches the restarted one.
+    """
 
     def __init__(self, world: "World", host: SimHost) -> None:
         self._world = world

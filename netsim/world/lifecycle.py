@@ -41,7 +41,7 @@ class ProcessLifecycle(Timeline):
 
     @abstractmethod
     def wake(self, peer_id: PeerId) -> None:
-        """Schedule a step for a peer that has received input."""
+        """Schedule an iteration of the event loop of a peer that has received input."""
 
     # --- Start
 
@@ -84,9 +84,10 @@ class ProcessLifecycle(Timeline):
         self.try_start(host.id)
 
     def may_lose_disk(self, peer_id: PeerId) -> bool:
-        """Return whether at least two other peers exist and all of them are running voters.
+        """Return whether the cluster can tolerate the loss of this peer's disk.
 
-        The durability guarantee requires a majority of the disks to survive.
+        It can if at least two other peers exist and all of them are running voters, because durability requires a
+        majority of the disks to survive.
         """
         others = [host.peer for host in self.hosts.values() if host.id != peer_id]
         return len(others) >= 2 and all(

@@ -1,11 +1,12 @@
 """A simulated network with TCP semantics.
 
 Invariants:
-- A connection delivers each frame once and in order. Frames are lost only when the connection drops, which loses a
-  suffix.
+- A connection delivers each frame once and in order. Frames are lost only when the connection drops, which loses all
+  frames after some point.
 - A blocked link buffers frames until it heals or the connection times out. A stalled link buffers them without a
   timeout.
-- Each link has its own random stream, so its traffic does not affect other links. Faults on a link accumulate.
+- Each link has its own random number generator, so its traffic does not affect other links. Faults on a link
+  accumulate.
 """
 
 from collections.abc import Container, Mapping
@@ -44,7 +45,7 @@ class SimConnection:
 
     Attributes:
         half_open: The receiver no longer knows about the connection.
-        delivers: Frames in flight still arrive. After a drop, this is true only if stale frames were requested.
+        delivers: Frames in flight still arrive. After a drop, this is true only for the `stale_frames` fault.
     """
 
     __slots__ = ("arrives_at", "delivers", "half_open", "held", "held_bytes")
@@ -315,7 +316,7 @@ class SimNetwork:
 
 
 class NetworkPort:
-    """Implements the network port for one peer."""
+    """Implements the network interface for one peer."""
 
     def __init__(self, network: SimNetwork, me: PeerId) -> None:
         self._network = network

@@ -18,7 +18,7 @@ from quorate.scheduling.model.declaration import Declaration
 
 HANDLERS: Final = (HANDLER, MERGE_HANDLER, "builtin.noop")
 NEWEST_LEVEL_DECLARATION: Final = Declaration(HANDLER, idempotent=True)
-"""A handler declaration that only the newest feature level supports."""
+"""A handler declaration that only the newest feature level (protocol version) supports."""
 DEFAULT_SESSION_INFO: Final = PeerDescriptor(http="", slots=SLOTS, handlers=HANDLERS)
 """The session info that a peer advertises unless the scenario overrides it."""
 

@@ -1,7 +1,7 @@
 """Simulate older releases in a mixed-version cluster.
 
-An older peer is the current `Peer` restricted to a lower feature level. It sends nothing newer and treats newer
-commands as undecodable, as the real older release would.
+An older peer is the current `Peer` restricted to a lower feature level (protocol version). It sends no newer commands
+and treats newer commands as undecodable, as the real older release would.
 """
 
 import msgspec
@@ -20,7 +20,7 @@ _decode = msgspec.msgpack.Decoder().decode
 
 
 def create_peer(settings: PeerSettings, ports: Ports, *, bootstrap: bool) -> Peer:
-    """Create a peer that supports the feature levels in `settings`."""
+    """Create a peer that supports only the feature levels (protocol versions) in `settings`."""
     kind = Peer if settings.levels[1] >= levels.NEWEST else OlderPeer
     return kind(settings, ports, bootstrap=bootstrap)
 

@@ -1,7 +1,7 @@
 """Simulated workers. A handler's run time and outcome come from its task's arguments or are random.
 
 Invariant: every started attempt ends exactly once, and never synchronously inside `start`. Its outcome is recorded with
-its fence.
+its fencing token.
 """
 
 from collections.abc import Callable, Iterable
@@ -30,9 +30,9 @@ from quorate.scheduling.model.task import (
 from quorate.scheduling.model.ulid import derive
 
 HANDLER = "sim.work"
-"""The name of the simulated handler. Its result contains its fence (see `result_of`)."""
+"""The name of the simulated handler. Its result contains its fencing token (see `result_of`)."""
 MERGE_HANDLER = "sim.merge"
-"""The name of the handler that merges two results into one that lists the fences of both."""
+"""The name of the handler that merges two results into one that lists the fencing tokens of both."""
 SLOTS = 8
 """Number of attempts that a peer runs concurrently."""
 MERGE_S = 0.2
@@ -48,7 +48,10 @@ class StartedAttempt(NamedTuple):
     boot_id: int
     attempt: Attempt
     lease_valid: bool
-    """Whether the peer's session was valid at the start. It may expire later in the same step."""
+    """Whether the peer's session was valid at the start.
+
+    It is recorded here because the session may expire before the checkers run.
+    """
 
 
 class FinishedAttempt(NamedTuple):
@@ -69,9 +72,9 @@ class HandlerBehavior(msgspec.Struct, frozen=True, omit_defaults=True):
     Attributes:
         run_s: Run time of each attempt.
         failures: Number of attempts that fail after the snoozes.
-        snoozes: Number of initial attempts that snooze.
+        snoozes: Number of initial attempts that postpone the task (snooze).
         saves: Number of checkpoints that each attempt saves.
-        stages: Number of tasks to stage with the result.
+        stages: Number of child tasks to commit together with the result.
         invalid: Whether to also stage a task that the cluster will reject.
         worker: Whether the handler consumes its group's work queue.
     """
@@ -94,12 +97,18 @@ class ProcessedItem(NamedTuple):
 
 
 def result_of(fence: int) -> bytes:
-    """Return the result of a successful attempt. It contains the fence, so checkers can identify the attempt."""
+    """Return the result of a successful attempt.
+
+    It contains the fencing token, so checkers can identify the attempt.
+    """
     return b'{"fence":%d}' % fence
 
 
 def fences_in(result: bytes) -> list[int]:
-    """Return the sorted fences of the attempts that contributed to a result. Offline attempts have the fence 0."""
+    """Return the sorted fencing tokens of the attempts that contributed to a result.
+
+    Attempts that started without a quorum have the token 0.
+    """
     decoded = msgspec.json.decode(result)
     return decoded["of"] if "of" in decoded else [decoded["fence"]]
 
@@ -114,7 +123,7 @@ def checkpoint_of(fence: int, nth: int) -> bytes:
 
 
 def value_key(task: TaskId) -> str:
-    """Return the key to which a task's staged key-value write goes."""
+    """Return the key in the key-value store that a simulated task writes when it succeeds."""
     return f"of {task}"
 
 
@@ -122,7 +131,7 @@ CUSTOM_EVENT = "staged"
 
 
 def success_with_effects(attempt: Attempt, behavior: HandlerBehavior) -> Succeeded:
-    """Build a successful outcome that stages child tasks, a key-value write and a custom event."""
+    """Build a successful outcome that also commits child tasks, a key-value write and a custom event."""
     tasks = [
         NewTask(child, HANDLER, _QUICK, namespace=attempt.namespace, options=_child_options(attempt, child))
         for child in [derive(attempt.task, n) for n in range(behavior.stages)]
@@ -156,7 +165,10 @@ class WorkObserver(Protocol):
 
 
 class SimWorkers:
-    """Implements the worker port for one peer. Outcomes are reported through `done(task, fence, outcome)`."""
+    """Implements the worker interface for one peer.
+
+    Outcomes are reported through `done(task, fence, outcome)`.
+    """
 
     def __init__(
         self,
@@ -170,7 +182,7 @@ class SimWorkers:
         self._done = done
         self._observer = observer
         self.running: dict[tuple[TaskId, int], Attempt] = {}
-        """The running attempts that have not been cancelled, by task and fence."""
+        """The running attempts that have not been cancelled, by task and fencing token."""
         self.lease_losses = 0
         self.run_s = (0.001, 0.2)
         self.failure_rate = 0.1
@@ -259,12 +271,15 @@ class SimWorkers:
         return SLOTS
 
     def notify_lease_lost(self) -> None:
-        """Count a lost lease. Simulated handlers keep running, so that only fencing protects the result."""
+        """Count the loss of the peer's lease.
+
+        Simulated handlers deliberately keep running, to test that fencing tokens alone keep their stale results out.
+        """
         self.lease_losses += 1
 
 
 def _ignore_reply(_response: RpcResponse) -> None:
-    """Ignore the reply. The checkpoint is verified when the next attempt starts."""
+    """Ignore the reply to saving a checkpoint. A checker verifies the checkpoint when the next attempt starts."""
 
 
 _BEHAVIOR_DECODER = msgspec.json.Decoder(HandlerBehavior)

@@ -1,7 +1,8 @@
 """The simulated world: hosts, their peers, the network and the injected faults.
 
 Invariants:
-- A run is deterministic. It uses one thread, one ordered event queue, and named random streams derived from the seed.
+- A run is deterministic. It uses one thread, one ordered event queue, and named random number generators derived from
+  the seed.
 - The peers run production code. The world only simulates their environment.
 - A kill at a failpoint stops only that process. The simulation continues.
 """
@@ -30,7 +31,7 @@ from quorate.netsim.world.workers import FinishedAttempt, ProcessedItem, SimWork
 from quorate.scheduling.model.task import AttemptOutcome, TaskId
 
 MIN_STEP_INTERVAL_S = 1e-6
-"""Minimum time between two steps of a peer that receives no input."""
+"""Minimum time between two event loop iterations of a peer that receives no input."""
 
 AttemptCallback = Callable[[TaskId, int, AttemptOutcome], None]
 WorkerFactory = Callable[[SimHost, AttemptCallback, WorkObserver], WorkerPort]
@@ -46,7 +47,7 @@ class World(ProcessLifecycle, FaultInjector):
     """A simulated cluster. All hosts are initially stopped.
 
     Args:
-        seed: The seed of all random streams.
+        seed: The seed of all random number generators.
         peers: Number of peers. Used only if `conditions` is omitted.
         conditions: The environment. By default, logs are rarely compacted.
         trace: The trace that records events.
@@ -65,9 +66,12 @@ class World(ProcessLifecycle, FaultInjector):
         self.started_attempts: list[StartedAttempt] = []
         self.finished_attempts: list[FinishedAttempt] = []
         self.offline_attempts: list[tuple[float, StartedAttempt]] = []
-        """Attempts started in a minority partition, with their start times. The two lists above exclude them."""
+        """Attempts started in a minority partition, with their start times.
+
+        They are not included in `started_attempts` or `finished_attempts`.
+        """
         self.offline_successes: set[TaskId] = set()
-        """Tasks whose offline attempt succeeded."""
+        """Tasks that had a successful attempt in a minority partition."""
         self.processed_items: list[ProcessedItem] = []
         """Work queue items that a handler reported as processed."""
         self.acknowledged_items: list[ProcessedItem] = []
@@ -126,7 +130,7 @@ class World(ProcessLifecycle, FaultInjector):
 
     @property
     def digest(self) -> str:
-        """The trace digest, which is equal for identical runs."""
+        """A hash of all traced events, which is equal for identical runs."""
         return self.trace.digest
 
     # --- Peers
@@ -178,7 +182,7 @@ class World(ProcessLifecycle, FaultInjector):
         return True
 
     def wake(self, peer_id: PeerId) -> None:
-        """Schedule one step that processes all input that the peer receives until then."""
+        """Schedule one iteration of the peer's event loop, which processes all input that has arrived by then."""
         self._wake(self.hosts[peer_id])
 
     def _wake(self, host: SimHost) -> None:
@@ -224,7 +228,7 @@ class World(ProcessLifecycle, FaultInjector):
             self.trace.update_digest(f"{host.id} {applied} {host.observed_hash.hex()}")
 
     def trace_message(self, source: PeerId, target: PeerId, frame: bytes) -> None:
-        """Store a network message in the trace. Messages never affect the digest."""
+        """Store a network message in the trace. Messages are not included in the hash that is used to compare runs."""
         message = codec.decode_message(frame)
         fields: dict[str, str | int | float] = {"to": target, "what": type(message).__name__, "bytes": len(frame)}
         self.trace.events.append(TraceEvent(self.now, "message", source, fields))

@@ -1,5 +1,8 @@
 """Check that either all parties pass a barrier or none does.
 
+A barrier can be reused, and each use is called a generation. A double barrier synchronizes its parties both when they
+enter and when they leave.
+
 Invariants:
 - A generation passes only when enough distinct parties have arrived.
 - All parties of a generation receive the same outcome, which matches the event log.
@@ -23,7 +26,7 @@ class AtomicBarriers:
         self._event_log = event_log
         self._arrivals = record.arrivals
         self._ended: dict[int, str] = {}
-        """The outcome of each generation."""
+        """The outcome of each generation (one use of a barrier), by generation number."""
 
     def step(self, host: SimHost) -> None:  # noqa: ARG002 - the check is cluster-wide
         for index, _, event in self._event_log.new:
@@ -38,16 +41,30 @@ class AtomicBarriers:
     def _check(
         self, index: int, event: BarrierEvent, arrivals: list[ObservedArrival], candidates: list[ObservedArrival]
     ) -> None:
-        """Check a passed generation against the arrivals that may belong to it. Crashed parties need not depart."""
+        """Check that enough parties had arrived when a barrier opened.
+
+        When parties leave a double barrier, also check that none of them is still inside. Crashed parties are not
+        required to leave.
+        """
         left = {arrival.leaves for arrival in candidates if arrival.leaves}
         parties, needed = {arrival.party for arrival in candidates}, event.present if left else event.parties
         if parties and len(parties) < needed:
             raise Violation(
-                self.name, f"entry {index} lets {event.name!r} pass with {len(parties)} of {needed} parties"
+                self.name,
+                (
+                    f"log entry {index} opens barrier {event.name!r} although only {len(parties)} of {needed} "
+                    "parties have arrived"
+                ),
             )
         inside = [arrival.party for arrival in arrivals if arrival.generation in left and arrival.is_inside()]
         if inside:
-            raise Violation(self.name, f"entry {index} lets others leave {event.name!r} while {inside[0]} is inside")
+            raise Violation(
+                self.name,
+                (
+                    f"log entry {index} lets parties leave the double barrier {event.name!r} while party "
+                    f"{inside[0]} is still working inside it"
+                ),
+            )
 
     def end(self) -> None:
         """Check the outcome that each party received."""
@@ -60,12 +77,16 @@ class AtomicBarriers:
                 raise Violation(
                     self.name,
                     (
-                        f"{arrival} received the outcome {arrival.outcome} for generation "
-                        f"{arrival.generation}, but the log has {ended}"
+                        f"barrier party {arrival} received the outcome {arrival.outcome} for generation "
+                        f"{arrival.generation}, but the event log records the outcome {ended}"
                     ),
                 )
             if arrival.party and (arrival.name, arrival.party, arrival.generation) in seen:
                 raise Violation(
-                    self.name, f"{arrival} was assigned generation {arrival.generation} for two different arrivals"
+                    self.name,
+                    (
+                        f"barrier party {arrival} arrived twice, and both arrivals were assigned to the same "
+                        f"barrier generation {arrival.generation}"
+                    ),
                 )
             seen.add((arrival.name, arrival.party, arrival.generation))

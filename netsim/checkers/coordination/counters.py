@@ -26,7 +26,10 @@ class IdempotentIncrements:
             if len(numbers) > 1:
                 raise Violation(
                     self.name,
-                    f"increment {increment.key} of counter {increment.counter} returned different values: {numbers}",
+                    (
+                        f"repeated requests to increment counter {increment.counter} with the same "
+                        f"idempotency key {increment.key} returned different values: {numbers}"
+                    ),
                 )
             returned.setdefault(increment.counter, []).extend(numbers)
         for counter, numbers in returned.items():

@@ -4,7 +4,8 @@ Invariants:
 - After a holder has written, the resource rejects writes from all earlier holders.
 - The resource never rejects the latest holder.
 
-The resource only compares fencing tokens, so both invariants depend on the token increasing with every grant.
+The resource only compares fencing tokens, so both invariants depend on the token increasing every time the lock is
+acquired.
 """
 
 from collections import Counter
@@ -26,10 +27,10 @@ class FencedWrites:
         self._writes = record.writes
         self._checked = 0
         self._grant_numbers: dict[tuple[PrimitiveKey, int], int] = {}
-        """Maps (lock, request number) to the sequence number of its grant."""
+        """Maps (lock, acquire request number) to n, if that request was the n-th to acquire the lock."""
         self._grants: Counter[PrimitiveKey] = Counter()
         self._last: dict[PrimitiveKey, int] = {}
-        """For each lock, the latest grant under which a write was accepted."""
+        """For each lock, the sequence number of the latest acquisition whose holder wrote successfully."""
 
     def step(self, host: SimHost) -> None:  # noqa: ARG002 - the check is cluster-wide
         for _, _, event in self._event_log.new:
@@ -48,10 +49,11 @@ class FencedWrites:
         grant, last = self._grant_numbers.get((write.address, write.request), 0), self._last.get(write.address, 0)
         resource = f"the resource protected by {write.address[0]} {write.address[2]!r}"
         if write.accepted and grant < last:
-            raise Violation(self.name, f"a write with the stale fence {write.fence} was accepted by {resource}")
+            raise Violation(self.name, f"a write with the stale fencing token {write.fence} was accepted by {resource}")
         if not write.accepted and grant > last:
             raise Violation(
-                self.name, f"{resource} rejected the current holder, because its fence {write.fence} is too low"
+                self.name,
+                (f"{resource} rejected the current holder, because its fencing token {write.fence} is too low"),
             )
         if write.accepted:
             self._last[write.address] = grant

@@ -1,10 +1,12 @@
-"""Check mutual exclusion as clients see it (guarantee 4).
+"""Check that locks, semaphores and elections provide mutual exclusion from the clients' point of view.
 
 Invariants:
-- At the instant of a grant, the new holder and all clients that still consider themselves holders fit within the limit.
-  Each client judges by its own clock. A lagging peer applies many entries in one step, so holders granted by a later
-  entry of that step are ignored.
-- An election has at most one leader and a token ring at most one token holder. Each new holder has a higher fence.
+- When a client acquires a lock or semaphore, it and all clients that still believe they are holders must fit within the
+  holder limit. Each client uses its own clock to decide whether its lease is still valid. A lagging peer may report
+  several acquisitions at once, so the checker ignores holders that come later in the log than the acquisition being
+  checked.
+- An election has at most one leader and a token ring at most one token holder. Each new holder has a higher fencing
+  token.
 - A request for several locks acquires all of them or none.
 """
 
@@ -41,7 +43,8 @@ class MutualExclusion:
                 is_valid = self._record.sessions.get(event.session)
                 if is_valid is not None and is_valid():
                     raise Violation(
-                        self.name, f"entry {index} expired session {event.session} while its client considered it valid"
+                        self.name,
+                        (f"log entry {index} expired session {event.session} while its client considered it valid"),
                     )
 
     def _check(self, index: int, event: LockEvent, granted_since: set[tuple[str, int]]) -> None:
@@ -61,7 +64,8 @@ class MutualExclusion:
         if sum(acquisition.weight for acquisition in others) + granted.weight > granted.limit:
             holders = ", ".join(acquisition.session for acquisition in others)
             raise Violation(
-                self.name, f"entry {index} grants {granted} to {event.lease}, but it is still in use by {holders}"
+                self.name,
+                (f"log entry {index} grants {granted} to session {event.lease}, but it is still in use by {holders}"),
             )
 
     def end(self) -> None:
@@ -83,7 +87,10 @@ class AtomicAcquire:
             if len(fences) != len(acquisition.names) or not all(fences):
                 raise Violation(
                     self.name,
-                    f"{acquisition.session} acquired {acquisition}, but its fences are incomplete: {fences}",
+                    (
+                        f"session {acquisition.session} acquired {acquisition}, but did not receive a fencing "
+                        f"token for every lock: {fences}"
+                    ),
                 )
 
     def end(self) -> None:
@@ -112,12 +119,16 @@ class OneElected:
             primitive = f"{event.primitive} {event.name!r}"
             if leader is not None:
                 raise Violation(
-                    self.name, f"entry {index} grants {primitive} to {event.lease} while {leader.lease} holds it"
+                    self.name,
+                    (f"log entry {index} grants {primitive} to session {event.lease} while {leader.lease} holds it"),
                 )
             if event.fence <= self._fences.get(address, 0):
                 raise Violation(
                     self.name,
-                    f"entry {index} grants {primitive} to {event.lease} with non-increasing fence {event.fence}",
+                    (
+                        f"log entry {index} grants {primitive} to session {event.lease} with non-increasing "
+                        f"fencing token {event.fence}"
+                    ),
                 )
             self._leaders[address], self._fences[address] = event, event.fence
 

@@ -1,7 +1,8 @@
 """Check that the key-value store behaves like a set of linearizable compare-and-set registers.
 
-The history includes requests that were never answered. A version number is modeled by the value that was returned with
-it.
+The history includes requests that were never answered. The store's compare-and-set compares version numbers, whereas
+the register model compares values. The history therefore replaces each version number with the value that the key had
+at that version.
 """
 
 from quorate.netsim.checkers.core.checker import CheckTrigger
@@ -40,5 +41,9 @@ class KvLinearizable:
                 else ""
             )
             raise Violation(
-                self.name, f"the client history of key {verdict.key!r} is {verdict.result}: {counterexample}"
+                self.name,
+                (
+                    f"the linearizability check of the operations on key {verdict.key!r} returned "
+                    f"{verdict.result!r}: {counterexample}"
+                ),
             )

@@ -19,14 +19,14 @@ class WaitersServed(LivenessChecker):
     def outstanding(self) -> str:
         for acquisition in self._record.acquisitions.values():
             if not acquisition.is_finished:
-                return f"{acquisition.session} is still waiting for or holding {acquisition}"
+                return f"client {acquisition.session} has not finished acquiring and releasing {acquisition}"
         for arrival in self._record.arrivals:
             if not arrival.is_finished:
-                return f"{arrival} is still waiting for the other parties"
+                return f"barrier party {arrival} is still waiting for the other parties"
         for ballot in self._record.ballots:
             if not ballot.is_finished:
-                return f"{ballot} is still waiting for the outcome"
+                return f"{ballot} is still waiting for the outcome of the vote"
         for increment in self._record.increments:
             if increment.open:
-                return f"increment {increment.key} of counter {increment.counter} has no response"
+                return f"the request {increment.key} to increment counter {increment.counter} has not been answered"
         return ""

@@ -1,6 +1,6 @@
 """Check that sessions do not expire because the cluster had no leader.
 
-Invariant: a new leader's first entry renews every session for its full TTL, measured in cluster monotonic time.
+Invariant: a new leader's first log entry renews every session for its full TTL, measured in cluster monotonic time.
 """
 
 from quorate.consensus.fsm.codec import read_command
@@ -27,7 +27,8 @@ class SessionsSurviveOutage(LedgerChecker):
                 age_ms = entry.elapsed - entry.renewed
                 if age_ms < self._ttls.get(event.session, 0):
                     text = (
-                        f"entry {entry.at} expires session {event.session} only {age_ms} ms after a new "
-                        "leader's first entry"
+                        f"log entry {entry.at} expires session {event.session} only {age_ms} ms after a "
+                        "new leader took over, although a leader change must renew every session for its "
+                        "full TTL"
                     )
                     raise Violation(self.name, text)

@@ -1,7 +1,7 @@
 """Check that the token of a token ring rotates in order.
 
 Invariant: the token passes from the waiter with the highest priority to the one with the lowest, then starts over.
-Waiters of equal priority are served in arrival order, which their numbers reflect.
+Waiters of equal priority are served in arrival order.
 """
 
 from typing import NamedTuple
@@ -15,7 +15,7 @@ from quorate.netsim.world.host import SimHost
 
 
 class _TokenGrant(NamedTuple):
-    """One grant of the token. `previous_priority` is the priority of the previous holder."""
+    """One handover of the ring's token to a waiter. `previous_priority` is the priority of the previous holder."""
 
     at: int
     number: int
@@ -23,7 +23,7 @@ class _TokenGrant(NamedTuple):
     previous_priority: int
 
     def comes_after(self, number: int, priority: int) -> bool:
-        """Return whether the given waiter should have received the token before this grant."""
+        """Return whether the given waiter should have received the token before the waiter that did receive it."""
         own_rank, other_rank = ((value >= self.previous_priority, -value) for value in (self.priority, priority))
         return (*other_rank, number) < (*own_rank, self.number)
 
@@ -46,14 +46,17 @@ class TokenRotation:
                 self._on_first_event(index, event)
 
     def _on_first_event(self, index: int, event: LockEvent) -> None:
-        """Check that a waiter that is leaving the queue was not skipped."""
+        """When a waiter leaves the queue, check that the token never skipped it while it was waiting."""
         acquisition = self._acquisitions.get(event.lease)
         if acquisition is None or (event.fence and event.kind != "granted"):
             return  # The peer that applied the grant crashed before it emitted the event.
         grants = self._grants.setdefault((event.primitive, event.namespace, event.name), [])
         for grant in grants:
             if grant.number > event.number and grant.comes_after(event.number, acquisition.priority):
-                text = f"entry {grant.at} skipped {event.lease}, which waited for {acquisition} until entry {index}"
+                text = (
+                    f"log entry {grant.at} passed the token of {acquisition} out of order: it skipped client "
+                    f"{event.lease}, which kept waiting until log entry {index}"
+                )
                 raise Violation(self.name, text)
         if event.kind == "granted":
             previous_priority = grants[-1].priority if grants else 0

@@ -1,4 +1,4 @@
-"""Check that the end of a session reports the loss of each lock that it owned exactly once.
+"""Check that when a client session ends, each lock that it held is reported as lost exactly once.
 
 Invariant: after the cluster has settled, no session that has ended still holds a lock.
 """
@@ -31,16 +31,18 @@ class LossReportedOnce:
         if event.kind == "opened":
             self._ended.discard(event.session)
         elif event.session in self._ended:
-            raise Violation(self.name, f"entry {index} reports the end of session {event.session} a second time")
+            raise Violation(self.name, f"log entry {index} reports the end of session {event.session} a second time")
         else:
             self._ended.add(event.session)
 
     def _on_holder_event(self, index: int, event: LockEvent) -> None:
-        ticket = f"{event.primitive} {event.name!r} of {event.lease}"
+        held_lock = f"{event.primitive} {event.name!r} held by session {event.lease}"
         if event.kind == "granted":
             self._held[event.number] = event
         elif event.number in self._released:
-            raise Violation(self.name, f"entry {index} reports the release of {ticket} a second time ({event.kind})")
+            raise Violation(
+                self.name, f"log entry {index} reports the release of {held_lock} a second time ({event.kind})"
+            )
         else:
             self._released.add(event.number)
             self._held.pop(event.number, None)

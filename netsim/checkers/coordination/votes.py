@@ -70,8 +70,8 @@ class VoteOutcome(LedgerChecker):
         decided_by_timeout = entry.elapsed >= vote.expires_at_ms and event.kind == vote.outcome(vote.cast)
         if vote.possible_outcomes() != {event.kind} and not decided_by_timeout:
             text = (
-                f"entry {entry.at} decides vote {event.name!r} as {event.kind}, which does not follow from "
-                f"the ballots {vote.cast}"
+                f"log entry {entry.at} decides vote {event.name!r} as {event.kind}, which does not follow "
+                f"from the ballots {vote.cast}"
             )
             raise Violation(self.name, text)
 

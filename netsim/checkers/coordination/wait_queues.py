@@ -1,7 +1,8 @@
-"""Check that no waiter is served before an earlier waiter of equal or higher priority.
+"""Check that no waiter acquires a lock before an earlier waiter of equal or higher priority.
 
-A client that requests several locks may inherit priority from the clients that wait for it, so the checker gives it the
-maximum priority. Other clients hold nothing while they wait and cannot inherit priority.
+Priority inheritance is the exception. A client that requests several locks can hold one while it waits for another, and
+then inherits the priority of the clients that it blocks. The checker therefore allows such a client to overtake any
+waiter.
 """
 
 from quorate.consensus.protocol.events import LockEvent
@@ -34,7 +35,7 @@ class WaitQueueOrder:
                     self._on_first_event(index, event, acquisition)
 
     def _on_first_event(self, index: int, event: LockEvent, acquisition: ObservedAcquisition) -> None:
-        """Check that a waiter that is leaving the queue was not overtaken."""
+        """When a waiter leaves the queue, check that no later waiter of equal or lower priority was served first."""
         self._dequeued.add(event.number)
         if event.primitive == "ring":
             return  # Token rings rotate instead of serving in order.
@@ -43,7 +44,10 @@ class WaitQueueOrder:
         served = self._served.setdefault((event.primitive, event.namespace, event.name), {})
         for priority, number in served.items():
             if priority <= acquisition.priority and number > event.number:
-                text = f"{event.lease} waited for {acquisition} until entry {index} and was overtaken by a later waiter"
+                text = (
+                    f"client {event.lease} was still waiting for {acquisition} at log entry {index}, but a "
+                    "later waiter of equal or lower priority had already acquired it"
+                )
                 raise Violation(self.name, text)
         if event.kind == "granted":
             priority = acquisition.priority if len(acquisition.names) == 1 else MAX_PRIORITY

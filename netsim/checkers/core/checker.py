@@ -7,7 +7,11 @@ from quorate.netsim.world.host import SimHost
 
 
 class CheckTrigger(Enum):
-    """Selects the peer steps after which a checker runs. Skipping irrelevant steps keeps simulations fast."""
+    """Selects when a checker runs.
+
+    A step is one iteration of a peer's event loop. Running each checker only after the steps that are relevant to it
+    keeps simulations fast.
+    """
 
     PERIODIC = "several times per virtual second"
     ROLE_CHANGE = "role or term of the peer changed"
@@ -25,7 +29,10 @@ class Checker(Protocol):
     trigger: CheckTrigger
 
     def step(self, host: SimHost) -> None:
-        """Check the cluster after the peer on `host` has run a step. Raises `Violation` on failure."""
+        """Check the cluster after the peer on `host` has run one iteration of its event loop.
+
+        Raises `Violation` on failure.
+        """
 
     def end(self) -> None:
-        """Check the cluster after it has settled. Raises `Violation` on failure."""
+        """Run the final check, after all faults have ended and the cluster is idle. Raises `Violation` on failure."""

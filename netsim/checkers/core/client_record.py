@@ -71,7 +71,7 @@ class ObservedRead:
 
 
 class ObservedPurge(NamedTuple):
-    """An acknowledged purge.
+    """A purge (permanent deletion) of a task that the cluster has acknowledged.
 
     Attributes:
         entry: Log index of the purge.
@@ -85,7 +85,11 @@ class ObservedPurge(NamedTuple):
 
 
 EventSummary = tuple[str, str, int, str]
-"""An event's kind, its subject, its fence or incarnation, and its peer or another detail."""
+"""A compact form of an event, used to compare events between peers.
+
+For a task event it is (event kind, task ID, fencing token, peer). `summarize_event` defines the fields for other
+events.
+"""
 GAP = None
 """Marks the point in a stream at which the peer reported missing events."""
 
@@ -125,7 +129,11 @@ class ObservedWait:
 
 
 class OutboxReceipt(NamedTuple):
-    """The acknowledgement of an outbox entry. `disk` is the number of times the peer's disk had been wiped."""
+    """A peer's confirmation that it stored a submission in its local outbox, to be forwarded to the cluster.
+
+    `disk` counts the wipes of the peer's disk so far, so that a checker can tell if a later wipe destroyed the
+    submission.
+    """
 
     peer: str
     disk: int

@@ -1,7 +1,7 @@
 """Check that committed entries are flushed on a majority of disks and never replaced.
 
-These are State Machine Safety and Leader Completeness (Raft, figure 3), as far as disks can show them. Whether an entry
-is flushed is read from the simulated disk, not from the peer.
+This covers the parts of State Machine Safety and Leader Completeness (Raft paper, figure 3) that can be verified from
+disk contents. Whether an entry is flushed is read from the simulated disk, not from the peer.
 """
 
 from functools import partial
@@ -63,8 +63,8 @@ class CommitTracker:
                 raise Violation(
                     self.name,
                     (
-                        f"{host.id} committed entry {index} with term {entry[0]}, but a different entry with "
-                        f"term {first.term} was already committed at that index"
+                        f"peer {host.id} committed log entry {index} with term {entry[0]}, but a "
+                        f"different entry with term {first.term} was already committed at that index"
                     ),
                 )
 
@@ -74,7 +74,7 @@ class CommitTracker:
         for index in range(max(lowest, FIRST_INDEX + 1), self._checked_to[host.id] + 1):
             first = self.committed.get(index)
             if first is not None and not log.holds(index, first.term):
-                raise Violation(self.name, f"{host.id} truncated committed entry {index}")
+                raise Violation(self.name, f"peer {host.id} truncated committed log entry {index}")
 
     def end(self) -> None:
         """Do nothing. This checker needs no final check."""
@@ -102,7 +102,7 @@ class FlushedMajority:
         own_log = self._logs[host.id]
         term = own_log.term_at(index)
         if term is None:
-            raise Violation(self.name, f"{host.id} reports entry {index} as committed, but has not flushed it")
+            raise Violation(self.name, f"peer {host.id} reports log entry {index} as committed, but has not flushed it")
         holders = {
             peer for peer, log in self._logs.items() if log.holds(index, term) or log.held_before_wipe(index, term)
         }
@@ -111,8 +111,9 @@ class FlushedMajority:
             raise Violation(
                 self.name,
                 (
-                    f"{host.id} reports entry {index} of term {term} as committed, but it is flushed on "
-                    f"{', '.join(sorted(holders)) or 'no disk'} and the voters are {', '.join(config.voters)}"
+                    f"peer {host.id} reports log entry {index} of term {term} as committed, but a "
+                    f"majority of the voters ({', '.join(config.voters)}) has not flushed it; it is "
+                    f"flushed on {', '.join(sorted(holders)) or 'no disk'}"
                 ),
             )
 

@@ -13,7 +13,10 @@ PrimitiveKey = tuple[str, str, str]
 
 
 class FencedWrite(NamedTuple):
-    """A write to the resource that the lock `address` protects. `request` is the writer's acquire request number."""
+    """A client's write to an external resource that a lock protects.
+
+    `address` identifies the lock, and `request` is the number of the request with which the client acquired it.
+    """
 
     address: PrimitiveKey
     request: int
@@ -22,7 +25,10 @@ class FencedWrite(NamedTuple):
 
 
 class ObservedAcquisition:
-    """One client's use of a lock, which it may acquire repeatedly. `share` and `limit` are as in `Acquire`."""
+    """One client's use of a lock or semaphore, which it may acquire repeatedly.
+
+    The client requests `share` permits out of a total of `limit`. A share of 0 means exclusive access.
+    """
 
     __slots__ = (
         "assumes_held",
@@ -56,13 +62,13 @@ class ObservedAcquisition:
         self.session = session
         self.is_finished = False
         self.fences: list[int] = []
-        """The fences of the latest grant that the client received."""
+        """The fencing tokens that the client received in its latest acquisition, one for each lock."""
         self.assumes_held: Callable[[], bool] = _always_false
         """Returns whether the client currently considers itself the holder of all requested locks."""
 
     @property
     def weight(self) -> int:
-        """The part of the limit that this acquisition uses."""
+        """The number of permits that this acquisition uses. An exclusive lock uses all of them."""
         return self.share or self.limit
 
     def __str__(self) -> str:
@@ -75,7 +81,7 @@ class ObservedArrival:
     Attributes:
         party: Name of the arriving party. Empty if the client only waits.
         nth: How many times this party has arrived, including this time.
-        generation: The generation that the cluster assigned, or 0 before the response.
+        generation: Identifies the use of the barrier that this arrival belongs to, or 0 before the response.
         outcome: The reported outcome of that generation.
         leaves: For a departure from a double barrier, the generation that the party entered. Otherwise 0.
     """
@@ -98,7 +104,7 @@ class ObservedArrival:
 
 
 class ObservedBallot:
-    """One voter's view of a vote. `vote` is the vote's number, or 0 before the response."""
+    """What one voter observed of a vote. `vote` is the ID that the cluster assigned, or 0 until it has responded."""
 
     __slots__ = ("is_finished", "name", "outcome", "vote", "voter")
 
@@ -139,7 +145,7 @@ class CoordinationRecord:
         self.acquisitions: dict[str, ObservedAcquisition] = {}
         """Acquisitions by session name."""
         self.grants: list[tuple[ObservedAcquisition, list[int]]] = []
-        """Every grant that a client received, with its fences."""
+        """Every successful acquisition that was reported to a client, with its fencing tokens."""
         self.sessions: dict[str, Callable[[], bool]] = {}
         """For each session, a function that returns whether its client currently considers it valid."""
         self.writes: list[FencedWrite] = []

@@ -153,7 +153,10 @@ class DurableLog:
         self.last = min(self.last, index - 1)
 
     def _rescan_files(self) -> None:
-        """Detect snapshots that were renamed and segments that were removed by a batch that a crash interrupted."""
+        """Rescan the disk for new snapshots and removed WAL segments.
+
+        If a crash interrupts a batch of disk operations, some of them take effect without being reported to this class.
+        """
         names = self.host.disk.files
         for name in names:
             index = snapshot_index(name)
@@ -163,7 +166,11 @@ class DurableLog:
             self._on_remove(segment_name(segment))
 
     def _on_header(self, segment: int, header: SegmentHeader) -> None:
-        """Apply a segment header. It records the end of the log, so any later entries were a torn tail."""
+        """Process the header of a WAL segment.
+
+        The header records the last log index at the time the segment was created. Any entries seen beyond that index
+        came from an incomplete write and are dropped.
+        """
         if segment not in self._segment_bases:
             self._rescan_files()
             if header.last_index < self.last:
@@ -199,7 +206,7 @@ class DurableLog:
 
 
 def _unmask(write: Write, segment: int, offset: int) -> bytes:
-    """Return the payload of a masked WAL record."""
+    """Return the payload of a WAL record, undoing the XOR mask that the WAL applies to avoid all-zero sectors."""
     found = read_record(bytes(write.offset) + write.data, segment, write.offset + offset)
     return found.payload if isinstance(found, WalRecord) else bytes(INDEX_TERM.size)
 

@@ -2,7 +2,7 @@
 
 An event is added when the first peer emits it. Peers emit no events for entries that they receive in a snapshot.
 
-Invariant: all peers emit the same events for the same entry.
+Invariant: all peers emit the same events for the same log entry.
 """
 
 from collections.abc import Callable, Sequence
@@ -31,7 +31,7 @@ from quorate.scheduling.model.task import TaskId
 
 COORDINATION_EVENT_TYPES = ClientSessionEvent | BarrierEvent | LockEvent
 MAX_ENTRIES = 50_000
-"""Number of entries whose events are retained for comparison."""
+"""Number of log entries whose events are retained for comparison."""
 
 
 def summarize_event(event: Event) -> EventSummary:
@@ -70,7 +70,7 @@ class MergedEventLog:
         """Events that peers have emitted since the last check."""
         self._summaries: dict[int, list[EventSummary]] = {}
         self.last_index = 0
-        """Index of the last entry that produced events."""
+        """Index of the last log entry that produced events."""
         self.new: list[IndexedEvent] = []
         """The events added by the current step, in log order."""
         self.tasks: list[tuple[int, TaskEvent]] = []
@@ -97,11 +97,14 @@ class MergedEventLog:
                     self._merge(peer, list(entry))
 
     def events_at(self, index: int) -> Sequence[EventSummary] | None:
-        """Return the event summaries of an entry, or None if they are not retained."""
+        """Return the event summaries of a log entry, or None if they are not retained."""
         return self._summaries.get(index)
 
     def _sink_of(self, peer: str) -> Callable[[Sequence[IndexedEvent]], None]:
-        """Return a sink that buffers events, so that a violation is never raised inside the peer's code."""
+        """Return a callback that buffers a peer's events for checking later.
+
+        Checking them immediately would raise a `Violation` inside the peer's own code.
+        """
         return lambda events: self.pending.append((peer, events))
 
     def _merge(self, peer: str, events: Sequence[IndexedEvent]) -> None:
@@ -122,7 +125,7 @@ class MergedEventLog:
             return
         first = self._summaries.get(index)
         if first is not None and first != [summarize_event(indexed.event) for indexed in events]:
-            raise Violation(self.name, f"{peer} emitted different events for entry {index} than another peer")
+            raise Violation(self.name, f"peer {peer} emitted different events for log entry {index} than another peer")
 
     def end(self) -> None:
         """Do nothing. This checker needs no final check."""

@@ -1,14 +1,15 @@
 """Pair the commands of each committed log entry with the events that the entry produced.
 
-Commands are decoded from the bytes that disks have flushed, without consulting a state machine. The ledger repeats
-proposal deduplication itself: it drops duplicates, proposals from superseded incarnations, and proposals that their
-sender abandoned.
+Commands are decoded from the bytes that disks have flushed, without consulting a state machine. This module must
+therefore skip the same proposals as the state machine does: duplicates, proposals that a peer sent before its latest
+restart, and proposals that their sender abandoned.
 
 Invariants:
-- Each entry is published once, in log order, with all its events, after some peer has applied it.
-- Neither the monotonic time nor the HLC timestamp of entries ever decreases, even across leaders.
+- Each entry is passed to the checkers once, in log order, with all its events, after some peer has applied it.
+- Neither the monotonic time nor the hybrid logical clock timestamp of entries ever decreases, even across leaders.
 
-Intermediate states within an entry are not visible, so checkers must accept any order within one entry.
+One log entry can hold several commands. Checkers cannot see the state between them, so they must accept any order of
+the changes within one entry.
 """
 
 from abc import ABC, abstractmethod
@@ -83,7 +84,7 @@ DECODED_COMMANDS = (
 """The commands that are passed to checkers. Decoding all commands would double the run time."""
 _TAGS = frozenset(str(command.__struct_config__.tag).encode() for command in DECODED_COMMANDS)
 MAX_UNAPPLIED = 4_000
-"""When more flushed payloads than this are buffered, those that were never committed are discarded."""
+"""When more log entries than this are buffered, those that were flushed but never committed are discarded."""
 REGULAR = b"\x00"
 
 
@@ -115,7 +116,7 @@ class LedgerEntry(NamedTuple):
 
 
 class LedgerChecker(ABC):
-    """Base class for checkers that consume ledger entries instead of peer steps."""
+    """Base class for checkers that examine each applied log entry, with its commands and events, in log order."""
 
     name: str
     trigger = CheckTrigger.END
@@ -125,10 +126,10 @@ class LedgerChecker(ABC):
 
     @abstractmethod
     def read(self, entry: LedgerEntry) -> None:
-        """Check one entry. Raises `Violation` on failure."""
+        """Check one log entry. Raises `Violation` on failure."""
 
     def step(self, host: SimHost) -> None:  # noqa: B027 - optional hook
-        """Do nothing. The ledger calls `read` instead."""
+        """Do nothing. This kind of checker does its work in `read`, which is called for each applied log entry."""
 
     def end(self) -> None:  # noqa: B027 - optional hook
         """Run the final check. Does nothing unless a subclass overrides it."""
@@ -163,7 +164,7 @@ class Ledger:
         self._published_index = FIRST_INDEX
         self._elapsed = self._stamp = self._renewed = 0
         self.readers: list[Callable[[LedgerEntry], None]] = []
-        """Called for every entry that has events or a command listed in `DECODED_COMMANDS`."""
+        """Called for every log entry that has events or a command listed in `DECODED_COMMANDS`."""
 
     def step(self, host: SimHost) -> None:  # noqa: ARG002 - the check is cluster-wide
         for at, _, event in self._event_log.new:
@@ -202,7 +203,13 @@ class Ledger:
     def _advance_time(self, index: int, entry: _RawEntry) -> None:
         if entry.elapsed < self._elapsed or entry.stamp < self._stamp:
             before, after = (self._elapsed, self._stamp), (entry.elapsed, entry.stamp)
-            raise Violation(self.name, f"entry {index} goes back in time from {before} to {after}")
+            raise Violation(
+                self.name,
+                (
+                    f"log entry {index} moves the cluster's (monotonic time, timestamp) backwards, from {before} "
+                    f"to {after}"
+                ),
+            )
         self._elapsed, self._stamp = entry.elapsed, entry.stamp
         if entry.first_of_term:
             self._renewed = entry.elapsed

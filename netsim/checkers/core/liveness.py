@@ -1,7 +1,7 @@
-"""Liveness checks: after healing, every accepted task ends and all replicas converge.
+"""Liveness checks: after all faults have ended, every accepted task ends and all replicas converge.
 
-The runner advances the simulation until no checker has anything outstanding, for at most `SETTLE_WITHIN_S`, and then
-runs the final checks.
+The runner advances the simulation until every liveness condition holds, for at most `SETTLE_WITHIN_S`, and then runs
+the final checks.
 """
 
 from quorate.netsim.checkers.core.checker import CheckTrigger
@@ -17,7 +17,7 @@ MAX_LAG_MS = 3_000
 
 
 class LivenessChecker:
-    """Base class for conditions that must eventually hold after healing."""
+    """Base class for conditions that must eventually hold after all faults have ended."""
 
     name: str
     trigger = CheckTrigger.END
@@ -26,7 +26,7 @@ class LivenessChecker:
         self._world = world
 
     def outstanding(self) -> str:
-        """Describe what has not settled yet, or return an empty string."""
+        """Describe the condition that this checker is still waiting for, or return an empty string if it holds."""
         return ""
 
     def step(self, host: SimHost) -> None:
@@ -48,13 +48,17 @@ class ReplicasConverge(LivenessChecker):
             return f"not all {len(self._world.ids)} peers are running; down: {', '.join(down)}"
         if len({(peer.machine.index, peer.machine.state_hash) for peer in peers}) != 1:
             positions = [
-                f"{peer.id}: {peer.raft.role}, term {peer.raft.term}, at {peer.machine.index}" for peer in peers
+                f"{peer.id}: {peer.raft.role}, term {peer.raft.term}, applied index {peer.machine.index}"
+                for peer in peers
             ]
             return f"replicas differ; {'; '.join(positions)}"
         return ""
 
     def end(self) -> None:
-        """Check convergence, allowing a small lag because an idle cluster keeps renewing sessions."""
+        """Check that the replicas have converged.
+
+        A small lag is allowed, because even an idle cluster keeps appending session renewals to its log.
+        """
         peers = [host.peer for host in self._world.live() if host.peer is not None]
         elapsed_ms = [peer.machine.elapsed for peer in peers]
         if len(peers) != len(self._world.ids) or max(elapsed_ms) - min(elapsed_ms) > MAX_LAG_MS:
@@ -69,7 +73,7 @@ class TasksFinish(LivenessChecker):
             assert host.peer is not None
             for task in host.peer.machine.tasks.values():
                 if task.state not in TERMINAL_STATES:
-                    return f"task {task.id} has not ended on {host.id}: {task.state} {task.reason}".rstrip()
+                    return f"task {task.id} has not ended on peer {host.id}: {task.state} {task.reason}".rstrip()
         return ""
 
 
@@ -79,7 +83,7 @@ class HistoriesEqual(LivenessChecker):
     def outstanding(self) -> str:
         for host in self._world.live():
             if host.peer is not None and not host.peer.replica.history_complete:
-                return f"{host.id} has gaps in its history"
+                return f"peer {host.id} has gaps in its history of finished tasks"
         return ""
 
     def end(self) -> None:
@@ -95,18 +99,28 @@ class HistoriesEqual(LivenessChecker):
                 row = rows.get(seq)
                 if host.peer.machine.is_purged(seq):
                     if row is not None:
-                        raise Violation(self.name, f"{host.id} still has the purged history row {seq} (task {row.id})")
+                        raise Violation(
+                            self.name, f"peer {host.id} still has the purged history row {seq} (task {row.id})"
+                        )
                     continue
                 if row is None:
-                    raise Violation(self.name, f"{host.id} is missing history row {seq}")
+                    raise Violation(self.name, f"peer {host.id} is missing row {seq} of the task history")
                 first = first_rows.setdefault(seq, row)
                 if first != row:
                     raise Violation(
-                        self.name, f"{host.id} has a different history row {seq}: {_difference(first, row)}"
+                        self.name,
+                        (
+                            f"row {seq} of the task history differs between peer {host.id} and other peers: "
+                            f"{_difference(first, row)}"
+                        ),
                     )
                 if row.key and keys.setdefault((row.namespace, row.key), row.id) != row.id:
                     raise Violation(
-                        self.name, f"key {row.key} belongs to {keys[row.namespace, row.key]} and to {row.id}"
+                        self.name,
+                        (
+                            f"idempotency key {row.key} belongs to two tasks: {keys[row.namespace, row.key]} "
+                            f"and {row.id}"
+                        ),
                     )
 
 

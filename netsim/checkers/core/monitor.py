@@ -1,6 +1,6 @@
-"""Run each checker after the peer steps that its trigger selects.
+"""Run the checkers after each step (event loop iteration) of a peer, as selected by their `CheckTrigger`.
 
-Invariant: a step is skipped only if it changed nothing and emitted no events, so skipping never changes the result.
+Invariant: a step goes unchecked only if it changed nothing and emitted no events, so no violation is missed.
 """
 
 from collections.abc import Callable, Sequence
@@ -17,7 +17,10 @@ PERIOD_S = 0.1
 
 
 class InvariantMonitor:
-    """Dispatches peer steps to checkers. Append its `step` method to `world.watchers` before any peer starts."""
+    """Runs the relevant checkers after each iteration of a peer's event loop.
+
+    Append its `step` method to `world.watchers` before any peer starts.
+    """
 
     def __init__(self, world: World, checkers: Sequence[Checker]) -> None:
         progress, event_log = checkers[:2]
@@ -37,7 +40,10 @@ class InvariantMonitor:
         self._coordination_steps = self._periodic_steps = self._ends = 0
 
     def _steps(self, *triggers: CheckTrigger) -> list[Callable[[SimHost], None]]:
-        """Return the `step` methods for these triggers, except those of the first two checkers, which always run."""
+        """Return the `step` methods of the checkers that have one of these triggers.
+
+        `ProgressTracker` and `MergedEventLog` are left out, because the monitor calls them directly.
+        """
         return [checker.step for checker in self.checkers[2:] if checker.trigger in triggers]
 
     def step(self, host: SimHost) -> None:
@@ -67,7 +73,7 @@ class InvariantMonitor:
             step(host)
 
     def outstanding(self) -> str:
-        """Describe what has not settled yet, or return an empty string."""
+        """Describe the first liveness condition that does not hold yet, or return an empty string if all hold."""
         for checker in self.checkers:
             if isinstance(checker, LivenessChecker) and (outstanding := checker.outstanding()):
                 return outstanding

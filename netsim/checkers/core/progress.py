@@ -1,6 +1,6 @@
 """Check that a peer's term, commit index and applied index never decrease.
 
-This checker runs first, because the others read what it recorded about the current step.
+This checker runs first, because the other checkers use the term and indexes that it records.
 """
 
 from collections import defaultdict
@@ -68,7 +68,7 @@ class ProgressTracker:
 
     @staticmethod
     def _reset(progress: HostProgress, host: SimHost) -> None:
-        """Reset the counters for a new process, which recovers only durable state."""
+        """Reset the recorded term and indexes after a restart, because a peer may legitimately recover lower values."""
         progress.boot_id, progress.peer, progress.role = host.boot_id, host.peer, ""
         progress.term = progress.commit = progress.applied = 0
 
@@ -76,11 +76,15 @@ class ProgressTracker:
         assert host.peer is not None
         role, term, commit, applied, _ = host.observed
         if term < progress.term:
-            raise Violation(self.name, f"the term of {host.id} decreased from {progress.term} to {term}")
+            raise Violation(self.name, f"the term of peer {host.id} decreased from {progress.term} to {term}")
         if commit < progress.commit:
-            raise Violation(self.name, f"the commit index of {host.id} decreased from {progress.commit} to {commit}")
+            raise Violation(
+                self.name, f"the commit index of peer {host.id} decreased from {progress.commit} to {commit}"
+            )
         if applied < progress.applied:
-            raise Violation(self.name, f"the applied index of {host.id} decreased from {progress.applied} to {applied}")
+            raise Violation(
+                self.name, f"the applied index of peer {host.id} decreased from {progress.applied} to {applied}"
+            )
         progress.role_changed = (role, term) != (progress.role, progress.term)
         progress.role, progress.term = role, term
         progress.commit_before, progress.commit = progress.commit, commit

@@ -1,8 +1,10 @@
-"""Check which result wins when minority partitions (islands) rejoin the cluster.
+"""Check which result is kept when a task ran on several sides of a network partition.
 
-Invariant: the outcome does not depend on the order in which the islands rejoin. `keep_first` and `keep_latest` choose
-among all successful results. `merge` includes each result exactly once. `keep_majority` chooses the majority's outcome,
-or the earliest offline result if the majority has none.
+Invariant: the outcome depends on the task's conflict policy, and not on the order in which the minority partitions
+(islands) rejoin the cluster.
+- `keep_first` and `keep_latest` choose the earliest or the latest of all successful results.
+- `merge` includes each result exactly once.
+- `keep_majority` chooses the outcome from the majority side, or the earliest minority result if the majority has none.
 """
 
 from typing import NamedTuple
@@ -32,11 +34,13 @@ class ConflictResolutionChecker(LedgerChecker):
         self._task_by_key: dict[tuple[str, str], TaskId] = {}
         """Maps (namespace, idempotency key) to a task."""
         self._majority_results: dict[TaskId, CompetingResult] = {}
-        """Outcomes committed by the majority."""
+        """The task outcomes from the majority side of a network partition."""
         self._fences: set[int] = set()
-        """The fences of the outcomes committed by the majority."""
+        """The fencing tokens of the attempts that ended on the majority side of a network partition."""
         self._offline_results: dict[CompetingResult, tuple[TaskId, tuple[str, str], int]] = {}
-        """Maps each offline success to its local task ID, its (namespace, key), and the fence that it started with."""
+        """Maps each successful result from a minority partition to its local task ID, its (namespace, key), and the
+        fencing token that it started with.
+        """
 
     def read(self, entry: LedgerEntry) -> None:
         for command in entry.commands:
@@ -80,8 +84,8 @@ class ConflictResolutionChecker(LedgerChecker):
                 raise Violation(
                     self.name,
                     (
-                        f"the merged result of {task.id} should contain the fences {expected_fences}, but is "
-                        f"{task.result!r}"
+                        f"the merged result of task {task.id} should combine the attempts with the "
+                        f"fencing tokens {expected_fences}, but is {task.result!r}"
                     ),
                 )
         elif rule.startswith("keep"):
@@ -93,8 +97,8 @@ class ConflictResolutionChecker(LedgerChecker):
                 raise Violation(
                     self.name,
                     (
-                        f"task {task.id} has the outcome {actual}, but {rule} should choose {expected} from "
-                        f"{sorted(results)}"
+                        f"task {task.id} kept the result {actual}, but its conflict policy {rule} should "
+                        f"choose {expected} from {sorted(results)}"
                     ),
                 )
 

@@ -1,9 +1,11 @@
 """Check the behavior of islands, which are minority partitions whose peers can still reach each other.
 
 Invariants:
-- Every acknowledged outbox entry eventually finishes in the cluster, or its peer reports why it cannot.
-- A handler starts offline only after its peer has been without a quorum for some time. It has no fence.
-- While an island's membership is stable, each idempotency key runs on only one of its peers.
+- Every task that a peer accepted into its local outbox eventually finishes in the cluster, or its peer reports why it
+  cannot.
+- A peer starts a task on its own (offline) only after it has been without a quorum for some time. Such an attempt has
+  no fencing token.
+- While an island's membership is stable, the task with a given idempotency key runs on only one of its peers.
 - A member that cannot reach a quorum notifies its handlers within `NOTIFY_WITHIN_S`.
 """
 
@@ -26,7 +28,7 @@ NOTIFY_WITHIN_S = 3.0
 TOLERANCE_S = 0.5
 """Allowance for clock drift and for the interval between checks."""
 STABLE_AFTER_S = 2.0
-"""Time that the peers of an island need to discover each other and each other's running tasks."""
+"""Time that the peers of a minority partition need to discover each other and each other's running tasks."""
 
 
 class OutboxDelivered(LivenessChecker):
@@ -40,11 +42,11 @@ class OutboxDelivered(LivenessChecker):
         for host in self._world.live():
             assert host.peer is not None
             if host.peer.islands.outbox.waiting:
-                return f"{host.peer.islands.outbox.waiting} outbox entries are still pending on {host.id}"
+                return f"{host.peer.islands.outbox.waiting} outbox entries are still pending on peer {host.id}"
             if host.peer.islands.island.offline_log.episodes:
                 return (
-                    f"{host.id} has not uploaded its offline results: "
-                    f"{host.peer.islands.uploader.last_rejection or 'no reason'}"
+                    f"peer {host.id} has not uploaded the results that it produced without a quorum (last "
+                    f"rejection: {host.peer.islands.uploader.last_rejection or 'none'})"
                 )
         return ""
 
@@ -56,12 +58,22 @@ class OutboxDelivered(LivenessChecker):
             peer = self._world.running(peer_id)
             entry = None if peer is None else peer.islands.outbox.entries.get(number)
             if peer is None or entry is None:
-                raise Violation(self.name, f"{peer_id} accepted {key!r} as outbox entry {number} and then lost it")
+                raise Violation(
+                    self.name,
+                    (
+                        f"peer {peer_id} stored the submission with key {key!r} in its outbox (number {number}) "
+                        "and then lost it"
+                    ),
+                )
             if entry.state == "unreadable" and self._world.injected["bit_rot"]:
                 continue  # The peer detected and reported the corruption.
             if entry.state != "delivered":
                 raise Violation(
-                    self.name, f"outbox entry {number} of {peer_id} (key {key!r}) is {entry.state}: {entry.reason}"
+                    self.name,
+                    (
+                        f"outbox entry {number} of peer {peer_id} (key {key!r}) was not delivered to the "
+                        f"cluster; it is {entry.state}: {entry.reason}"
+                    ),
                 )
             for task in entry.task_ids:
                 found = peer.find(task)
@@ -69,14 +81,14 @@ class OutboxDelivered(LivenessChecker):
                     raise Violation(
                         self.name,
                         (
-                            f"outbox entry {key!r} maps to task {task}, which is missing, unfinished or has a "
-                            "different key"
+                            f"the outbox submission with key {key!r} was delivered as task {task}, but "
+                            "the cluster has no finished task with that ID and key"
                         ),
                     )
 
 
 class ObservedIsland(NamedTuple):
-    """A peer's last observed island. `since` is the time at which its membership last changed."""
+    """The members of the minority partition that a peer was last seen in. `since` is when they last changed."""
 
     boot_id: int
     members: tuple[str, ...]
@@ -93,7 +105,7 @@ class IslandRunsOnce:
         self._read = 0
         self._islands: dict[str, ObservedIsland] = {}
         self._last_start: dict[str, tuple[float, StartedAttempt]] = {}
-        """The most recent offline attempt for each idempotency key."""
+        """For each idempotency key, the most recent attempt that was started without a quorum."""
 
     def step(self, host: SimHost) -> None:
         self._observe(host)
@@ -118,7 +130,11 @@ class IslandRunsOnce:
         isolated_s = -1.0 if peer is None else peer.isolated_s - (self._world.now - started_at)
         if 0.0 <= isolated_s < MIN_ISOLATION_S:
             raise Violation(
-                self.name, f"{start.peer} started {start.attempt.task} offline despite recent contact with a quorum"
+                self.name,
+                (
+                    f"peer {start.peer} started task {start.attempt.task} in offline mode, although it had "
+                    "recently been in contact with a quorum"
+                ),
             )
         key = self._record.outbox_keys.get(start.attempt.task)
         if key is None:
@@ -137,7 +153,10 @@ class IslandRunsOnce:
         if is_stable and first[1].peer in island:
             raise Violation(
                 self.name,
-                f"{key!r} was started by both {first[1].peer} and {start.peer} in the same minority partition",
+                (
+                    f"the task with key {key!r} was started by both {first[1].peer} and {start.peer} in the "
+                    "same minority partition"
+                ),
             )
 
     def end(self) -> None:
@@ -169,8 +188,8 @@ class PartitionDetected:
             raise Violation(
                 self.name,
                 (
-                    f"{host.id} has been without a quorum for {partitioned_s:.1f} s, but still considers its "
-                    "session valid"
+                    f"peer {host.id} has been without a quorum for {partitioned_s:.1f} s, but still "
+                    "considers its session valid"
                 ),
             )
 

@@ -1,9 +1,10 @@
-"""Check that results uploaded after a partition are reconciled correctly.
+"""Check that results uploaded after a network partition are reconciled correctly.
 
 Invariants:
-- Every successful offline result is accepted or recorded as a conflict, exactly once.
+- Every successful result that a peer produced without a quorum (an offline result) is counted exactly once: either it
+  becomes the task's result, or it is recorded as a conflict.
 - A conflict with the `compensate` policy is compensated and recorded as such.
-- After healing, only conflicts that need intervention remain open.
+- After all faults have ended, only conflicts that need an operator's intervention remain open.
 """
 
 from collections import Counter
@@ -17,7 +18,7 @@ from quorate.netsim.world.world import World
 from quorate.scheduling.model.task import State
 
 ResultKey = tuple[str, int]
-"""The peer and end timestamp, which together identify an offline result."""
+"""Identifies a result that was produced without a quorum, by its peer and the time at which the attempt ended."""
 
 
 class OfflineResultsAccounted(LivenessChecker):
@@ -28,9 +29,9 @@ class OfflineResultsAccounted(LivenessChecker):
         ledger.readers.append(self._read)
         self._uploaded: dict[ResultKey, OfflineResult] = {}
         self._accepted: Counter[ResultKey] = Counter()
-        """How many times each offline result became the outcome of a task."""
+        """How many times each result from a minority partition became the outcome of a task."""
         self._fences: set[int] = set()
-        """The fences of successful attempts."""
+        """The fencing tokens of successful attempts."""
 
     def _read(self, entry: LedgerEntry) -> None:
         for command in entry.commands:
@@ -51,7 +52,7 @@ class OfflineResultsAccounted(LivenessChecker):
     def outstanding(self) -> str:
         for conflict in self._conflicts():
             if conflict.phase not in ("settled", "needs_intervention"):
-                return f"conflict {conflict.number} is still {conflict.phase}"
+                return f"conflict {conflict.number} between task results is unresolved; its phase is {conflict.phase}"
         return ""
 
     def end(self) -> None:
@@ -66,14 +67,17 @@ class OfflineResultsAccounted(LivenessChecker):
             if self._accepted[key] > 1 or len(recorded) > 1 or (self._accepted[key] and overruled):
                 raise Violation(
                     self.name,
-                    f"the offline result of {offline.peer} for task {offline.task} was counted more than once",
+                    (
+                        f"the result that peer {offline.peer} produced for task {offline.task} during a "
+                        "network partition was reconciled more than once"
+                    ),
                 )
             if not self._accepted[key] and not recorded and offline.fence not in self._fences:
                 raise Violation(
                     self.name,
                     (
-                        f"the offline result of {offline.peer} for task {offline.task} was uploaded, but "
-                        "neither accepted nor recorded as a conflict"
+                        f"the result that peer {offline.peer} produced for task {offline.task} during a "
+                        "network partition was uploaded, but neither accepted nor recorded as a conflict"
                     ),
                 )
             for conflict in recorded:
@@ -83,5 +87,8 @@ class OfflineResultsAccounted(LivenessChecker):
         if conflict.rule == "compensate" and conflict.outcome != "compensated" and conflict.phase == "settled":
             raise Violation(
                 self.name,
-                f"conflict {conflict.number} should have been compensated, but its outcome is {conflict.outcome}",
+                (
+                    f"result conflict {conflict.number} has the policy 'compensate', but it ended as "
+                    f"{conflict.outcome} instead of being compensated"
+                ),
             )

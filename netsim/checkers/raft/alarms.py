@@ -1,7 +1,7 @@
 """Check that peers raise no false safety alarms.
 
-Invariant: unless another checker has found a violation, no peer quarantines itself or reports a Raft safety violation
-(two leaders in one term, or a leader that contradicts a committed entry).
+Invariant: unless another checker has found a violation, no peer quarantines itself because its state has diverged or
+reports a Raft safety violation (two leaders in one term, or a leader that contradicts a committed entry).
 """
 
 from quorate.netsim.checkers.core.checker import CheckTrigger
@@ -20,11 +20,13 @@ class NoFalseAlarm:
         peer = host.peer
         assert peer is not None
         if peer.replica.divergence.quarantined:
-            raise Violation(self.name, f"{host.id} has quarantined itself: {peer.replica.divergence.quarantined}")
+            raise Violation(self.name, f"peer {host.id} has quarantined itself: {peer.replica.divergence.quarantined}")
         counters = peer.raft.counters
         for name in SAFETY_COUNTERS:
             if counters[name]:
-                raise Violation(self.name, f"{host.id} reports a Raft safety violation: its counter {name} is not zero")
+                raise Violation(
+                    self.name, f"peer {host.id} reports a Raft safety violation: its counter {name} is not zero"
+                )
 
     def end(self) -> None:
         """Do nothing. This checker needs no final check."""

@@ -1,4 +1,4 @@
-"""Check Election Safety and Leader Completeness (Raft, figure 3).
+"""Check Election Safety and Leader Completeness (Raft paper, figure 3).
 
 A stale leader that has not yet seen a newer term is legal. It need not have the entries committed in later terms.
 """
@@ -52,8 +52,10 @@ class LeaderCompleteness:
             if committed.in_term <= current.term and not (index <= last_index and log.holds(index, committed.term)):
                 raise Violation(
                     self.name,
-                    f"{host.id} leads in term {current.term} without entry {index} of term {committed.term}, which was "
-                    f"committed in term {committed.in_term}",
+                    (
+                        f"peer {host.id} leads in term {current.term} without log entry {index} of term "
+                        f"{committed.term}, which was committed in term {committed.in_term}"
+                    ),
                 )
 
     def end(self) -> None:

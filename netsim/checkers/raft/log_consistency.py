@@ -1,4 +1,4 @@
-"""Check Log Matching (Raft, figure 3).
+"""Check Log Matching (Raft paper, figure 3).
 
 Invariant: entries with the same index and term have the same content and the same predecessor. This applies to every
 entry ever flushed, including entries that were later truncated.
@@ -16,7 +16,7 @@ class LogMatching:
 
     def __init__(self, logs: DurableLogs) -> None:
         self._seen: dict[tuple[int, int], tuple[int, int | None, str]] = {}
-        """Maps (index, term) to the fingerprint, the previous entry's term and the host."""
+        """Maps each log entry's (index, term) to its hash, the previous entry's term and the host that stored it."""
         logs.append_listeners.append(self.on_append)
 
     def on_append(self, log: DurableLog, index: int, term: int, fingerprint: int) -> None:
@@ -27,13 +27,13 @@ class LogMatching:
         if first is None:
             return
         if first[0] != fingerprint:
-            raise Violation(self.name, f"entry {index} of term {term} differs between {first[2]} and {log.host.id}")
+            raise Violation(self.name, f"log entry {index} of term {term} differs between {first[2]} and {log.host.id}")
         if before is not None and first[1] is not None and before != first[1]:
             raise Violation(
                 self.name,
                 (
-                    f"the predecessor of entry {index} of term {term} has term {first[1]} on {first[2]}, but "
-                    f"term {before} on {log.host.id}"
+                    f"the predecessor of log entry {index} of term {term} has term {first[1]} on "
+                    f"{first[2]}, but term {before} on {log.host.id}"
                 ),
             )
 

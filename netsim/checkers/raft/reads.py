@@ -1,4 +1,4 @@
-"""Check that reads are linearizable (guarantee 5).
+"""Check that reads are linearizable.
 
 Invariant: a read sees every write that was acknowledged before the read began. Both the read index and the applied
 index of the serving replica are at least the index of that write.
@@ -44,13 +44,16 @@ class ReadsSeeAcknowledged:
         if read.index < must_see:
             raise Violation(
                 self.name,
-                f"a read on {read.peer} used read index {read.index}, but entry {must_see} was already acknowledged",
+                (
+                    f"a read on peer {read.peer} used read index {read.index}, but log entry {must_see} was "
+                    "already acknowledged"
+                ),
             )
         if read.applied < must_see:
             raise Violation(
                 self.name,
                 (
-                    f"a read on {read.peer} was served at applied index {read.applied}, but entry {must_see} "
-                    "was already acknowledged"
+                    f"a read on peer {read.peer} was served at applied index {read.applied}, but log "
+                    f"entry {must_see} was already acknowledged"
                 ),
             )

@@ -1,4 +1,4 @@
-"""Check State Machine Safety (Raft, figure 3): replicas at the same index have identical state.
+"""Check State Machine Safety (Raft paper, figure 3): replicas at the same index have identical state.
 
 `EqualStates` compares state hashes at every observed index. Those hashes are incremental and could be equally wrong on
 all peers. `FullStates` therefore recomputes the hash and compares full dumps periodically, after each restart or
@@ -56,7 +56,10 @@ class EqualStates:
         elif first[0] != digest:
             raise Violation(
                 self.name,
-                f"at index {index} {first[1]} has state {first[0].hex()} and {host.id} has {digest.hex()}",
+                (
+                    f"the state hashes at log index {index} differ: peer {first[1]} has {first[0].hex()} and "
+                    f"{host.id} has {digest.hex()}"
+                ),
             )
 
     def end(self) -> None:
@@ -87,14 +90,16 @@ class FullStates:
         digest = blake2b(dump, digest_size=HASH_BYTES).digest()
         first = self._dumps.setdefault(state.index, (digest, peer))
         if first[0] != digest:
-            raise Violation(self.name, f"at index {state.index} the states of {first[1]} and {peer} differ in a record")
+            raise Violation(
+                self.name, f"the full state dumps of peers {first[1]} and {peer} differ at log index {state.index}"
+            )
         computed = hash_of_records(dump)
         if computed != state.state_hash:
             raise Violation(
                 self.name,
                 (
-                    f"{peer} reports the state hash {state.state_hash.hex()} at index {state.index}, but its "
-                    f"records hash to {computed.hex()}"
+                    f"peer {peer} reports the state hash {state.state_hash.hex()} at index {state.index}, "
+                    f"but its records hash to {computed.hex()}"
                 ),
             )
 

@@ -22,7 +22,10 @@ class BoundedTimestamps:
     def __init__(self, world: World) -> None:
         self._clocks = [host.clock for host in world.hosts.values()]
         self._had_single_voter = False
-        """A single voter has no other clock to compare with, so the check does not apply."""
+        """Whether the cluster ever had only one voter.
+
+        If so, the check is skipped: no second clock could correct it.
+        """
         self._allowed_ms = 0
         """The cached upper bound for timestamps. It never decreases."""
 
@@ -37,7 +40,13 @@ class BoundedTimestamps:
         self._allowed_ms = second_ms + peer.settings.max_skew_ms + DRIFT_MS
         if stamped_ms > self._allowed_ms:
             ahead_s = (stamped_ms - second_ms) / 1000
-            raise Violation(self.name, f"entry {peer.machine.index} is {ahead_s:.1f} s ahead of all clocks but one")
+            raise Violation(
+                self.name,
+                (
+                    f"the timestamp of log entry {peer.machine.index} is {ahead_s:.1f} s ahead of the "
+                    "second-fastest wall clock, which exceeds the allowed skew"
+                ),
+            )
 
     def end(self) -> None:
         """Do nothing. This checker needs no final check."""

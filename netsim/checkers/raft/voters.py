@@ -1,8 +1,8 @@
 """Check the safety of membership changes. A voter is identified by its peer ID and its disk ID.
 
 Invariants:
-- No two running peers could be elected by disjoint sets of voters. Otherwise both could lead in the same term (Raft,
-  figure 10; Ongaro's thesis, section 4.1).
+- No two running peers could be elected by disjoint sets of voters. Otherwise both could lead in the same term (Raft
+  paper, figure 10; Ongaro's thesis, section 4.1).
 - A peer catches up with the log before it becomes a voter.
 """
 
@@ -43,7 +43,10 @@ class DiskTracker:
         self._seen[host.id] = (host.disk.wipes, host.peer.raft.disk_id)
 
     def has(self, host: SimHost, disk: str) -> bool:
-        """Return whether the host has this disk. Returns False if the host has not been observed since a wipe."""
+        """Return whether the host's current disk has this ID.
+
+        Returns False if the ID is not yet known after a wipe.
+        """
         return self._seen.get(host.id) == (host.disk.wipes, disk)
 
 
@@ -68,13 +71,15 @@ class VotersOverlap:
                 if rival is not None and _could_both_win(electorate, rival):
                     raise Violation(
                         self.name,
-                        f"{electorate.peer} could be elected by {electorate.needed} of {_format_voters(electorate)}, "
-                        f"and {rival.peer} by "
-                        f"{rival.needed} of {_format_voters(rival)}, without a common voter",
+                        (
+                            f"two leaders could be elected by disjoint quorums: peer {electorate.peer} by "
+                            f"{electorate.needed} of the voters {_format_voters(electorate)}, and peer "
+                            f"{rival.peer} by {rival.needed} of the voters {_format_voters(rival)}"
+                        ),
                     )
 
     def _electorate(self, host: SimHost) -> Electorate | None:
-        """Return the peer's supporters, or None if it cannot currently win an election."""
+        """Return the voters that would vote for this peer, or None if they are too few to elect it."""
         assert host.peer is not None
         raft = host.peer.raft
         voters = raft.config.voters.items()
@@ -97,7 +102,10 @@ class VotersOverlap:
 
 
 def _same_cluster(host: SimHost, other: SimHost) -> bool:
-    """Return whether both peers are in the same cluster. Forcing a new cluster can leave two separate ones."""
+    """Return whether both peers are in the same cluster.
+
+    Disaster recovery (forcing a new cluster) can leave the old and the new cluster running side by side.
+    """
     first, second = host.peer, other.peer
     return first is not None and second is not None and first.raft.bootstrap_id == second.raft.bootstrap_id
 
@@ -148,8 +156,9 @@ class VotersCaughtUp:
                 raise Violation(
                     self.name,
                     (
-                        f"{peer} became a voter with last index {log.last}, but entry {min_index} was "
-                        f"committed at least {MAX_LAG_S:g} s earlier"
+                        f"peer {peer} became a voter before catching up: its log ends at index "
+                        f"{log.last}, but log entry {min_index} was committed at least {MAX_LAG_S:g} s "
+                        "earlier"
                     ),
                 )
 

@@ -1,9 +1,9 @@
-"""Check circuit breakers against the breaker and grant events in the log.
+"""Check that circuit breakers stop tasks from being assigned to peers.
 
 Invariants:
-- Nothing is granted while a breaker is open.
+- While the breaker of a handler or peer is open, no task is started for that handler or on that peer.
 - An open breaker becomes half-open on time.
-- While a breaker is half-open, newly granted attempts do not exceed its limit of concurrent probes.
+- While a breaker is half-open, the number of concurrent trial attempts (probes) stays within its limit.
 """
 
 from quorate.consensus.protocol.events import BreakerEvent, TaskEvent
@@ -39,8 +39,8 @@ class BreakersEnforced(LedgerChecker):
                 raise Violation(
                     self.name,
                     (
-                        f"the breaker of {' '.join(name)} is still open after entry {entry.at}; it should "
-                        f"have been half-open at {due} ms"
+                        f"the circuit breaker of {' '.join(name)} is still open after log entry "
+                        f"{entry.at}; it should have been half-open at {due} ms"
                     ),
                 )
 
@@ -70,7 +70,11 @@ class BreakersEnforced(LedgerChecker):
         for name in (("handler", self._failing.get(event.task, event.handler)), ("peer", event.peer)):
             if name in self._open:
                 raise Violation(
-                    self.name, f"entry {index} grants {event.task} though the breaker of {' '.join(name)} is open"
+                    self.name,
+                    (
+                        f"log entry {index} starts task {event.task} although the circuit breaker of "
+                        f"{' '.join(name)} is open"
+                    ),
                 )
             probes = self._probing.get(name)
             if probes is not None:
@@ -79,7 +83,8 @@ class BreakersEnforced(LedgerChecker):
                     raise Violation(
                         self.name,
                         (
-                            f"entry {index} grants {event.task} as concurrent probe {len(probes)} of "
-                            f"{' '.join(name)}, which exceeds the limit of its half-open breaker"
+                            f"log entry {index} starts task {event.task}, so {len(probes)} trial attempts "
+                            "are running, which is more than the half-open circuit breaker of "
+                            f"{' '.join(name)} allows"
                         ),
                     )

@@ -2,8 +2,8 @@
 
 Invariants:
 - No task is cancelled before its deadline or failed before its total timeout.
-- No task is still live after an entry that is past its total timeout, or past a deadline whose action is `cancel`. The
-  total timeout does not apply to failure handlers.
+- A task ends as soon as the time in the log passes its total timeout, or passes a deadline whose action is `cancel`.
+  The total timeout does not apply to failure handlers.
 """
 
 import heapq
@@ -24,11 +24,14 @@ class DeadlinesEnforced(LedgerChecker):
         self._deadlines: list[tuple[int, TaskId]] = []
         self._totals: list[tuple[int, TaskId]] = []
         self._due: dict[TaskId, int] = {}
-        """The time at which each live task's total timeout expires."""
+        """The time at which each unfinished task's total timeout expires."""
         self._live: set[TaskId] = set()
-        """Live tasks that are to be cancelled at their deadline."""
+        """Unfinished tasks that are to be cancelled at their deadline."""
         self._failing: set[TaskId] = set()
-        """Tasks whose failure handler is running. Their final event repeats the original error."""
+        """Tasks whose failure handler is running.
+
+        Their timeout is reported again when it ends, and is not rechecked.
+        """
 
     def read(self, entry: LedgerEntry) -> None:
         for event in entry.tasks:
@@ -39,7 +42,10 @@ class DeadlinesEnforced(LedgerChecker):
             if task in self._live:
                 raise Violation(
                     self.name,
-                    f"task {task} is still live after entry {entry.at}, {entry.wall_ms - at_ms} ms past its deadline",
+                    (
+                        f"task {task} is still unfinished after log entry {entry.at}, {entry.wall_ms - at_ms} "
+                        "ms past its deadline"
+                    ),
                 )
         while self._totals and self._totals[0][0] <= entry.elapsed:
             at_ms, task = heapq.heappop(self._totals)
@@ -47,8 +53,8 @@ class DeadlinesEnforced(LedgerChecker):
                 raise Violation(
                     self.name,
                     (
-                        f"task {task} is still live after entry {entry.at}, although its total timeout "
-                        f"expired at {at_ms} ms"
+                        f"task {task} is still unfinished after log entry {entry.at}, although its total "
+                        f"timeout expired at {at_ms} ms"
                     ),
                 )
 
@@ -73,10 +79,12 @@ class DeadlinesEnforced(LedgerChecker):
         if event.kind == "failing":
             self._failing.add(task)
         if event.detail == TOTAL_TIMEOUT and is_new and (due is None or due > entry.elapsed):
-            raise Violation(self.name, f"entry {entry.at} times out task {task} before its total timeout (due: {due})")
+            raise Violation(
+                self.name, f"log entry {entry.at} times out task {task} before its total timeout (due: {due})"
+            )
         if event.state not in TERMINAL_STATES:
             return
         self._live.discard(task)
         if event.kind == "cancelled" and event.detail == "deadline" and record.deadline_ms > entry.wall_ms:
             early_ms = record.deadline_ms - entry.wall_ms
-            raise Violation(self.name, f"entry {entry.at} cancels {task} {early_ms} ms before its deadline")
+            raise Violation(self.name, f"log entry {entry.at} cancels task {task} {early_ms} ms before its deadline")

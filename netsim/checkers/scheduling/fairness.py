@@ -1,11 +1,12 @@
 """Check that no namespace is starved.
 
-Invariant: while a namespace has eligible ready tasks, the number of consecutive grants to other namespaces is bounded.
-The bound is the capacity of all peers for two scheduling rounds, plus one peer's slots for each waiting namespace (a
-namespace may have filled a peer while it had no competition). Grants to namespaces with a higher weight count
-proportionally less.
+Invariant: while a namespace has tasks that could run, only a bounded number of tasks from other namespaces start before
+one of its own. The bound is twice the number of worker slots in the largest simulated cluster. One peer's slots are
+added for each waiting namespace, because a namespace may have filled a peer before the others had tasks. Tasks from
+namespaces with a higher weight count proportionally less.
 
-After a fault, a task may also wait for its preferred peers, which may be down, until the claim delay expires.
+The bound is relaxed briefly in runs with faults. A task is reserved for its preferred peers for a short time, and those
+peers may be down.
 """
 
 from quorate.consensus.protocol.commands import Pause, Resume, SetNamespace, SetRollout
@@ -28,11 +29,14 @@ class NoStarvation(LedgerChecker):
         super().__init__(ledger)
         self._world = world
         self._since: dict[str, float] = {}
-        """The time at which each namespace was first skipped."""
+        """For each waiting namespace, the time at which another namespace's task first started ahead of its own."""
         self._ready: dict[str, set[TaskId]] = {}
-        """Ready tasks without options, by namespace."""
+        """Ready tasks, by namespace.
+
+        Tasks with options are left out, because an option may legitimately delay them.
+        """
         self._skipped: dict[str, float] = {}
-        """Grants to other namespaces since a namespace was last served or first had ready tasks."""
+        """For each waiting namespace, the weighted number of other namespaces' tasks that started during its wait."""
         self._weights: dict[str, int] = {}
         self._limited: set[str] = set()
         """Namespaces that a quota may block."""
@@ -91,8 +95,9 @@ class NoStarvation(LedgerChecker):
                 raise Violation(
                     self.name,
                     (
-                        f"namespace {namespace} has {len(ready)} ready tasks but was skipped {skipped:.0f} "
-                        f"times in a row; entry {index} grants {event.task} of {recipient}"
+                        f"namespace {namespace} is starved: it has {len(ready)} ready tasks but was "
+                        f"skipped {skipped:.0f} times in a row, most recently when log entry {index} "
+                        f"started task {event.task} of namespace {recipient}"
                     ),
                 )
 

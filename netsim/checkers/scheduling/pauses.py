@@ -1,6 +1,7 @@
-"""Check that no attempt is granted while its cluster, namespace, queue, handler or peer is paused.
+"""Check that no task starts while its cluster, namespace, queue, handler or peer is paused.
 
-Grants are allowed in the entry that starts or ends the pause.
+A task may start in the same log entry that begins or ends the pause, because the checker cannot see the order of
+changes within one entry.
 """
 
 from quorate.consensus.protocol.commands import Pause, Resume
@@ -48,5 +49,7 @@ class PausesEnforced(LedgerChecker):
         for kind, name in sorted((scopes & self._paused) - changed):
             raise Violation(
                 self.name,
-                f"entry {index} grants {event.task} to {event.peer} while {kind} {name} is paused".replace("  ", " "),
+                (
+                    f"log entry {index} assigns task {event.task} to peer {event.peer} while {kind} {name} is paused"
+                ).replace("  ", " "),
             )

@@ -1,6 +1,6 @@
 """Check placement constraints and resource limits against the scenario's host configuration.
 
-Invariant: a task is granted only to a peer in an allowed region, and a peer's running attempts never require more
+Invariant: a task is assigned only to a peer in an allowed region, and a peer's running attempts never require more
 resources than the peer has.
 """
 
@@ -45,8 +45,8 @@ class PlacementEnforced(LedgerChecker):
                 raise Violation(
                     self.name,
                     (
-                        f"entry {index} grants {event.task} to {event.peer} in region {info.region!r}, but "
-                        f"the allowed regions are {', '.join(constraint.values)}"
+                        f"log entry {index} assigns task {event.task} to peer {event.peer} in region "
+                        f"{info.region!r}, but the allowed regions are {', '.join(constraint.values)}"
                     ),
                 )
         for name in options.requires:
@@ -55,7 +55,8 @@ class PlacementEnforced(LedgerChecker):
                 raise Violation(
                     self.name,
                     (
-                        f"entry {index} grants {event.task} to {event.peer}, which overcommits {name}: {held} "
-                        f"of {info.resources.get(name, 0)} thousandths are in use"
+                        f"log entry {index} assigns task {event.task} to peer {event.peer}, which "
+                        f"overcommits the resource {name}: tasks require {held}, but the peer has "
+                        f"{info.resources.get(name, 0)} (in thousandths of a unit)"
                     ),
                 )

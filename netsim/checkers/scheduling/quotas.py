@@ -1,8 +1,8 @@
 """Check that namespace quotas and throttles are never exceeded.
 
 Invariants:
-- A submission never exceeds the namespace's quota of live tasks, and a grant never exceeds its quota of running tasks.
-  In an entry that changes a quota, the larger value applies.
+- A submission never exceeds the namespace's quota of unfinished tasks, and starting a task never exceeds its quota of
+  running tasks. In a log entry that changes a quota, the larger value applies.
 - Tasks that share a throttle respect its concurrency limit and its start rate, measured in cluster monotonic time.
 """
 
@@ -28,7 +28,7 @@ class QuotasEnforced(LedgerChecker):
         self._running: Counter[str] = Counter()
         self._running_tasks: set[TaskId] = set()
         self._quotas: dict[str, tuple[int, int]] = {}
-        """The (live, running) quotas of each namespace."""
+        """The maximum numbers of unfinished tasks and of running tasks in each namespace."""
 
     def read(self, entry: LedgerEntry) -> None:
         quotas = dict(self._quotas)
@@ -56,8 +56,8 @@ class QuotasEnforced(LedgerChecker):
                 raise Violation(
                     self.name,
                     (
-                        f"entry {index} accepts {event.task}, so namespace {namespace} has "
-                        f"{self._live[namespace]} live tasks; its quota is {quota[0]}"
+                        f"log entry {index} accepts task {event.task}, so namespace {namespace} has "
+                        f"{self._live[namespace]} unfinished tasks; its quota is {quota[0]}"
                     ),
                 )
         if event.task in self._running_tasks and event.state is not State.RUNNING:
@@ -72,7 +72,7 @@ class QuotasEnforced(LedgerChecker):
                 raise Violation(
                     self.name,
                     (
-                        f"entry {index} grants {event.task}, so namespace {namespace} has "
+                        f"log entry {index} starts task {event.task}, so namespace {namespace} has "
                         f"{self._running[namespace]} running tasks; its quota is {quota[1]}"
                     ),
                 )
@@ -104,8 +104,8 @@ class ThrottlesEnforced(LedgerChecker):
             raise Violation(
                 self.name,
                 (
-                    f"entry {entry.at} grants {event.task}, so {len(running)} tasks with throttle "
-                    f"{throttle.key} are running; the limit is {throttle.running}"
+                    f"log entry {entry.at} starts task {event.task}, so {len(running)} tasks with "
+                    f"throttle {throttle.key} are running; the limit is {throttle.running}"
                 ),
             )
         if throttle.starts and throttle.per_ms:
@@ -120,7 +120,7 @@ class ThrottlesEnforced(LedgerChecker):
             raise Violation(
                 self.name,
                 (
-                    f"entry {entry.at} grants {event.task}, so {len(starts)} tasks with throttle "
+                    f"log entry {entry.at} starts task {event.task}, so {len(starts)} tasks with throttle "
                     f"{throttle.key} started within {throttle.per_ms} ms; the limit is {throttle.starts}"
                 ),
             )

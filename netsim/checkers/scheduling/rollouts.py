@@ -1,6 +1,6 @@
 """Check that each task runs the handler version that the rollout assigns, on a peer that has this version.
 
-The checker computes the assignment independently from the log. In an entry that changes the rollout or a peer's
+The checker computes the assignment independently from the log. In a log entry that changes the rollout or a peer's
 advertised versions, both the old and the new values are accepted.
 """
 
@@ -19,7 +19,10 @@ DEFAULT_VERSION = "1"
 
 
 class RolloutModel(NamedTuple):
-    """The state of a rollout. `share` is the new version's share in hundredths of a percent."""
+    """The state of a rollout.
+
+    `share` is the fraction of tasks that run the new version, in hundredths of a percent.
+    """
 
     old: str
     new: str
@@ -36,7 +39,7 @@ class RolloutsEnforced(LedgerChecker):
         self._advertised: dict[str, set[str]] = {}
         """The handler versions that each peer advertised when it opened its session."""
         self._allowed: dict[tuple[TaskId, int], set[str]] = {}
-        """The versions that each (task, fence) may run."""
+        """The handler versions that each attempt may run, by (task, fencing token)."""
 
     def read(self, entry: LedgerEntry) -> None:
         states = [self._rollout]
@@ -66,8 +69,9 @@ class RolloutsEnforced(LedgerChecker):
         expected = {_expected_version(rollout, event.record.key or event.task) for rollout in rollouts}
         if not expected & available:
             text = (
-                f"entry {index} grants {event.task} to {event.peer}, which has version "
-                f"{_format_versions(available)} instead of {_format_versions(expected)}"
+                f"log entry {index} assigns task {event.task} to peer {event.peer}, which has handler "
+                f"version {_format_versions(available)}, but the rollout requires version "
+                f"{_format_versions(expected)}"
             )
             raise Violation(self.name, text)
         self._allowed[event.task, event.fence] = expected & available
@@ -76,7 +80,10 @@ class RolloutsEnforced(LedgerChecker):
         for peer, _, attempt, _ in self._world.started_attempts:
             expected = self._allowed.get((attempt.task, attempt.fence))
             if expected is not None and attempt.version not in expected:
-                text = f"{peer} runs {attempt.task} with version {attempt.version!r}, not {_format_versions(expected)}"
+                text = (
+                    f"peer {peer} runs task {attempt.task} with handler version {attempt.version!r}, but the "
+                    f"rollout requires version {_format_versions(expected)}"
+                )
                 raise Violation(self.name, text)
 
 

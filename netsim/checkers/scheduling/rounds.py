@@ -1,8 +1,8 @@
-"""Count the scheduling rounds that a task waits between becoming ready and being granted.
+"""Count the scheduling rounds that a task waits between becoming ready and being assigned to a peer.
 
-In one round, every peer with a free slot claims once. A new round starts when a peer claims again after all peers with
-a free slot have claimed. Slots and claims are derived from log events, and one peer's claims in one entry count as one
-claim.
+Peers pull work by claiming ready tasks. A round is a period in which every peer with a free worker slot claims tasks.
+The next round starts when they all have, and one of them claims again. Free slots and claims are derived from task
+events. All tasks that one peer claims in one log entry count as a single claim.
 """
 
 from collections import Counter
@@ -12,7 +12,10 @@ from operator import attrgetter
 import msgspec
 
 MAX_ROUNDS = 2
-"""The maximum wait of the next task in order: the round in progress, plus one reserved for its preferred peer."""
+"""The maximum number of scheduling rounds that the task at the head of the queue may wait.
+
+It may miss the round in progress, and it may be reserved for its preferred peer during the next one.
+"""
 SLOT_DELTAS = {"running": 1, "succeeded": -1}
 """The change in a peer's busy slots for each event kind."""
 
@@ -28,15 +31,15 @@ class LoggedTaskEvent(msgspec.Struct, frozen=True, order=True):
 
 
 class RoundsWaited(msgspec.Struct):
-    """The number of completed rounds, and of grants to other tasks, before a task was granted."""
+    """How long a task waited to start, in scheduling rounds and in the number of other tasks that started first."""
 
     rounds: int = 0
     grants: int = 0
     claimed: set[str] = msgspec.field(default_factory=set)
-    """The peers that have claimed in the current round."""
+    """The peers that have claimed tasks in the current scheduling round."""
 
     def note_claim(self, peer: str, free: set[str]) -> None:
-        """Record a claim. `free` holds the peers that had a free slot before it."""
+        """Record that `peer` claimed tasks. `free` holds the peers that had a free worker slot just before that."""
         if peer in self.claimed and free <= self.claimed:
             self.rounds += 1
             self.claimed.clear()
@@ -44,9 +47,10 @@ class RoundsWaited(msgspec.Struct):
 
 
 def rounds_waited(large: list[LoggedTaskEvent], small: list[LoggedTaskEvent]) -> list[RoundsWaited]:
-    """Measure the wait of each granted task of a small tenant that competes with a large one.
+    """Measure how long each task of a small tenant waited to start while competing with a large tenant.
 
-    Capacity is inferred from the events, so every peer must have been fully busy at some point.
+    A peer's number of worker slots is inferred from its peak load, so every peer must have been fully busy at some
+    point.
     """
     events = sorted(large + small)
     measured = {event.task for event in small}
@@ -74,7 +78,7 @@ def rounds_waited(large: list[LoggedTaskEvent], small: list[LoggedTaskEvent]) ->
 
 
 def _peak_slots(events: list[LoggedTaskEvent]) -> dict[str, int]:
-    """Return each peer's peak number of busy slots, relative to the start of the events."""
+    """Return the peak number of busy worker slots on each peer, counting from 0 at the first event."""
     busy: Counter[str] = Counter()
     peak: dict[str, int] = {}
     for event in events:

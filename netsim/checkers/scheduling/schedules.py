@@ -1,10 +1,10 @@
-"""Check that schedules neither repeat nor wrongly skip an occurrence (guarantee 8).
+"""Check that schedules neither repeat nor wrongly skip an occurrence (a scheduled run time).
 
 Invariants:
 - Each occurrence of a schedule creates at most one task.
 - Occurrences are processed in order and without gaps. Each one either fires or counts as missed.
 - An occurrence is missed only if it is late and the catch-up policy allows skipping it.
-- A schedule that is deleted after healing has processed all occurrences that were due.
+- A schedule that is deleted after all faults have ended has processed all occurrences that were due.
 """
 
 from quorate.consensus.protocol.commands import (
@@ -23,9 +23,12 @@ from quorate.netsim.world.world import World
 from quorate.scheduling.cron.schedule import MAX_MISSED_COUNT, MISFIRE_GRACE_MS, ScheduleSpec
 
 DECIDED_WITHIN_MS = 4_000
-"""A healthy cluster must process an occurrence within this time."""
+"""A healthy cluster must start or skip a scheduled run within this time after it is due."""
 MARGIN_MS = 2_000
-"""Allowed difference between the proposer's clock and the entry's timestamp when an occurrence is skipped."""
+"""Clock tolerance for deciding whether a scheduled run was late enough to be skipped.
+
+The proposing peer decides by its own clock, whereas the checker uses the log entry's timestamp.
+"""
 
 
 class ScheduleModel:
@@ -73,8 +76,8 @@ class OccurrenceOnce(LedgerChecker):
             raise Violation(
                 self.name,
                 (
-                    f"entry {index} creates a second task, {event.task}, for occurrence {occurrence_ms} of "
-                    f"schedule {name}"
+                    f"log entry {index} creates a second task, {event.task}, for the run of schedule "
+                    f"{name} that was due at {occurrence_ms}"
                 ),
             )
         schedule.fired.add(occurrence_ms)
@@ -108,7 +111,7 @@ class OccurrenceOnce(LedgerChecker):
         schedule.spec, schedule.generation = command.spec, entry.at
 
     def _fire(self, entry: LedgerEntry, name: str, fire: FireSchedule, schedule: ScheduleModel) -> None:
-        """Apply a fire command to the model, unless the state machine would reject it."""
+        """Apply a `FireSchedule` command to the expected schedule state, unless the state machine would reject it."""
         if schedule.paused or fire.generation != schedule.generation or fire.due_ms != schedule.next_ms:
             return
         if max(fire.due_ms, fire.fires_ms) > entry.wall_ms or not fire.next_ms:
@@ -119,8 +122,9 @@ class OccurrenceOnce(LedgerChecker):
             raise Violation(
                 self.name,
                 (
-                    f"entry {entry.at} advances schedule {name} by {decided} occurrences (from {fire.due_ms} "
-                    f"to {fire.next_ms}), but reports {fire.missed} as missed"
+                    f"log entry {entry.at} advances schedule {name} past {decided} scheduled runs (from "
+                    f"{fire.due_ms} to {fire.next_ms}), which is inconsistent with the {fire.missed} runs "
+                    "that it reports as missed"
                 ),
             )
         last_missed_ms = fire.next_ms - every_ms * (2 if fire.fires_ms else 1)
@@ -128,7 +132,10 @@ class OccurrenceOnce(LedgerChecker):
         if fire.missed and last_missed_ms > entry.wall_ms - late_ms + MARGIN_MS:
             raise Violation(
                 self.name,
-                f"entry {entry.at} skips occurrence {last_missed_ms} of schedule {name}, which was not late",
+                (
+                    f"log entry {entry.at} skips the run of schedule {name} that was due at {last_missed_ms}, "
+                    "although it was not late enough to be skipped"
+                ),
             )
         schedule.next_ms, schedule.last_ms = fire.next_ms, max(schedule.last_ms, fire.fires_ms)
 
@@ -138,7 +145,8 @@ class OccurrenceOnce(LedgerChecker):
             late_ms = WALL_START_MS + now_s * 1000 - schedule.next_ms
             if late_ms > DECIDED_WITHIN_MS + schedule.every_ms:
                 raise Violation(
-                    self.name, f"occurrence {schedule.next_ms} of schedule {name} is overdue by {late_ms:.0f} ms"
+                    self.name,
+                    (f"the run of schedule {name} that was due at {schedule.next_ms} is overdue by {late_ms:.0f} ms"),
                 )
         del self._schedules[name]
 

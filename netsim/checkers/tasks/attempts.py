@@ -1,10 +1,10 @@
-"""Check that fencing tokens increase and that a task has one holder at a time.
+"""Check that fencing tokens increase and that a task is assigned to one peer at a time.
 
 Invariants:
-- Each grant in the log has a higher fence than all earlier grants, and handlers run under those fences.
-- A task is granted only to an open session, and only while none of its attempts is running.
-- An attempt ends when its holder reports an outcome, on timeout, on cancellation, or in the entry that ends its
-  holder's session.
+- Each assignment of a task has a higher fencing token than all earlier assignments, and the handler runs with that
+  token.
+- A task is assigned only to a peer with an open session, and only while none of its attempts is running.
+- An attempt ends when its peer reports an outcome, when it times out or is cancelled, or when its peer's session ends.
 """
 
 from quorate.consensus.protocol.events import SessionEvent, TaskEvent
@@ -16,9 +16,9 @@ from quorate.netsim.world.world import World
 from quorate.scheduling.model.task import State, TaskId
 
 SessionKey = tuple[str, int]
-"""A peer ID and its incarnation."""
+"""Identifies a peer's session by the peer ID and its incarnation, which increases at every restart."""
 LOST = ("requeued", "quarantined")
-"""Event kinds for an attempt that ended because its session ended."""
+"""Event kinds for an attempt that ended because its peer's session ended."""
 
 
 class IncreasingFences:
@@ -38,26 +38,29 @@ class IncreasingFences:
                 raise Violation(
                     self.name,
                     (
-                        f"entry {index} grants {event.task} with fence {event.fence}, but fence "
-                        f"{self._highest} was already issued"
+                        f"log entry {index} starts task {event.task} with fencing token {event.fence}, "
+                        f"but fencing token {self._highest} was already issued"
                     ),
                 )
             self._highest = event.fence
 
     def end(self) -> None:
-        """Check that the attempts that actually ran had increasing fences."""
+        """Check that the attempts that actually ran had increasing fencing tokens."""
         fences: dict[TaskId, dict[int, int]] = {}
         for finished in self._world.finished_attempts:
             other = fences.setdefault(finished.task, {}).setdefault(finished.attempt, finished.fence)
             if other != finished.fence:
                 raise Violation(
                     self.name,
-                    f"attempt {finished.attempt} of task {finished.task} ran under fences {other} and {finished.fence}",
+                    (
+                        f"attempt {finished.attempt} of task {finished.task} ran with two different fencing "
+                        f"tokens: {other} and {finished.fence}"
+                    ),
                 )
         for task, by_attempt in fences.items():
             ordered = [fence for _, fence in sorted(by_attempt.items())]
             if ordered != sorted(set(ordered)):
-                raise Violation(self.name, f"the fences of task {task} do not increase: {ordered}")
+                raise Violation(self.name, f"the fencing tokens of task {task} do not increase: {ordered}")
 
 
 class OneHolder:
@@ -90,8 +93,8 @@ class OneHolder:
                 raise Violation(
                     self.name,
                     (
-                        f"entry {index} marks the attempt of {task} on {holder[0]} as lost without ending "
-                        "that peer's session"
+                        f"log entry {index} marks the attempt of task {task} on peer {holder[0]} as lost "
+                        "without ending that peer's session"
                     ),
                 )
 
@@ -109,10 +112,16 @@ class OneHolder:
         if holder is not None:
             raise Violation(
                 self.name,
-                f"entry {index} grants {event.task} to {event.peer} while {holder[0]} holds it under a lease",
+                (
+                    f"log entry {index} assigns task {event.task} to peer {event.peer} while peer {holder[0]} "
+                    "holds it under a lease"
+                ),
             )
         if session not in self._open:
-            raise Violation(self.name, f"entry {index} grants {event.task} to {event.peer}, whose session is not open")
+            raise Violation(
+                self.name,
+                f"log entry {index} assigns task {event.task} to peer {event.peer}, whose session is not open",
+            )
         self._holder[event.task] = session
 
     def end(self) -> None:

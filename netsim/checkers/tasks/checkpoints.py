@@ -1,7 +1,8 @@
 """Check that an attempt resumes from the latest valid checkpoint of its task.
 
-A checkpoint is valid if it was saved under the fence of the running attempt. The handler must receive the latest valid
-checkpoint as of its grant. A checkpoint saved in the same entry as the grant may or may not be included.
+A checkpoint is valid if it was saved under the fencing token of the running attempt. A new attempt must receive the
+latest valid checkpoint that existed when the task was assigned to its peer. If one log entry both saves a checkpoint
+and assigns the task, either that checkpoint or the previous one is accepted.
 """
 
 from quorate.consensus.protocol.commands import RejectCheckpoint, RestoreCheckpoint, SaveCheckpoint
@@ -22,13 +23,13 @@ class CheckpointResumes(LedgerChecker):
         super().__init__(ledger)
         self._world = world
         self._fences: dict[TaskId, int] = {}
-        """The fence of each running attempt."""
+        """The fencing token of each running attempt."""
         self._newest: dict[TaskId, frozenset[bytes]] = {}
         """The candidates for each task's latest checkpoint. Empty bytes mean no checkpoint."""
         self._overridden: set[TaskId] = set()
         """Tasks that are not checked, because a checkpoint was explicitly rejected or selected."""
         self._expected: dict[int, frozenset[bytes]] = {}
-        """Maps a fence to the checkpoints from which that attempt may resume."""
+        """Maps a fencing token to the checkpoints from which that attempt may resume."""
         self._read = 0
         self._unconfirmed: list[StartedAttempt] = []
 
@@ -74,6 +75,11 @@ class CheckpointResumes(LedgerChecker):
             return
         received = attempt.checkpoints[0].state if attempt.checkpoints else b""
         if received not in expected:
-            prefix = f"{start.peer} resumes {attempt.task} (fence {attempt.fence}) from checkpoint {received!r}"
             saved = " or ".join(map(repr, sorted(expected)))
-            raise Violation(self.name, f"{prefix}, but the latest checkpoint is {saved}")
+            raise Violation(
+                self.name,
+                (
+                    f"peer {start.peer} resumes task {attempt.task} (fencing token {attempt.fence}) from "
+                    f"checkpoint {received!r}, but the latest checkpoint is {saved}"
+                ),
+            )

@@ -1,4 +1,4 @@
-"""Detect lost wake-ups by checking that ready tasks are claimed.
+"""Check that a ready task never stays unclaimed because an idle peer was not notified of it.
 
 Invariant: a ready task is claimed within `CLAIM_WITHIN_S` if some peer can run it throughout that time. Such a peer is
 in contact with a working leader, is caught up, and has a valid session and a free slot.
@@ -13,7 +13,7 @@ from quorate.scheduling.model.task import State, TaskId
 
 CLAIM_WITHIN_S = 6.0
 PAUSE_S = 2.0
-"""A peer that has not run a step for this long is considered to have been frozen."""
+"""A peer whose event loop has not run for this long is considered to have been frozen."""
 MAX_CONTACT_AGE_S = 0.5
 """Maximum time since a leader last heard from a quorum, or a follower from its leader."""
 
@@ -68,8 +68,8 @@ class ClaimedInTime:
                 raise Violation(
                     self.name,
                     (
-                        f"task {task.id} has been unclaimed for {now - first:.1f} s, although {host.id} has a "
-                        "free slot for it"
+                        f"task {task.id} has been unclaimed for {now - first:.1f} s, although peer "
+                        f"{host.id} has a free slot for it"
                     ),
                 )
         self._ready_since[host.id] = since

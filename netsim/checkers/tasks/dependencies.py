@@ -1,6 +1,6 @@
 """Check that no task starts before its dependencies have finished.
 
-Invariant: when an attempt is granted, all of its task's dependencies have succeeded, or have at least ended if the task
+Invariant: when an attempt starts, all of its task's dependencies have succeeded, or have at least ended if the task
 tolerates failures. A manually retried dependency counts as unfinished again, except for dependents that were already
 unblocked.
 """
@@ -19,7 +19,11 @@ class DependencyOrder:
     def __init__(self, event_log: MergedEventLog) -> None:
         self._event_log = event_log
         self._submitted: set[TaskId] = set()
-        """All submitted tasks. Any other dependency is a stored result used to merge or compensate a conflict."""
+        """All submitted tasks.
+
+        Dependencies outside this set are not checked. They are not real tasks, but stored results that serve as input
+        for resolving a conflict after a network partition.
+        """
         self._ended: set[TaskId] = set()
         self._succeeded: set[TaskId] = set()
         self._dependents: dict[TaskId, list[Task]] = {}
@@ -50,14 +54,17 @@ class DependencyOrder:
                 if unsatisfied:
                     raise Violation(
                         self.name,
-                        f"entry {index} grants {event.task} before its dependency {unsatisfied[0]} is satisfied",
+                        (
+                            f"log entry {index} starts task {event.task} before its dependency "
+                            f"{unsatisfied[0]} is satisfied"
+                        ),
                     )
 
     def _is_exempt(self, task: TaskId) -> bool:
         return task in self._released or task in self._failing
 
     def _satisfied(self, waiting: Task, task: TaskId) -> set[TaskId]:
-        """Return the set that must contain `task` before `waiting` may run."""
+        """Return the ended tasks if `waiting` may run after its dependency `task` fails, else the succeeded ones."""
         tolerates_failure = waiting.run_after_failure or (
             waiting.options is not None and task in waiting.options.after_any
         )

@@ -1,7 +1,9 @@
-"""Check that staged effects commit atomically with the attempt's result (guarantee 2).
+"""Check that a handler's staged side effects commit atomically with its result.
+
+A handler can stage new tasks, custom events and key-value writes, which must take effect only if its attempt succeeds.
 
 Invariants:
-- An entry that commits a success creates all staged tasks and emits all staged events. Any other entry does neither.
+- A log entry that commits a success creates all staged tasks and emits all staged events. Any other entry does neither.
 - At the end, every peer stores the value written by a task's last successful attempt, and no value from a task that
   never succeeded.
 """
@@ -43,8 +45,9 @@ class AtomicEffects(LedgerChecker):
                 raise Violation(
                     self.name,
                     (
-                        f"entry {entry.at}: {_describe(finish, succeeded)}, but its staged event was "
-                        f"{'emitted' if emitted else 'not emitted'}"
+                        f"log entry {entry.at} is not atomic: {_describe(finish, succeeded)}, but the "
+                        "event to be committed with its result was "
+                        f"{('emitted' if emitted else 'not emitted')}"
                     ),
                 )
             elif isinstance(op, PutValue) and op.key == value_key(finish.task):
@@ -59,8 +62,8 @@ class AtomicEffects(LedgerChecker):
             raise Violation(
                 self.name,
                 (
-                    f"entry {index}: {_describe(finish, succeeded)}, but {count} of {len(staged)} staged "
-                    "tasks were created"
+                    f"log entry {index} is not atomic: {_describe(finish, succeeded)}, but {count} of the "
+                    f"{len(staged)} child tasks to be committed with its result were created"
                 ),
             )
 
@@ -71,9 +74,10 @@ class AtomicEffects(LedgerChecker):
                 found = host.peer.machine.kv.value(namespace, key)
                 if (None if found is None else found.value) != value:
                     raise Violation(
-                        self.name, f"{host.id} stores {found} under {key!r}, but the committed value is {value!r}"
+                        self.name,
+                        (f"peer {host.id} stores {found} under {key!r}, but the committed value is {value!r}"),
                     )
 
 
 def _describe(finish: Finish, succeeded: bool) -> str:
-    return f"{finish.task} {'succeeds' if succeeded else 'does not succeed'} under fence {finish.fence}"
+    return f"task {finish.task} {('succeeds' if succeeded else 'does not succeed')} under fencing token {finish.fence}"

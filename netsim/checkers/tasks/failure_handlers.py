@@ -3,7 +3,8 @@
 Invariants:
 - The task does not end as failed before its failure handler starts. The handler starts only once, unless the task is
   retried manually.
-- The task never succeeds after that. The stored handler result is the one that the attempt returned.
+- The task never succeeds once its failure handler has started.
+- The stored result of the failure handler is the one that it actually returned.
 """
 
 from quorate.consensus.protocol.events import TaskEvent
@@ -32,20 +33,24 @@ class FailureHandledOnce(LedgerChecker):
             self._failing.discard(task)
         elif event.kind == "failing":
             if task in self._failing:
-                raise Violation(self.name, f"entry {index} starts the failure handler of {task} a second time")
+                raise Violation(self.name, f"log entry {index} starts the failure handler of task {task} a second time")
             self._failing.add(task)
         elif event.state is State.SUCCEEDED and task in self._failing:
-            raise Violation(self.name, f"entry {index} marks {task} as succeeded after its failure handler started")
+            raise Violation(
+                self.name, f"log entry {index} marks task {task} as succeeded after its failure handler started"
+            )
         elif event.state is State.FAILED:
             if task not in self._failing:
-                raise Violation(self.name, f"entry {index} marks {task} as failed without running its failure handler")
+                raise Violation(
+                    self.name, f"log entry {index} marks task {task} as failed without running its failure handler"
+                )
             handled = event.record.runtime.handled if event.record.runtime is not None else None
             is_simulated = event.record.current_handler == HANDLER  # The results of user handlers cannot be predicted.
             if is_simulated and handled is not None and handled != result_of(event.fence):
                 raise Violation(
                     self.name,
                     (
-                        f"the failure handler of {task} ran with fence {event.fence}, but the stored result is "
-                        f"{handled!r}"
+                        f"the stored result {handled!r} of the failure handler of task {task} is not the "
+                        f"result that its attempt (fencing token {event.fence}) returned"
                     ),
                 )

@@ -2,10 +2,12 @@
 
 Invariants:
 - A group's counters match the outcomes of its members, even after a snapshot restore.
-- A group is aborted exactly when its failures exceed its tolerance, and its outcome reflects that.
+- A group is aborted exactly when the percentage of failed members exceeds the configured tolerance, and its outcome
+  reflects that.
 - No task joins a group that has ended.
 - The number of running members never exceeds the group's concurrency limit.
-- After healing, a group with no live members has ended, unless it is open or needs intervention.
+- After all faults have ended, a group with no unfinished members has ended, unless it still accepts new tasks or is
+  waiting for an operator.
 """
 
 from collections import Counter
@@ -112,11 +114,14 @@ class GroupCountsChecker:
             if reported[field] != expected:
                 raise Violation(
                     self.name,
-                    f"{host.id} reports {field}={reported[field]} for group {group}, but its events imply {expected}",
+                    (
+                        f"peer {host.id} reports {field}={reported[field]} for group {group}, but its events "
+                        f"imply {expected}"
+                    ),
                 )
 
     def end(self) -> None:
-        """Compare every replica, including those that were restored from a snapshot."""
+        """Check the group counters on every replica, including replicas that were restored from a snapshot."""
         for host in self._world.live():
             if host.peer is not None and host.peer.machine.index >= self._event_log.last_index:
                 for group in self._groups:
@@ -134,7 +139,8 @@ class GroupOutcomeChecker:
         self._phases: dict[TaskId, tuple[str, str]] = {}
         """The last reported phase and outcome of each group."""
         self._must_abort: dict[TaskId, str] = {}
-        """Groups whose next event must be an abort, with the message to report otherwise."""
+        """Groups that have too many failed members, each with the violation message to raise if it is not aborted next.
+        """
 
     def step(self, host: SimHost) -> None:  # noqa: ARG002 - the check is cluster-wide
         for index, _, event in self._event_log.new:
@@ -150,7 +156,7 @@ class GroupOutcomeChecker:
     def _on_member_event(self, index: int, group: TaskId, event: TaskEvent, stage: str) -> None:
         model = self._groups[group]
         if event.kind == "submitted" and self._phases[group][0] == "ended":
-            raise Violation(self.name, f"entry {index}: {event.task} joins group {group}, which has ended")
+            raise Violation(self.name, f"log entry {index}: task {event.task} joins group {group}, which has ended")
         self._check_aborted(index, group)
         model.apply(event, stage)
         record = find_group(self._world, group)
@@ -166,7 +172,7 @@ class GroupOutcomeChecker:
     def _check_aborted(self, index: int, group: TaskId) -> None:
         """Fail if the group should already have been aborted."""
         if group in self._must_abort:
-            raise Violation(self.name, f"entry {index}: {self._must_abort[group]}")
+            raise Violation(self.name, f"log entry {index}: {self._must_abort[group]}")
 
     def _on_group_event(self, index: int, event: GroupEvent) -> None:
         group = event.group
@@ -183,7 +189,10 @@ class GroupOutcomeChecker:
             if event.kind == "cancelling" and event.outcome == "failed" and not exceeded:
                 raise Violation(
                     self.name,
-                    f"entry {index}: group {group} was aborted, although its failures are within its tolerance",
+                    (
+                        f"log entry {index}: group {group} was aborted, although the percentage of failed "
+                        "members is within its tolerance"
+                    ),
                 )
             if event.kind == "ended":
                 self._check_end(index, event, record, exceeded)
@@ -193,15 +202,19 @@ class GroupOutcomeChecker:
         group = event.group
         live = next((task for task, state in self._groups[group].states.items() if state not in TERMINAL_STATES), "")
         if live:
-            raise Violation(self.name, f"entry {index}: group {group} ended before its member {live}")
+            raise Violation(
+                self.name, f"log entry {index}: group {group} ended while its member task {live} was unfinished"
+            )
         phase, outcome = self._phases[group]
         remaining_items = record.items - record.items_done
         expected = outcome if phase == "cancelling" else "failed" if exceeded or remaining_items else "done"
         if event.outcome != expected:
-            raise Violation(self.name, f"entry {index}: group {group} ended as {event.outcome}, expected {expected}")
+            raise Violation(
+                self.name, f"log entry {index}: group {group} ended as {event.outcome}, expected {expected}"
+            )
 
     def end(self) -> None:
-        """Check that no abort is missing after the last event."""
+        """Check that every group with too many failed members was aborted by the end of the run."""
         for group in self._groups:
             self._check_aborted(self._event_log.last_index, group)
 
@@ -230,8 +243,8 @@ class GroupConcurrency:
                 raise Violation(
                     self.name,
                     (
-                        f"entry {index}: {len(running)} members of group {options.group} are running; the "
-                        f"limit is {record.max_parallel}"
+                        f"log entry {index}: {len(running)} members of group {options.group} are running; "
+                        f"the limit is {record.max_parallel}"
                     ),
                 )
 
@@ -249,12 +262,18 @@ class GroupsFinish(LivenessChecker):
             for group in groups.newest(1 << 60):
                 is_settled = group.phase in ("ended", "parked") or (group.phase == "running" and group.open)
                 if not is_settled and not groups.live_counts(group.id):
-                    return f"group {group.id} is still {group.phase} on {host.id}, although it has no live members"
+                    return (
+                        f"group {group.id} is still {group.phase} on peer {host.id}, although it has no "
+                        "unfinished members"
+                    )
         return ""
 
 
 def find_group(world: World, group: TaskId) -> GroupRecord | None:
-    """Return a group from the most up-to-date replica. A group's settings never change."""
+    """Return a group's record from the most up-to-date replica.
+
+    Callers can read the group's settings from it regardless of the log index, because the settings never change.
+    """
     states = [host.peer.machine for host in world.hosts.values() if host.peer is not None]
     newest = max(states, key=lambda state: state.index, default=None)
     return None if newest is None else newest.groups.get(group)

@@ -1,11 +1,11 @@
 """Check that peers start handlers correctly and notify them when they must stop.
 
 Invariants:
-- A handler starts once per grant, on the peer and incarnation that received the grant, while the peer's session is
-  valid.
+- A handler starts once each time its task is assigned to a peer. It starts in the process that received the assignment,
+  while the peer's session is valid.
 - No other attempt of the same task is running on that peer.
 - The handler receives the result of every dependency that has succeeded.
-- A handler is cancelled in the step in which its peer's replica stops showing the attempt as running.
+- A handler is cancelled as soon as its peer's replica stops showing the attempt as running.
 - Handlers are notified when their peer considers its session lost.
 """
 
@@ -22,7 +22,7 @@ from quorate.scheduling.model.task import State, TaskId
 
 
 class ObservedGrant(NamedTuple):
-    """The grant of an attempt. `at` is the log index of the grant."""
+    """The assignment of a task attempt to a peer. `at` is the log index of the assignment."""
 
     at: int
     task: TaskId
@@ -40,15 +40,18 @@ class ValidStart:
         self._progress = progress
         self._event_log = event_log
         self._grants: dict[int, ObservedGrant] = {}
-        """Grants whose handler has not started, by fence."""
+        """Task assignments whose handler has not started yet, by fencing token."""
         self._highest = 0
         self._results: dict[TaskId, tuple[int, bytes]] = {}
         """The log index and result of each task that succeeded."""
         self._running: dict[tuple[str, int], dict[TaskId, int]] = {}
-        """The fences of running attempts, by peer and boot ID."""
+        """The fencing tokens of running attempts, by peer and boot ID."""
         self._starts_read = self._finishes_read = 0
         self._unconfirmed: list[StartedAttempt] = []
-        """Attempts whose peer crashed in the step that started them. Another peer must emit their grant event."""
+        """Attempts whose peer crashed after starting them but before emitting the event for their assignment.
+
+        They are checked once another peer emits that event.
+        """
 
     def step(self, host: SimHost) -> None:
         for index, event in self._event_log.tasks:
@@ -77,32 +80,63 @@ class ValidStart:
 
     def _check_start(self, host: SimHost, start: StartedAttempt) -> None:
         attempt = start.attempt
-        prefix = f"{start.peer} started {attempt.task} with fence {attempt.fence}"
         grant = self._grants.pop(attempt.fence, None)
         if grant is None or (grant.task, grant.peer) != (attempt.task, start.peer):
-            raise Violation(self.name, f"{prefix} twice or without a grant")
+            raise Violation(
+                self.name,
+                (
+                    f"peer {start.peer} started task {attempt.task} with fencing token {attempt.fence}, but the "
+                    "log has no unused assignment of the task to that peer with that token"
+                ),
+            )
         running = self._running.setdefault((start.peer, start.boot_id), {})
         if attempt.task in running:
             raise Violation(
-                self.name, f"{prefix} while its attempt with fence {running[attempt.task]} was still running there"
+                self.name,
+                (
+                    f"peer {start.peer} started task {attempt.task} with fencing token {attempt.fence} while "
+                    f"it was still running an earlier attempt with fencing token {running[attempt.task]}"
+                ),
             )
         running[attempt.task] = attempt.fence
         for dependency in grant.after:
             ended = self._results.get(dependency)
             if ended is not None and ended[0] <= grant.at and attempt.results.get(dependency) != ended[1]:
-                raise Violation(self.name, f"{prefix} without the result of its dependency {dependency}")
+                raise Violation(
+                    self.name,
+                    (
+                        f"peer {start.peer} started task {attempt.task} (fencing token {attempt.fence}) without "
+                        f"the result of its dependency {dependency}"
+                    ),
+                )
         if not start.lease_valid:
-            raise Violation(self.name, f"{prefix} without a valid session")
+            raise Violation(
+                self.name,
+                (
+                    f"peer {start.peer} started task {attempt.task} (fencing token {attempt.fence}) while the "
+                    "peer's session was not valid"
+                ),
+            )
         peer = self._progress.current.peer
         if peer is None or (host.id, host.boot_id) != (start.peer, start.boot_id):
             return  # The process crashed in the same step.
         if grant.incarnation != peer.replica.proposer.incarnation:
-            raise Violation(self.name, f"{prefix}, which was granted to a different incarnation")
+            raise Violation(
+                self.name,
+                (
+                    f"peer {start.peer} started task {attempt.task} (fencing token {attempt.fence}), but the "
+                    "attempt was assigned to a different process (incarnation) of that peer"
+                ),
+            )
 
     def end(self) -> None:
         for start in self._unconfirmed:
             raise Violation(
-                self.name, f"{start.peer} started {start.attempt.task}, but no peer emitted a grant event for it"
+                self.name,
+                (
+                    f"peer {start.peer} started task {start.attempt.task}, but no event shows that the task "
+                    "was assigned to it"
+                ),
             )
 
 
@@ -120,7 +154,11 @@ class HandlersStopped:
             record = peer.machine.tasks.get(task)
             if record is None or record.state is not State.RUNNING or record.fence != fence:
                 raise Violation(
-                    self.name, f"{host.id} did not cancel the handler of {task} when fence {fence} was revoked"
+                    self.name,
+                    (
+                        f"peer {host.id} did not cancel the handler of task {task} when fencing token {fence} "
+                        "was revoked"
+                    ),
                 )
 
     def end(self) -> None:
@@ -144,7 +182,7 @@ class HandlersWarned:
             return
         before = self._valid_sessions.pop(host.id, None)
         if before == (host.boot_id, work.lease_losses):
-            raise Violation(self.name, f"{host.id} lost its session, but did not notify its handlers")
+            raise Violation(self.name, f"peer {host.id} lost its session, but did not notify its handlers")
 
     def end(self) -> None:
         """Do nothing. This checker needs no final check."""

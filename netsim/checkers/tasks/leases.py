@@ -1,6 +1,6 @@
-"""Check lease safety for peer sessions (guarantee 4).
+"""Check that a peer stops relying on its session before the cluster expires the session.
 
-Invariant: when the first peer applies the expiry of a session, the holder already considers the session lost.
+Invariant: by the time any replica applies the expiry, the peer that owns the session already considers it lost.
 """
 
 from quorate.consensus.protocol.events import SessionEvent
@@ -28,7 +28,8 @@ class LeaseSafety:
                 continue
             if holder.machine.index < index and holder.execution.proctor.trusted(holder.now()):
                 raise Violation(
-                    self.name, f"entry {index} expired the session of {event.peer} while that peer considered it valid"
+                    self.name,
+                    (f"log entry {index} expired the session of peer {event.peer} while that peer considered it valid"),
                 )
 
     def end(self) -> None:

@@ -42,5 +42,9 @@ class Linearizable:
                 else ""
             )
             raise Violation(
-                self.name, f"the client history of key {verdict.key!r} is {verdict.result}: {counterexample}"
+                self.name,
+                (
+                    f"the linearizability check of the operations on key {verdict.key!r} returned "
+                    f"{verdict.result!r}: {counterexample}"
+                ),
             )

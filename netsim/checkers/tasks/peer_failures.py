@@ -1,7 +1,9 @@
-"""Check that a peer failure is marked as recovered at the right time.
+"""Check that the record of a peer failure is marked as recovered at the right time.
 
-Invariant: the tasks requeued by an ungraceful end of a session belong to that peer's failure. The failure is marked as
-recovered in the first entry after which all of them have restarted or ended.
+When a peer's session ends without a graceful shutdown, the cluster records a peer failure and requeues the peer's
+tasks.
+
+Invariant: the record is marked as recovered as soon as all of those tasks have restarted or ended.
 """
 
 from quorate.consensus.protocol.events import PeerFailureEvent, SessionEvent, TaskEvent
@@ -18,7 +20,7 @@ class RecoveryTracked(LedgerChecker):
         self._requeued: dict[str, set[TaskId]] = {}
         """Requeued tasks, by the peer whose session is ending."""
         self._unrecovered: dict[int, set[TaskId]] = {}
-        """Tasks that have not restarted yet, by failure number."""
+        """For each peer failure, the requeued tasks that have not restarted yet."""
 
     def read(self, entry: LedgerEntry) -> None:
         recovered: set[int] = set()
@@ -37,8 +39,8 @@ class RecoveryTracked(LedgerChecker):
             raise Violation(
                 self.name,
                 (
-                    f"entry {entry.at} marks the peer failures {sorted(recovered)} as recovered, expected "
-                    f"{sorted(expected)}"
+                    f"log entry {entry.at} marks the peer failures {sorted(recovered)} as recovered, but "
+                    f"the failures whose tasks have all restarted or ended are {sorted(expected)}"
                 ),
             )
         for number in expected:

@@ -1,7 +1,7 @@
 """Check that purging a task is permanent and frees its idempotency key.
 
 Invariants, once a purge has been acknowledged:
-- No later entry emits an event for the task, and eventually no peer can find it.
+- No later log entry emits an event for the task, and eventually no peer can find it.
 - Every new read reports that the task does not exist.
 - A new submission with the same key creates a new task.
 """
@@ -26,7 +26,7 @@ class PermanentPurge(LedgerChecker):
         purged = self._record.purged
         for event in entry.tasks if purged else ():
             if event.task in purged and entry.at > purged[event.task].entry:
-                raise Violation(self.name, f"entry {entry.at} emits an event for the purged task {event.task}")
+                raise Violation(self.name, f"log entry {entry.at} emits an event for the purged task {event.task}")
 
     def end(self) -> None:
         purged = self._record.purged
@@ -36,7 +36,7 @@ class PermanentPurge(LedgerChecker):
             assert host.peer is not None
             for task in purged:
                 if host.peer.find(task) is not None:
-                    raise Violation(self.name, f"{host.id} still has the purged task {task}")
+                    raise Violation(self.name, f"peer {host.id} still has the purged task {task}")
         self._check_reads()
         for position, request in enumerate(self._record.requests):
             if request.do == "submit" and isinstance(request.outcome, Done):

@@ -1,6 +1,7 @@
-"""Check that a live peer answers every request exactly once and by its deadline (guarantee 7).
+"""Check that a live peer answers every request exactly once and by its deadline.
 
-Deadlines use the receiving peer's clock. For a peer that was frozen, the grace period starts when it resumes.
+Deadlines use the receiving peer's clock. A response may be up to `GRACE_S` late. If the peer's process was suspended,
+that allowance starts when it resumes.
 """
 
 import heapq
@@ -13,7 +14,7 @@ from quorate.netsim.world.world import World
 
 GRACE_S = 1.0
 PAUSE_S = 2.0
-"""A peer that has not run a step for this long is considered to have been frozen."""
+"""A peer whose event loop has not run for this long is considered to have been frozen."""
 
 
 class OneResponse:
@@ -37,7 +38,10 @@ class OneResponse:
             request = record.responses[self._responses_read]
             self._responses_read += 1
             if request.response_count > 1:
-                raise Violation(self.name, f"{request.peer} answered {request} {request.response_count} times")
+                raise Violation(
+                    self.name,
+                    (f"peer {request.peer} sent {request.response_count} responses to the single request '{request}'"),
+                )
         self._check_overdue(host, host.clock.monotonic())
 
     def _check_overdue(self, host: SimHost, now: float) -> None:
@@ -48,7 +52,7 @@ class OneResponse:
         while waiting and max(waiting[0][0], self._resumed_at.get(host.id, 0.0)) + GRACE_S < now:
             _, _, request = heapq.heappop(waiting)
             if not request.response_count and request.boot_id == host.boot_id:
-                raise Violation(self.name, f"{host.id} did not answer {request} by its deadline")
+                raise Violation(self.name, f"peer {host.id} did not answer the request '{request}' by its deadline")
 
     def end(self) -> None:
         """Do nothing. This checker needs no final check."""

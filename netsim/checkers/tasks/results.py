@@ -1,9 +1,9 @@
-"""Check that each task has one result, committed by the attempt that holds the current fence.
+"""Check that each task has one result, committed by the attempt that holds the current fencing token.
 
 Invariants:
 - A task ends a second time only after a manual retry.
-- A success carries the fence of the running attempt. For simulated handlers, that attempt really succeeded and returned
-  this result.
+- A success carries the fencing token of the running attempt. For simulated handlers, that attempt really succeeded and
+  returned this result.
 - All peers report the same outcome.
 """
 
@@ -57,7 +57,8 @@ class OneResult:
         before = self._ended.get(task)
         if before is not None:
             raise Violation(
-                self.name, f"entry {index} ends {task} as {event.state}, but it had already ended as {before.state}"
+                self.name,
+                (f"log entry {index} ends task {task} as {event.state}, but it had already ended as {before.state}"),
             )
         fence = self._running.pop(task, None)
         self._ended[task] = CommittedResult(str(event.state), event.fence, record.result, record.end_seq)
@@ -67,8 +68,8 @@ class OneResult:
             raise Violation(
                 self.name,
                 (
-                    f"entry {index}: {task} succeeded with fence {event.fence}, but the running attempt has "
-                    f"fence {fence}"
+                    f"log entry {index}: task {task} succeeded with fencing token {event.fence}, but the "
+                    f"running attempt has fencing token {fence}"
                 ),
             )
         if event.handler != HANDLER:
@@ -82,28 +83,39 @@ class OneResult:
             return
         if (task, event.fence) not in self._succeeded:
             raise Violation(
-                self.name, f"{task} succeeded with fence {event.fence}, but no handler with that fence succeeded"
+                self.name,
+                (
+                    f"task {task} succeeded with fencing token {event.fence}, but no handler with that "
+                    "fencing token succeeded"
+                ),
             )
         if record.result != result_of(event.fence):
             raise Violation(
                 self.name,
                 (
-                    f"{task} succeeded with fence {event.fence}, but its result {record.result!r} comes from "
-                    "another attempt"
+                    f"task {task} succeeded with fencing token {event.fence}, but its result "
+                    f"{record.result!r} comes from another attempt"
                 ),
             )
 
     def _check_offline_result(self, task: Task) -> None:
-        """Check a result that was produced during a partition.
+        """Check a result that was produced during a network partition.
 
-        The task may have run under a different ID, continued with a stale fence, or had several results merged.
+        This check is weaker than the normal one, because the task may have run under a different ID, continued with a
+        stale fencing token, or had several results merged.
         """
         fences = {fence for task_id, fence in self._succeeded if task_id == task.id}
         done = self._world.offline_successes
         if task.id in done or task.key in [self._record.outbox_keys.get(other) for other in done]:
             fences.add(0)
         if not fences.issuperset(fences_in(task.result or b"")):
-            raise Violation(self.name, f"{task.id} has the offline result {task.result!r}, which no attempt produced")
+            raise Violation(
+                self.name,
+                (
+                    f"task {task.id} has the result {task.result!r} from a network partition, but no attempt "
+                    "produced that result"
+                ),
+            )
 
     def end(self) -> None:
         for host in self._world.live():
@@ -114,4 +126,4 @@ class OneResult:
                     continue  # The peer lags behind, which `ReplicasConverge` checks.
                 actual = CommittedResult(str(found.state), found.fence, found.result, found.end_seq)
                 if actual != expected:
-                    raise Violation(self.name, f"{task} ended as {expected}, but {host.id} reports {actual}")
+                    raise Violation(self.name, f"task {task} ended as {expected}, but peer {host.id} reports {actual}")

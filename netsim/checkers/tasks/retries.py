@@ -2,7 +2,7 @@
 
 Invariants:
 - A failed attempt is retried until the task's retries are exhausted, and never more often.
-- A task is not quarantined before it has lost `poison_limit` attempts.
+- A task is not quarantined as a poison task until `poison_limit` of its attempts have been lost to peer failures.
 """
 
 from collections import Counter
@@ -56,7 +56,10 @@ class RetriesEnforced:
         if event.kind == "quarantined" and lost < limit:
             raise Violation(
                 self.name,
-                f"entry {index} quarantines {event.task} after only {lost} lost attempts; the limit is {limit}",
+                (
+                    f"log entry {index} quarantines task {event.task} after only {lost} attempts were lost to "
+                    f"peer failures; the threshold is {limit}"
+                ),
             )
 
     def _check(self, index: int, event: TaskEvent) -> None:
@@ -64,7 +67,8 @@ class RetriesEnforced:
         max_retries = 0 if retry is None else retry.max
         if retried > max_retries:
             raise Violation(
-                self.name, f"entry {index} schedules retry {retried} of task {event.task}; the limit is {max_retries}"
+                self.name,
+                (f"log entry {index} schedules retry {retried} of task {event.task}; the limit is {max_retries}"),
             )
         if event.state is State.FAILED and not event.record.reason:
             self._check_failed(index, event)
@@ -76,7 +80,7 @@ class RetriesEnforced:
             return
         if retried < max_retries and is_retryable(retry, error):
             raise Violation(
-                self.name, f"entry {index} fails {event.task} after only {retried} of {max_retries} retries"
+                self.name, f"log entry {index} fails task {event.task} after only {retried} of {max_retries} retries"
             )
 
     def end(self) -> None:

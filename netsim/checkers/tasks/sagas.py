@@ -1,13 +1,13 @@
 """Check that sagas compensate the right steps in the right order.
 
 Invariants:
-- Steps that may have had an effect are compensated one at a time, in reverse order of completion, after all steps have
-  ended. Other steps are not compensated.
+- Steps that may have had a side effect are compensated one at a time, in reverse order of completion, after all steps
+  have ended. Other steps are not compensated.
 - No step starts after compensation has begun.
 - After a compensation fails, the saga waits for an operator.
 - A successful saga has only successful steps. A compensated saga has no step left to compensate.
 
-The checker uses only events, whose task options name the group and the compensation.
+The checker uses only events. Each task event includes the task's options, which identify its saga and its compensation.
 """
 
 from quorate.consensus.protocol.events import GroupEvent, TaskEvent
@@ -21,9 +21,9 @@ from quorate.scheduling.model.task import TERMINAL_STATES, State, TaskId
 
 NAME = "saga_compensation"
 INDETERMINATE_ERRORS = ("TimeoutError", "TotalTimeout", "StagedRefused", "ProcessDied")
-"""Errors that the handler did not raise itself, so it may have had an effect."""
+"""Errors, such as timeouts, that do not come from the handler. The step may still have had side effects."""
 INDETERMINATE_EVENTS = ("snoozed", "handed_back", "failing", "parked")
-"""Event kinds after which the checker accepts the step with or without compensation."""
+"""Event kinds after which it is unknown whether a saga step had side effects, so compensating it is optional."""
 
 
 class SagaStepModel:
@@ -71,11 +71,11 @@ class SagaModel:
         self.ended: list[SagaStepModel] = []
         """Steps in order of completion."""
         self.compensating: tuple[TaskId, SagaStepModel] | None = None
-        """The live compensation task and the step that it compensates."""
+        """The unfinished compensation task and the step that it compensates."""
         self.stuck: SagaStepModel | None = None
         """The step whose compensation failed."""
         self.needs_operator = False
-        """True from the failure of a compensation until the saga reports that it is parked."""
+        """True from the failure of a compensation until the saga reports that it is waiting for an operator."""
         self.has_compensated = False
 
     # --- Event handlers
@@ -87,12 +87,18 @@ class SagaModel:
             return
         match event.kind:
             case "parked":
-                self._require(self.needs_operator, index, "was parked although no compensation failed")
+                self._require(
+                    self.needs_operator,
+                    index,
+                    "the saga stopped to wait for an operator although no compensation failed",
+                )
                 self.needs_operator = False
             case "resumed":
-                self._require(self.phase == "parked", index, "was resumed although it was not parked")
+                self._require(
+                    self.phase == "parked", index, "the saga was resumed although it was not waiting for an operator"
+                )
             case "reopened":
-                self._require(False, index, "was reopened after compensation")
+                self._require(False, index, "the saga was reopened after compensation")
             case "ended":
                 self._check_end(index, event)
         self.phase = event.phase
@@ -102,14 +108,18 @@ class SagaModel:
         assert options is not None
         if event.kind == "submitted":
             self.is_saga = self.is_saga or options.compensate is not None
-            self._require(not self.has_compensated, index, f"gained the step {event.task} during compensation")
+            self._require(
+                not self.has_compensated, index, f"step {event.task} was added to the saga after compensation began"
+            )
             self.steps[event.task] = SagaStepModel(event.task, options.compensate is not None)
             return
         step = self.steps.get(event.task)
         if step is None:
             return
         if event.kind == "running":
-            self._require(not self.has_compensated, index, f"started {event.task} after compensation began")
+            self._require(
+                not self.has_compensated, index, f"the saga started step {event.task} after compensation began"
+            )
         step.apply(event)
         if event.state in TERMINAL_STATES:
             self.ended.append(step)
@@ -128,58 +138,77 @@ class SagaModel:
     def _start_compensation(self, index: int, task: TaskId, target: TaskId) -> None:
         self.is_saga = self.has_compensated = True
         step = self.steps.get(target)
-        self._require(step is not None, index, f"has a compensation {task} for an unknown step ({target!r})")
+        self._require(step is not None, index, f"compensation task {task} refers to an unknown saga step ({target!r})")
         assert step is not None
-        self._require(self.phase == "compensating", index, f"compensates {target} in phase {self.phase}")
-        self._require(not self.needs_operator, index, f"compensates {target} although the previous compensation failed")
         self._require(
-            self.compensating is None, index, f"compensates {target} while another compensation is in progress"
+            self.phase == "compensating",
+            index,
+            f"the saga compensates step {target} while its phase is {self.phase} instead of 'compensating'",
+        )
+        self._require(
+            not self.needs_operator,
+            index,
+            f"the saga compensates step {target} although the previous compensation failed",
+        )
+        self._require(
+            self.compensating is None,
+            index,
+            f"the saga compensates step {target} while another compensation is in progress",
         )
         live = next((other.task for other in self.steps.values() if not other.final_state), "")
-        self._require(not live, index, f"compensates {target} before step {live} has ended")
+        self._require(not live, index, f"the saga compensates step {target} before step {live} has ended")
         self._resolve_manually(step)
-        self._require(not step.compensated, index, f"compensates {target} a second time")
-        self._require(step.needs_compensation != "no", index, f"compensates {target}, which cannot have had an effect")
+        self._require(not step.compensated, index, f"the saga compensates step {target} a second time")
+        self._require(
+            step.needs_compensation != "no",
+            index,
+            f"the saga compensates step {target}, which has no side effects to undo",
+        )
         for later in self.ended[self.ended.index(step) + 1 :]:
             self._require(
                 later.compensated or later.needs_compensation != "yes",
                 index,
-                f"compensates {target} before the later step {later.task}",
+                (
+                    f"the saga compensates step {target} before step {later.task}, which finished later and "
+                    "must be undone first"
+                ),
             )
         self.compensating = (task, step)
 
     def _resolve_manually(self, next_step: SagaStepModel | None) -> None:
-        """Treat the stuck step as resolved by an operator if the saga continues with a different step."""
+        """Assume that an operator resolved a failed compensation if the saga moves on instead of retrying it."""
         if self.stuck is not None and self.stuck is not next_step:
             self.stuck.compensated = True
         self.stuck = None
 
     def _check_end(self, index: int, event: GroupEvent) -> None:
         self._require(
-            event.outcome in ("done", "compensated"), index, f"ended with the invalid outcome {event.outcome!r}"
+            event.outcome in ("done", "compensated"),
+            index,
+            f"the saga ended with the invalid outcome {event.outcome!r}",
         )
         live = next((other.task for other in self.steps.values() if not other.final_state), "")
-        self._require(not live, index, f"ended before its step {live}")
-        self._require(self.compensating is None, index, "ended while a compensation was in progress")
+        self._require(not live, index, f"the saga ended while its step {live} was unfinished")
+        self._require(self.compensating is None, index, "the saga ended while a compensation was in progress")
         is_parked = self.needs_operator or self.phase == "parked"
-        self._require(not is_parked, index, "ended although a compensation failed")
+        self._require(not is_parked, index, "the saga ended although a failed compensation was unresolved")
         self._resolve_manually(None)
         if event.outcome == "done":
             unsuccessful = next((other.task for other in self.ended if other.final_state != "succeeded"), "")
             self._require(
                 not unsuccessful and not self.has_compensated,
                 index,
-                f"succeeded although {unsuccessful or 'a step'} failed or was compensated",
+                f"the saga succeeded although {unsuccessful or 'a step'} failed or was compensated",
             )
             return
         uncompensated = next(
             (other.task for other in self.ended if other.needs_compensation == "yes" and not other.compensated), ""
         )
-        self._require(not uncompensated, index, f"ended without compensating {uncompensated}")
+        self._require(not uncompensated, index, f"the saga ended without compensating step {uncompensated}")
 
     def _require(self, condition: bool, index: int, text: str) -> None:
         if self.is_saga and not condition:
-            raise Violation(NAME, f"entry {index}: saga {self.group} {text}")
+            raise Violation(NAME, f"log entry {index}, saga {self.group}: {text}")
 
 
 class SagaCompensation:

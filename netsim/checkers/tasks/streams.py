@@ -23,7 +23,7 @@ BEGINNING = (0, 0)
 CATCH_UP_S = 5.0
 """Time within which a subscriber must catch up in a healthy cluster."""
 LATE_WAITS = 50
-"""Number of finished tasks that the final check waits for again on every peer."""
+"""Number of finished tasks for which the final check verifies, on every peer, that a new wait returns at once."""
 
 
 class EveryEventOnce(LivenessChecker):
@@ -72,15 +72,22 @@ class EveryEventOnce(LivenessChecker):
                 (item for item in reversed(stream.events[:position]) if item is not GAP), (*BEGINNING, summary)
             )
             if (index, n) <= before[:2]:
-                raise Violation(self.name, f"subscriber {number} read event {index}.{n} after {before[0]}.{before[1]}")
+                raise Violation(
+                    self.name,
+                    (
+                        f"subscriber {number} read events out of order: event {index}.{n} came after event "
+                        f"{before[0]}.{before[1]}"
+                    ),
+                )
             return
         expected = self._next.get(before[:2])
         if (index, n) != expected:
             raise Violation(
                 self.name,
                 (
-                    f"subscriber {number} read event {index}.{n} after {before[0]}.{before[1]} without a gap "
-                    f"marker; expected {_format_position(expected)}"
+                    f"subscriber {number} read event {index}.{n} directly after event "
+                    f"{before[0]}.{before[1]} and was not notified of missing events; expected "
+                    f"{_format_position(expected)}"
                 ),
             )
 
@@ -124,14 +131,15 @@ class WaitResults(LivenessChecker):
         for wait in self._record.waits:
             if wait.calls > 1:
                 raise Violation(
-                    self.name, f"a waiter on {wait.peer} for task {wait.task} was notified {wait.calls} times"
+                    self.name, f"a waiter on peer {wait.peer} for task {wait.task} was notified {wait.calls} times"
                 )
             if wait.record is not None and _outcome_of(wait.record) not in self._outcomes.get(wait.task, []):
                 raise Violation(
                     self.name,
                     (
-                        f"a waiter on {wait.peer} for task {wait.task} received the state {wait.record.state} "
-                        f"with fence {wait.record.fence}, but the log has {self._outcomes.get(wait.task)}"
+                        f"a waiter on peer {wait.peer} for task {wait.task} received the state "
+                        f"{wait.record.state} with fencing token {wait.record.fence}, but the log has "
+                        f"{self._outcomes.get(wait.task)}"
                     ),
                 )
         for task in list(dict.fromkeys(wait.task for wait in self._record.waits))[-LATE_WAITS:]:
@@ -147,7 +155,10 @@ class WaitResults(LivenessChecker):
             if task in self._outcomes and [_outcome_of(item) for item in received] != self._outcomes[task][-1:]:
                 raise Violation(
                     self.name,
-                    f"a late waiter on {host.id} for task {task} received {received} instead of the final outcome",
+                    (
+                        f"a client that waited on peer {host.id} for the already finished task {task} "
+                        f"received {received} instead of the final outcome"
+                    ),
                 )
 
 

@@ -1,7 +1,8 @@
-"""Check durability, idempotency and explicit outcomes of submissions (guarantees 1, 6 and 7).
+"""Check that acknowledged submissions are durable and idempotent, and that rejected ones create no task.
 
 Invariants:
-- An acknowledged task exists on every peer that has applied its entry, including after a restart or a snapshot install.
+- An acknowledged task exists on every peer that has applied its log entry, including after a restart or a snapshot
+  install.
 - No task of a rejected submission is ever accepted.
 - A task is accepted once, and an idempotency key maps to one task, both in the log and in responses.
 """
@@ -33,9 +34,9 @@ class TaskDurability:
         self._accepted: dict[TaskId, int] = {}
         """The log index at which each acknowledged task was accepted."""
         self._unconfirmed: list[tuple[TaskId, int, str]] = []
-        """(task, index, violation message) for tasks whose peer crashed before it emitted the `submitted` event.
+        """Acknowledged tasks whose peer crashed before it emitted their `submitted` event.
 
-        Another peer must emit that event.
+        Each item is (task, log index, message). The message is raised as a violation if no other peer emits the event.
         """
         self._hosts_to_check: set[str] = set()
 
@@ -62,8 +63,8 @@ class TaskDurability:
             task = TaskId(value)
             entry = self._event_log.accepted.get(task)
             message = (
-                f"{peer} acknowledged key {key!r} as task {task} at index {index}, but the log does not "
-                "contain the task at that index"
+                f"peer {peer} acknowledged the submission with key {key!r} as task {task} at log index "
+                f"{index}, but the log does not contain the task at that index"
             )
             if entry is None and index > self._event_log.last_index:
                 self._unconfirmed.append((task, index, message))
@@ -127,7 +128,9 @@ class RejectedNeverApplied:
                     self._raise(task, self._event_log.accepted[task])
 
     def _raise(self, task: TaskId, index: int) -> None:
-        raise Violation(self.name, f"task {task} was rejected ({self._rejected[task]}), but entry {index} accepts it")
+        raise Violation(
+            self.name, f"task {task} was rejected ({self._rejected[task]}), but log entry {index} accepts it"
+        )
 
     def end(self) -> None:
         self._read_responses()
@@ -151,7 +154,7 @@ class NoDuplicates:
             if event.kind != "submitted":
                 continue
             if event.task in self._ids:
-                raise Violation(self.name, f"entry {index} accepts task {event.task}, which was accepted before")
+                raise Violation(self.name, f"log entry {index} accepts task {event.task}, which was accepted before")
             self._ids.add(event.task)
             key = event.record.key
             if key in self._record.purged_keys:
@@ -160,8 +163,8 @@ class NoDuplicates:
                 raise Violation(
                     self.name,
                     (
-                        f"entry {index} accepts {event.task} with key {key!r}, which already belongs to "
-                        f"{self._keys[event.namespace, key]}"
+                        f"log entry {index} accepts task {event.task} with key {key!r}, which already "
+                        f"belongs to {self._keys[event.namespace, key]}"
                     ),
                 )
 
@@ -177,7 +180,10 @@ class NoDuplicates:
                 if first != request.outcome.value[0]:
                     raise Violation(
                         self.name,
-                        f"key {request.key} first returned task {first} and later task {request.outcome.value[0]}",
+                        (
+                            f"submissions with the idempotency key {request.key} first returned task {first} "
+                            f"and later task {request.outcome.value[0]}"
+                        ),
                     )
 
     def end(self) -> None:

@@ -1,7 +1,7 @@
-"""Check that clients waiting for a task are woken (guarantee 7).
+"""Check that clients waiting for a task are woken.
 
-Invariant: a waiter is called exactly once, in the step in which its peer applies the end of the task or installs a
-snapshot that contains it.
+Invariant: a waiting client's callback is called exactly once, as soon as its peer learns from a log entry or a snapshot
+that the task has ended.
 """
 
 from collections.abc import Callable
@@ -53,7 +53,7 @@ class WaitersWoken:
             self._register_waiters(host, waits)
 
     def _register_waiters(self, host: SimHost, waits: dict[TaskId, int]) -> None:
-        """Start waiting for the sampled tasks that this peer has applied."""
+        """Start waiting for each sampled task whose submission this peer has applied."""
         current, registered = self._progress.current, self._registered[host.id]
         assert current.peer is not None
         while registered < len(self._sampled) and self._sampled[registered][0] <= current.applied:
@@ -78,10 +78,18 @@ class WaitersWoken:
         for task in [task for task in waits if task not in live]:
             calls = waits.pop(task)
             if calls != 1:
-                raise Violation(self.name, f"task {task} ended on {host.id}, but its waiter was called {calls} times")
+                raise Violation(
+                    self.name,
+                    (
+                        f"task {task} ended on peer {host.id}, but the client waiting for it was notified {calls} "
+                        "times instead of once"
+                    ),
+                )
         for task in [task for task, calls in waits.items() if calls and live[task].state not in TERMINAL_STATES]:
             if task not in self._ended:
-                raise Violation(self.name, f"a waiter on {host.id} was called before task {task} ended")
+                raise Violation(
+                    self.name, f"a client waiting on peer {host.id} for task {task} was notified before the task ended"
+                )
             del waits[task]  # The task ended and was retried within one step.
 
     def end(self) -> None:

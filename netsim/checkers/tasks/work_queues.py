@@ -4,7 +4,8 @@ Invariants:
 - On every replica, the items added equal the items completed plus the items still queued.
 - An item is held by at most one attempt, and that attempt is running.
 - The completion of an item is permanent and is acknowledged only once.
-- If a worker pool succeeds, each of its items was fully processed by some attempt.
+- If a worker pool (the group of tasks that consume one queue) succeeds, each of its items was fully processed by some
+  attempt.
 """
 
 from quorate.consensus.fsm import StateMachine
@@ -25,12 +26,12 @@ class WorkItemsOnce:
         self._world = world
         self._event_log = event_log
         self._pools: dict[TaskId, TaskId] = {}
-        """Maps each worker task to its pool."""
+        """Maps each worker task to the task group whose work queue it consumes."""
         self._read = 0
         self._acknowledged: set[tuple[TaskId, int]] = set()
         """Items whose completion was acknowledged to a worker."""
         self._held: dict[tuple[str, int, TaskId, int], tuple[TaskId, int]] = {}
-        """Maps (peer, boot ID, pool, item number) to the last observed holder and its fence."""
+        """The worker task and fencing token that last held each queue item, by (peer, boot ID, group, item number)."""
 
     def step(self, host: SimHost) -> None:
         for _, event in self._event_log.tasks:
@@ -51,7 +52,8 @@ class WorkItemsOnce:
             item_key = (self._pools.get(task, TaskId("")), item)
             if item_key in self._acknowledged:
                 raise Violation(
-                    self.name, f"worker {task} (fence {fence}) completed item {item}, which was already completed"
+                    self.name,
+                    (f"worker {task} (fencing token {fence}) completed item {item}, which was already completed"),
                 )
             self._acknowledged.add(item_key)
 
@@ -68,15 +70,17 @@ class WorkItemsOnce:
                 raise Violation(
                     self.name,
                     (
-                        f"{host.id} reports {record.items_done} completed and {len(queue)} queued items for "
-                        f"pool {group}, but {record.items} were added"
+                        f"peer {host.id} reports {record.items_done} completed and {len(queue)} queued "
+                        f"items in the work queue of group {group}, but {record.items} were added"
                     ),
                 )
             for item in queue:
                 self._check_holder(host, state, item)
             holders = [item.worker for item in queue if item.worker]
             if len(holders) != len(set(holders)):
-                raise Violation(self.name, f"on {host.id} a worker of {group} holds two items")
+                raise Violation(
+                    self.name, f"on peer {host.id}, a worker task of group {group} holds two work queue items at once"
+                )
 
     def _check_holder(self, host: SimHost, state: StateMachine, item: WorkItem) -> None:
         peer, item_key = host.id, (host.id, host.boot_id, item.group, item.number)
@@ -87,8 +91,9 @@ class WorkItemsOnce:
                 raise Violation(
                     self.name,
                     (
-                        f"on {peer}, item {item.number} of {item.group} moved to {item.worker or 'the queue'} "
-                        f"while {task.id} (fence {task.fence}) was processing it"
+                        f"on peer {peer}, work queue item {item.number} of group {item.group} moved to "
+                        f"{item.worker or 'the queue'} while task {task.id} (fencing token {task.fence}) "
+                        "was processing it"
                     ),
                 )
         if not item.worker:
@@ -97,7 +102,10 @@ class WorkItemsOnce:
         if task is None or task.state is not State.RUNNING:
             raise Violation(
                 self.name,
-                f"on {peer}, item {item.number} of {item.group} is held by {item.worker}, which is not running",
+                (
+                    f"on peer {peer}, work queue item {item.number} of group {item.group} is held by task "
+                    f"{item.worker}, which is not running"
+                ),
             )
         self._held[item_key] = (task.id, task.fence)
 
@@ -114,5 +122,9 @@ class WorkItemsOnce:
                 unprocessed = [number for number in range(1, record.items + 1) if (group, number) not in processed]
                 if unprocessed:
                     raise Violation(
-                        self.name, f"pool {group} succeeded, but its item {unprocessed[0]} was never processed"
+                        self.name,
+                        (
+                            f"task group {group} succeeded, but item {unprocessed[0]} of its work queue was "
+                            "never processed"
+                        ),
                     )

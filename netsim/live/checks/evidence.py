@@ -100,7 +100,8 @@ class Incident(msgspec.Struct, frozen=True):
 class Evidence(msgspec.Struct, frozen=True, kw_only=True):
     """Everything that the checks examine.
 
-    `tasks` is keyed by peer and then by task ID. `effects` is None in drills, whose handlers record nothing.
+    `tasks` is keyed by peer and then by task ID. `effects` lists the recorded handler runs. It is None in a drill (a
+    test of an existing cluster), where handlers record nothing.
     """
 
     requests: list[RecordedRequest]
@@ -115,7 +116,7 @@ class Evidence(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class MalformedEffectsError(ValueError):
-    """An effects file contains a complete line that is not a handler record."""
+    """A file in which handlers record their runs contains a complete line that cannot be decoded."""
 
 
 def read_effects(directory: Path) -> list[HandlerRun]:

@@ -28,7 +28,10 @@ MAX_REPORTED_VIOLATIONS = 20
 
 
 class LiveCheckResult(msgspec.Struct, frozen=True):
-    """The result of one check. `examined` counts the items checked, and is None if the run has no such evidence."""
+    """The result of one check.
+
+    `examined` counts the items checked, and is None if the run did not collect the data that the check needs.
+    """
 
     check: str
     guarantee: str

@@ -1,6 +1,7 @@
 """Measure, corrupt and restore a peer's WAL files from outside its process.
 
-Invariant: only bytes that recovery must verify are corrupted, so a successful start proves that a check is missing.
+Invariant: this module corrupts only bytes that WAL recovery is required to verify. If the peer still starts, its
+recovery code has failed to detect the corruption.
 """
 
 from pathlib import Path

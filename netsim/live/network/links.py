@@ -15,7 +15,7 @@ Pair = tuple[str, str]
 
 
 class AppliedRule(msgspec.Struct, frozen=True):
-    """A rule on the connections that `pair[0]` opens to `pair[1]`."""
+    """A fault rule, such as added latency, on the connections that peer `pair[0]` opens to peer `pair[1]`."""
 
     pair: Pair
     rule: LinkRule

@@ -27,9 +27,9 @@ class ChaosNetwork(Protocol):
     mechanisms: str
     """A description of the fault mechanisms, for the report."""
     families: tuple[str, ...]
-    """The supported subset of `plan.FAMILIES`."""
+    """The types of fault that this network can inject, as keys of `plan.FAMILIES`."""
     can_reset: bool
-    """Whether a partition can reset connections instead of dropping traffic silently."""
+    """Whether a network partition can reset connections instead of dropping traffic silently."""
     is_loopback: bool
     bind: str
     """The host that peers listen on. If empty, they listen on their advertised host."""

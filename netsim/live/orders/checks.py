@@ -15,7 +15,7 @@ EXPECTED_STATUSES = (ACCEPTED, ACCEPTED_LOCALLY, 429, 503, 504, 0)
 
 
 def outbox_entries_become_tasks(orders: OrderIndex) -> Findings:
-    """Check that each order accepted with 202 became a task, unless it reused another order's key."""
+    """Check that each order in a peer's outbox (HTTP 202) became a task, unless it reused another order's key."""
     for receipt, entry in orders.outbox_entries:
         key = receipt.order.key
         where = f"order {key} (outbox entry {receipt.outbox_entry} of {receipt.peer})"
@@ -74,7 +74,10 @@ def ledger_matches_order_amounts(orders: OrderIndex) -> Findings:
 
 
 def offline_runs_are_reported(orders: OrderIndex) -> Findings:
-    """Check that each run without a fencing token is either its order's result or part of a conflict."""
+    """Check that no handler run in a minority partition is silently dropped.
+
+    Each such run must either provide its order's result or appear in a recorded conflict.
+    """
     reported = {run_of(task) for task in orders.tasks.values()}
     for conflict in orders.observed.partition_state.conflicts:
         reported |= {conflict.island.run, "" if conflict.cluster is None else conflict.cluster.run}
@@ -85,7 +88,7 @@ def offline_runs_are_reported(orders: OrderIndex) -> Findings:
 
 
 def compensations_have_conflicts(orders: OrderIndex) -> Findings:
-    """Check that each compensated ledger line belongs to a conflict with that outcome."""
+    """Check that each reversed charge in the ledger belongs to a conflict that was resolved by compensation."""
     compensated_runs = {
         item.island.run for item in orders.observed.partition_state.conflicts if item.outcome == "compensated"
     }
@@ -95,7 +98,10 @@ def compensations_have_conflicts(orders: OrderIndex) -> Findings:
 
 
 def partitions_are_reconciled(orders: OrderIndex) -> Findings:
-    """Check that all reconciliations and conflicts are settled and that their counts match."""
+    """Check that all results from network partitions were uploaded and that all conflicts between them were resolved.
+
+    Each reconciliation must also report the same number of conflicts as the cluster lists for it.
+    """
     observed = orders.observed
     for peer, pending_uploads in observed.partition_state.pending_uploads.items():
         yield f"{peer} has not uploaded {pending_uploads} offline results" if pending_uploads else None

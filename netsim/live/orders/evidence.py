@@ -82,7 +82,7 @@ class ObservedPartitionState(msgspec.Struct, frozen=True):
 
     @property
     def is_settled(self) -> bool:
-        """Whether every outbox entry, offline result and conflict has been processed."""
+        """Whether all submissions, results and conflicts left over from network partitions have been processed."""
         entries = [entry for outbox in self.outboxes.values() for entry in outbox.values()]
         phases = {item.phase for item in self.reconciliations} | {item.phase for item in self.conflicts}
         is_waiting = any(entry.state == "waiting" for entry in entries)

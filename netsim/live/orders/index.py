@@ -24,12 +24,12 @@ class OrderIndex:
 
     @cached_property
     def attempted(self) -> dict[str, set[ShopOrder]]:
-        """The orders submitted under each key. A reused key has two."""
+        """The orders submitted under each idempotency key. A key that was deliberately reused has two orders."""
         return _by_key(self.observed.tried)
 
     @cached_property
     def outbox_entries(self) -> list[tuple[OrderReceipt, ObservedOutboxEntry | None]]:
-        """Each 202 receipt with its current outbox entry, or None if the entry is missing."""
+        """The receipt of each order that was stored in an outbox, with the outbox entry or None if it is missing."""
         outboxes = self.observed.partition_state.outboxes
         return [
             (receipt, outboxes[receipt.peer].get(receipt.outbox_entry))
@@ -55,7 +55,10 @@ class OrderIndex:
 
     @cached_property
     def valid_amounts(self) -> dict[str, set[int]]:
-        """The valid amounts for each key, in cents. If the response was lost, any submitted amount is valid."""
+        """The amounts, in cents, that may be charged for each idempotency key.
+
+        If no client learned which order was accepted under a key, the amount of any order submitted under it is valid.
+        """
         known = {**{key: self.attempted.get(key, set()) for key in self.tasks}, **self.accepted}
         return {key: {order.cents for order in orders} for key, orders in known.items()}
 

@@ -2,8 +2,8 @@
 
 Invariants:
 - A line records an amount, its order and the handler run that wrote it. A compensated line is marked, not deleted.
-- Each run records itself in the transaction that writes or finds its line. Runs rejected for a stale fencing token are
-  recorded too.
+- Each handler run is recorded in the same transaction that writes its charge or finds that the charge already exists.
+  Runs rejected for a stale fencing token are recorded too.
 """
 
 import sqlite3
@@ -25,7 +25,7 @@ CREATE TABLE IF NOT EXISTS runs (
 );
 CREATE TABLE IF NOT EXISTS quorate_fences (resource VARCHAR(255) PRIMARY KEY, fence BIGINT NOT NULL);
 """
-"""The schema. `quorate.guards.sql` uses the last table."""
+"""The ledger's schema. `quorate.guards.sql` stores fencing tokens in the table `quorate_fences`."""
 
 
 class LedgerLine(msgspec.Struct, frozen=True):

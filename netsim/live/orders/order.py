@@ -1,6 +1,7 @@
 """Generate orders and convert them to task requests.
 
-Orders are derived from the seed. Equal keys mean equal tasks, except for those from `conflicting_order`.
+Orders are derived from the seed. Orders with the same idempotency key are identical, except for those from
+`conflicting_order`.
 """
 
 import random
@@ -11,18 +12,19 @@ import msgspec
 IslandMode = Literal["waits", "runs", "compensated"]
 """How an order behaves in a minority partition.
 
-`waits` stays in the outbox. `runs` executes, because its charge is idempotent. `compensated` executes and is
-undone on conflict.
+- `waits`: The order stays in the peer's outbox until the partition heals.
+- `runs`: The order is processed at once, which is safe because its charge is idempotent.
+- `compensated`: The order is processed at once, and its charge is reversed if it was also processed elsewhere.
 """
 
 KEY_PREFIX = "order-"
 QUEUE = "sites"
-"""The queue that the cluster file configures with `island: run`."""
+"""The queue whose tasks may run in a minority partition (`island: run` in the cluster file)."""
 CHARGE, PACK, UNPACK = "orders.charge", "orders.pack", "orders.unpack"
 MODE_WEIGHTS: tuple[tuple[IslandMode, float], ...] = (("waits", 0.3), ("runs", 0.35), ("compensated", 0.35))
 SHORT_S, LONG_S = (0.0, 0.3), (8.0, 12.0)
 LONG_ORDER_PROBABILITY = 0.12
-"""Fraction of orders that outlast a session, so that a partition causes the task to be reassigned."""
+"""Fraction of orders that run longer than a peer's session TTL, so that a network partition gets them reassigned."""
 RETRY = {"max": 50, "schedule": [0.1, 0.5, 1.0]}
 
 

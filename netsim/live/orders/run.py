@@ -1,4 +1,4 @@
-"""Run the orders workload under repeated partitions and then audit the ledger.
+"""Run the orders workload under repeated network partitions and then audit the ledger.
 
 No other faults are injected, so any discrepancy is caused by partition handling.
 """
@@ -21,13 +21,15 @@ from quorate.netsim.live.plan import plan_partitions
 from quorate.netsim.live.run_log import RunLog
 
 QUEUE_SETTINGS = {"on_partition": "finish", "island": "run", "on_conflict": "keep_first"}
-"""Partition settings for the queue `order.QUEUE`."""
+"""How tasks in the queue `order.QUEUE` behave during a network partition."""
 WORKERS = {"min": 2, "max": 32}
 """Many workers are needed because some orders sleep for a long time."""
 
 
 def run(settings: LiveRunSettings, application: str, partition_s: float, report: Reporter) -> LiveRunResult:
-    """Run the workload with partitions of `partition_s` seconds. `application` is the peers' handler module.
+    """Run the workload with network partitions of `partition_s` seconds.
+
+    `application` is the peers' handler module.
 
     Raises the same exceptions as `quorate.netsim.live.run.run`, and `EvidenceUnavailableError`.
     """
@@ -67,7 +69,7 @@ async def _run(
 
 
 def _describe_reconciliation(state: ObservedPartitionState) -> str:
-    """Describe how long reconciliation took after the partitions."""
+    """Describe how long reconciliation took after the network partitions."""
     durations_s = sorted(reconciliation.seconds["total"] or 0.0 for reconciliation in state.reconciliations)
     if not state.is_settled or not durations_s:
         return "reconciliation has not finished" if durations_s else "there was nothing to reconcile"

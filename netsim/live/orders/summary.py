@@ -8,7 +8,10 @@ from quorate.netsim.live.orders.ledger import LedgerLine
 
 
 def summarize(orders: OrderIndex) -> list[SummaryRow]:
-    """Return the summary rows. An order whose response was lost counts if the cluster has it."""
+    """Return the summary rows.
+
+    An order whose response was lost counts as accepted if the cluster has a task for it.
+    """
     state, order_ledger = orders.observed.partition_state, orders.observed.ledger
     outbox_keys = {receipt.order.key for receipt, _ in orders.outbox_entries}
     offline_runs = {run.run for run in order_ledger.runs if run.fence is None}

@@ -1,4 +1,4 @@
-"""Order clients: tills, which use only their local peer, and web clients, which use any peer.
+"""Clients that submit orders: shop tills, which use only their local peer, and web clients, which use any peer.
 
 Invariants:
 - An order is retried with the same key. A till retries until the order is accepted or permanently rejected.
@@ -22,9 +22,9 @@ from quorate.netsim.live.workload import DEADLINE_S, GIVE_UP_PROBABILITY, MAX_TR
 TILLS_PER_PEER = 2
 WEB_CLIENTS = 4
 DUPLICATE_PROBABILITY = 0.6
-"""Fraction of web orders that use the key of a recent till order."""
+"""Fraction of web orders that reuse the idempotency key of a recent order from a shop till."""
 KEY_REUSE_PROBABILITY = 0.1
-"""Fraction of those duplicates that have different contents."""
+"""Among the web orders that reuse an idempotency key, the fraction whose contents differ from the original."""
 ACCEPTED, ACCEPTED_LOCALLY, KEY_REUSED = 201, 202, 422
 
 

@@ -32,11 +32,14 @@ from quorate.netsim.world.clock import SeededEntropy
 from quorate.netsim.world.world import World
 
 PEER_TIMEOUTS_S = (0.002, 0.02), (0.05, 1.0)
-"""Two ranges for the time after which a client also tries another peer. The short range provokes duplicates."""
+"""Two ranges for the timeout after which a client resends a request to another peer.
+
+The first range is deliberately too short, so that the cluster receives duplicate requests.
+"""
 
 
 class CoordinationClients:
-    """Starts the coordination clients of a world."""
+    """Starts the simulated clients of locks, barriers and other coordination primitives."""
 
     def __init__(self, world: World, record: ClientRecord) -> None:
         self._world = world

@@ -1,6 +1,6 @@
 """A simulated party of a barrier or a double barrier.
 
-Each arrival and departure has an idempotency key and is retried until its generation ends.
+Each arrival and departure has an idempotency key and is retried until the client learns the barrier's outcome.
 """
 
 from quorate.consensus.protocol.commands import Arrive, Command, Depart, Refused

@@ -15,7 +15,10 @@ class FencedResources:
         self._highest: dict[PrimitiveKey, int] = {}
 
     def write(self, address: PrimitiveKey, request: int, fence: int) -> bool:
-        """Attempt a write and return whether it was accepted. `request` is the writer's acquire request number."""
+        """Attempt a write and return whether it was accepted.
+
+        `request` is the number of the request that acquired the lock.
+        """
         accepted = fence >= self._highest.get(address, 0)
         if accepted:
             self._highest[address] = fence

@@ -4,7 +4,8 @@ Invariants:
 - The client checks its session before each write. It may freeze between the check and the write, and then only fencing
   protects the resource.
 - If its peer fails, a waiting client retries on another peer with the same key and keeps its queue position.
-- A hold time limit is measured from the last instant at which the client certainly did not hold the lock.
+- A ring token may be held only for a limited time. The client does not know exactly when it was given the token, so it
+  counts from the last instant at which it certainly did not have it.
 """
 
 import math
@@ -24,7 +25,10 @@ from quorate.scheduling.policy.lease import safe_lease_s
 NAMESPACE = "default"
 WRITES = 3
 POLL_FRACTION = 1 / 8
-"""The polling interval as a fraction of the hold time limit. Polling bounds the time of the grant."""
+"""How often a client polls while waiting for a ring token, as a fraction of the maximum hold time.
+
+Frequent polling tells the client more precisely when its hold time started.
+"""
 
 
 class SimLockClient:
@@ -60,7 +64,7 @@ class SimLockClient:
         """The number of the current or most recent acquire request."""
         self._sent_at = self._not_held_at = 0.0
         self._held_until = -math.inf
-        """When the hold expires on the client's clock, provided that the session stays valid."""
+        """The time on the client's clock until which it may hold the lock, provided that its session stays valid."""
 
     def start(self) -> None:
         self._record.add_acquisition(self._acquisition)

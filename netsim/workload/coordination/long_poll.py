@@ -1,4 +1,4 @@
-"""Wait on a peer for a lock grant or for the outcome of a barrier.
+"""Long-poll a peer until a lock is acquired or a barrier has an outcome.
 
 Invariant: a wait ends exactly once, either with the result or with the loss of the peer.
 """
@@ -14,7 +14,7 @@ HEALTH_CHECK_S = 0.3
 """Interval at which the client checks that the peer is still responsive."""
 
 WakeupCallback = Callable[[WaitResult, list[int]], None]
-"""Takes the result of the request and the fences that were granted."""
+"""A callback that receives the result of the wait and the fencing tokens of any locks that were acquired."""
 
 
 class LongPoll:

@@ -53,7 +53,7 @@ ResponseCallback = Callable[[SimResponse], None]
 
 
 class SimRequester:
-    """Sends one client's requests. `via` is the peer to try first, and follows the last peer that responded."""
+    """Sends one client's requests. `via` is the peer to try first, and is updated whenever a peer responds."""
 
     def __init__(
         self, host: ClientHost, record: ClientRecord, via: str, peer_timeout_s: float, rng: SeededEntropy

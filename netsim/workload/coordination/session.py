@@ -1,6 +1,7 @@
 """The session of a simulated client, renewed in the same way as by the real client.
 
-Invariant: the client measures its lease from the time at which it sent the renewal, and assumes less than the full TTL.
+Invariant: the client measures its lease from the time at which it sent the renewal, and treats it as expired slightly
+before the full TTL has passed.
 """
 
 from collections.abc import Callable

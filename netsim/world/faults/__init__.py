@@ -3,5 +3,5 @@
 Invariants:
 - Injecting a fault returns a function that ends it. The effect of overlapping faults lasts until all of them have
   ended.
-- Each fault has its own random stream, derived from its time, kind and targets.
+- Each fault has its own random number generator, derived from its time, kind and targets.
 """

@@ -1,4 +1,4 @@
-"""The base class of all fault kinds, and the resolution of roles to peers."""
+"""The base class of all fault kinds, and the resolution of roles such as `leader` to peer IDs."""
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable
@@ -44,11 +44,14 @@ class FaultKind(ABC):
         """Apply the fault and return a function that ends it, or None if the fault had no target."""
 
     def targets(self, world: "World") -> list[PeerId]:
-        """Resolve `on` to peers, using their current roles. Defaults to all peers."""
+        """Return the peers that the fault targets (`Fault.on`), resolving roles such as `leader`.
+
+        Defaults to all peers.
+        """
         return resolve_peers(world, self.fault.on, []) if self.fault.on else list(world.ids)
 
     def other_side(self, world: "World") -> list[PeerId]:
-        """Resolve `to` to peers. Defaults to all peers that are not targets."""
+        """Return the peers on the other side of a network fault (`Fault.to`). Defaults to all that are not targets."""
         targets = self.targets(world)
         return [peer for peer in resolve_peers(world, self.fault.to or ("others",), targets) if peer not in targets]
 
@@ -98,4 +101,4 @@ def _with_role(world: "World", role: str) -> list[PeerId]:
 
 
 def nothing_to_undo() -> None:
-    """End an instantaneous fault."""
+    """Do nothing. This is the cleanup function for faults that have no lasting effect."""

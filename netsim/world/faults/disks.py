@@ -12,7 +12,10 @@ MAX_FLUSH_DELAY_S = 600.0
 
 
 class Wipe(FaultKind):
-    """Replaces a peer's disk with an empty one and restarts it after `for_s`. Requires `World.may_lose_disk`."""
+    """Replaces a peer's disk with an empty one and restarts it after `for_s`.
+
+    The fault is skipped unless the cluster can tolerate losing the disk (`World.may_lose_disk`).
+    """
 
     def inject(self, world: "World") -> EndFault | None:
         peers = self.targets(world)[:1]
@@ -81,8 +84,8 @@ class DiskError(FaultKind):
 class DiskFull(FaultKind):
     """Simulates a full disk.
 
-    If `amount` is `floor` (the default), free space is below the minimum and the peer only rejects submissions. If it
-    is `enospc`, creating a file also fails, which stops the peer.
+    If `amount` is `floor` (the default), free space is below the minimum and the peer keeps running but rejects
+    submissions. If it is `enospc`, creating a file also fails, which stops the peer.
     """
 
     choices = frozenset(("floor", "enospc"))

@@ -203,7 +203,7 @@ class Freeze(FaultKind):
 
 
 class CpuStarvation(FaultKind):
-    """Delays every step of the peer by `amount` seconds (default 0.25), as on an overloaded CPU."""
+    """Delays every iteration of the peer's event loop by `amount` seconds (default 0.25), as on an overloaded CPU."""
 
     bounds = (0.0, MAX_DURATION_S)
 
@@ -221,7 +221,7 @@ class CpuStarvation(FaultKind):
 
 
 class VersionChange(_Outage):
-    """Restarts a peer with a release that supports feature levels up to `amount` (default: the newest level)."""
+    """Restarts a peer with a release whose feature level (protocol version) is `amount` (default: the newest)."""
 
     bounds = (OLDEST, NEWEST)
 

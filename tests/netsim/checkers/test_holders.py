@@ -37,10 +37,10 @@ def test_checker_accepts_lock_passing_between_two_clients_within_one_step() -> N
 
 
 def test_checker_fails_when_previous_holder_still_believes_it_holds_the_lock() -> None:
-    with pytest.raises(Violation, match="grants ring round to s1, but it is still in use by s2"):
+    with pytest.raises(Violation, match="grants ring round to session s1, but it is still in use by s2"):
         check_grants("s2", "s1")
 
 
 def test_checker_fails_when_client_relies_on_old_fencing_token_after_reacquiring_lock() -> None:
-    with pytest.raises(Violation, match="grants ring round to s1, but it is still in use by s2"):
+    with pytest.raises(Violation, match="grants ring round to session s1, but it is still in use by s2"):
         check_grants("s2", "s1", "s2")

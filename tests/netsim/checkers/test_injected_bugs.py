@@ -428,5 +428,5 @@ def test_read_from_lagging_replica_is_detected() -> None:
     record.add_response(record.add_request("a", 1, "submit", "k", 1.0), Done(["T"]), 7)
     read = record.begin_read("b")
     record.end_read(read, 9, 6)
-    with pytest.raises(Violation, match="served at applied index 6, but entry 7 was already acknowledged"):
+    with pytest.raises(Violation, match="served at applied index 6, but log entry 7 was already acknowledged"):
         ReadsSeeAcknowledged(event_log, record).end()
