@@ -232,7 +232,7 @@ async def test_blocking_one_direction_affects_connections_opened_by_either_peer(
     b.close()
 
 
-def test_both_directions_helper_returns_each_source_target_pair_once() -> None:
+def test_both_directions_function_returns_each_source_target_pair_once() -> None:
     assert both_directions(["a"], ["b", "c"]) == [("a", "b"), ("a", "c"), ("b", "a"), ("c", "a")]
     assert both_directions(["a", "b"], ["a", "b"]) == [("a", "b"), ("b", "a")]
 
