@@ -46,7 +46,7 @@ def peers(tmp_path: Path) -> Iterator[LiveCluster]:
         cluster.stop()
 
 
-def test_pages_show_the_example_files() -> None:
+def test_code_in_documentation_pages_matches_the_example_files() -> None:
     files = [(EXAMPLE / name).read_text("utf-8") for name in ("shop.py", "cluster.yaml", "order.py", "test_shop.py")]
     assert code_blocks(TUTORIAL, "python|yaml") == files
     assert code_blocks("README.md", "python|yaml") == files[:3]

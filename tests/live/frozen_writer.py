@@ -1,4 +1,6 @@
-"""Acquire a lock and write, then write again when a line arrives on standard input.
+"""A lock holder that a test can freeze between two database writes.
+
+The program acquires a lock and writes to the LEDGER database. It writes again when a line arrives on standard input.
 
 Usage: python -m tests.live.frozen_writer ENDPOINTS LEDGER TTL
 """

@@ -23,7 +23,7 @@ START_TIMEOUT_S = 60.0
 class LiveCluster:
     """A local cluster whose configuration, data and logs are in `directory`.
 
-    `more` is appended to the cluster file.
+    The `more` argument is extra YAML text to append to the cluster's configuration file.
     """
 
     def __init__(self, directory: Path, peers: str = "abc", more: str = "", name: str = "live") -> None:
@@ -53,7 +53,7 @@ class LiveCluster:
         return peer_command(self.file_of(peer), peer)
 
     def environment(self, more: Mapping[str, str]) -> dict[str, str]:
-        """Return an environment in which a peer can run outside the checkout."""
+        """Return environment variables that let a peer process run from a directory outside the repository."""
         return {**os.environ, "PYTHONPATH": str(ROOT), **more}
 
     def start(self, *peers: str, env: Mapping[str, str] = {}) -> None:

@@ -16,7 +16,7 @@ TIMEOUT_S = 60.0
 TTL_S = 2.0
 
 
-def test_barrier_waiter_survives_kill_of_its_peer(cluster: LiveCluster) -> None:
+def test_client_keeps_waiting_at_barrier_when_the_peer_it_is_connected_to_is_killed(cluster: LiveCluster) -> None:
     a, b, c = (cluster.url(peer) for peer in "abc")
     with quorate.Client([b, a, c]) as first, quorate.Client([c, a]) as last, ThreadPoolExecutor(1) as pool:
         future = pool.submit(first.barrier("gate", 2, ttl=30).wait, TIMEOUT_S)

@@ -45,7 +45,7 @@ def peer_pids(directory: Path) -> list[int]:
 
 @pytest.mark.slow  # 16 s of faults, plus startup and recovery.
 @pytest.mark.timeout(300)
-def test_guarantees_hold_under_kills_freezes_partitions_and_disk_loss(tmp_path: Path) -> None:
+def test_cluster_keeps_its_guarantees_under_process_network_and_disk_faults(tmp_path: Path) -> None:
     artifacts, html = tmp_path / "artifacts", tmp_path / "run.html"
     options = ["--seconds", "16", "--seed", SEED, "--rate", "30", "-o", "json"]
     result = run_live(tmp_path, *options, "--keep", str(artifacts), "--html", str(html))
@@ -96,7 +96,7 @@ def test_interrupted_run_cleans_up_processes_and_files(tmp_path: Path, number: s
 
 @pytest.mark.soak  # Two partitions of up to 20 s, plus startup and recovery.
 @pytest.mark.parametrize("peers", ["3", "5"])
-def test_orders_ledger_balances_after_network_partitions(tmp_path: Path, peers: str) -> None:
+def test_orders_demo_passes_its_audit_after_network_partitions(tmp_path: Path, peers: str) -> None:
     result = run_live(tmp_path, "--workload", "orders", "--peers", peers, "--seconds", "40", "-o", "json")
     assert result.returncode == 0, f"{result.stdout}\n{result.stderr}"
     report = json.loads(result.stdout)
@@ -204,7 +204,7 @@ def test_chaos_drill_freezes_peers_and_leaves_cluster_healthy(drillable: LiveClu
 
 
 @pytest.mark.slow
-def test_chaos_drill_rejects_forbidden_faults_and_unhealthy_cluster(drillable: LiveCluster) -> None:
+def test_chaos_drill_refuses_to_start_with_forbidden_options_or_on_an_unhealthy_cluster(drillable: LiveCluster) -> None:
     file = str(drillable.file)
     for options, expected in (
         (["--faults", "kill"], "`drills.auto_restart: true`"),

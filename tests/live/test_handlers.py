@@ -77,7 +77,7 @@ def alive(pid: int) -> bool:
     return "zombie" not in Path(f"/proc/{pid}/status").read_text()
 
 
-def test_child_process_exit_fails_the_attempt(peers: LiveCluster) -> None:
+def test_task_fails_when_the_process_running_its_handler_exits(peers: LiveCluster) -> None:
     info = peers.wait_for_task("a", peers.submit("a", "mine.dies"))
     assert info["state"] == "failed"
     assert "exit code 3" in info["error"]["message"]

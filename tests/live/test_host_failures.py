@@ -67,7 +67,10 @@ def try_submit(cluster: LiveCluster, peer: str) -> Any:
 
 
 def test_fsync_error_stops_only_the_affected_peer(tmp_path: Path) -> None:
-    """A task that only the failed peer can run waits with the reason `no_suitable_peer` until that peer restarts."""
+    """The test submits a task that only one peer can run, and that peer stops because of an fsync error.
+
+    Until the peer restarts, the task must wait with the reason `no_suitable_peer`.
+    """
     cluster = LiveCluster(tmp_path, more="modules: [breakable]\n")
     (tmp_path / "breakable.py").write_text(BREAKABLE_DISK)
     try:
@@ -172,7 +175,7 @@ def test_wiped_peer_catches_up_and_frozen_peer_does_not_block_others(cluster: Li
     eventually(lambda: cluster.is_ready(frozen), 30.0, "the resumed peer is ready again")
 
 
-def test_diverged_peer_is_quarantined_and_recovers_after_wipe(tmp_path: Path) -> None:
+def test_peer_with_diverged_state_is_quarantined_and_recovers_after_its_data_is_wiped(tmp_path: Path) -> None:
     cluster = LiveCluster(tmp_path, more="modules: [odd]\n")
     (tmp_path / "odd.py").write_text(DIVERGENT_STATE)
     try:

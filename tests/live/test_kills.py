@@ -12,7 +12,7 @@ from tests.polling import eventually
 
 
 def kill_count() -> int:
-    """Return the number of kill rounds, which is higher in soak runs."""
+    """Return how many times a test kills and restarts peers. Long-running soak tests use a higher number."""
     return 10 if settings.get_current_profile_name() == "soak" else 2
 
 

@@ -57,7 +57,9 @@ def test_lock_command_returns_child_exit_code(holders: Holders) -> None:
 
 
 @pytest.mark.parametrize("verb", ["lock", "coord election run"])
-def test_next_holder_starts_only_after_killed_holder_stops_working(holders: Holders, tmp_path: Path, verb: str) -> None:
+def test_next_lock_holder_starts_only_after_command_of_killed_holder_has_stopped(
+    holders: Holders, tmp_path: Path, verb: str
+) -> None:
     first = holders.start(verb, sys.executable, "-S", WORKER_SCRIPT, str(tmp_path), "ignore-term", "daemon")
     eventually(lambda: len([*tmp_path.glob("*.stamp")]) == 2, TIMEOUT_S, "the first holder is working")
     second = holders.start(verb, sys.executable, "-c", PRINT_FENCE_AND_TIME)

@@ -35,7 +35,7 @@ def read_report(writer: "subprocess.Popen[str]") -> Any:
     return json.loads(writer.stdout.readline())
 
 
-def test_waiter_keeps_queue_position_when_its_peer_is_killed(cluster: LiveCluster) -> None:
+def test_client_keeps_position_in_lock_queue_when_the_peer_it_is_connected_to_is_killed(cluster: LiveCluster) -> None:
     a, b, c = (cluster.url(peer) for peer in "abc")
     order: list[str] = []
 
@@ -108,7 +108,9 @@ async def test_holders_and_wait_queue_survive_killing_all_peers(cluster: LiveClu
         await client.close()
 
 
-def test_holder_frozen_beyond_ttl_detects_loss_and_is_fenced(shared: LiveCluster, tmp_path: Path) -> None:
+def test_client_frozen_beyond_ttl_notices_lost_lock_and_its_late_write_is_rejected(
+    shared: LiveCluster, tmp_path: Path
+) -> None:
     ledger = tmp_path / "ledger.db"
     create(ledger)
     endpoints = ",".join(shared.url(peer) for peer in shared.ids)

@@ -53,7 +53,9 @@ def is_delivered(site: quorate.Client, number: int) -> bool:
 
 
 @pytest.mark.slow  # Partitions, kills and restarts a real peer.
-def test_tasks_and_results_stored_without_quorum_survive_kill_and_reach_cluster(linked: ProxiedCluster) -> None:
+def test_tasks_and_results_stored_without_quorum_are_delivered_even_after_peer_is_killed(
+    linked: ProxiedCluster,
+) -> None:
     partition = linked.loop.run(linked.links.add_rule(both_directions("c", "ab"), HoldTraffic()))
     with quorate.Client([f"127.0.0.1:{linked.http_port['c']}"], timeout=60) as site:
         eventually(lambda: site.outbox.list() == [] and site.island == ("c",), 30, "c reports the partition")

@@ -1,6 +1,6 @@
-"""A mixed-version cluster of the previous release and the current code, as during a rolling upgrade.
+"""Test a cluster that mixes peers of the previous release and of the current code, as during a rolling upgrade.
 
-Until the first release, the commit that last added format fixtures (`make formats`) acts as the previous release.
+Until a release exists, the test uses the last commit that added samples of the data formats (`make formats`).
 """
 
 import shutil
@@ -30,7 +30,7 @@ def git(*arguments: str) -> bytes:
 def previous_revision() -> str:
     """Return the git revision to treat as the previous release, or "" if the git history is unavailable.
 
-    This is the latest release tag or, before the first release, the commit that last added format fixtures.
+    This is the latest release tag. If there is none, it is the last commit that added samples of the data formats.
     """
     tags = git("tag", "--list", "v*", "--merged", "HEAD", "--no-contains", "HEAD", "--sort=-version:refname")
     fixture_commit = git("log", "-1", "--format=%H", "--no-renames", "--diff-filter=A", "--", FORMAT_FIXTURES)
@@ -59,7 +59,7 @@ def cluster(tmp_path: Path) -> Iterator[LiveCluster]:
 
 
 @pytest.mark.slow  # Starts three peers and restarts one.
-def test_mixed_version_cluster_runs_tasks_and_upgrades(release: Path, cluster: LiveCluster) -> None:
+def test_mixed_version_cluster_runs_tasks_and_can_be_upgraded(release: Path, cluster: LiveCluster) -> None:
     cluster.start_from(release, "c")
     cluster.start("a", "b")
     cluster.wait_until_ready()

@@ -103,7 +103,10 @@ def effects(cluster: LiveCluster, *kinds: str) -> list[Any]:
 
 
 def submit_saga(cluster: LiveCluster, name: str, *last: object) -> str:
-    """Submit a saga of compensable steps followed by `last`, and return its ID."""
+    """Submit a saga and return its ID.
+
+    The saga has `STEPS` steps that can be undone, followed by any steps given in `last`.
+    """
     steps: list[object] = []
     for step in range(STEPS):
         args = {"saga": name, "step": step}

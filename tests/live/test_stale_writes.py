@@ -131,7 +131,9 @@ def start_standbys(opened: ExitStack, cluster: LiveCluster, directory: Path, mod
     return ledger, standbys
 
 
-def test_fence_guard_rejects_every_stale_write(shared: LiveCluster, tmp_path: Path, opened: ExitStack) -> None:
+def test_database_that_checks_fencing_tokens_rejects_every_stale_write(
+    shared: LiveCluster, tmp_path: Path, opened: ExitStack
+) -> None:
     ledger, standbys = start_standbys(opened, shared, tmp_path, "guarded")
     for _ in range(2):
         standbys.assert_stale_write_rejected()
@@ -147,7 +149,9 @@ def test_fence_guard_rejects_every_stale_write(shared: LiveCluster, tmp_path: Pa
     assert ledger.stale == 0
 
 
-def test_stale_writes_succeed_without_fence_guard(shared: LiveCluster, tmp_path: Path, opened: ExitStack) -> None:
+def test_database_that_ignores_fencing_tokens_accepts_stale_writes(
+    shared: LiveCluster, tmp_path: Path, opened: ExitStack
+) -> None:
     """As a control, show that freezing the active process causes stale writes if fencing tokens are ignored."""
     ledger, standbys = start_standbys(opened, shared, tmp_path, "unguarded")
     with standbys.freeze_active():

@@ -91,7 +91,7 @@ def test_standby_takes_over_when_active_instance_is_killed(candidates: Candidate
         (["billing", "unused", "--status"], 3, "No instances are running for billing/unused"),
     ],
 )
-def test_standby_exit_codes_and_usage_errors(
+def test_standby_command_exits_with_expected_code_and_error_message(
     candidates: Candidates, arguments: list[str], code: int, message: str
 ) -> None:
     candidate = candidates.start(*arguments)

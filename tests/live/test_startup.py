@@ -61,7 +61,10 @@ def startup_error(cluster: LiveCluster) -> str:
 
 
 def contents(cluster: LiveCluster) -> dict[str, bytes]:
-    """Read the data files, except the lock file and the history database, which change whenever they are opened."""
+    """Return the contents of the files in the peer's data directory, by file name.
+
+    The lock file and the history database are omitted, because merely opening them changes them.
+    """
     files = (cluster.directory / "data" / "a").glob("*")
     return {path.name: path.read_bytes() for path in files if not path.name.startswith(("lock", "history"))}
 

@@ -94,7 +94,7 @@ def secured(tmp_path_factory: pytest.TempPathFactory) -> Iterator[TlsCluster]:
 
 @pytest.fixture(scope="module")
 def foreign(tmp_path_factory: pytest.TempPathFactory, secured: TlsCluster) -> Path:
-    """Create certificates with the same names but from another CA."""
+    """Create a second set of certificates that has the cluster's peer names but is signed by an unrelated CA."""
     directory = tmp_path_factory.mktemp("foreign")
     file = directory / "cluster.yaml"
     file.write_text(secured.file.read_text())
@@ -124,7 +124,7 @@ def test_plaintext_request_is_rejected(secured: TlsCluster) -> None:
         urllib.request.urlopen(f"{plain}/livez", timeout=10)
 
 
-def test_certificate_from_another_ca_is_rejected_on_both_ports(secured: TlsCluster, foreign: Path) -> None:
+def test_certificate_from_another_ca_is_rejected_on_http_and_raft_ports(secured: TlsCluster, foreign: Path) -> None:
     untrusted = context(foreign, "admin", secured.directory / "certs" / "ca.pem")
     with pytest.raises(OSError, match=CLOSED):
         urllib.request.urlopen(f"{secured.url('a')}/v1/tasks", timeout=10, context=untrusted)

@@ -1,4 +1,4 @@
-"""Unauthenticated connections on either port do not affect healthy peers and clients."""
+"""Unauthenticated connections to the HTTP port or the Raft port do not affect healthy peers and clients."""
 
 import http.client
 import resource

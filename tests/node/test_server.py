@@ -3,6 +3,6 @@
 from quorate.node.server import check_admitted
 
 
-def test_handshake_rejection_by_other_peers_fails_readiness_check_except_on_leader() -> None:
+def test_follower_is_not_ready_when_other_peers_reject_its_handshake_but_leader_stays_ready() -> None:
     assert check_admitted("cluster ID mismatch", is_leader=True).ok
     assert not check_admitted("cluster ID mismatch", is_leader=False).ok

@@ -36,7 +36,10 @@ PEER = PeerConfig("a", Address("127.0.0.1", 7101), Address("127.0.0.1", 8101), P
 CONFIG = ClusterConfig(cluster="parts", peers=(PEER,))
 
 READ_WHILE_RUNNING = {"result_bytes": "the worker pool", "shutdown_s": "stopping"}
-"""Configuration keys that components read directly at run time. Each component's own tests cover them."""
+"""Configuration keys that components read at run time instead of receiving at startup.
+
+This module skips them, because each component's own tests cover them.
+"""
 
 
 def all_settings(config: ClusterConfig) -> tuple[object, ...]:

@@ -43,7 +43,11 @@ class FakePeer:
     requests: list[tuple[str, str, dict[str, str]]] = field(default_factory=list)
     """The method, path with query, and headers of every request received."""
     script: deque[ScriptedResponse | str] = field(default_factory=deque)
-    """Behavior for the next requests: a fixed response, `drop`, `drop-after` (apply, then disconnect) or `freeze`."""
+    """How the fake peer handles its next requests, one item per request.
+
+    An item is a fixed response, `drop` (disconnect), `drop-after` (apply the request, then disconnect) or `freeze`
+    (hang).
+    """
 
     def paths(self) -> list[str]:
         return [f"{method} {path}" for method, path, _ in self.requests]
@@ -56,7 +60,7 @@ class FakeCluster:
         self.submitted: dict[str, dict[str, Any]] = {}
         """The unmodified request body of each task."""
         self.ready_keys: set[str | None] = set()
-        """Idempotency keys of successful `ready` requests."""
+        """The idempotency keys of the requests that successfully took a task off hold."""
         self.keys: dict[str, tuple[str, str]] = {}
         self.events: list[tuple[str, dict[str, Any]]] = []
         self.cut_streams_after = 10**9
@@ -299,7 +303,7 @@ class FakeCluster:
             continue
 
     async def _wait_for_change(self, until: float) -> bool:
-        """Return whether the state changed before the deadline."""
+        """Wait for the fake cluster's state to change, and return whether it did so before the deadline."""
         try:
             async with asyncio.timeout_at(until):
                 await self._changed.wait()

@@ -46,7 +46,7 @@ def end(program: subprocess.Popen[str]) -> None:
     program.communicate()
 
 
-def test_running_and_stopped_children_are_killed_after_their_parent_gets_sigkill() -> None:
+def test_running_and_suspended_children_are_killed_after_their_parent_gets_sigkill() -> None:
     program, (gone, frozen, alive) = begin()
     os.kill(frozen, signal.SIGSTOP)
     eventually(lambda: state(frozen) == "T", within_s=5.0)

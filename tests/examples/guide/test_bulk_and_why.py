@@ -27,7 +27,7 @@ def test_bulk_example_reprioritizes_cancels_and_purges_matching_tasks(client: qu
     }
 
 
-def test_why_example_explains_waiting_tasks(client: quorate.Client) -> None:
+def test_why_example_reports_the_reason_each_task_is_waiting(client: quorate.Client) -> None:
     held, blocked, ready = why.run(client)
     assert held.startswith("held (None): The task was submitted")
     assert "The task is waiting for 1 of its 1 dependencies (1 held)" in blocked

@@ -27,7 +27,7 @@ def test_config_change_applies_to_later_submissions(client: quorate.Client) -> N
     }
 
 
-def test_cli_creates_uses_and_deletes_a_task_config(
+def test_task_config_can_be_managed_and_used_from_the_cli(
     client: quorate.Client, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setenv("QUORATE_ENDPOINTS", client.endpoints[0])

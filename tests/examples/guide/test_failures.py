@@ -19,7 +19,7 @@ def client(tmp_path_factory: pytest.TempPathFactory) -> Iterator[quorate.Client]
         yield client
 
 
-def test_failures_example_shows_retry_failure_handler_and_postponed_task(client: quorate.Client) -> None:
+def test_failure_handling_example_returns_expected_results(client: quorate.Client) -> None:
     paid, error, handled, seen = failures.run(client)
     assert (paid, seen) == ("o-1 is paid", "seen at attempt 3")
     assert (error.type, error.message, error.code) == ("Fail", "o-1 has no address", "ADDRESS")

@@ -19,7 +19,7 @@ def client(tmp_path_factory: pytest.TempPathFactory) -> Iterator[quorate.Client]
         yield client
 
 
-def test_sequential_steps_pass_results_on(client: quorate.Client) -> None:
+def test_each_step_of_sequential_group_receives_result_of_previous_step(client: quorate.Client) -> None:
     assert example.sequential_steps(client) == 11
 
 
@@ -44,7 +44,7 @@ def test_saga_is_compensated_when_last_step_fails(client: quorate.Client) -> Non
         client.groups.handle(info.id).result()
 
 
-def test_client_and_member_tasks_can_add_tasks_to_an_open_group(client: quorate.Client) -> None:
+def test_open_task_group_accepts_new_tasks_from_the_client_and_from_its_own_tasks(client: quorate.Client) -> None:
     info = example.open_group(client)
     assert (info.outcome, info.members, info.progress) == ("done", 5, 100.0)
 
@@ -57,7 +57,7 @@ async def test_async_client_supports_groups(client: quorate.Client) -> None:
         assert await anext(group.id async for group in async_client.groups.list()) == handle.id
 
 
-def test_cli_submits_shows_and_lists_task_groups(
+def test_task_groups_can_be_submitted_and_inspected_from_the_cli(
     client: quorate.Client, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     request = {"mode": "sequential", "name": "cli", "steps": [{"handler": "builtin.noop"}, {"handler": "builtin.fail"}]}
@@ -77,7 +77,7 @@ def test_cli_submits_shows_and_lists_task_groups(
     assert main([*prefix, "cancel", "01HF7YAT000000000000000000"]) == 3
 
 
-def test_documented_group_file_is_valid(
+def test_task_group_definition_file_in_the_guide_is_valid(
     client: quorate.Client, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     page = (Path(__file__).resolve().parents[3] / "docs" / "guide" / "groups.md").read_text("utf-8")

@@ -25,7 +25,7 @@ def test_priorities_example_runs_tasks_in_expected_order_and_enforces_quota(clie
     assert results["live"] == 2
 
 
-def test_cli_manages_namespace_settings_and_pauses(
+def test_namespace_settings_and_task_pauses_can_be_managed_from_the_cli(
     client: quorate.Client, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setenv("QUORATE_ENDPOINTS", client.endpoints[0])

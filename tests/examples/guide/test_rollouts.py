@@ -33,7 +33,7 @@ def test_good_version_is_promoted_and_broken_version_is_rolled_back(client: quor
     assert seen["flag"] == {"rounded up": 40}
 
 
-def test_cli_starts_shows_rolls_back_and_deletes_a_rollout(
+def test_rollout_can_be_managed_from_the_cli(
     client: quorate.Client, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setenv("QUORATE_ENDPOINTS", client.endpoints[0])

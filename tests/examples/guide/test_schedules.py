@@ -24,7 +24,7 @@ def client(tmp_path_factory: pytest.TempPathFactory) -> Iterator[quorate.Client]
 
 
 @pytest.mark.slow
-def test_schedules_example_previews_triggers_and_pauses_schedules(client: quorate.Client) -> None:
+def test_schedules_example_returns_expected_results(client: quorate.Client) -> None:
     results = schedules.run(client)
     assert results["every night at"] == ["02:30", "03:00"], "once a year the clock jumps over it"
     assert len(results["daylight-saving changes"]) == 2
@@ -33,7 +33,7 @@ def test_schedules_example_previews_triggers_and_pauses_schedules(client: quorat
 
 
 @pytest.mark.slow
-def test_missed_deadline_cancels_task_or_raises_priority_and_total_timeout_fails_task(client: quorate.Client) -> None:
+def test_deadlines_example_reports_expected_outcome_for_each_kind_of_time_limit(client: quorate.Client) -> None:
     assert deadlines.run(client) == {
         "deadline": ("TaskCancelledError", "deadline"),
         "total timeout": ("TaskFailedError", "TotalTimeout"),
@@ -66,7 +66,7 @@ def run(
     return run
 
 
-def test_cli_creates_pauses_triggers_and_deletes_a_schedule(run: Callable[..., Any]) -> None:
+def test_schedule_can_be_managed_from_the_cli(run: Callable[..., Any]) -> None:
     args = ("weekly", "0 6 * * mon", "guide.report", "shop=Rome", "--zone", "Europe/Rome", "--overlap", "queue")
     assert run("schedule", "set", *args)["args"] == {"shop": "Rome"}
     upcoming = run("schedule", "next", "weekly", "-n", "3")

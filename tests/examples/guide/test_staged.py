@@ -30,7 +30,7 @@ def test_concurrent_deposits_commit_and_failed_deposit_has_no_effect(client: quo
     }
 
 
-def test_import_resumes_from_latest_or_chosen_checkpoint(client: quorate.Client) -> None:
+def test_data_import_example_resumes_from_latest_or_chosen_checkpoint(client: quorate.Client) -> None:
     assert checkpoints.run(client) == {
         "resumed": {"started_at": 6, "sum": 45},
         "saved": [6, 5, 4],
@@ -38,7 +38,7 @@ def test_import_resumes_from_latest_or_chosen_checkpoint(client: quorate.Client)
     }
 
 
-def test_permissions_are_enforced(tmp_path: Path) -> None:
+def test_permissions_example_denies_requests_that_the_caller_may_not_make(tmp_path: Path) -> None:
     cluster = LiveCluster(tmp_path, "a")
     shop, reader = (tokens.create(tmp_path / "tokens.yaml", name) for name in ("shop", "reader"))
     permissions = (

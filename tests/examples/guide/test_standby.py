@@ -30,7 +30,7 @@ def test_standby_takes_over_when_active_instance_stops(client: quorate.Client, t
     }
 
 
-def test_example_database_file_and_service_accept_only_current_fencing_token(
+def test_every_resource_in_fencing_example_accepts_only_the_current_fencing_token(
     client: quorate.Client, tmp_path: Path
 ) -> None:
     assert fences.run(client, tmp_path) == {

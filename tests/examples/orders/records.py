@@ -102,7 +102,10 @@ def _sales(ledger: list[LedgerLine]) -> Sales:
 
 
 def balanced_books() -> Books:
-    """Return records that pass every check. They include a duplicate submission and a gateway outage."""
+    """Return demo records that pass every audit check.
+
+    The records include an order that was submitted twice and an outage of the payment gateway.
+    """
     writer = _Writer()
     closing = dict(OPENING)
     for order in ORDERS:

@@ -103,7 +103,7 @@ async def test_same_peer_is_retried_until_quorum_returns(serve: Serve) -> None:
     assert len(peer.bodies) == 3
 
 
-async def test_definite_rejection_is_not_retried(serve: Serve) -> None:
+async def test_submission_rejected_with_a_permanent_error_is_not_retried(serve: Serve) -> None:
     refusing, untouched = FakePeer(first_line_refused), FakePeer(accepted)
     peers = await serve(refusing, untouched)
     with pytest.raises(DemoError, match="key_reused"):

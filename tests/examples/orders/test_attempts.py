@@ -9,7 +9,7 @@ from examples.orders.order import Step
 from examples.orders.shop.attempts import AttemptLog, AttemptReader
 
 
-def test_attempt_is_running_between_start_and_end_records(tmp_path: Path) -> None:
+def test_attempt_counts_as_running_until_its_end_is_logged(tmp_path: Path) -> None:
     log, reader = AttemptLog(tmp_path, "a"), AttemptReader(tmp_path)
     with log.attempt(Step.PAY, "1", 1, 5):
         reader.follow()

@@ -232,12 +232,12 @@ def test_injected_error_fails_exactly_the_expected_checks(plant: Callable[[Books
     assert failed_checks(plant(balanced_books())) == seen_by
 
 
-def test_failed_check_names_the_order() -> None:
+def test_failed_audit_check_reports_which_order_is_affected() -> None:
     finding = next(record for record in check(charged_twice(balanced_books())) if record.name == "payments made once")
     assert finding.detail == f"{SALE.number}: charge made 2 times"
 
 
-def test_audit_measures_queue_wait_until_first_attempt_and_ignores_retries() -> None:
+def test_audit_measures_queue_wait_time_only_up_to_the_first_attempt() -> None:
     books = balanced_books()
     again = tuple(
         msgspec.structs.replace(record, attempt=2, fence=record.fence + 100, wall_ms=record.wall_ms + 60_000)

@@ -19,7 +19,7 @@ from tests.examples.orders.records import (
 
 
 def one_robot_too_many(books: Books) -> Books:
-    """Add one more concurrent attempt than the warehouse's throttle allows. The throttle allows one per robot."""
+    """Add an overlapping task attempt to the records, so that a warehouse exceeds its concurrency limit by one."""
     first = next(
         record for record in books.attempt_starts if (record.number, record.step) == (CROWD[0].number, Step.RESERVE)
     )
@@ -35,7 +35,7 @@ def robot_never_released(books: Books) -> Books:
 
 
 def robots_idle(books: Books) -> Books:
-    """Move one order's attempts earlier, so that concurrency never reaches the throttle's limit."""
+    """Move one order's task attempts earlier in the records, so that no warehouse reaches its concurrency limit."""
     attempt_starts = tuple(
         msgspec.structs.replace(record, at_ns=record.at_ns - 900_000_000)
         if record.number == CROWD[0].number
@@ -179,7 +179,7 @@ def test_audit_does_not_count_attempt_on_frozen_peer_towards_concurrency_limit()
 
 
 @pytest.mark.parametrize("replaced", [True, False])
-def test_audit_exempts_attempt_started_after_peer_freeze_from_throttle_only_if_superseded(replaced: bool) -> None:
+def test_concurrency_audit_ignores_attempt_on_frozen_peer_only_if_a_newer_attempt_replaced_it(replaced: bool) -> None:
     books = one_robot_too_many(balanced_books())
     fence = 0 if replaced else 1_000
     start = msgspec.structs.replace(books.attempt_starts[0], pid=PID + 1, fence=fence)

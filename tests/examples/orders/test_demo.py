@@ -1,4 +1,4 @@
-"""Run the whole demo with a small number of orders, real peers, a kill and a freeze."""
+"""Run the whole demo on real peers with a small number of orders, while it kills and freezes peers."""
 
 import os
 import re

@@ -1,4 +1,4 @@
-"""Tests for the demo's planned order failures and expected steps."""
+"""Tests for how the demo chooses orders that fail on purpose, and predicts the workflow steps of each order."""
 
 from collections import Counter
 

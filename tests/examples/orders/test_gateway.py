@@ -24,7 +24,11 @@ Post = Callable[..., Awaitable[tuple[int, dict[str, Any]]]]
 
 
 def scripted(*script: Fault) -> Callable[[int, str, int], FaultPlan]:
-    """Return a `plan_fault` stub that injects the nth fault into the nth request with each idempotency key."""
+    """Return a replacement for `plan_fault` that makes the gateway fail in a fixed sequence.
+
+    For each idempotency key, the first request gets the first of the given faults, the first retry gets the second, and
+    so on.
+    """
 
     def plan(_seed: int, _key: str, request_number: int) -> FaultPlan:
         return FaultPlan(script[request_number - 1] if request_number <= len(script) else Fault.NONE, 0.0)
@@ -70,7 +74,9 @@ async def test_duplicate_payment_is_charged_again_if_idempotency_keys_are_ignore
     assert outcomes(read_ledger(tmp_path / "ledger")) == [LedgerOutcome.MOVED, LedgerOutcome.MOVED]
 
 
-async def test_key_reuse_with_different_request_is_rejected(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_idempotency_key_reuse_with_different_request_is_rejected(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(gateway_server, "plan_fault", scripted())
     async with gateway_client(tmp_path / "ledger") as post:
         await post()
@@ -127,13 +133,13 @@ async def test_invalid_payment_is_rejected_and_not_recorded(tmp_path: Path, body
     assert read_ledger(tmp_path / "ledger") == []
 
 
-def test_existing_ledger_cannot_be_reopened(tmp_path: Path) -> None:
+def test_creating_a_ledger_fails_if_its_file_already_exists(tmp_path: Path) -> None:
     Ledger(tmp_path / "ledger").close()
     with pytest.raises(FileExistsError):
         Ledger(tmp_path / "ledger")
 
 
-def test_faults_depend_only_on_seed_key_and_request_number() -> None:
+def test_injected_faults_depend_only_on_seed_and_idempotency_key_and_request_number() -> None:
     plans = [plan_fault(1, f"o-{number}", 1) for number in range(500)]
     assert plans == [plan_fault(1, f"o-{number}", 1) for number in range(500)]
     assert plans != [plan_fault(2, f"o-{number}", 1) for number in range(500)]
@@ -175,7 +181,7 @@ async def test_charge_is_rejected_if_the_order_was_already_voided(
     assert outcomes(read_ledger(tmp_path / "ledger")) == [LedgerOutcome.VOIDED, LedgerOutcome.REFUSED]
 
 
-async def test_outage_rejects_and_records_all_requests(tmp_path: Path) -> None:
+async def test_gateway_rejects_and_records_every_request_during_an_outage(tmp_path: Path) -> None:
     async with gateway_client(tmp_path / "ledger") as post:
         status, data = await post(where="/outage?seconds=60")
         assert (status, data["ends_ns"] - data["started_ns"]) == (200, 60_000_000_000)
@@ -191,7 +197,7 @@ async def test_outage_requires_valid_duration(tmp_path: Path, query: str) -> Non
     assert "seconds" in data["detail"]
 
 
-async def test_totals_of_all_account_statement_parts_add_up_to_the_ledger(
+async def test_account_statement_fetched_in_parts_has_same_totals_as_the_gateway_ledger(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(gateway_server, "plan_fault", scripted(Fault.BUSY))

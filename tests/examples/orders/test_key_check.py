@@ -55,14 +55,14 @@ def books_after_paying(directory: Path, *, key_check: bool) -> tuple[CheckResult
 
 
 @pytest.mark.slow
-def test_with_the_key_check_every_order_is_charged_once(tmp_path: Path) -> None:
+def test_every_order_is_charged_once_when_gateway_checks_idempotency_keys(tmp_path: Path) -> None:
     finding, books = books_after_paying(tmp_path, key_check=True)
     assert finding.ok, finding.detail
     assert sum(line.outcome is LedgerOutcome.REPEATED for line in books.ledger) > 0
 
 
 @pytest.mark.slow
-def test_audit_detects_double_charges_without_key_check(tmp_path: Path) -> None:
+def test_audit_detects_double_charges_when_gateway_ignores_idempotency_keys(tmp_path: Path) -> None:
     finding, _ = books_after_paying(tmp_path, key_check=False)
     assert not finding.ok
     assert "charge made" in finding.detail

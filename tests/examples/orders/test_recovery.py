@@ -1,4 +1,4 @@
-"""Tests for the demo's recovery and log checks."""
+"""Tests for how the demo checks that the cluster recovered from each fault and that no peer logged an error."""
 
 import msgspec
 import pytest
@@ -20,11 +20,11 @@ def failed(incidents: list[Incident], attempt_starts: list[AttemptStart]) -> set
     return {finding.name for finding in check_recovery(incidents, attempt_starts) if not finding.ok}
 
 
-def test_successful_recovery_passes() -> None:
+def test_all_recovery_checks_pass_when_cluster_recovered_from_every_fault() -> None:
     assert failed([KILL, FREEZE], WORKED) == set()
 
 
-def test_recovery_check_passes_if_one_of_several_kills_interrupted_enough_tasks() -> None:
+def test_recovery_check_needs_only_one_of_the_killed_peers_to_have_been_busy() -> None:
     assert failed([msgspec.structs.replace(KILL, running=2), KILL, FREEZE], WORKED) == set()
 
 
@@ -48,7 +48,7 @@ def test_incomplete_recovery_fails_expected_checks(
     assert failed(incidents, attempt_starts) == seen
 
 
-def test_rejoin_check_fails_if_peer_ran_tasks_only_before_the_fault() -> None:
+def test_peer_does_not_count_as_rejoined_if_it_ran_no_task_after_the_fault() -> None:
     early = [msgspec.structs.replace(start, at_ns=1) for start in WORKED]
     assert failed([KILL, FREEZE], early) == {"killed peer rejoined", "frozen peer rejoined"}
 
@@ -59,7 +59,7 @@ CALM = [
 ]
 
 
-def test_unreachable_peer_warning_is_allowed() -> None:
+def test_log_check_tolerates_warnings_about_unreachable_peers() -> None:
     assert logs_clean({"gateway": [], "a": CALM}).ok
 
 
@@ -73,11 +73,11 @@ def test_unreachable_peer_warning_is_allowed() -> None:
         "KeyError: 'a'",
     ],
 )
-def test_logged_error_fails_check_and_is_quoted(line: str) -> None:
+def test_log_check_fails_and_quotes_the_error_when_a_peer_logged_one(line: str) -> None:
     finding = logs_clean({"gateway": [line], "a": CALM})
     assert not finding.ok
     assert line in finding.detail
 
 
-def test_empty_peer_log_fails_check() -> None:
+def test_log_check_fails_when_a_peer_log_is_empty() -> None:
     assert not logs_clean({"gateway": [], "a": CALM, "b": []}).ok

@@ -24,12 +24,12 @@ def test_regular_invoice_becomes_an_order(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("date", ["12/1/2010 8:26", "12/01/2010 08:26", "2010-12-01 08:26:00"])
-def test_dates_are_read_month_first_with_or_without_zeros(tmp_path: Path, date: str) -> None:
+def test_dates_are_parsed_month_first_with_or_without_leading_zeros(tmp_path: Path, date: str) -> None:
     orders, _ = read(tmp_path, PER_INVOICE, f"536365,{date},17850,France,1,1")
     assert orders[0].placed_at.startswith("2010-12-01T08:26")
 
 
-def test_a_cancellation_gives_money_and_goods_back(tmp_path: Path) -> None:
+def test_cancelled_invoice_becomes_an_order_with_restock_and_refund_steps(tmp_path: Path) -> None:
     (order,), anomalies = read(tmp_path, PER_INVOICE, "C536379,12/1/2010 9:41,14527,United Kingdom,-2,27.5")
     assert (order.kind, order.quantity, order.amount_cents) == (Kind.CANCELLATION, 2, 5_500)
     assert steps_of(order) == (Step.COLLECT, Step.RESTOCK, Step.REFUND)
@@ -62,7 +62,7 @@ def test_blank_customer_becomes_guest_order(tmp_path: Path, blank: str) -> None:
     assert (anomalies.without_customer, anomalies.blank_rows) == (1, 1)
 
 
-def test_a_zero_price_is_shipped_and_never_charged(tmp_path: Path) -> None:
+def test_order_with_zero_price_is_shipped_without_being_charged(tmp_path: Path) -> None:
     (order,), anomalies = read(tmp_path, PER_INVOICE, "536414,12/1/2010 11:52,(blank),United Kingdom,56,0")
     assert steps_of(order) == (Step.RESERVE, Step.SHIP)
     assert (anomalies.free_of_charge, anomalies.zero_price_rows) == (1, 1)
@@ -75,7 +75,7 @@ def test_a_negative_quantity_without_price_is_a_write_off(tmp_path: Path) -> Non
 
 
 @pytest.mark.parametrize("price", ["11062.06", "-11062.06"])
-def test_bad_debt_is_skipped(tmp_path: Path, price: str) -> None:
+def test_invoice_that_only_records_bad_debt_creates_no_order(tmp_path: Path, price: str) -> None:
     orders, anomalies = read(tmp_path, PER_INVOICE, f"A563185,8/12/2011 14:50,(blank),United Kingdom,1,{price}")
     assert (orders, anomalies.bookkeeping) == ([], 1)
 
@@ -106,7 +106,7 @@ def test_contradictory_invoice_is_skipped(tmp_path: Path, row: str) -> None:
         ",12/1/2010 8:26,17850,France,4,3.91",
     ],
 )
-def test_unreadable_row_is_skipped_with_line_number(tmp_path: Path, row: str) -> None:
+def test_unreadable_row_is_skipped_and_reported_with_its_line_number(tmp_path: Path, row: str) -> None:
     orders, anomalies = read(tmp_path, PER_INVOICE, "536364,12/1/2010 8:20,17850,France,4,3.91", row)
     assert [order.number for order in orders] == ["536364"]
     assert anomalies.unreadable == 1
@@ -114,7 +114,10 @@ def test_unreadable_row_is_skipped_with_line_number(tmp_path: Path, row: str) ->
 
 
 def test_item_rows_are_summed_per_invoice(tmp_path: Path) -> None:
-    """The input includes a Latin-1 pound sign and a repeated item, which counts twice."""
+    """The CSV input includes a Latin-1 pound sign.
+
+    It also lists one item twice, and both rows count towards the sum.
+    """
     orders, anomalies = read(
         tmp_path,
         PER_ITEM,

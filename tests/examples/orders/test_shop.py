@@ -46,7 +46,7 @@ def test_stale_fencing_token_cannot_move_stock(inventory: Inventory) -> None:
     assert inventory.stock() == {"France": 90}
 
 
-def test_an_unknown_warehouse_changes_nothing(inventory: Inventory) -> None:
+def test_stock_movement_for_unknown_warehouse_is_rejected(inventory: Inventory) -> None:
     with pytest.raises(NoSuchWarehouse, match="Atlantis"):
         inventory.move(Step.RESERVE, "1", "Atlantis", -10, "", fence=1)
     assert (inventory.stock(), inventory.movements()) == ({"France": 100}, [])
@@ -91,7 +91,7 @@ def test_sold_out_order_fails_permanently(inventory: Inventory) -> None:
     assert (inventory.stock(), inventory.movements()) == ({"France": 100}, [])
 
 
-def test_compensation_is_idempotent_and_blocks_late_attempts(inventory: Inventory) -> None:
+def test_stock_reservation_is_undone_only_once_and_cannot_be_made_again_afterwards(inventory: Inventory) -> None:
     inventory.move(Step.RESERVE, "1", "France", -10, "receipt", fence=1)
     back = inventory.undo(Step.PUT_BACK, Step.RESERVE, "1", "France", 10, "movement-1", fence=2)
     assert inventory.undo(Step.PUT_BACK, Step.RESERVE, "1", "France", 10, "movement-1", fence=3) == back
@@ -101,14 +101,14 @@ def test_compensation_is_idempotent_and_blocks_late_attempts(inventory: Inventor
     assert [movement.change for movement in inventory.movements()] == [-10, 10]
 
 
-def test_compensation_that_arrives_first_leaves_stock_unchanged_and_blocks_reservation(inventory: Inventory) -> None:
+def test_compensation_arriving_before_its_stock_reservation_prevents_that_reservation(inventory: Inventory) -> None:
     assert inventory.undo(Step.PUT_BACK, Step.RESERVE, "1", "France", 10, "", fence=2) == ""
     with pytest.raises(StaleFenceError):
         inventory.move(Step.RESERVE, "1", "France", -10, "receipt", fence=1)
     assert (inventory.stock(), inventory.movements()) == ({"France": 100}, [])
 
 
-def test_order_set_up_to_fail_at_signature_can_still_be_shipped_and_recalled(shipping: Shipping) -> None:
+def test_shipped_parcel_can_be_recalled_after_nobody_signs_for_its_delivery(shipping: Shipping) -> None:
     shipping.initialize([("1", Step.SIGN)])
     sent = shipping.send(Step.SHIP, "1", "France", "movement-1", fence=1)
     with pytest.raises(Undeliverable, match="sign"):

@@ -31,7 +31,7 @@ class AcceptingApi:
 
 
 async def submitted_after(share: float, done: int) -> int:
-    """Allow the fraction `share` of all orders to be submitted, and return how many were sent when progress stopped."""
+    """Let the demo submit the fraction `share` of its orders, and return how many it had sent once it stopped."""
     submission = Submission(cast(ClusterApi, AcceptingApi()), ORDERS, lambda: done)
     submission.admit(share)
     running = asyncio.create_task(submission.run())
@@ -52,7 +52,7 @@ async def test_submission_stops_after_the_allowed_fraction_of_orders() -> None:
     assert await submitted_after(0.5, done=TOTAL) == TOTAL // 2 // BATCH_ORDERS * BATCH_ORDERS
 
 
-async def test_all_orders_released_for_submission_are_submitted() -> None:
+async def test_demo_submits_every_order_when_the_allowed_fraction_is_100_percent() -> None:
     assert await submitted_after(1.0, done=TOTAL) == TOTAL
 
 
@@ -60,14 +60,14 @@ async def test_all_orders_released_for_submission_are_submitted() -> None:
     ("let_in", "waited_for"), [(UNTIL_DOWN, DOWN_AT), (UNTIL_KILLED, KILL_AT), (UNTIL_KILLED, FREEZE_AT)]
 )
 def test_demo_submits_enough_orders_to_reach_each_fault_injection_point(let_in: float, waited_for: float) -> None:
-    """The demo injects each fault after a given share of the orders, so it must submit at least that many first.
+    """The demo injects each fault after a given fraction of its orders, so it must submit at least that many first.
 
-    Only whole batches are submitted, so the check allows a margin of one batch.
+    Orders are submitted only in whole batches, so the test requires one batch more than that minimum.
     """
     assert let_in * MIN_ORDERS - BATCH_ORDERS >= waited_for * MIN_ORDERS
 
 
-def test_demo_reserves_orders_to_submit_during_and_after_peer_freeze() -> None:
-    """Without reserved orders, a fast cluster would finish all its work before the demo freezes a peer."""
+def test_demo_holds_back_some_orders_to_submit_during_and_after_peer_freeze() -> None:
+    """If the demo submitted all orders up front, a fast cluster would finish them before the demo freezes a peer."""
     assert TO_FREEZE * MIN_ORDERS >= BATCH_ORDERS
     assert 1 - UNTIL_KILLED - TO_FREEZE >= 0.1

@@ -63,7 +63,7 @@ def test_all_steps_of_vip_order_have_high_priority() -> None:
     assert {task["priority"] for task in steps(SALE)} == {0}
 
 
-def test_requests_are_deterministic_with_distinct_keys() -> None:
+def test_each_order_produces_a_deterministic_request_with_its_own_idempotency_key() -> None:
     assert [json.dumps(saga_of(order)) for order in ORDERS if is_saga(order)] == [
         json.dumps(saga_of(order)) for order in ORDERS if is_saga(order)
     ]

@@ -21,7 +21,7 @@ def run_pytest(*args: str) -> str:
 
 
 @pytest.mark.slow
-def test_seed_search_finds_race_and_prints_reproduction_command() -> None:
+def test_running_many_seeds_finds_the_race_and_prints_a_command_to_reproduce_it() -> None:
     """Rerunning the printed seed must reproduce the failure, with the same hash of the simulation trace."""
     output = run_pytest(str(EXAMPLE), "-k", "naive and every", "--quorate-seeds", str(SEEDS), "-x")
     assert "1 failed" in output, output
@@ -49,7 +49,10 @@ def test_fenced_workflow_passes_on_every_seed() -> None:
 
 @pytest.mark.slow
 def test_tutorial_code_matches_example(tmp_path: Path) -> None:
-    """The first code block must pass as a test, and the others must appear verbatim in the example."""
+    """The tutorial's first code block must pass as a test.
+
+    Its other blocks must appear verbatim in the example code.
+    """
     first, *others = re.findall(r"```python\n(.*?)```", TUTORIAL.read_text("utf-8"), re.DOTALL)
     alone = tmp_path / "test_first.py"
     alone.write_text(first, "utf-8")
@@ -60,7 +63,7 @@ def test_tutorial_code_matches_example(tmp_path: Path) -> None:
     assert [block for block in others if block.strip() not in sources] == []
 
 
-def test_workflows_differ_only_by_fencing() -> None:
+def test_buggy_and_fixed_workflows_differ_only_in_their_use_of_fencing_tokens() -> None:
     def bare(name: str) -> str:
         body = (EXAMPLE / f"{name}.py").read_text("utf-8").partition("import quorate")[2]
         return re.sub(r"    fence = quorate\.current\(\)\.fence\n|, fence=fence", "", body).replace(name, "")

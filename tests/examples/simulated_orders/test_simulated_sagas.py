@@ -22,7 +22,7 @@ def test_fenced_sagas_pass_on_every_seed() -> None:
 
 
 @pytest.mark.slow
-def test_seed_search_finds_reproducible_double_refund() -> None:
+def test_running_many_seeds_finds_a_reproducible_double_refund() -> None:
     output = run_pytest(str(EXAMPLE), "-k", "racy and ends", "--quorate-seeds", str(SEARCH_SEEDS), "-x")
     assert "1 failed" in output, output
     repeat = re.search(r"To reproduce:  pytest '(.*)' --quorate-seed (\d+)", output)

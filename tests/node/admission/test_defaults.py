@@ -28,7 +28,7 @@ def task_request(**fields: Any) -> TaskRequest:
         (None, None, None, None, None),
     ],
 )
-def test_retry_policy_comes_from_task_then_handler_then_namespace_then_cluster(
+def test_retry_policy_precedence_is_task_then_handler_then_namespace_then_cluster(
     own: Any, handler: Any, namespace: Any, cluster: Any, expected: int | None
 ) -> None:
     handler_retry, namespace_retry, cluster_retry = (

@@ -83,7 +83,7 @@ def test_example_has_no_unknown_keys() -> None:
 
 
 @pytest.mark.parametrize(("section", "kind"), [("limits", LimitsConfig), ("timeouts", TimeoutsConfig)])
-def test_commented_values_match_defaults(section: str, kind: type[msgspec.Struct]) -> None:
+def test_commented_out_values_in_example_file_match_the_defaults(section: str, kind: type[msgspec.Struct]) -> None:
     text = EXAMPLE.read_text("utf-8")
     body = re.search(rf"^{section}:\n((?:  .*\n)+)", text, re.MULTILINE)
     assert body is not None

@@ -106,7 +106,7 @@ def test_corrupt_pem_file_is_reported(file: Path, name: str, line: int, key: str
     [("ca.pem", CA_LINE, "tls.ca"), ("a.pem", CERT_LINE, "tls.cert"), ("a.key", KEY_LINE, "tls.key")],
 )
 def test_unreadable_pem_file_is_reported(file: Path, name: str, line: int, key: str) -> None:
-    """The file is replaced by a directory, so that reading fails even for root."""
+    """The test replaces the PEM file with a directory, so that reading it fails even for the root user."""
     path = file.parent / "certs" / name
     path.unlink()
     path.mkdir(mode=0o700)

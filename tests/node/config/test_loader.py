@@ -84,7 +84,7 @@ def test_peer_can_override_worker_settings(tmp_path: Path) -> None:
     assert config.workers_of("a").min == 2
 
 
-def test_yaml_1_1_booleans_are_parsed_as_strings(tmp_path: Path) -> None:
+def test_words_that_yaml_1_1_treats_as_booleans_are_parsed_as_strings(tmp_path: Path) -> None:
     config = load(write_config(tmp_path, VALID + "    region: no\n"))
     assert config.peer("c").region == "no"
 
@@ -326,7 +326,7 @@ def test_bracketed_ipv6_address_is_accepted(tmp_path: Path) -> None:
         ("cluster: shop", "cluster: shop\n\tx: 1", 2, "", "invalid YAML", "indent with spaces"),
     ],
 )
-def test_error_reports_line_key_and_fix(
+def test_config_error_includes_line_number_and_key_and_suggested_fix(
     tmp_path: Path, old: str, new: str, line: int, key: str, got: str, fix: str
 ) -> None:
     assert old in VALID

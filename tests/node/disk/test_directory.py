@@ -28,7 +28,10 @@ requires_rwf_dsync = pytest.mark.skipif(not HAS_RWF_DSYNC, reason="this Python w
 
 
 class RecordingFileSystem(OsFileSystem):
-    """Wraps the real file system to record calls, inject errors and block until the `gate` event is set."""
+    """Wraps the real file system, so that a test can record its calls, make them fail or make them block.
+
+    Blocked calls continue when the test sets the `gate` event.
+    """
 
     def __init__(self) -> None:
         self.calls: list[str] = []
@@ -183,14 +186,14 @@ async def test_contiguous_append_uses_one_system_call(threaded: DiskHarness) -> 
     assert threaded.disk.read_at("wal", 0, 6) == b"abcdef"
 
 
-async def test_scattered_writes_share_one_flush(threaded: DiskHarness) -> None:
+async def test_writes_at_different_offsets_of_a_file_share_one_fdatasync(threaded: DiskHarness) -> None:
     await threaded.run(Create("wal", 1000))
     threaded.files.calls.clear()
     await threaded.run(Write("wal", 500, b"abc"), Write("wal", 0, b"def"))
     assert threaded.files.calls == ["pwrite", "pwrite", "fdatasync"]
 
 
-async def test_rename_syncs_data_before_and_directory_after(harness: DiskHarness) -> None:
+async def test_file_is_synced_before_rename_and_its_directory_is_synced_afterwards(harness: DiskHarness) -> None:
     await harness.run(Write("meta.new", 0, b"1"), Rename("meta.new", "meta"))
     assert harness.files.calls[-4:] == ["pwrite", "fdatasync", "rename", "fsync"]
 
@@ -220,7 +223,7 @@ async def test_batches_for_different_files_are_not_merged(threaded: DiskHarness)
     assert threaded.files.calls == FLUSHED_APPEND * 6
 
 
-async def test_short_writes_are_continued(harness: DiskHarness) -> None:
+async def test_partial_write_is_continued_until_all_bytes_are_written(harness: DiskHarness) -> None:
     harness.files.max_write_bytes = 7
     await harness.run(Write("a", 0, b"0123456789" * 5), Sync("a"))
     assert harness.disk.read("a") == b"0123456789" * 5

@@ -159,7 +159,7 @@ def site() -> Iterator[tuple[str, type[StubHandler]]]:
     server.server_close()
 
 
-def test_http_sends_request_with_task_id_as_idempotency_key(
+def test_http_handler_sends_task_id_as_idempotency_key(
     site: tuple[str, type[StubHandler]],
 ) -> None:
     url, server = site
@@ -184,13 +184,15 @@ def test_http_sends_request_with_task_id_as_idempotency_key(
         ("/v1\\..\\secret", "ValueError"),
     ],
 )
-def test_http_rejects_path_outside_allowed_prefix(site: tuple[str, type[StubHandler]], path: str, error: str) -> None:
+def test_http_handler_rejects_path_outside_allowed_prefix(
+    site: tuple[str, type[StubHandler]], path: str, error: str
+) -> None:
     url, server = site
     assert error_type(run(builtin_registry(f"{url}/v1/"), "builtin.http", {"url": url + path})) == error
     assert not server.seen
 
 
-def test_http_rejects_other_origins_and_credentials_in_url(
+def test_http_handler_rejects_url_with_disallowed_origin_or_embedded_credentials(
     site: tuple[str, type[StubHandler]],
 ) -> None:
     url, server = site

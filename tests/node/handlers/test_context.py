@@ -166,6 +166,6 @@ def test_total_size_of_tasks_submitted_by_handler_is_limited(context: Context) -
     assert len(context.staged) == fit
 
 
-def test_logger_is_bound_to_attempt(context: Context) -> None:
+def test_context_logger_adds_details_of_the_attempt_to_log_records(context: Context) -> None:
     bound = context.log._context
     assert (bound["task"], bound["attempt"], bound["handler"]) == (context.task, 1, "t.add")

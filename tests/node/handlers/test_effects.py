@@ -55,7 +55,7 @@ def context() -> Context:
     return context_with()[0]
 
 
-def test_staged_side_effects_keep_order_and_default_to_task_namespace(context: Context) -> None:
+def test_handler_side_effects_stay_in_order_and_use_the_task_namespace_by_default(context: Context) -> None:
     context.put("a", {"n": 1}, expect=3)
     context.delete("b", namespace="open")
     context.event("paid", 5)
@@ -109,7 +109,7 @@ def test_number_of_events_emitted_by_handler_is_limited(context: Context) -> Non
         context.event("tick")
 
 
-def test_total_size_of_staged_side_effects_is_limited() -> None:
+def test_total_size_of_uncommitted_side_effects_of_a_handler_is_limited() -> None:
     context = Context(make_attempt("t.add"), StagingSettings(value_max_bytes=3 * 1024 * 1024))
     context.put("a", "x" * (3 * 1024 * 1024 - 10))
     with pytest.raises(InvalidEffectError, match="4,194,304 bytes in total"):
@@ -132,7 +132,9 @@ def test_get_returns_value_and_version() -> None:
         (Refused("too_many_bytes", "full"), OperationFailedError),
     ],
 )
-def test_failed_checkpoint_raises_matching_error(response: RpcResponse, error: type[OperationFailedError]) -> None:
+def test_failure_to_save_checkpoint_raises_the_exception_that_matches_its_cause(
+    response: RpcResponse, error: type[OperationFailedError]
+) -> None:
     context, channel = context_with(response)
     with pytest.raises(error):
         context.checkpoint({"n": 1})
@@ -169,7 +171,7 @@ def test_restore_returns_none_without_valid_checkpoint() -> None:
     assert len(channel.requests) == 2
 
 
-def test_checkpoint_is_due_after_interval() -> None:
+def test_checkpoint_due_becomes_true_once_the_checkpoint_interval_has_elapsed() -> None:
     context, _ = context_with(Done(["1"]))
     seen = [context.checkpoint_due]
     context.definition = Handler("t.add", print, checkpoint_interval_s=1000.0)
@@ -181,7 +183,7 @@ def test_checkpoint_is_due_after_interval() -> None:
     assert seen == [False, False, True, False]
 
 
-def test_side_effects_from_child_process_are_checked_for_namespace_and_principal() -> None:
+def test_child_process_cannot_write_to_forbidden_namespace_or_submit_as_another_user() -> None:
     attempt = make_attempt("t.add")
     assert verify_child_effects(attempt, SETTINGS, (), (PutValue("shop", "k", b"1"),)) == ""
     assert "may not submit in namespace 'other'" in verify_child_effects(

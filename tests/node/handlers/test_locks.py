@@ -12,7 +12,7 @@ from quorate.scheduling.model.effects import StagedRelease
 from tests.node.handlers.test_effects import context_with
 
 
-def test_lock_is_owned_by_attempt_and_released_on_exit() -> None:
+def test_lock_belongs_to_task_attempt_and_is_released_when_with_block_ends() -> None:
     context, channel = context_with(Done(["1", "7"]), Done())
     with context.lock("door") as held:
         assert (held.fence, held.lost) == (7, False)
@@ -48,7 +48,7 @@ def test_failed_acquire_reports_reason(response: str, reason: str) -> None:
     assert raised.value.reason == reason
 
 
-def test_context_release_defers_unlock_until_task_result_is_committed() -> None:
+def test_lock_released_through_task_context_stays_held_until_task_result_is_committed() -> None:
     context, channel = context_with(Done(["1", "7"]))
     with context.lock("door") as held:
         context.release(held)

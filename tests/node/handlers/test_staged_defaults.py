@@ -1,4 +1,4 @@
-"""A task that a handler submits by name gets the same default options as a task submitted over HTTP."""
+"""When a handler submits a task by handler name, the new task gets the same defaults as one submitted over HTTP."""
 
 import msgspec
 import pytest
@@ -60,7 +60,7 @@ def test_explicit_options_override_defaults() -> None:
     assert (task.queue, task.timeout_ms) == ("fast", 1_000)
 
 
-def test_child_task_gets_defaults_from_group_config_without_recording_config_version() -> None:
+def test_child_task_inherits_default_options_of_its_group_but_stores_no_config_reference() -> None:
     member = msgspec.structs.replace(make_attempt("t.add"), group=ulid.make(5, 5), mode="parallel", config="gentle")
     (task,) = stage_tasks(DefaultsChannel(None, None, GENTLE), "h", attempt=member)
     assert (task.timeout_ms, task.retry, task.options and task.options.config) == (2_000, Retry(1), "")
@@ -75,7 +75,7 @@ def test_explicitly_named_task_config_must_exist_and_its_version_is_recorded() -
         stage_tasks(DefaultsChannel(None, None), "h", config="gentle")
 
 
-def test_defaults_are_fetched_once_per_handler() -> None:
+def test_default_options_are_fetched_once_for_each_submitted_handler_name() -> None:
     channel = DefaultsChannel(DECLARED, None)
     assert len(stage_tasks(channel, "h", "h", "g")) == 3
     assert channel.requests == [GetDefaults("h", "shop", ""), GetDefaults("g", "shop", "")]

@@ -14,7 +14,10 @@ def row(
     state: State = State.SUCCEEDED,
     result: bytes = b"1",
 ) -> Task:
-    """Build a task that finished at `end` seconds. Its ID and sequence numbers also derive from `end`."""
+    """Build a finished task for the history database.
+
+    `end` is the finish time in seconds. The task's default ID and its sequence numbers are also computed from it.
+    """
     return Task(
         id=TaskId(id or f"T{end:025d}"),
         seq=seq or end,

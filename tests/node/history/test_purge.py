@@ -43,9 +43,9 @@ async def test_purged_rows_are_hidden_immediately_and_deleted_later(harness: His
 async def test_listing_is_consistent_during_concurrent_write(
     harness: HistoryHarness, monkeypatch: pytest.MonkeyPatch, moment: str
 ) -> None:
-    """Buffered inserts and purges are committed just before or just after a list query reads the database.
+    """The test flushes buffered inserts and deletions just before or just after a task listing reads the database.
 
-    The query must return a consistent list in both cases.
+    The listing must be consistent in both cases.
     """
     history = harness.open()
     history.append(1, [row(end) for end in range(1, 10)])
@@ -71,7 +71,7 @@ async def test_listing_is_consistent_during_concurrent_write(
     assert await listing == [1, 9, 10, 11]
 
 
-async def test_rows_purged_before_being_fetched_no_longer_count_as_missing_from_history(
+async def test_history_does_not_wait_to_backfill_rows_that_were_already_purged(
     harness: HistoryHarness,
 ) -> None:
     history = harness.open()

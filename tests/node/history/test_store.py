@@ -71,7 +71,7 @@ async def test_log_replay_is_idempotent(harness: HistoryHarness) -> None:
     assert end_seqs(history.rows_between(0, 10, 10_000)) == [1, 2, 3]
 
 
-async def test_replay_detects_database_from_another_cluster(harness: HistoryHarness) -> None:
+async def test_replaying_raft_log_fails_if_history_database_belongs_to_another_cluster(harness: HistoryHarness) -> None:
     history = harness.open()
     history.append(1, [row(1)])
     history = await harness.reopen()
@@ -150,7 +150,9 @@ async def test_prune_deletes_only_rows_older_than_retention_cutoff(harness: Hist
     assert history.find(row(1).id) is None
 
 
-async def test_rows_skipped_by_snapshot_install_count_as_missing_until_backfilled(harness: HistoryHarness) -> None:
+async def test_history_tracks_gap_left_by_raft_snapshot_until_missing_rows_are_backfilled(
+    harness: HistoryHarness,
+) -> None:
     history = harness.open()
     history.append(1, [row(1), row(2)])
     history.append(9, [row(10), row(11)])
@@ -181,7 +183,7 @@ async def test_paging_through_a_row_range_returns_every_row_in_order(harness: Hi
     assert end_seqs(history.rows_between(0, 1100, 1)) == [1]
 
 
-async def test_corrupt_database_is_reported_but_not_modified_and_deleted_one_is_recreated(
+async def test_corrupt_database_is_left_untouched_and_is_recreated_once_the_user_deletes_it(
     harness: HistoryHarness,
 ) -> None:
     harness.open().close()

@@ -1,7 +1,8 @@
-"""An in-memory peer with the real state machine and reactor, but without Raft.
+"""An in-memory peer that has the real state machine and event dispatcher (`Reactor`), but no Raft.
 
-Every request that passes HTTP validation is recorded in `submitted` or `called`, so a test of a rejection asserts that
-both are empty. As with a real peer, replies arrive in a later event-loop iteration.
+The peer records every request that passes HTTP validation in its `submitted` or `called` list. To prove that the HTTP
+layer rejected a request, a test asserts that both lists are empty. As with a real peer, replies arrive in a later
+event-loop iteration.
 """
 
 import asyncio
@@ -65,9 +66,9 @@ Reply = Callable[[Outcome, int], None]
 
 
 class FakeGroups:
-    """Submits and retries task groups.
+    """A fake of the component that submits and retries task groups.
 
-    Unlike a real peer, it does not look up idempotency keys in the task history.
+    Unlike the real component, it does not look up idempotency keys in the database of finished tasks.
     """
 
     def __init__(self, peer: "FakePeer") -> None:
@@ -95,7 +96,7 @@ class FakeTransfers:
 
 
 class FakeUpgrader:
-    """Simulates two voters that both support feature level 2."""
+    """Simulates the upgrade of a cluster whose two voters both support feature level (cluster protocol version) 2."""
 
     def __init__(self, peer: "FakePeer") -> None:
         self._peer = peer
@@ -405,9 +406,9 @@ class FakePeer:
         self._apply(Claim(ME, 1, ()), elapsed_ms=0)
 
     def advance_time(self, seconds: float) -> None:
-        """Advance cluster time by applying two log entries that do nothing else.
+        """Advance the state machine's clock by applying two no-op log entries with a later timestamp.
 
-        The second entry processes any follow-up work caused by timers that expire in the first.
+        Timers expire when the first entry is applied. The second entry processes any follow-up work that they cause.
         """
         self._apply(Claim(ME, 1, ()), elapsed_ms=round(seconds * 1000))
         self._apply(Claim(ME, 1, ()), elapsed_ms=0)

@@ -39,7 +39,7 @@ async def request_as(site: Site, principal: str, method: str, path: str, body: A
 TASK = {"handler": "shop.charge"}
 
 
-async def test_unlisted_principal_has_all_permissions(site: Site) -> None:
+async def test_authenticated_user_without_a_permissions_entry_has_all_permissions(site: Site) -> None:
     assert (await request_as(site, "ann", "POST", "/v1/tasks", TASK))[0] == 201
     assert (await request_as(site, "unlisted", "GET", "/v1/tasks"))[0] == 200
     assert permissions_for({}, "ann") is UNRESTRICTED
@@ -47,7 +47,7 @@ async def test_unlisted_principal_has_all_permissions(site: Site) -> None:
 
 
 async def test_any_authenticated_principal_can_list_peer_addresses(open_site: OpenSite) -> None:
-    """Clients need the addresses to follow the cluster when its hosts are replaced."""
+    """Every client needs the current peer addresses, so that it can still connect after the peers move to new hosts."""
     site = await open_site(
         msgspec.structs.replace(SETTINGS, principals={"*": Permissions(frozenset(["shop"]), frozenset())})
     )

@@ -305,7 +305,7 @@ QUERIES = [
 
 
 @pytest.mark.parametrize(("path", "field"), QUERIES)
-async def test_invalid_query_parameter_is_named(site: Site, path: str, field: str) -> None:
+async def test_error_for_invalid_query_parameter_includes_its_name(site: Site, path: str, field: str) -> None:
     status, data = await site.get(path)
     assert (status, data.get("field", "")) == (400, field)
 

@@ -103,7 +103,7 @@ async def test_half_open_connection_flood_does_not_block_other_clients(site: Sit
         writer.close()
 
 
-async def test_oldest_pending_connection_is_evicted_with_429(open_site: OpenSite) -> None:
+async def test_oldest_connection_with_incomplete_request_gets_429_at_per_address_limit(open_site: OpenSite) -> None:
     site = await open_site(HttpSettings(limits=HttpLimits(pending_per_address=2)))
     first, first_writer = await asyncio.open_connection("127.0.0.1", site.port)
     first_writer.write(b"GET /li")
@@ -280,7 +280,7 @@ async def test_audit_log_records_principal_but_no_payload(open_site: OpenSite) -
     assert "secret" not in str(lines)
 
 
-async def test_unauthenticated_requests_do_not_extend_connection_deadline(open_site: OpenSite) -> None:
+async def test_unauthenticated_connection_times_out_even_if_it_sends_a_request(open_site: OpenSite) -> None:
     settings = HttpSettings(requires_auth=True, limits=HttpLimits(pre_auth_s=0.3))
     site = await open_site(settings)
     reader, writer = await asyncio.open_connection("127.0.0.1", site.port)

@@ -233,7 +233,7 @@ def test_loading_certificate_of_another_peer_fails(tmp_path: Path) -> None:
         ReloadableTls(swapped, "a")
 
 
-def test_tls_section_is_required(tmp_path: Path) -> None:
+def test_tls_setup_fails_if_cluster_file_has_no_tls_section(tmp_path: Path) -> None:
     config = structs.replace(with_certificates(tmp_path), tls=None)
     with pytest.raises(ValueError, match="no tls section"):
         ReloadableTls(config, "a")
@@ -355,7 +355,7 @@ def test_certificate_without_identity_uri_does_not_authenticate_a_principal() ->
 
 
 @pytest.mark.parametrize("damage", ["half", "gone", "swapped", "other"])
-def test_invalid_new_files_keep_previous_certificate_in_use(tmp_path: Path, damage: str) -> None:
+def test_previous_certificate_stays_in_use_if_its_replacement_is_invalid(tmp_path: Path, damage: str) -> None:
     config = with_certificates(tmp_path)
     clock = ManualClock()
     tls = ReloadableTls(config, "a", clock)

@@ -96,7 +96,7 @@ def test_revoked_token_is_rejected_within_a_second(tmp_path: Path) -> None:
     assert list(tokens.values()) == ["other"]
 
 
-def test_invalid_token_file_keeps_previous_tokens(tmp_path: Path) -> None:
+def test_previous_tokens_stay_valid_if_token_file_becomes_invalid(tmp_path: Path) -> None:
     file = tmp_path / "tokens.yaml"
     token = create(file, "ci")
     clock = ManualClock()

@@ -16,7 +16,7 @@ log.warning("unreachable", peer="b")
 
 
 def run_host(setup: str) -> tuple[str, str]:
-    """Run an application that starts with `setup`, and return its standard output and standard error."""
+    """Run a Python program that first executes the code in `setup`, and return its stdout and stderr."""
     program = [sys.executable, "-c", HOST.format(first=setup)]
     result = subprocess.run(program, capture_output=True, text=True, check=True)
     return result.stdout, result.stderr

@@ -210,7 +210,7 @@ async def test_rejection_is_logged_once_per_address(ports: dict[str, int], capsy
 async def test_reset_right_after_connect_fails_handshake(
     ports: dict[str, int],
 ) -> None:
-    """If the remote peer dies right after accepting, the socket has no peer name in `connection_made`."""
+    """If the remote end dies right after accepting a connection, `connection_made` cannot get the remote address."""
     settings = TransportSettings(me="a", listen=("127.0.0.1", ports["a"]))
     with socket.create_server(("127.0.0.1", ports["b"])) as server:
         dialled = socket.create_connection(("127.0.0.1", ports["b"]))

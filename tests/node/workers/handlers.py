@@ -133,7 +133,7 @@ def work_queue_isolated() -> list[Any]:
 
 @task("t.cheat_isolated", isolation="process")
 def cheat_isolated() -> None:
-    """Bypass validation to stage a write in a forbidden namespace."""
+    """Act as a malicious handler: skip the permission check and request a key-value write in a forbidden namespace."""
     context = current()
     context._effect_buffer().effects.append(PutValue("other", "k", b"1"))
 

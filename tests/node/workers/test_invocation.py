@@ -103,7 +103,9 @@ def test_async_handler_has_context(registry: HandlerRegistry) -> None:
     assert (task, fence) == (attempt.task, attempt.fence)
 
 
-def test_outcome_includes_tasks_submitted_by_handler_with_deterministic_ids(registry: HandlerRegistry) -> None:
+def test_tasks_submitted_by_handler_appear_in_attempt_outcome_and_have_deterministic_ids(
+    registry: HandlerRegistry,
+) -> None:
     outcome = run(registry, "t.stage", {"many": 3})
     assert isinstance(outcome, Succeeded)
     assert [task.id for task in outcome.staged] == value_of(outcome)

@@ -35,7 +35,10 @@ async def test_unknown_handler_fails_asynchronously() -> None:
 
 
 async def test_attempt_for_unknown_handler_version_is_requeued() -> None:
-    """The task must not fail, because it may have been assigned using an outdated list of handler versions."""
+    """The leader may assign a task based on an outdated list of the peer's handler versions.
+
+    That is not the task's fault, so the worker pool requeues the task instead of failing it.
+    """
     async with pool_harness() as harness:
         outcome = await harness.run("t.add", {"a": 1}, version="7")
         assert outcome == Returned("this peer has no version 7 of t.add")
@@ -197,7 +200,7 @@ async def test_handlers_are_notified_of_lease_loss_and_their_results_are_still_r
             assert value_of(await harness.outcome(attempt)) == "finished all the same"
 
 
-async def test_attempts_taken_back_from_pool_queue_report_no_outcome() -> None:
+async def test_pool_reports_no_outcome_for_attempts_removed_from_its_queue_before_starting() -> None:
     async with pool_harness(threads=(1, 1)) as harness:
         gate = close_gate("first")
         first = harness.start("t.gate", {"name": "first"})

@@ -102,7 +102,7 @@ async def test_parent_process_rejects_unauthorized_side_effects_from_child() -> 
         assert "namespace 'other'" in outcome.error.message
 
 
-async def test_handler_output_does_not_corrupt_pipe() -> None:
+async def test_printing_in_handler_does_not_corrupt_messages_to_parent_process() -> None:
     async with pool_harness() as harness:
         assert value_of(await harness.run("t.print_isolated")) == "printed"
 

@@ -162,7 +162,7 @@ def test_unknown_outcome_exits_6_and_prints_idempotency_key(run: Run, cluster: F
     assert (first.code, first.out) == (0, again.out)
 
 
-def test_failed_awaited_task_exits_7(run: Run) -> None:
+def test_cli_exits_7_when_the_task_it_waits_for_fails(run: Run) -> None:
     result = run("submit", "builtin.fail", "--wait")
     assert result.code == 7
     assert "Boom: it broke" in result.error
@@ -197,7 +197,9 @@ def test_failed_join_can_be_retried_with_another_id(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("read_bytes", [1, 65_536], ids=["reset", "closed"])
-def test_join_via_raft_port_warns_immediately(tmp_path: Path, read_bytes: int) -> None:
+def test_join_warns_immediately_when_given_raft_address_instead_of_http_address(
+    tmp_path: Path, read_bytes: int
+) -> None:
     waits: list[str] = []
     with socket.create_server(("127.0.0.1", 0)) as raft:
         threading.Thread(target=_hang_up_on, args=(raft, 2, read_bytes), daemon=True).start()
@@ -222,7 +224,7 @@ def test_promote_and_demote_reject_unknown_member(run: Run) -> None:
         assert (result.code, "member add zz" in result.error) == (3, True)
 
 
-def test_failed_rolling_restart_names_the_drained_peer(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_failed_rolling_restart_reports_which_peer_was_left_drained(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
     def roll(_cluster: object, _peers: object, restart: Callable[[str, str], None], _timeouts: object) -> list[object]:
         restart("b", "http://127.0.0.1:1")
         return []

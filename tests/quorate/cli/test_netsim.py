@@ -64,7 +64,7 @@ def test_passing_run_exits_0_and_prints_all_tables(workspace: Workspace) -> None
     assert not Path("netsim-failures").exists()
 
 
-def test_faults_never_injected_are_listed_only_with_the_all_option(workspace: Workspace) -> None:
+def test_run_summary_lists_unused_fault_types_only_when_the_all_flag_is_given(workspace: Workspace) -> None:
     short = workspace.run("run", "--scenario", workspace.scenario(GOOD), "--jobs", "1").out
     full = workspace.run("run", "--scenario", workspace.scenario(GOOD), "--jobs", "1", "--all").out
     rows = [line for line in full.splitlines() if line.split()[-1:] == ["never"]]
@@ -99,7 +99,7 @@ def test_run_and_replay_support_json_output(workspace: Workspace) -> None:
 
 
 def test_progress_lines_are_printed_without_terminal(workspace: Workspace, monkeypatch: pytest.MonkeyPatch) -> None:
-    """CI servers abort jobs that print nothing for a long time."""
+    """Progress must be printed even without a terminal, because CI servers abort jobs that stay silent for long."""
     args = ("run", "--scenario", workspace.scenario(GOOD), "--seeds", "3", "--jobs", "1")
     quiet = workspace.run(*args)
     monkeypatch.setattr(progress, "LINE_INTERVAL_S", 0.0)
@@ -160,7 +160,7 @@ def test_write_transcript_saves_file_next_to_scenario(workspace: Workspace) -> N
     assert (result.code, Path("mine.txt").read_text()) == (0, result.out)
 
 
-def test_command_exits_7_when_expected_violation_does_not_occur(workspace: Workspace) -> None:
+def test_replay_exits_7_when_scenario_expects_an_invariant_violation_but_none_occurs(workspace: Workspace) -> None:
     shows = Scenario(name="x", faults=BAD.faults, operations=BAD.operations, expect="fake_check")
     result = workspace.run("replay", workspace.scenario(shows))
     assert result.code == 0
@@ -217,7 +217,7 @@ def test_invalid_arguments_exit_1_without_simulating(
 SOAK = ("soak", "--seconds", "0", "--jobs", "1", "--profile", "single", "--commit", "abc", "--crash-states", "0")
 
 
-def test_soak_resumes_and_reports_faults_that_were_never_injected(
+def test_soak_command_continues_previous_run_and_reports_unused_fault_types(
     workspace: Workspace, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(campaign, "generate_scenario", lambda _seed, _profile: GOOD)
@@ -245,7 +245,9 @@ def test_soak_stops_at_first_violation_and_saves_scenario(
     assert "An earlier soak test of abc found violations: single-0." in again.error
 
 
-def test_soak_reports_remaining_seeds(workspace: Workspace, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_soak_command_reports_how_many_seeds_remain_to_be_simulated(
+    workspace: Workspace, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(campaign, "generate_scenario", lambda _seed, _profile: GOOD)
     assert "9,999 seeds remain to reach 10,000 per profile" in workspace.run(*SOAK).out
     assert "Every profile has reached 3 seeds." in workspace.run(*SOAK, "--seconds", "inf", "--seeds", "3").out

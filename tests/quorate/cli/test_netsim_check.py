@@ -55,7 +55,7 @@ def test_violation_exits_7_and_prints_minimal_counterexample() -> None:
     assert "Operation 2 (read -> 1) must come next, because it returned at line 6." in result.out
 
 
-def test_counterexample_describes_operations_without_key() -> None:
+def test_counterexample_is_printed_for_history_whose_operations_have_no_key_field() -> None:
     result = run("-", "--model", "register", text=STALE.replace(', "key": "x"', ""))
     assert result.code == 7
     assert "no order of the operations without a key explains" in result.out

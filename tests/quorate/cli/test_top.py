@@ -42,12 +42,12 @@ def running(number: int, ran_s: float = 0.0, attempt: int = 1) -> TaskInfo:
     return TaskInfo(f"T{number}", State.RUNNING, handler="shop.charge", attempt=attempt, peer="a", started_at=started)
 
 
-def test_piped_output_prints_one_sample(top: Run) -> None:
+def test_top_prints_statistics_once_when_output_is_piped(top: Run) -> None:
     code, out = top()
     assert (code, out.count("leader a")) == (0, 1)
 
 
-def test_json_output_prints_one_line_with_rates_per_sample(top: Run) -> None:
+def test_top_in_json_mode_prints_one_line_including_rates_for_each_refresh(top: Run) -> None:
     code, out = top("-o", "json", "--iterations", "2", "--interval", "0.1")
     first, second = map(json.loads, out.splitlines())
     assert (code, first["accepted_per_s"], second["accepted_per_s"]) == (0, None, 0)
@@ -64,7 +64,7 @@ def test_terminal_view_survives_cluster_outage(top: Run, cluster: FakeCluster, m
     assert "refresh failed" in out
 
 
-def test_view_fits_screen_and_counts_hidden_tasks() -> None:
+def test_top_fits_task_list_to_screen_and_shows_how_many_tasks_were_omitted() -> None:
     sample = ClusterSample(
         cluster_info(leader="a", peers=[member_info("a"), member_info("b")]),
         [running(number) for number in range(50)],

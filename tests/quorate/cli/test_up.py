@@ -83,7 +83,7 @@ def test_up_runs_all_peers_until_ctrl_c(tmp_path: Path) -> None:
 
 
 def test_peer_with_startup_error_is_not_reported_as_running(tmp_path: Path) -> None:
-    """A response at the peer's address does not prove that it started, because another instance may be using it."""
+    """A response from a peer's address does not prove that the peer started: another process may own the port."""
     file = write_cluster(tmp_path)
     supervisor = PeerSupervisor(file, load(file))
     for line, starting in (

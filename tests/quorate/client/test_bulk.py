@@ -111,7 +111,7 @@ async def run(site: Site, *args: str, typed: str = "") -> click.testing.Result: 
     return await asyncio.to_thread(click.testing.CliRunner().invoke, command, args, typed)
 
 
-async def test_cli_requires_confirmation_of_task_count(site: Site) -> None:  # noqa: F811
+async def test_cli_asks_user_to_confirm_number_of_tasks_affected_by_bulk_action(site: Site) -> None:  # noqa: F811
     for _ in range(3):
         site.peer.put(queue="slow")
     for args, typed in (([], "2\n"), (["--yes", "2"], "")):

@@ -58,7 +58,7 @@ def test_single_endpoint_disables_discovery(cluster: FakeCluster) -> None:
 
 
 def view(peer: str, peers: dict[str, str], **more: Any) -> dict[str, Any]:
-    """Build the member list that `peer` would return if no member had ever restarted."""
+    """Build the response that `peer` gives when a client asks it for the addresses of the cluster's members."""
     members = [{"id": name, "http": http, "incarnation": 1} for name, http in peers.items()]
     return {"cluster": "shop", "peer": peer, "incarnation": 1, "ready": True, "peers": members, **more}
 
@@ -110,7 +110,7 @@ async def test_address_with_wrong_identity_is_ignored(response: dict[str, Any]) 
 
 
 async def test_discovery_continues_after_oversized_response() -> None:
-    """An unhandled error would stop discovery for the lifetime of the client."""
+    """If an oversized response caused an unhandled error, the client would never discover new peers again."""
 
     class Endless(FakeNetwork):
         async def send(self, endpoint: str, call: ClientRequest, timeout_s: float) -> ClientResponse:
@@ -148,7 +148,7 @@ def test_new_members_are_tried_before_former_members() -> None:
     assert pool.endpoints == ("a", "b", "c", "d", "e", "f")
 
 
-def test_outdated_endpoints_are_dropped_if_discovered_but_kept_if_configured() -> None:
+def test_client_forgets_outdated_endpoints_unless_the_user_configured_them() -> None:
     pool = EndpointPool(("a", "b"))
     pool.update_members(["c", "d"])
     pool.mark_healthy("c")

@@ -34,7 +34,10 @@ def test_last_responsive_peer_is_tried_first(cluster: FakeCluster, client: Clien
 
 
 def test_submit_is_retried_with_same_idempotency_key(cluster: FakeCluster, client: Client) -> None:
-    """The first peer stores the task and disconnects. The second must return the same task."""
+    """The first peer stores the task but disconnects before responding.
+
+    When the client retries on a second peer, it must get the stored task instead of creating another.
+    """
     cluster.peers[0].script.append("drop-after")
     handle = client.submit("builtin.echo", n=1)
     assert list(cluster.tasks) == [handle.id]
@@ -112,7 +115,7 @@ def test_client_honors_retry_after(cluster: FakeCluster) -> None:
     assert len(peer.requests) == 2
 
 
-def test_retry_after_beyond_deadline_fails_immediately(cluster: FakeCluster) -> None:
+def test_client_fails_immediately_if_retry_after_header_exceeds_its_timeout(cluster: FakeCluster) -> None:
     peer = cluster.peers[0]
     peer.script.append(slow_down(60))
     with Client([peer.url], timeout=5.0) as client, pytest.raises(RequestRejectedError) as raised:
@@ -170,7 +173,9 @@ def test_finished_task_cannot_be_cancelled(cluster: FakeCluster, client: Client)
     assert handle.state is State.SUCCEEDED
 
 
-def test_retried_release_of_held_task_returns_the_original_response(cluster: FakeCluster, client: Client) -> None:
+def test_retried_request_to_take_task_off_hold_returns_the_original_response(
+    cluster: FakeCluster, client: Client
+) -> None:
     """The first peer takes the task off hold and disconnects. The second recognizes the retry's idempotency key."""
     handle = client.options(held=True).submit("builtin.sleep")
     cluster.peers[0].script.append("drop-after")
@@ -182,9 +187,10 @@ def test_retried_release_of_held_task_returns_the_original_response(cluster: Fak
 def test_version_conflict_on_retried_put_raises_conflict_instead_of_unknown_outcome(
     cluster: FakeCluster, client: Client
 ) -> None:
-    """A conflict on the retry proves that the unanswered first request wrote nothing.
+    """A conditional write gets no response, and its retry gets a version conflict.
 
-    Both requests have the same idempotency key, so the retry would have succeeded if the first request had.
+    Both requests have the same idempotency key, so the retry would have reported success if the first had been applied.
+    The client therefore knows that nothing was written.
     """
     cluster.peers[0].script.append("drop")
     cluster.peers[1].script.append((412, {}, {"type": "urn:quorate:problem:version_mismatch", "detail": "it has 2"}))

@@ -193,7 +193,7 @@ def test_forked_child_uses_its_own_connections_and_idempotency_keys(cluster: Fak
 def test_client_stops_polling_for_dropped_handles(
     cluster: FakeCluster, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Each long poll lists its tasks again and omits those whose handles were garbage-collected."""
+    """Each new long poll for task results omits the tasks whose handles have been garbage-collected."""
     monkeypatch.setattr("quorate.client.transport.waiter.LONG_POLL_S", 0.05)
     retained = client.submit("builtin.sleep")
     both = [retained, client.submit("builtin.sleep")]

@@ -43,9 +43,7 @@ def test_os_error_code_is_errno_name(client: quorate.Client) -> None:
 
 
 @pytest.mark.parametrize("handler", [failing_handlers.in_thread, failing_handlers.in_loop, failing_handlers.in_process])
-def test_handler_can_override_retry_policy_by_failing_snoozing_or_setting_a_delay(
-    client: quorate.Client, handler: Any
-) -> None:
+def test_handler_can_override_whether_and_when_its_task_is_retried(client: quorate.Client, handler: Any) -> None:
     failed = run_to_end(client, handler, "fail")
     assert (failed.state, failed.attempt, failed.error and failed.error.code) == ("failed", 1, "42")
     snoozed = run_to_end(client, handler, "snooze", retry={"max": 0})
@@ -58,7 +56,7 @@ def test_handler_can_override_retry_policy_by_failing_snoozing_or_setting_a_dela
     assert (without_retries.state, without_retries.attempt) == ("failed", 1)
 
 
-def test_failure_handler_runs_as_extra_attempts_of_the_task_and_has_its_own_result(client: quorate.Client) -> None:
+def test_failure_handler_runs_as_part_of_the_failed_task_but_stores_a_separate_result(client: quorate.Client) -> None:
     info = run_to_end(
         client, failing_handlers.in_thread, "fail", on_failure={"handler": "f.cleanup", "args": {"fails": 2}}
     )
@@ -79,7 +77,7 @@ def test_failure_handler_error_does_not_replace_task_error(client: quorate.Clien
     assert info.failure_error.message == "cannot be handled either"
 
 
-def test_submit_by_name_applies_handler_defaults_unless_overridden(
+def test_task_submitted_by_handler_name_gets_default_options_of_handler_unless_overridden(
     client: quorate.Client,
 ) -> None:
     defaulted = client.task(client.submit("f.declares", a=1).id)

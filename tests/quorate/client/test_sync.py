@@ -68,7 +68,11 @@ def test_names_are_escaped_in_paths(cluster: FakeCluster, client: Client) -> Non
 def test_task_can_refer_to_task_from_earlier_batch_of_streaming_submission(
     cluster: FakeCluster, client: Client
 ) -> None:
-    """A `ref` is a task label that is valid within one request, so later batches must use the task's ID instead."""
+    """Tasks in one request can refer to each other by a temporary name, their `ref`.
+
+    The client splits a long submission into several requests, so it must replace a `ref` from an earlier one with the
+    task's ID.
+    """
     tasks: list[dict[str, Any]] = [{"handler": "builtin.noop", "ref": "first"}]
     tasks += [{"handler": "builtin.noop"}] * 1_500
     result = {"$result": "first", "path": "a"}
@@ -86,7 +90,7 @@ def test_tasks_are_listed_page_by_page(client: Client) -> None:
     assert [task.id for task in found] == [handle.id for handle in reversed(handles)]
 
 
-def test_ready_method_takes_task_off_hold_and_retry_method_restarts_failed_task(client: Client) -> None:
+def test_client_can_take_task_off_hold_and_retry_failed_task(client: Client) -> None:
     held = client.options(held=True).submit("builtin.sleep")
     assert client.task(held.id).state is State.HELD
     assert client.ready(held.id).state is State.RUNNING
@@ -127,6 +131,6 @@ def test_bearer_token_is_sent_but_absent_from_repr(cluster: FakeCluster) -> None
     assert "secret" not in shown
 
 
-def test_error_for_empty_lock_name_lists_all_requested_names(client: Client) -> None:
+def test_locking_several_names_raises_error_that_lists_them_all_if_one_is_empty(client: Client) -> None:
     with pytest.raises(ValueError, match=r"got \('a', ''\)"):
         client.lock("a", "")

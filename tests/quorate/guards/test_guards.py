@@ -160,7 +160,7 @@ def test_file_guard_times_out_while_another_writer_holds_it(tmp_path: Path) -> N
     files.replace(path, b"", 2, wait=0)
 
 
-def test_guarded_file_replace_preserves_permissions_and_leaves_no_temporary_file(tmp_path: Path) -> None:
+def test_replacing_a_guarded_file_preserves_its_permissions_and_leaves_no_temporary_file(tmp_path: Path) -> None:
     path = tmp_path / "state"
     path.write_text("old")
     path.chmod(0o640)

@@ -1,8 +1,15 @@
-"""A supervisor process for tests: `python -m tests.quorate.supervise.candidate DIR once|standby -- COMMAND`.
+"""A test program that runs COMMAND under the supervisor while it holds a simulated lease.
 
-Files in DIR stand in for the cluster: `cut` blocks renewals, `lost` revokes the lease, and `taken` means that another
-process holds it. The candidate writes each lease deadline to `trust` before using it, and appends released fencing
-tokens to `given_up`.
+Usage: `python -m tests.quorate.supervise.candidate DIR once|standby -- COMMAND`
+
+There is no cluster. A test controls the lease by creating files in DIR:
+
+- `cut` blocks lease renewals.
+- `lost` revokes the lease.
+- `taken` means that another process holds the lease.
+
+The program writes each new lease deadline to the file `trust` before relying on it. When it releases a lease, it
+appends the fencing token to the file `given_up`.
 """
 
 import sys

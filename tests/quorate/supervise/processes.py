@@ -17,7 +17,7 @@ TIMEOUT_S = 20.0
 
 
 class Candidate:
-    """A supervisor process in its own session, so that test signals reach no other process."""
+    """A supervisor process in its own POSIX session, so that signals from a test reach no unrelated process."""
 
     def __init__(
         self, directory: Path, *command: str, kind: str = "once", stdin: int | IO[bytes] = subprocess.DEVNULL
@@ -34,7 +34,7 @@ class Candidate:
         self.writer_pids: set[int] = set()
 
     def wait_for_writers(self, count: int) -> None:
-        """Wait until `count` writers are running, and record their PIDs."""
+        """Wait until `count` processes of the supervised `writer.py` program are running, and record their PIDs."""
 
         def live_writers() -> list[int]:
             pids = [int(path.stem) for path in self.directory.glob("*.stamp")]
@@ -48,7 +48,7 @@ class Candidate:
         return pid
 
     def last_write(self) -> float:
-        """Return the time of the command's last write, in CLOCK_BOOTTIME seconds."""
+        """Return the last timestamp that the supervised child process wrote, in CLOCK_BOOTTIME seconds."""
         return max(float(path.read_text()) for path in self.directory.glob("*.stamp"))
 
     def lease_deadline(self) -> float:

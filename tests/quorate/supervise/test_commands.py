@@ -87,7 +87,10 @@ def test_background_processes_are_stopped_before_lease_release(candidate: Start,
 
 
 def test_existing_children_of_supervisor_are_not_killed(tmp_path: Path) -> None:
-    """A script may start a background job before it execs the supervisor. That job must survive the cleanup."""
+    """A shell script may start a background job and then `exec` the supervisor, which inherits the job as a child.
+
+    The supervisor must spare that job when it kills the processes that the supervised command left behind.
+    """
     program = f"sleep 1000 & echo $! > {tmp_path}/before; exec {sys.executable} -m tests.quorate.supervise.candidate"
     supervisor = subprocess.Popen(
         ["sh", "-c", f"{program} {tmp_path} once -- sh -c 'kill -KILL $PPID; sleep 1000'"], start_new_session=True

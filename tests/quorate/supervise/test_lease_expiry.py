@@ -1,7 +1,9 @@
-"""Tests that a command is dead before its lease expires, even if the supervisor or the watchdog fails.
+"""Tests that a supervised child process is killed before its lease expires.
 
-The command ignores SIGTERM, starts a detached daemon, and writes a timestamp every millisecond. The tests compare its
-last write with the lease deadline.
+This must hold even if the supervisor fails, or the separate watchdog process that enforces the deadline does.
+
+In these tests, the child ignores SIGTERM, starts a detached daemon, and writes a timestamp to a file every millisecond.
+Each test compares the last timestamp with the lease deadline.
 """
 
 import os
@@ -54,7 +56,7 @@ def test_command_is_killed_when_supervisor_dies(stubborn: Candidate) -> None:
     assert stubborn.released_fences() == []
 
 
-def test_command_is_killed_in_time_when_supervisor_freezes(stubborn: Candidate) -> None:
+def test_supervised_command_is_killed_before_lease_expires_when_supervisor_freezes(stubborn: Candidate) -> None:
     stubborn.supervisor.send_signal(signal.SIGSTOP)
     assert_all_dead_in_time(stubborn)
     stubborn.supervisor.send_signal(signal.SIGCONT)
@@ -70,7 +72,7 @@ def test_command_is_killed_when_watchdog_dies(stubborn: Candidate) -> None:
 
 
 def test_kernel_kills_command_when_supervisor_and_watchdog_both_fail(stubborn: Candidate) -> None:
-    """Linux sends the parent-death signal only to the command's main process, not to that process's children."""
+    """Linux kills the supervised process when its parent dies, but does not kill that process's own children."""
     (first,) = [pid for pid in stubborn.writer_pids if os.getpgid(pid) == pid]
     watchdog = stubborn.watchdog()
     stubborn.supervisor.send_signal(signal.SIGSTOP)
@@ -79,10 +81,10 @@ def test_kernel_kills_command_when_supervisor_and_watchdog_both_fail(stubborn: C
     assert boottime_s() < stubborn.lease_deadline()
 
 
-def test_supervisor_kills_frozen_watchdog_and_command(stubborn: Candidate) -> None:
-    """With the watchdog frozen, nothing would stop the command if the supervisor died.
+def test_supervisor_kills_both_watchdog_and_supervised_command_when_watchdog_freezes(stubborn: Candidate) -> None:
+    """The watchdog process exists to kill the supervised command if the supervisor dies.
 
-    The supervisor therefore kills the command, even though the lease is still being renewed.
+    A frozen watchdog cannot do that, so the supervisor kills the command as a precaution, although its lease is valid.
     """
     known_until = stubborn.lease_deadline()
     os.kill(stubborn.watchdog(), signal.SIGSTOP)
@@ -94,9 +96,10 @@ def test_supervisor_kills_frozen_watchdog_and_command(stubborn: Candidate) -> No
 
 @pytest.mark.slow
 def test_command_outlives_lease_when_supervisor_and_watchdog_both_freeze(stubborn: Candidate) -> None:
-    """With the supervisor and the watchdog both frozen, nothing stops the command when its lease expires.
+    """If the supervisor and its watchdog process both freeze, the supervised command keeps running without a lease.
 
-    Only a fencing token can block its late writes. This test also shows that the test setup can detect such writes.
+    Only a fencing token can then block the command's writes. This test also serves as a control: it shows that these
+    tests can detect writes made after the lease deadline.
     """
     watchdog = stubborn.watchdog()
     os.kill(watchdog, signal.SIGSTOP)

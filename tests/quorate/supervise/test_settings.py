@@ -56,7 +56,7 @@ def test_malformed_file_is_named_in_error(tmp_path: Path, name: str, text: str) 
         read_settings(tmp_path / name)
 
 
-def test_short_liveness_interval_speeds_up_heartbeats_and_leaves_time_for_graceful_stop() -> None:
+def test_default_heartbeat_and_grace_period_adapt_to_a_short_liveness_check_interval() -> None:
     settings = parse_settings({"task_id": "invoices", "group_id": "billing", "liveness_check_interval": 2})
     assert settings.heartbeat_frequency == 0.4
     assert settings.stop_policy().grace_s > 0.3

@@ -73,7 +73,7 @@ def test_ctrl_z_suspends_job_and_fg_resumes_it(tmp_path: Path, screens: list[Scr
 
 
 def test_ctrl_z_is_ignored_without_job_control_shell(tmp_path: Path, screens: list[Screen]) -> None:
-    """No shell could resume a suspended job when, for example, the supervisor is the first process in a container."""
+    """Without a job-control shell, as in a container, nothing could resume a command that Ctrl-Z had suspended."""
     takes_terminal = ["sh", "-c", 'exec 3<>"$(tty)" 3>&-; exec "$@"', "sh"]
     screens.append(screen := Screen(tmp_path, takes_terminal, ECHOES))
     screen.type("one\n")

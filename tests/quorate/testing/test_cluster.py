@@ -46,7 +46,7 @@ def test_simulated_handler_gets_same_task_context_as_in_production(cluster: Clus
     assert seen == ["t.read_context", 1, handle.info().fence, {"n": 1}, {"color": "red"}, "default", "test", 30]
 
 
-def test_tasks_submitted_by_handler_are_created_on_success_and_pass_results_to_dependents(cluster: Cluster) -> None:
+def test_child_tasks_are_created_when_parent_succeeds_and_can_use_results_of_each_other(cluster: Cluster) -> None:
     @quorate.task("t.sum")
     def total(parts: list[int]) -> int:
         cluster.effect("total", result=sum(quorate.current().results.values()))
@@ -205,7 +205,7 @@ def test_cancelled_async_handler_gets_cancelled_error(cluster: Cluster) -> None:
     assert ends == ["cancelled"]
 
 
-def test_builtin_handlers_without_io_are_registered(cluster: Cluster) -> None:
+def test_simulated_cluster_provides_the_builtin_handlers_that_do_no_io(cluster: Cluster) -> None:
     assert cluster.submit("builtin.echo", a=1).result() == {"a": 1}
     assert cluster.submit("builtin.sleep", seconds=2).result() is None
     assert cluster.options(retry={"max": 1, "schedule": [0.1]}).submit("builtin.fail", times=1).result() == {

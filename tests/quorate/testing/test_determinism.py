@@ -52,7 +52,7 @@ def run_program(seed: int, hash_seed: str) -> str:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", [1, 2])
-def test_same_seed_gives_same_run_for_any_hash_seed(seed: int) -> None:
+def test_same_simulation_seed_gives_same_run_regardless_of_pythonhashseed(seed: int) -> None:
     """The handlers use both the global random generator and `cluster.random`."""
     first = run_program(seed, "0")
     assert first == run_program(seed, "4711")

@@ -1,4 +1,8 @@
-"""Tests for simulated calls to external systems, the fake fenced store, and the detection of misbehaving threads."""
+"""Tests for how handlers in a simulated cluster interact with the outside world.
+
+They cover calls to external systems, the fake database that checks fencing tokens, and the detection of handlers that
+hang or start their own threads.
+"""
 
 import asyncio
 import threading
@@ -44,7 +48,7 @@ def test_external_call_has_latency_runs_once_and_propagates_errors(cluster: Clus
     assert started + 2 <= calls[0] <= cluster.now - 2
 
 
-def test_side_effect_recorded_in_external_call_names_the_calling_task_and_attempt(cluster: Cluster) -> None:
+def test_side_effect_of_external_call_is_attributed_to_the_task_attempt_that_made_the_call(cluster: Cluster) -> None:
     @quorate.task("t.pay")
     def pay() -> None:
         cluster.call_external(lambda: cluster.effect("paid", cents=5))
@@ -58,7 +62,7 @@ def test_side_effect_recorded_in_external_call_names_the_calling_task_and_attemp
     assert cluster.effects("seen")[0].task == ""
 
 
-def test_handler_can_control_cluster_only_through_call_external(cluster: Cluster) -> None:
+def test_handler_must_use_call_external_method_to_control_the_simulated_cluster(cluster: Cluster) -> None:
     errors: list[str] = []
 
     @quorate.task("t.control_cluster")
@@ -120,7 +124,7 @@ def test_handler_in_busy_loop_is_stopped_and_reported_with_stack_trace(
     assert set(threading.enumerate()) <= before
 
 
-def test_blocked_handler_is_reported_once_and_abandoned(
+def test_simulator_raises_once_and_moves_on_when_handler_blocks_its_real_thread(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(lockstep, "STUCK_TIMEOUT_S", 0.3)

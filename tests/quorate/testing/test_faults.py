@@ -63,7 +63,7 @@ def test_in_flight_external_call_completes_after_crash(cluster: Cluster) -> None
     assert cluster.now < 4, "nobody else has run it yet"
 
 
-def test_task_on_frozen_peer_reruns_and_old_handler_is_signalled_when_it_resumes(cluster: Cluster) -> None:
+def test_task_of_frozen_peer_reruns_elsewhere_and_old_attempt_is_asked_to_stop_after_freeze(cluster: Cluster) -> None:
     seen: list[tuple[int, str]] = []
 
     @quorate.task("t.hold")
@@ -85,7 +85,7 @@ def test_task_on_frozen_peer_reruns_and_old_handler_is_signalled_when_it_resumes
     assert handle.result() == 2
 
 
-def test_network_partition_signals_isolated_handler_and_majority_reruns_its_task(cluster: Cluster) -> None:
+def test_task_on_partitioned_peer_is_asked_to_stop_and_is_rerun_by_the_majority(cluster: Cluster) -> None:
     reasons: list[str] = []
 
     @quorate.task("t.watch")
@@ -102,7 +102,7 @@ def test_network_partition_signals_isolated_handler_and_majority_reruns_its_task
     assert reasons == ["lost"]
 
 
-def test_fault_ends_when_with_block_exits_duration_elapses_or_heal_is_called(cluster: Cluster) -> None:
+def test_injected_fault_can_be_ended_by_context_manager_or_by_timer_or_by_calling_heal(cluster: Cluster) -> None:
     cluster.run(0)
     leader = cluster.leader
     with cluster.partition(leader) as partition:
@@ -152,7 +152,7 @@ def test_via_option_submits_task_through_the_given_peer(cluster: Cluster) -> Non
 
 
 @pytest.mark.quorate(seeds=5)
-def test_heal_stops_chaos_and_all_tasks_finish(cluster: Cluster) -> None:
+def test_all_tasks_finish_after_heal_method_stops_random_fault_injection(cluster: Cluster) -> None:
     cluster.register(shop)
     handles = [cluster.submit(shop.wait, 2.0) for _ in range(6)]
     cluster.chaos(15)
@@ -165,7 +165,7 @@ def test_heal_stops_chaos_and_all_tasks_finish(cluster: Cluster) -> None:
     assert not late
 
 
-def test_cluster_when_runs_its_callback_only_for_first_matching_side_effect(cluster: Cluster) -> None:
+def test_callback_registered_for_a_side_effect_runs_only_on_its_first_occurrence(cluster: Cluster) -> None:
     seen: list[Effect] = []
 
     @quorate.task("t.twice")

@@ -78,7 +78,7 @@ def test_failure_report_has_transcript_and_rerun_command(suite: pytest.Pytester)
 
 
 @pytest.mark.slow
-def test_marker_sets_peers_and_seeds_and_command_line_options_override_it(suite: pytest.Pytester) -> None:
+def test_command_line_options_override_peers_and_seeds_set_by_pytest_marker(suite: pytest.Pytester) -> None:
     suite.makepyfile(
         """
         import pytest
@@ -118,7 +118,7 @@ def test_invalid_seed_options_are_rejected(suite: pytest.Pytester) -> None:
 
 @pytest.mark.slow
 def test_rerunning_failed_test_by_pytest_node_id_uses_the_same_seed(suite: pytest.Pytester) -> None:
-    """Selecting one test's seed by its pytest node ID must not change the seeds of other tests in the run."""
+    """A pytest node ID can select one seed of one test. Other tests in that pytest run must keep their own seeds."""
     path = suite.makepyfile(FAILS)
     other = suite.makepyfile(test_other=PASSES)
     result = run_pytest(suite, "-v", f"{path.name}::test_charges[seed=3]", other.name)
@@ -128,7 +128,7 @@ def test_rerunning_failed_test_by_pytest_node_id_uses_the_same_seed(suite: pytes
 
 @pytest.mark.slow
 def test_guarantees_are_checked_unless_marker_disables_them(suite: pytest.Pytester) -> None:
-    """A violation must be reported as a test failure, not as a teardown error."""
+    """If the simulated cluster violates a guarantee, pytest must report a test failure instead of a teardown error."""
     suite.makepyfile(
         """
         import pytest
@@ -190,10 +190,13 @@ WAITS = """
 
 
 @pytest.mark.slow
-def test_fault_trigger_that_never_fires_fails_test_if_misspelled_and_warns_otherwise(
+def test_unused_fault_trigger_is_an_error_if_its_name_looks_misspelled_and_otherwise_a_warning(
     suite: pytest.Pytester,
 ) -> None:
-    """If an unused `cluster.when` trigger went unreported, a test could pass without ever injecting its fault."""
+    """`cluster.when` registers a callback, typically one that injects a fault, to run when a named side effect occurs.
+
+    The plugin must report a callback that never ran, or a test could pass without ever injecting its fault.
+    """
     suite.makeini("[pytest]\naddopts = --strict-markers -p no:cacheprovider")
     suite.makepyfile(WAITS)
     result = run_pytest(suite)

@@ -27,7 +27,7 @@ async def test_remove_peer_rejects_unknown_peer_and_last_voter(site: Site) -> No
 
 
 async def test_peer_list_returns_addresses_and_membership_version(site: Site) -> None:
-    """Peer b is omitted because its HTTP address is unknown."""
+    """The expected list omits peer `b`, because the cluster does not know that peer's HTTP address."""
     site.peer.http = "http://10.0.0.1:8101"
     identity = {"cluster": site.peer.cluster, "peer": "a", "incarnation": 1, "ready": True}
     data = {**identity, "peers": [{"id": "a", "http": "http://10.0.0.1:8101", "incarnation": 1}]}
@@ -51,7 +51,9 @@ async def test_peer_list_returns_addresses_and_membership_version(site: Site) ->
         ({"id": "d", "vote": True}, "vote"),
     ],
 )
-async def test_invalid_member_is_rejected_before_proposal(site: Site, body: dict[str, object], field: str) -> None:
+async def test_invalid_member_is_rejected_without_writing_to_raft_log(
+    site: Site, body: dict[str, object], field: str
+) -> None:
     status, data = await site.post(PATH, body)
     assert (status, data["field"]) == (400, field)
     async with site.http.delete(f"{PATH}/No%20such") as response:

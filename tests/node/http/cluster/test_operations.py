@@ -58,7 +58,7 @@ async def test_invalid_drain_request_changes_nothing(site: Site) -> None:
     assert not site.peer.called
 
 
-async def test_backup_contains_tasks_and_history_and_detects_corruption(site: Site) -> None:
+async def test_backup_contains_tasks_and_history_and_fails_verification_if_corrupted(site: Site) -> None:
     live, ended = site.peer.put(held=True), site.peer.put()
     site.peer.succeed(ended)
     async with site.http.get("/v1/snapshot") as response:

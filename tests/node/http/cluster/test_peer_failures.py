@@ -21,7 +21,7 @@ async def test_peer_failure_report_includes_impact_recovery_plan_and_progress(si
     assert failure["result"] == {"recovered_s": None, "returned_s": 0.0, "remaining": 1}
 
 
-async def test_peer_failures_support_stale_reads_without_quorum(site: Site) -> None:
+async def test_list_of_peer_failures_can_be_read_without_quorum_using_a_stale_read(site: Site) -> None:
     site.peer.quorum = False
     argv = ["--endpoints", f"127.0.0.1:{site.port}", "--timeout", "0.3", "member", "failures"]
     assert await asyncio.to_thread(main, argv) == 5

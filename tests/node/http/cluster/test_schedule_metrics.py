@@ -1,4 +1,4 @@
-"""Metrics and events for schedule occurrences."""
+"""Tests of the metrics and events that report the runs of recurring schedules."""
 
 import msgspec
 from prometheus_client import CollectorRegistry
@@ -34,7 +34,7 @@ def test_metric_counts_scheduled_runs_by_outcome() -> None:
     assert counted == {"fired": 1, "triggered": 1, "skipped": 1, "missed": 11}
 
 
-def test_event_for_scheduled_run_includes_schedule_name_time_and_count() -> None:
+def test_event_for_missed_scheduled_runs_says_which_schedule_and_when_and_how_many() -> None:
     name, data = encode_event(OccurrenceEvent("missed", "shop", "report", START_MS, 3, START_MS << 16))
     assert name == b"occurrence"
     assert msgspec.json.decode(data) == {

@@ -23,7 +23,7 @@ async def test_attempt_is_recorded_in_handler_histograms(site: Site) -> None:
 
 
 async def test_attempts_of_other_peers_are_not_counted() -> None:
-    """Summing a metric over all peers must count each attempt once."""
+    """A peer counts only the task attempts that it ran, so that a sum over all peers counts each attempt once."""
     peer, registry = FakePeer(), CollectorRegistry()
     metrics = TaskMetrics("b")
     registry.register(metrics)

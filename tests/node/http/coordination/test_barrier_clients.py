@@ -21,7 +21,7 @@ async def client(site: Site) -> AsyncIterator[AsyncClient]:
         yield connected
 
 
-async def test_barrier_releases_threads_and_tasks_in_every_generation(site: Site, client: AsyncClient) -> None:
+async def test_barrier_can_be_reused_by_a_mix_of_threads_and_asyncio_tasks(site: Site, client: AsyncClient) -> None:
     barrier = client.barrier("gate", 3)
     with Client(f"127.0.0.1:{site.port}", timeout=5) as blocking:
         sync_primitive = blocking.barrier("gate", 3)
@@ -53,7 +53,7 @@ async def test_cancelled_wait_breaks_barrier(site: Site, client: AsyncClient) ->
     assert raised.value.kind == "broken"
 
 
-async def test_closing_client_of_waiting_party_breaks_barrier(site: Site, client: AsyncClient) -> None:
+async def test_barrier_breaks_when_a_waiting_participant_closes_its_client(site: Site, client: AsyncClient) -> None:
     async with AsyncClient(f"127.0.0.1:{site.port}", timeout=5) as other:
         doomed = asyncio.create_task(other.barrier("gate", 3, party="p").wait())
         await wait_for_arrivals(site, 1)
@@ -128,7 +128,7 @@ async def test_forced_release_lets_waiting_parties_pass(site: Site, client: Asyn
         await barrier.release()
 
 
-async def test_cli_waits_for_shows_and_releases_barriers_and_latches(
+async def test_barriers_and_latches_can_be_used_and_managed_from_the_cli(
     site: Site, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setenv("QUORATE_ENDPOINTS", f"http://127.0.0.1:{site.port}")

@@ -59,9 +59,9 @@ async def test_barrier_timeout_fails_all_parties(site: Site) -> None:
 
 
 async def test_request_that_waits_until_barrier_times_out_returns_409(site: Site) -> None:
-    """The cluster commits the barrier's timeout slightly after the requested wait has elapsed.
+    """A barrier times out only when the cluster commits the timeout, which is slightly after the time limit has passed.
 
-    The server must delay its response until that commit, so that it can report the final outcome.
+    The server must hold the waiting request open until that commit, so that its response reports the final outcome.
     """
     alone = asyncio.create_task(post(site, "barriers/gate/arrive", party="a", parties=2, timeout=0.001))
     await wait_for_arrivals(site, 1)
@@ -70,7 +70,7 @@ async def test_request_that_waits_until_barrier_times_out_returns_409(site: Site
     assert (await alone)[0] == 409
 
 
-async def test_ended_session_breaks_barrier_and_error_names_party(site: Site) -> None:
+async def test_barrier_breaks_with_error_naming_the_participant_whose_session_ended(site: Site) -> None:
     session_id = await open_session(site)
     lost = asyncio.create_task(post(site, "barriers/gate/arrive", party="a", parties=3, session=session_id))
     await wait_for_arrivals(site, 1)
@@ -139,7 +139,7 @@ async def test_barrier_events_appear_on_event_stream(site: Site) -> None:
         ("barriers/a/release", {"outcome": "open"}, "outcome"),
     ],
 )
-async def test_invalid_field_is_rejected_before_proposal(
+async def test_invalid_field_is_rejected_without_writing_to_raft_log(
     site: Site, path: str, body: dict[str, Any], field: str
 ) -> None:
     status, problem = await site.post(f"/v1/{path}", body)

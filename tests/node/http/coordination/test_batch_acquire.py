@@ -22,7 +22,7 @@ async def open_session(site: Site) -> str:
 
 
 async def acquire_batch(site: Site, session: str, *requests: dict[str, Any], wait: float = 0) -> list[tuple[str, int]]:
-    """Send a batch, and return the key and status of each response line."""
+    """Request several locks at once, and return the idempotency key and the status from each line of the response."""
     body = {"requests": requests, "wait": wait}
     async with site.http.post(f"/v1/sessions/{session}/acquire", json=body) as response:
         assert response.status == 200, await response.text()
@@ -59,7 +59,7 @@ async def test_batch_response_streams_initial_status_and_then_each_lock_acquisit
     assert lines[4:] == [("b", 200)]
 
 
-async def test_resent_batch_keeps_queue_positions_without_new_proposals(site: Site) -> None:
+async def test_resending_lock_requests_keeps_their_queue_positions_without_writing_to_raft_log(site: Site) -> None:
     session = await open_session(site)
     line = [lock_request("door", str(number), wait=9) for number in range(4)]
     first = await acquire_batch(site, session, *line)

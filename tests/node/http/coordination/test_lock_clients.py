@@ -69,7 +69,7 @@ async def test_lock_excludes_other_threads_and_is_reentrant(site: Site) -> None:
         assert len(site.peer.machine.coordination.sessions) == 1
 
 
-async def test_lock_is_reentrant_with_different_ttl(site: Site, client: AsyncClient) -> None:
+async def test_holder_can_reacquire_its_lock_even_with_a_different_ttl(site: Site, client: AsyncClient) -> None:
     async with client.lock("door", ttl=10) as outer, client.lock("door", ttl=20, wait=1) as inner:
         assert inner.fence == outer.fence
         with pytest.raises(ConflictError) as raised:
@@ -106,7 +106,9 @@ async def test_cancelled_acquire_is_removed_from_wait_queue(
         await wait_for_waiters(client, "door", 0)
 
 
-async def test_close_after_cancelled_acquire_leaks_no_waiter_or_task(site: Site, client: AsyncClient) -> None:
+async def test_closing_client_after_cancelled_acquire_leaves_no_lock_waiter_or_asyncio_task(
+    site: Site, client: AsyncClient
+) -> None:
     before = asyncio.all_tasks()
     async with client.lock("door"):
         async with AsyncClient(f"127.0.0.1:{site.port}") as short:
@@ -163,11 +165,13 @@ async def test_leaving_lock_block_raises_lease_lost_if_session_expired(site: Sit
         await lose(None)
     with pytest.raises(ZeroDivisionError):  # the block's own error takes precedence
         await lose(ZeroDivisionError)
-    async with client.lock("door", ttl=10):  # under a new session
+    async with client.lock("door", ttl=10):  # The client opens a new session for this lock.
         assert holder_count(site) == 1
 
 
-async def test_forced_release_is_detected_at_next_renewal(client: AsyncClient, other: AsyncClient) -> None:
+async def test_client_notices_forced_release_of_its_lock_at_next_session_renewal(
+    client: AsyncClient, other: AsyncClient
+) -> None:
     grant = await client.lock("door", ttl=1).acquire()
     assert await other.lock("door").force_release("host failure") == [grant.fence]
 

@@ -44,7 +44,7 @@ async def wait_until(condition: Callable[[], bool]) -> None:
     await eventually_async(check, 5)
 
 
-async def test_owner_acquires_and_releases_without_explicit_session(site: Site) -> None:
+async def test_client_can_acquire_and_release_lock_without_opening_a_session_first(site: Site) -> None:
     status, grant = await post(site, "locks/door/acquire", owner="me", ttl=10)
     assert (status, grant["name"], grant["owner"]) == (200, "door", "me")
     assert 0 < grant["expires_in"] <= 10
@@ -72,7 +72,7 @@ async def test_waiting_acquire_responds_when_lock_is_released(site: Site) -> Non
     assert grant["fence"] > first["fence"]
 
 
-async def test_retry_with_same_key_keeps_queue_position(site: Site) -> None:
+async def test_acquire_retried_with_same_idempotency_key_keeps_its_queue_position(site: Site) -> None:
     await post(site, "locks/door/acquire", owner="me", ttl=10)
     lost = asyncio.create_task(post(site, "locks/door/acquire", "k", owner="you", ttl=10, wait=60))
     await wait_for_waiters(site, "locks/door", 1)
@@ -106,8 +106,8 @@ async def test_acquire_returns_conflict_when_wait_times_out(site: Site) -> None:
     assert "when the wait timed out" in problem["detail"]
 
 
-async def test_wait_times_out_by_cluster_time_not_peer_clock(site: Site) -> None:
-    """If the peer used its own clock, it could report a timeout for a request that is later granted."""
+async def test_lock_wait_times_out_by_raft_log_timestamps_instead_of_the_local_clock(site: Site) -> None:
+    """If a peer timed out lock requests by its own clock, it could report a timeout for one that is later granted."""
     await post(site, "locks/door/acquire", owner="me", ttl=100)
     started = site.peer.now()
     late = asyncio.create_task(post(site, "locks/door/acquire", owner="you", ttl=100, wait=0.01))
@@ -140,7 +140,7 @@ async def test_pending_acquire_request_keeps_session_of_waiting_client_alive(sit
     assert (await late)[0] == 200
 
 
-async def test_acquire_is_deduplicated_with_same_idempotency_key_and_reentrant_with_new_key(site: Site) -> None:
+async def test_repeated_acquire_needs_an_extra_release_only_if_it_has_a_new_idempotency_key(site: Site) -> None:
     mine = {"session": await open_session(site), "owner": "thread 1"}
     grants = [(await post(site, "locks/door/acquire", key, **mine))[1] for key in ("a", "a", "b")]
     assert len({grant["fence"] for grant in grants}) == 1
@@ -274,7 +274,7 @@ ACQUIRE = "locks/a/acquire"
         ("sessions/a.b/renew", {}, "session"),
     ],
 )
-async def test_invalid_field_is_rejected_before_proposal(
+async def test_invalid_field_is_rejected_without_writing_to_raft_log(
     site: Site, path: str, body: dict[str, Any], field: str
 ) -> None:
     url = URL(f"http://127.0.0.1:{site.port}/v1/{path}", encoded=True)

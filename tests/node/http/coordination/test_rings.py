@@ -29,7 +29,7 @@ async def test_ring_token_alternates_between_members(site: Site) -> None:
     assert turns[:3] in (["a", "b", "a"], ["b", "a", "b"])
 
 
-async def test_holder_sees_expiry_before_cluster_reassigns_token(site: Site) -> None:
+async def test_holder_considers_ring_token_expired_before_cluster_gives_it_to_next_member(site: Site) -> None:
     async with AsyncClient(f"127.0.0.1:{site.port}", timeout=5) as client:
         grant = await client.ring("round", hold=1).acquire()
         assert not grant.lost
@@ -58,7 +58,10 @@ async def test_forced_release_passes_token_to_next_waiter(site: Site) -> None:
 
 
 async def test_holder_of_ring_token_cannot_acquire_it_again(site: Site) -> None:
-    """The token may be held only for a limited time, and a nested acquisition would not know when that time started."""
+    """Unlike a lock, a token ring is not reentrant.
+
+    A member may hold the token only for a limited time, and a nested `acquire` would not know how much of it remains.
+    """
     async with AsyncClient(f"127.0.0.1:{site.port}", timeout=5) as client:
         ring = client.ring("round")
         async with ring:

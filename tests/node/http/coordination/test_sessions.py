@@ -7,7 +7,7 @@ KEYED = {"Idempotency-Key": "mine"}
 
 
 async def test_opening_session_again_with_same_idempotency_key_renews_it(site: Site) -> None:
-    """A client measures the session's TTL from its latest retry, so the server must restart the TTL too."""
+    """A client that retries opening a session counts the TTL from that retry, so the server must do so too."""
     _, first = await site.post("/v1/sessions", {"ttl": 10}, **KEYED)
     site.peer.called.clear()
     status, again = await site.post("/v1/sessions", {"ttl": 10}, **KEYED)

@@ -74,7 +74,7 @@ async def test_standby_takes_over_when_active_instance_finishes(client: AsyncCli
     assert len(worked) == 3
 
 
-async def test_standby_derives_session_ttl_from_its_interval_and_publishes_process_identity(
+async def test_active_instance_has_expected_session_ttl_and_publishes_its_process_identity(
     site: Site, client: AsyncClient
 ) -> None:
     async with make_standby(client) as leadership:
@@ -85,7 +85,7 @@ async def test_standby_derives_session_ttl_from_its_interval_and_publishes_proce
         assert (status, 1 < session["ttl"] < 2) == (200, True)
 
 
-async def test_lost_leadership_cancels_async_block(client: AsyncClient) -> None:
+async def test_losing_leadership_cancels_the_body_of_the_async_with_statement(client: AsyncClient) -> None:
     cleaned_up: list[str] = []
 
     async def work() -> None:
@@ -146,7 +146,7 @@ async def test_candidate_regains_leadership_after_cluster_outage(
     assert unanswered[-1].path.endswith("/acquire")
 
 
-async def test_long_poll_timeout_is_shorter_than_liveness_interval(
+async def test_standby_long_polls_time_out_within_the_configured_liveness_check_interval(
     client: AsyncClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     transport = client._core.transport
@@ -197,7 +197,7 @@ async def test_function_restarts_after_leadership_is_regained(client: AsyncClien
     assert fences[0] < fences[1]
 
 
-async def test_lease_lost_error_from_another_lock_propagates_and_leadership_is_resigned(
+async def test_active_instance_resigns_and_reraises_when_its_code_loses_an_unrelated_lock(
     client: AsyncClient, threads_client: Client
 ) -> None:
     @make_standby(threads_client)

@@ -50,7 +50,7 @@ async def test_closing_a_vote_decides_it_from_the_ballots_cast_so_far(site: Site
         ("cast", {"voter": "a", "choice": "maybe"}, 400, "choice"),
     ],
 )
-async def test_invalid_field_is_rejected_before_proposal(
+async def test_invalid_field_is_rejected_without_writing_to_raft_log(
     site: Site, verb: str, body: dict[str, Any], status: int, field: str
 ) -> None:
     got, problem = await site.post(f"/v1/votes/plan/{verb}", body)
@@ -69,7 +69,7 @@ async def test_value_that_json_parsers_may_not_accept_is_rejected(site: Site, va
     assert site.peer.called == []
 
 
-async def test_sync_and_async_clients_can_start_a_vote_cast_ballots_and_read_result(site: Site) -> None:
+async def test_sync_and_async_clients_can_run_a_vote_from_start_to_result(site: Site) -> None:
     async with AsyncClient(f"127.0.0.1:{site.port}", timeout=5) as client:
         vote = client.vote("plan")
         await vote.propose({"go": True}, {"a": 3, "b": 1}, rule="weighted")
@@ -90,7 +90,7 @@ async def test_sync_and_async_clients_can_start_a_vote_cast_ballots_and_read_res
         assert (await waiter).is_accepted
 
 
-async def test_cli_proposes_casts_and_closes_vote(
+async def test_vote_can_be_run_from_start_to_close_with_the_cli(
     site: Site, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setenv("QUORATE_ENDPOINTS", f"http://127.0.0.1:{site.port}")

@@ -56,7 +56,7 @@ async def test_config_change_affects_only_later_submissions(site: Site) -> None:
     assert [tasks[before].retry, tasks[after].retry] == [Retry(max=1), Retry(max=2)]
 
 
-async def test_idempotent_resubmission_survives_config_change(site: Site) -> None:
+async def test_resubmission_with_same_idempotency_key_is_deduplicated_after_task_config_changes(site: Site) -> None:
     await put(site, "c", {"retries": 1})
     body = {"handler": "builtin.noop", "config": "c", "key": "k"}
     first = (await site.post("/v1/tasks", body))[1]["id"]

@@ -54,7 +54,7 @@ async def test_sequential_group_passes_result_to_next_step(site: Site) -> None:
     assert data["peers"] == {"a": {"running": 0, "succeeded": 2, "failed": 0}}
 
 
-async def test_estimated_end_uses_mean_run_time_and_parallelism(site: Site) -> None:
+async def test_estimated_finish_time_of_group_is_based_on_mean_task_run_time_and_parallelism(site: Site) -> None:
     data = await submit_group(site, {"mode": "parallel", "tasks": [STEP] * 6})
     assert data["estimated_end_at"] is None, "no member has run yet"
     first, second, third, *_ = [member["id"] for member in await members(site, data["id"])]
@@ -86,7 +86,7 @@ async def test_wait_returns_when_group_ends(site: Site) -> None:
     assert data["outcome"] == "done"
 
 
-async def test_group_key_is_idempotent_and_rejects_different_body(site: Site) -> None:
+async def test_group_idempotency_key_deduplicates_and_cannot_be_reused_with_different_body(site: Site) -> None:
     body = {"mode": "parallel", "tasks": [STEP], "key": "k"}
     first = await submit_group(site, body)
     again = await submit_group(site, body)
@@ -110,7 +110,7 @@ async def test_reusing_idempotency_key_of_purged_group_is_rejected(site: Site, m
     assert member["id"] in data["detail"]
 
 
-async def test_pipelined_and_map_reduce_groups_wire_up_arguments(site: Site) -> None:
+async def test_pipelined_and_map_reduce_groups_pass_results_of_one_stage_as_arguments_to_the_next(site: Site) -> None:
     piped = await submit_group(site, {"mode": "pipelined", "items": [1, 2, 3], "stages": [STEP, STEP], "buffer": 1})
     data = await members(site, piped["id"])
     assert [member["ref"] for member in data[:3]] == ["item-1.stage-1", "item-1.stage-2", "item-2.stage-1"]

@@ -33,7 +33,10 @@ async def test_kv_put_and_get_return_version_as_etag(site: Site) -> None:
 
 
 async def test_kv_key_can_be_percent_encoded(site: Site) -> None:
-    """Many clients encode `:` (RFC 3986, section 2.4). Invalid UTF-8 and control characters are rejected."""
+    """Many HTTP clients percent-encode `:` in a path, so the server must decode keys (RFC 3986, section 2.4).
+
+    A key that decodes to invalid UTF-8 or to control characters is rejected.
+    """
     await put(site, "shop:rate", 5)
     for path in ("shop%3Arate", "shop%3arate", "%73hop:rate"):
         async with site.http.get(URL(f"http://127.0.0.1:{site.port}/v1/kv/{path}", encoded=True)) as response:
@@ -243,7 +246,7 @@ async def test_invalid_kv_retention_options_are_rejected(site: Site, query: str,
     assert site.peer.machine.kv.value("default", "k") is None
 
 
-async def test_client_can_increment_read_previous_versions_and_watch(site: Site) -> None:
+async def test_kv_client_supports_counters_and_version_history_and_watches(site: Site) -> None:
     async with AsyncClient(f"http://127.0.0.1:{site.port}", timeout=5) as client:
         assert [await client.kv.increment("n"), await client.kv.increment("n", 4)] == [1, 5]
         for number in range(4):

@@ -46,7 +46,7 @@ async def test_reconciliation_reports_counts_and_phase_durations(site: Site) -> 
     assert (await site.get("/v1/reconciliations?peer=a"))[1]["reconciliations"] == []
 
 
-async def test_peer_reports_rejected_result_upload_and_number_of_unresolved_conflicts(site: Site) -> None:
+async def test_peer_reports_upload_error_and_open_conflict_count_after_network_partition(site: Site) -> None:
     heal(site)
     site.peer.uploader.last_rejection = "too_many_conflicts: settle some"
     _, data = await site.get("/v1/reconciliations")
@@ -107,7 +107,7 @@ async def test_invalid_reconciliation_query_names_the_field(site: Site, path: st
     assert (status, problem["field"]) == (400, field)
 
 
-async def test_unknown_conflict_returns_404_without_proposal(site: Site) -> None:
+async def test_unknown_conflict_returns_404_without_writing_to_raft_log(site: Site) -> None:
     for path in ("/v1/conflicts/7", "/v1/reconciliations/7", "/v1/conflicts?reconciliation=7"):
         assert (await site.get(path))[0] == 404
     assert (await site.post("/v1/conflicts/7/resolve", {"keep": "island"}))[0] == 404
@@ -127,7 +127,9 @@ async def test_cli_warns_when_results_from_network_partition_cannot_be_uploaded(
     assert "left to upload (blocked by too_many_conflicts: settle some)." in captured.err
 
 
-async def test_client_and_cli_list_and_resolve_conflicts(site: Site, capsys: pytest.CaptureFixture[str]) -> None:
+async def test_conflicts_can_be_listed_and_resolved_with_both_client_and_cli(
+    site: Site, capsys: pytest.CaptureFixture[str]
+) -> None:
     task = heal(site)
     endpoint = f"127.0.0.1:{site.port}"
 

@@ -30,7 +30,7 @@ async def test_rollout_starts_from_currently_active_version_by_default(site: Sit
     assert await old_and_new({"new": "5", "old": "4"}) == ("4", "5")
 
 
-async def test_feature_flag_and_placement_strategy_rollouts_fill_in_omitted_versions(site: Site) -> None:
+async def test_omitted_versions_get_defaults_in_rollout_of_feature_flag_or_placement_strategy(site: Site) -> None:
     status, data = await put(site, "new-tax", {"kind": "flag", "percent": 0.5, "peers": ["a"]})
     assert (status, data["old"], data["new"], data["percent"]) == (200, "off", "on", 0.5)
     status, data = await put(site, "cheap", {"kind": "strategy", "new": "cost"})
@@ -38,7 +38,10 @@ async def test_feature_flag_and_placement_strategy_rollouts_fill_in_omitted_vers
 
 
 async def test_rollout_reports_versions_that_no_peer_has(site: Site) -> None:
-    """A rollout may start before the new version is deployed, so a typo is reported but not rejected."""
+    """A rollout may start before its handler version is deployed.
+
+    The server therefore accepts a version that no peer has, but reports it in case it is a typo.
+    """
 
     async def missing_versions(name: str, **body: Any) -> list[str]:
         status, data = await put(site, name, body)

@@ -39,7 +39,7 @@ async def test_schedule_can_be_created_read_and_updated(site: Site) -> None:
     assert (await site.get("/v1/schedules?namespace=other"))[1] == {"schedules": []}
 
 
-async def test_upcoming_occurrences_flag_daylight_saving_changes(site: Site) -> None:
+async def test_upcoming_runs_are_marked_when_affected_by_a_daylight_saving_change(site: Site) -> None:
     """In Berlin, any period of 366 days includes a change to daylight-saving time and a change back."""
     await put(site, "/v1/schedules/nightly", NIGHTLY)
     _, data = await site.get("/v1/schedules/nightly/next?n=366")
@@ -137,8 +137,11 @@ async def test_invalid_deadline_options_are_rejected(site: Site, change: dict[st
     assert (status, problem["field"]) == (400, field)
 
 
-async def test_schedule_requires_existing_task_config(site: Site) -> None:
-    """A task config's defaults are applied each time the schedule fires, so they are not copied into the schedule."""
+async def test_schedule_that_refers_to_unknown_task_config_is_rejected(site: Site) -> None:
+    """A schedule refers to a task config (a named set of default options) instead of copying its values.
+
+    The values are looked up each time the schedule creates a task.
+    """
     named = {**NIGHTLY, "task": {"handler": "shop.charge", "args": {"all": True}, "config": "slow", "timeout": 90}}
     status, data = await put(site, "/v1/schedules/nightly", named)
     assert (status, data["field"]) == (400, "task.config")

@@ -88,7 +88,7 @@ async def test_bulk_purge_refuses_task_that_an_unfinished_task_depends_on(site: 
 
 
 async def test_bulk_stops_at_limit_and_resumes_from_cursor(site: Site) -> None:
-    """Tasks submitted after the first request are not affected."""
+    """Resuming a bulk operation from its cursor must not affect tasks that were submitted after the operation began."""
     tasks = [site.peer.put() for _ in range(5)]
     lines, summary = await post_bulk(site, action="cancel", all=True, limit=2)
     assert ([line["id"] for line in lines], summary["stopped"]) == ([tasks[4], tasks[3]], "limit")
@@ -176,7 +176,7 @@ async def test_cursor_from_different_action_is_rejected(site: Site) -> None:
     assert (status, data["field"]) == (400, "cursor")
 
 
-async def test_bulk_operation_resends_batch_rejected_for_using_outdated_task_history(site: Site) -> None:
+async def test_bulk_operation_retries_batch_when_state_machine_rejects_its_task_lookup_as_stale(site: Site) -> None:
     task = site.peer.put()
     site.peer.succeed(task)
     site.peer.reject_once = Refused("stale_lookup", "look again")
@@ -220,7 +220,7 @@ async def test_tasks_can_be_filtered_by_the_reason_they_are_waiting(site: Site) 
 async def test_retried_tasks_do_not_hide_remaining_failed_tasks(site: Site) -> None:
     """The task history keeps the old `failed` row of a retried task, and a search for failed tasks skips such rows.
 
-    The search must continue even if it has skipped every row in a batch.
+    If a whole page of rows is skipped, the search must read the next page instead of concluding that nothing is left.
     """
     failed = [site.peer.put() for _ in range(bulk.BATCH_SIZE + 5)]
     for task in failed:

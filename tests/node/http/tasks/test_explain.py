@@ -67,7 +67,7 @@ async def test_explains_task_that_needs_intervention(site: Site) -> None:
 # --- scheduled and blocked --------------------------------------------------------------------------------------------
 
 
-async def test_explains_not_before_time(site: Site) -> None:
+async def test_explains_that_task_is_waiting_for_its_scheduled_start_time(site: Site) -> None:
     task = site.peer.put(not_before_ms=START_MS + 86_400_000)
     data = await explain(site, task)
     assert data["until"] == data["expected_start"] == "2026-05-29T20:26:40.000Z"
@@ -189,7 +189,7 @@ async def test_explanation_of_paused_task_says_who_paused_it_and_why(site: Site)
     assert "by alice: the printer burns." in data["explanation"]
 
 
-async def test_explains_pause_of_every_eligible_peer(site: Site) -> None:
+async def test_explains_that_all_peers_able_to_run_the_task_are_paused(site: Site) -> None:
     open_session(site)
     open_session(site, "b")
     task = site.peer.put()
@@ -251,7 +251,7 @@ async def test_explains_running_task_with_peer_and_timeout(site: Site) -> None:
     assert "The attempt times out in 60.0 s." in data["explanation"]
 
 
-async def test_explains_running_failure_handler(site: Site) -> None:
+async def test_explains_that_the_failure_handler_of_the_task_is_running(site: Site) -> None:
     task = site.peer.put(options=TaskOptions(on_failure=HandlerCall("builtin.noop", b"{}")))
     site.peer.fail(task)
     site.peer.start(task)

@@ -9,14 +9,14 @@ from tests.node.http.fake_peer import START_MS
 TASK = {"handler": "shop.charge"}
 
 
-async def test_submission_that_allows_local_storage_is_committed_normally_with_quorum(site: Site) -> None:
+async def test_submission_with_outbox_fallback_is_committed_directly_when_peer_has_quorum(site: Site) -> None:
     status, data = await site.post("/v1/tasks?accept=local", TASK)
     assert (status, data["state"]) == (201, "ready")
     assert (await site.get("/v1/outbox"))[1] == {"waiting": 0, "entries": [], "cursor": None}
 
 
 @pytest.mark.parametrize("partition_detected", [True, False])
-async def test_submission_that_allows_local_storage_returns_202_without_quorum(
+async def test_submission_with_outbox_fallback_returns_202_when_peer_has_no_quorum(
     site: Site, partition_detected: bool
 ) -> None:
     site.peer.quorum, site.peer.isolated_s = False, 9.0 if partition_detected else 0.0
@@ -30,7 +30,7 @@ async def test_submission_that_allows_local_storage_returns_202_without_quorum(
         assert response.status == 503, "the outbox requires accept=local"
 
 
-async def test_peer_without_quorum_reports_local_results_and_lists_reachable_peers_in_header(
+async def test_peer_without_quorum_reports_uncommitted_task_results_and_the_peers_it_can_reach(
     site: Site,
 ) -> None:
     site.peer.quorum, site.peer.isolated_s, site.peer.island.members = False, 9.0, ("a", "c")
@@ -65,7 +65,7 @@ async def test_outbox_list_is_paginated(site: Site) -> None:
 
 
 async def test_outbox_enforces_batch_size_limit(site: Site) -> None:
-    """Without this check, a peer without quorum would store a batch that the cluster later rejects."""
+    """If the outbox ignored the size limit, a peer without quorum would store batches that the cluster rejects."""
     site.peer.quorum, site.peer.isolated_s = False, 9.0
     status, data = await site.post("/v1/tasks?accept=local", {"tasks": [TASK] * 10_001})
     assert (status, data["field"]) == (413, "tasks")

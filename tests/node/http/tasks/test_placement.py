@@ -52,7 +52,7 @@ async def test_empty_placement_options_are_omitted(site: Site) -> None:
     assert not data.keys() & {"requires", "where", "prefer", "strategy"}
 
 
-async def test_only_geographic_strategy_records_origin_region(open_site: OpenSite) -> None:
+async def test_task_records_region_of_submission_only_with_geographic_placement_strategy(open_site: OpenSite) -> None:
     site = await open_site(HttpSettings(request_timeout_s=2.0, region="eu-west"))
     await site.post("/v1/tasks", TASK | {"strategy": "geographic"})
     await site.post("/v1/tasks", TASK | {"strategy": "load"})
@@ -96,14 +96,14 @@ async def test_invalid_placement_option_is_rejected_without_writing_to_raft_log(
     assert site.peer.submitted == []
 
 
-async def test_strategy_offered_by_any_live_peer_is_accepted(site: Site) -> None:
+async def test_task_may_use_placement_strategy_that_is_installed_only_on_another_live_peer(site: Site) -> None:
     open_session(site, "b", strategies=("nearest-cache",))
     status, _ = await site.post("/v1/tasks", TASK | {"strategy": "nearest-cache"})
     assert status == 201
 
 
 @pytest.mark.parametrize("field", ["requires", "where", "prefer", "strategy"])
-async def test_key_reuse_with_different_placement_is_rejected(site: Site, field: str) -> None:
+async def test_idempotency_key_reuse_with_different_placement_options_is_rejected(site: Site, field: str) -> None:
     values = {"requires": {"cpu": 1}, "where": {"region": "a"}, "prefer": {"region": "a"}, "strategy": "load"}
     payload = TASK | {"key": "k"}
     assert (await site.post("/v1/tasks", payload | {field: values[field]}))[0] == 201
@@ -149,7 +149,7 @@ async def test_placement_report_lists_no_peers_when_none_is_live(site: Site) -> 
     assert (status, placement["recommended"], placement["unsuitable"]) == (200, [], [])
 
 
-async def test_placement_uses_default_strategy_of_serving_peer(open_site: OpenSite) -> None:
+async def test_placement_report_uses_default_strategy_of_the_peer_that_handles_the_request(open_site: OpenSite) -> None:
     site = await open_site(HttpSettings(request_timeout_s=2.0, placement=PlacementPolicy("cost")))
     open_session(site, cost=5_000)
     open_session(site, "b", cost=1_000)

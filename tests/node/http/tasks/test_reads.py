@@ -127,7 +127,7 @@ async def test_why_endpoint_explains_waiting_tasks(site: Site) -> None:
     assert "has been running on peer a" in (await site.get(f"/v1/tasks/{first}/why"))[1]["explanation"]
 
 
-async def test_task_list_merges_live_and_finished_tasks_in_stable_pages(site: Site) -> None:
+async def test_task_list_paginates_consistently_across_unfinished_and_finished_tasks(site: Site) -> None:
     tasks = [site.peer.put() for _ in range(25)]
     for task in tasks[::2]:
         site.peer.succeed(task)
@@ -148,7 +148,7 @@ async def test_task_list_merges_live_and_finished_tasks_in_stable_pages(site: Si
 
 
 class Busy(FakePeer):
-    """A peer that retries a failed task while its history is being read."""
+    """A fake peer that simulates a race: it retries a failed task while a request is reading the finished tasks."""
 
     failed: TaskId | None = None
 
@@ -214,7 +214,7 @@ async def test_task_list_returns_only_tasks_that_match_filters(site: Site) -> No
     assert await ids("state=held&queue=vip") == []
 
 
-async def test_ready_cancel_and_retry_endpoints_act_according_to_current_task_state(site: Site) -> None:
+async def test_response_of_each_task_action_endpoint_depends_on_current_task_state(site: Site) -> None:
     task = site.peer.put(held=True)
     status, data = await site.post(f"/v1/tasks/{task}/ready", {"not_before": "2035-01-01T00:00:00Z"})
     assert (status, data["state"]) == (200, "scheduled")
@@ -251,10 +251,10 @@ async def test_task_action_with_idempotency_key_applies_once(site: Site) -> None
         assert (await site.post(f"/v1/tasks/{held}/ready", {}, Idempotency_Key="m"))[0] == 200
 
 
-async def test_actions_on_finished_task_fall_back_to_history(site: Site) -> None:
+async def test_task_action_endpoints_look_up_finished_task_in_history_database(site: Site) -> None:
     """Within seconds, a finished task leaves the state machine and remains only in the history database.
 
-    An action on the task must get the same response before and after that.
+    A request that acts on the task must get the same response wherever the task is stored.
     """
     cancelled, failed = site.peer.put(), site.peer.put()
     await site.post(f"/v1/tasks/{cancelled}/cancel", {})

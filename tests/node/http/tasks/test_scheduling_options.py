@@ -108,7 +108,7 @@ async def test_invalid_namespace_name_is_rejected(site: Site) -> None:
         ({"closed": True}, 409, "namespace_closed"),
     ],
 )
-async def test_namespace_limits_reject_the_whole_batch(
+async def test_whole_batch_is_rejected_if_it_exceeds_a_namespace_limit(
     site: Site, settings: dict[str, Any], status: int, kind: str
 ) -> None:
     await put(site, "/v1/namespaces/shop", settings)
@@ -142,7 +142,9 @@ async def test_rate_limited_submission_has_retry_after_header(site: Site) -> Non
     ("kind", "name"),
     [("cluster", ""), ("namespace", "shop"), ("queue", "shop/slow"), ("handler", "shop.charge"), ("peer", "a")],
 )
-async def test_pause_is_listed_until_resumed_and_resume_is_idempotent(site: Site, kind: str, name: str) -> None:
+async def test_pause_stays_in_list_of_pauses_until_resumed_and_resuming_twice_is_harmless(
+    site: Site, kind: str, name: str
+) -> None:
     status, data = await site.post("/v1/pauses", {"kind": kind, "name": name, "reason": "a look"})
     assert (status, data["kind"], data["name"], data["reason"]) == (200, kind, name, "a look")
     (shown,) = (await site.get("/v1/pauses"))[1]["pauses"]

@@ -62,7 +62,7 @@ async def test_rejected_ndjson_line_does_not_fail_its_batch(site: Site) -> None:
     assert [line["status"] for line in lines] == [201, 422, 201]
 
 
-async def test_ndjson_line_can_depend_only_on_earlier_lines(site: Site) -> None:
+async def test_task_in_ndjson_submission_can_depend_on_earlier_lines_but_not_later_ones(site: Site) -> None:
     _, lines = await _stream(
         site,
         {"handler": "shop.charge", "ref": "c"},

@@ -116,7 +116,7 @@ async def test_submit_applies_documented_defaults(site: Site) -> None:
     assert (data["result"], data["error"], data["started_at"], data["ended_at"]) == (None, None, None, None)
 
 
-async def test_batch_is_one_raft_proposal_and_references_between_its_tasks_become_ids(site: Site) -> None:
+async def test_batch_is_submitted_as_one_raft_proposal_with_task_references_resolved_to_ids(site: Site) -> None:
     tasks = [
         {
             "handler": "shop.ship",
@@ -216,7 +216,7 @@ async def test_disabled_shell_handler_error_names_the_setting(site: Site) -> Non
 
 
 async def test_peer_accepts_tasks_for_its_own_handlers_before_announcing_them_to_cluster(open_site: OpenSite) -> None:
-    """A program that embeds a peer can submit immediately, and the handler's declared defaults apply."""
+    """A program that embeds a peer can submit tasks right after startup, and they get their handler's defaults."""
     declared = Declaration("mine.first", Signature(), Retry(max=5), timeout_ms=30_000)
     site = await open_site(HttpSettings(handlers={"mine.first": declared}))
     status, data = await site.post("/v1/tasks", {"handler": "mine.first"})

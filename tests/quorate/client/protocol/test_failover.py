@@ -36,7 +36,7 @@ def test_conflict_on_retry_after_lost_response_is_reported_as_unknown_outcome() 
         failover.on_response("b", ClientResponse(409, {}, b""), 2.0)
 
 
-def test_no_quorum_error_takes_precedence_over_timeout() -> None:
+def test_client_raises_no_quorum_error_when_one_peer_returns_503_and_another_times_out() -> None:
     failover = start_failover(RetrySafety.READ_ONLY)
     assert not failover.on_response("a", ClientResponse(503, {}, b""), 1.0)
     failover.on_no_response("b", "silent", 2.0)

@@ -118,7 +118,7 @@ async def test_pending_lock_acquisition_is_resent_until_granted_or_rejected(sess
     assert (first.results, second.results, session.open) == ([202, 200], [202, 409], {})
 
 
-async def test_failed_batch_request_passes_its_error_to_the_lock_waiters_in_it(session: FakeSession) -> None:
+async def test_failure_of_batched_request_is_raised_by_every_acquire_call_in_the_batch(session: FakeSession) -> None:
     batcher, first, second = AcquireBatcher(session), FakeWaiter("a"), FakeWaiter("b")
     batcher.add(first)
     await run_pending_callbacks()

@@ -62,15 +62,20 @@ def keepalive(peer: SlowPeer) -> KeepaliveSession:
     return KeepaliveSession(peer, TTL_S, 2.0)
 
 
-async def test_lease_is_counted_from_send_time(peer: SlowPeer, keepalive: KeepaliveSession) -> None:
-    """The response takes 3 s. A client that counted the TTL from its arrival would rely on an expired lease."""
+async def test_client_counts_session_ttl_from_the_time_it_sent_the_request(
+    peer: SlowPeer, keepalive: KeepaliveSession
+) -> None:
+    """The server's response is delayed by 3 s.
+
+    A client that counted the TTL from the response's arrival would still rely on its session after it had expired.
+    """
     peer.latencies_s = [3.0]
     await keepalive.ensure_trusted()
     assert keepalive.trusted_until == pytest.approx(1_000 + TTL_S * 0.95)
     await keepalive.close()
 
 
-async def test_session_is_renewed_when_its_creation_response_arrives_after_lease_deadline(
+async def test_client_renews_new_session_before_use_if_creating_it_took_nearly_the_whole_ttl(
     peer: SlowPeer, keepalive: KeepaliveSession
 ) -> None:
     peer.latencies_s = [9.6, 0.1]
@@ -83,7 +88,10 @@ async def test_session_is_renewed_when_its_creation_response_arrives_after_lease
 async def test_acquired_lock_is_released_if_session_cannot_be_renewed(
     peer: SlowPeer, keepalive: KeepaliveSession, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """`acquire` raises, so the caller will never release the lock. The client must therefore release it."""
+    """The server grants the lock, but `acquire` raises because the client cannot renew its session.
+
+    The application does not know that it holds the lock, so the client library must release it.
+    """
     await keepalive.ensure_trusted()
     acquisition = Acquisition(keepalive, lock_spec(["door"], "default", TTL_S, False, 0, 0), "me")
 
@@ -103,7 +111,10 @@ async def test_acquired_lock_is_released_if_session_cannot_be_renewed(
 async def test_lock_acquired_while_client_fetches_its_held_locks_is_not_marked_lost(
     peer: SlowPeer, keepalive: KeepaliveSession, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The server listed the session's locks before it granted this one, so the missing lock has not been lost."""
+    """The client acquires a lock just after the server has compiled the list of locks that the session holds.
+
+    The new lock is missing from that list, but the client must not conclude that it has lost the lock.
+    """
     await keepalive.ensure_trusted()
     acquisition = Acquisition(keepalive, lock_spec(["door"], "default", TTL_S, False, 0, 0), "me")
     keepalive.attach(acquisition)
@@ -114,7 +125,7 @@ async def test_lock_acquired_while_client_fetches_its_held_locks_is_not_marked_l
             acquisition.fences = {"door": 7}
             keepalive.mark_held(acquisition)
             return session_response(0)
-        return session_response(5)  # forces reconciliation
+        return session_response(5)  # Makes the client fetch the list of locks that its session holds.
 
     monkeypatch.setattr(peer, "send", grants_meanwhile)
     await keepalive.renew()
@@ -122,7 +133,7 @@ async def test_lock_acquired_while_client_fetches_its_held_locks_is_not_marked_l
     await keepalive.close()
 
 
-async def test_ended_session_is_replaced(peer: SlowPeer) -> None:
+async def test_client_opens_new_session_after_previous_one_has_ended(peer: SlowPeer) -> None:
     sessions = SessionPool(peer)
     first = await sessions.get(TTL_S)
     assert await sessions.get(TTL_S) is first
@@ -136,7 +147,7 @@ async def test_ended_session_is_replaced(peer: SlowPeer) -> None:
     await sessions.close()
 
 
-async def test_session_that_ends_while_opening_is_replaced(peer: SlowPeer) -> None:
+async def test_client_opens_another_session_if_the_first_ends_while_being_opened(peer: SlowPeer) -> None:
     peer.first_has_ended = True
     sessions = SessionPool(peer)
     assert (await sessions.get(TTL_S)).is_trusted
