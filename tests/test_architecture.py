@@ -42,7 +42,7 @@ VIRTUAL_SLEEPS: dict[str, str] = {
 VAGUE_NAMES = re.compile(r"helper", re.IGNORECASE)
 VAGUE_MODULES = {"helper", "helpers", "manager", "misc", "util", "utils"}
 
-# "User-Agent" is a header's name.
+# The pattern makes an exception for the HTTP header "User-Agent".
 FOREIGN_WORDS = re.compile(r"(?<!user-)(?<!user_)\bagents?\b", re.IGNORECASE)
 MACHINE_PATHS = re.compile(r"(?<![\w.~}/-])/(?:work|root|tmp)(?![\w-])")
 
@@ -224,7 +224,10 @@ def test_http_error_type_names_are_snake_case() -> None:
 
 
 def test_every_command_has_a_feature_level() -> None:
-    """Without a feature level, an older peer could receive a command that it cannot decode."""
+    """A command's feature level is the cluster-wide version from which peers may use the command.
+
+    Without one, the command could be sent to an older peer that cannot decode it.
+    """
     union = next(
         node.value
         for node in tree(ROOT / "consensus/protocol/commands/__init__.py").body

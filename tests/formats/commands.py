@@ -18,7 +18,7 @@ class CommandSchema(msgspec.Struct, frozen=True):
 
 
 def command_schema(level: int = NEWEST) -> CommandSchema:
-    """Return this version's command schema, limited to the given feature level."""
+    """Return the field names of the log commands, omitting those introduced after the given feature level."""
     newer = {kind for number, added in LEVELS.items() if number > level for kind in added.commands}
     inside = [structs_in(kind, level) for kind in Command.__args__ if kind not in newer]
     known = {kind for kinds in inside for kind in kinds} - newer

@@ -43,7 +43,7 @@ class RecordedLog(msgspec.Struct, frozen=True, array_like=True):
 
 
 def malformed_in(entries: list[bytes]) -> int:
-    """Count the operations and entries that this version cannot decode."""
+    """Count the log entries, and the operations inside them, that the current version of Quorate cannot decode."""
     read = [read_entry(entry) for entry in entries]
     return sum(1 if entry is None else sum(read_command(op.command) is None for op in entry.ops) for entry in read)
 
@@ -62,7 +62,10 @@ def ended() -> list[Task]:
 
 
 def write(version: str) -> set[str]:
-    """Write golden files into a new directory named `version`, and return the tables that they do not cover."""
+    """Write golden files into a new directory named `version`.
+
+    Return the names of the state machine's tables that have no record in any of those files.
+    """
     folder = GOLDEN_DIR / version
     folder.mkdir()
     (folder / commands.NAME).write_bytes(msgspec.json.format(msgspec.json.encode(commands.command_schema())))

@@ -14,15 +14,26 @@ EXIT_SURVIVORS = 7
 
 @click.command()
 @click.argument("names", metavar="[MUTANT]...", nargs=-1)
-@click.option("--seeds", type=click.IntRange(1), default=SEEDS, show_default=True, help="Seeds to try per profile.")
-@click.option("--known", is_flag=True, help="Try directed scenarios and known seeds first, which is faster.")
-@click.option("--jobs", type=click.IntRange(1), default=os.cpu_count() or 1, help="Processes. Defaults to one per CPU.")
+@click.option(
+    "--seeds",
+    type=click.IntRange(1),
+    default=SEEDS,
+    show_default=True,
+    help="Try this many random seeds for each simulation profile.",
+)
+@click.option("--known", is_flag=True, help="Save time by starting with the simulations known to detect each mutant.")
+@click.option(
+    "--jobs",
+    type=click.IntRange(1),
+    default=os.cpu_count() or 1,
+    help="Run this many processes in parallel. Defaults to one per CPU.",
+)
 @click.option("-o", "--output", type=click.Choice(["table", "json"]), default="table", help="Output format.")
 def main(names: tuple[str, ...], seeds: int, known: bool, jobs: int, output: str) -> None:
-    """Apply deliberate bugs in memory, one at a time, and verify that the simulator catches each.
+    """Apply deliberate bugs (mutants) in memory, one at a time, and verify that the simulator detects each.
 
-    Runs all mutants by default, and exits with 7 if any survives. The table shows the profile or directed scenario
-    that caught each mutant, the check that failed and the number of runs needed.
+    Runs all mutants by default, and exits with status 7 if any goes undetected. For each mutant, the output shows the
+    simulation that detected it, the check that failed and the number of runs needed.
 
     Example: make mutants ARGS="--known skip_fence_check"
     """

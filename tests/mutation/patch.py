@@ -58,7 +58,7 @@ class Patch:
 
 
 def override_instance_attribute(patch: Patcher, cls: type, name: str, replacement: property) -> None:
-    """Replace an attribute that `cls.__init__` assigns with a property.
+    """Install a property on `cls` that overrides an instance attribute assigned in `cls.__init__`.
 
     Raises `AttributeError` if `__init__` does not set that name, so renaming the attribute cannot silently disable a
     mutant.

@@ -17,7 +17,7 @@ RESULTS = {
 
 @pytest.fixture
 def searches(monkeypatch: pytest.MonkeyPatch) -> list[object]:
-    """Replace the search with one that returns `RESULTS`, and record its arguments."""
+    """Replace the mutation test runner with a stub that records its arguments and returns `RESULTS`."""
     calls: list[object] = []
 
     def search_all(
@@ -47,7 +47,7 @@ def test_undetected_mutant_is_named_in_output_and_command_exits_with_7(searches:
     assert searches == [(None, 20, 1, False)]
 
 
-def test_caught_mutant_exits_with_0_and_prints_json(searches: list[object]) -> None:
+def test_command_prints_json_and_exits_with_0_when_mutant_is_detected(searches: list[object]) -> None:
     result = CliRunner().invoke(cli.main, "skip_fsync_wait --known --seeds 3 --jobs 2 -o json")
     assert result.exit_code == 0
     (row,) = json.loads(result.stdout)

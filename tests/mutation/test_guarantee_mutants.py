@@ -82,7 +82,7 @@ MUTANTS = [
     Mutant(
         "1",
         bugs.grant_two_votes_in_a_term,
-        test_pysyncobj_votes.test_quorate_resends_vote_only_to_same_candidate,
+        test_pysyncobj_votes.test_quorate_repeats_its_vote_only_to_the_candidate_it_voted_for,
     ),
     Mutant("1", bugs.skip_log_up_to_date_check, test_leader.test_pre_vote_is_denied_to_candidate_with_outdated_log),
     Mutant(
@@ -102,7 +102,7 @@ MUTANTS = [
     Mutant(
         "2",
         bugs.commit_result_without_staged_tasks,
-        test_submit.test_rejected_child_task_fails_parent_attempt_and_creates_nothing,
+        test_submit.test_parent_attempt_fails_and_creates_no_tasks_if_a_child_task_is_rejected,
     ),
     Mutant("2", bugs.release_a_dependent_early, test_dependencies.test_task_is_blocked_until_all_dependencies_end),
     Mutant(

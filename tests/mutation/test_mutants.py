@@ -20,7 +20,7 @@ STALE_PATCH = re.compile("AttributeError|NameError|TypeError")
 
 @pytest.fixture(autouse=True)
 def short_convergence_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Shorten the wait for mutants that prevent convergence. Correct runs still converge in time."""
+    """Shorten the timeout for replicas to converge, so that mutants that prevent convergence fail quickly."""
     for module in ("quorate.netsim.runner.play", "tests.mutation.scenarios.harness"):
         monkeypatch.setattr(f"{module}.SETTLE_WITHIN_S", 25.0)
 
@@ -37,7 +37,7 @@ def test_each_mutant_is_caught(name: str) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("scenario", SCENARIOS)
-def test_unmodified_code_passes_directed_scenario(scenario: str) -> None:
+def test_unmodified_code_passes_each_scripted_scenario(scenario: str) -> None:
     SCENARIOS[scenario]()
 
 
@@ -62,7 +62,7 @@ def test_registry_entries_are_valid_and_documented() -> None:
     assert len(MUTANTS) >= 35
 
 
-def test_every_directed_scenario_catches_a_mutant() -> None:
+def test_every_scripted_scenario_detects_at_least_one_mutant() -> None:
     used = {scenario for mutant in MUTANTS.values() for scenario in mutant.scenarios}
     assert used == set(SCENARIOS)
 

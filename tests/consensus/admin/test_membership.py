@@ -17,7 +17,7 @@ def config(index: int, members: str) -> SimpleNamespace:
 
 
 def request_removal(incarnation: int, replies: list[Outcome]) -> tuple[MembershipManager, ConfChangeRequest]:
-    """Request the removal of peer c, and return the manager and the message that it sends to the leader."""
+    """Ask a new `MembershipManager` to remove peer `c`. Return the manager and the request it sends to the leader."""
     sent: list[Any] = []
 
     def send(_to: str, message: Any) -> bool:
@@ -40,7 +40,7 @@ def request_removal(incarnation: int, replies: list[Outcome]) -> tuple[Membershi
     return membership, message
 
 
-def test_membership_reply_addressed_to_peer_before_its_restart_is_ignored() -> None:
+def test_restarted_peer_ignores_reply_to_membership_request_sent_before_the_restart() -> None:
     replies: list[Outcome] = []
     _, before = request_removal(7, replies)
     membership, now = request_removal(8, replies)
@@ -50,7 +50,7 @@ def test_membership_reply_addressed_to_peer_before_its_restart_is_ignored() -> N
     assert len(replies) == 1
 
 
-def test_new_leader_deletes_pause_record_of_removed_peer_once_removal_commits() -> None:
+def test_leader_clears_paused_status_of_peer_after_its_removal_from_cluster_commits() -> None:
     proposed: list[Any] = []
     raft = SimpleNamespace(config=config(0, ""), applied_index=1, ready_to_serve=False)
     replica: Any = SimpleNamespace(

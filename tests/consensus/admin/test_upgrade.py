@@ -1,4 +1,7 @@
-"""Tests for version compatibility checks and for raising the feature level."""
+"""Tests for version compatibility checks and for raising the feature level.
+
+The feature level is a cluster-wide version number that decides which commands the peers may use.
+"""
 
 from types import SimpleNamespace
 from typing import Any
@@ -107,7 +110,7 @@ def test_feature_level_does_not_rise_while_outdated_learner_is_connected() -> No
     assert [leader.upgrades.is_compatible(peer) for peer in "bd"] == [True, False]
 
 
-def test_rejection_names_the_voter_that_blocks_the_upgrade() -> None:
+def test_rejected_upgrade_request_names_the_voter_that_blocks_it() -> None:
     leader = FakeLeader()
     leader.connect("b", (1, 2))
     missing = leader.refused(0)
@@ -139,14 +142,14 @@ def test_rejection_names_the_voter_that_blocks_the_upgrade() -> None:
         ((1, 1), (1, 2), 2, "on a is too old"),
     ],
 )
-def test_incompatible_version_is_rejected_with_advice(
+def test_peer_with_incompatible_version_is_rejected_with_advice_on_what_to_do(
     ours: tuple[int, int], theirs: tuple[int, int], level: int, message: str
 ) -> None:
     assert message in (FakeLeader(min(level, ours[1]), ours).connect("b", theirs, level) or "")
     assert FakeLeader(1, (1, 2)).connect("b", (1, 1), 1) is None
 
 
-def test_peer_stops_applying_log_entries_at_unsupported_feature_level() -> None:
+def test_peer_stops_applying_log_when_cluster_moves_to_feature_level_it_does_not_support() -> None:
     leader = FakeLeader(levels=(1, 1))
     for level in (1, 2):
         leader.machine.level = level

@@ -1,4 +1,4 @@
-"""A factory for planners that are not limited by the number of workers."""
+"""Builds planners (which choose the tasks that a peer claims) with practically unlimited worker slots."""
 
 from quorate.consensus.execution.planner import Planner
 from quorate.scheduling.placement.strategies import PlacementPolicy

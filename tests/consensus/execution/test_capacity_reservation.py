@@ -24,7 +24,7 @@ def big(number: int = BIG, cpu: int = CPU, **more: object) -> NewTask:
 
 
 class Cluster:
-    """Several planners that share one state machine. Each attempt runs for a random number of steps."""
+    """Several simulated peers that claim tasks from one state machine. Each task runs for a random number of steps."""
 
     def __init__(self, *peers: str, cpu: int = CPU) -> None:
         self.log = LogHarness()
@@ -57,7 +57,7 @@ class Cluster:
 
 @settings(max_examples=20, deadline=None, phases=(Phase.explicit, Phase.generate))
 @given(seed=st.integers(0, 1 << 32), peers=st.integers(1, 3))
-def test_large_task_starts_within_bounded_time(seed: int, peers: int) -> None:
+def test_task_with_large_resource_needs_starts_within_bounded_time(seed: int, peers: int) -> None:
     rng = Random(seed)
     cluster = Cluster(*"abc"[:peers])
     last = 1
@@ -94,7 +94,7 @@ def cluster_with_starved_task(*peers: str, **more: int) -> Cluster:
 
 
 def submit_small(cluster: Cluster, *numbers: int, **more: int) -> list[TaskId]:
-    """Submit small tasks and return the ready tasks that any planner chooses."""
+    """Submit small tasks, and return the IDs of all tasks that at least one peer would now claim."""
     log = cluster.log
     log.submit(*[new(n, options=TaskOptions(requires={"cpu": 500}), **more) for n in numbers])
     chosen = set()
@@ -137,7 +137,7 @@ def test_reserved_capacity_does_not_block_tasks_with_higher_priority_or_no_resou
     ]
 
 
-def test_many_large_tasks_do_not_block_task_without_requirements() -> None:
+def test_backlog_of_large_tasks_does_not_block_task_that_needs_no_resources() -> None:
     cluster = Cluster("a")
     cluster.log.submit(new(100, options=TaskOptions(requires={"cpu": 1_000})))
     cluster.log.claim(100)

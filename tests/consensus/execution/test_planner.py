@@ -1,4 +1,4 @@
-"""Tests for how the planner chooses the tasks to claim."""
+"""Tests for the planner, the component that chooses which ready tasks a peer claims."""
 
 from collections.abc import Iterable, Sequence
 from typing import Any
@@ -34,7 +34,7 @@ BUILT_IN = PlacementPolicy()
 
 
 def chosen(machine: StateMachine, peer: str, policy: PlacementPolicy = BUILT_IN) -> list[TaskId]:
-    """Return the tasks that a new planner with ten free slots chooses."""
+    """Return the tasks that the peer would claim if it had ten free worker slots."""
     return [task.id for task in make_planner(peer, PATIENCE_S, policy).choose(machine, (), 10, 0.0)]
 
 
@@ -54,7 +54,7 @@ def test_tasks_without_placement_options_are_assigned_by_rendezvous_hash() -> No
         assert chosen_ids == [task for task in tasks if by_affinity(task, "abc")[0] == peer]
 
 
-def test_unsuitable_peer_never_claims_task() -> None:
+def test_peer_never_claims_task_whose_requirements_it_does_not_meet() -> None:
     log = cluster(a={"region": "us"}, b={"region": "eu"})
     tasks = submit(log, 4, where=IN_EU)
     planner = make_planner("a", PATIENCE_S)
@@ -62,7 +62,7 @@ def test_unsuitable_peer_never_claims_task() -> None:
     assert chosen(log.machine, "b") == tasks
 
 
-def test_claims_are_limited_by_free_resources() -> None:
+def test_peer_claims_only_as_many_tasks_as_its_free_resources_allow() -> None:
     log = cluster(a={"resources": {"cpu": 4_000}})
     tasks = submit(log, 5, requires={"cpu": 1_500})
     planner = make_planner("a", PATIENCE_S)
@@ -75,7 +75,7 @@ def test_claims_are_limited_by_free_resources() -> None:
     assert [task.id for task in planner.choose(log.machine, (), 9, 0.0)] == tasks[:1], "that claim was not granted"
 
 
-def test_tasks_that_do_not_fit_do_not_block_later_tasks() -> None:
+def test_tasks_that_exceed_free_resources_do_not_block_later_tasks() -> None:
     log = cluster(a={"resources": {"cpu": 1_000}})
     big = [new(n, options=TaskOptions(requires={"cpu": 1_000})) for n in range(1, 200)]
     log.submit(*big, new(200))
@@ -94,7 +94,7 @@ def test_cheapest_peer_claims_task_first_and_other_peers_only_after_a_delay() ->
         assert [task.id for task in planner.choose(log.machine, (), 10, rank * PATIENCE_S)] == tasks
 
 
-def test_planner_claims_no_more_tasks_than_their_handler_has_worker_slots() -> None:
+def test_peer_claims_no_more_tasks_for_a_handler_than_it_has_worker_slots_for_that_handler() -> None:
     log = cluster(a={})
     slots = {"h": 10}
     planner = Planner("a", PATIENCE_S, PlacementPolicy(), lambda handler: slots[handler])
@@ -150,7 +150,7 @@ def test_planner_does_not_plan_again_when_its_inputs_are_unchanged(monkeypatch: 
     assert [task.id for task in planner.choose(log.machine, (), 9, PATIENCE_S)][:2] == [id_of(1), id_of(2)]
 
 
-def test_next_peer_claims_immediately_when_preferred_peer_is_full() -> None:
+def test_second_ranked_peer_claims_task_immediately_when_first_ranked_peer_is_full() -> None:
     log = cluster(a={"cost": 5_000}, b={"cost": 1_000, "slots": 0})
     tasks = submit(log, 2, strategy="cost")
     assert chosen(log.machine, "a") == tasks
@@ -168,7 +168,7 @@ def reversed_names(_wanted: PlacementRequest, candidates: Sequence[Candidate], _
     return sorted((candidate.peer for candidate in candidates), reverse=True)
 
 
-def test_custom_default_placement_strategy_is_used_and_disables_claiming_at_submission() -> None:
+def test_custom_default_placement_strategy_decides_which_peer_claims_each_task() -> None:
     log = cluster(a={}, b={})
     policy = PlacementPolicy("last", plugins={"last": reversed_names})
     tasks = submit(log, 4)
@@ -181,7 +181,7 @@ def test_custom_default_placement_strategy_is_used_and_disables_claiming_at_subm
     )
 
 
-def test_placement_strategy_rollout_affects_its_percentage_of_tasks_until_rolled_back() -> None:
+def test_new_placement_strategy_applies_to_rollout_percentage_of_tasks_until_rollback() -> None:
     log = cluster(a={"cost": 5_000}, b={"cost": 1_000})
     tasks = submit(log, 10)
     by_affinity_a = chosen(log.machine, "a")
@@ -196,7 +196,7 @@ def test_placement_strategy_rollout_affects_its_percentage_of_tasks_until_rolled
     assert chosen(log.machine, "a") == by_affinity_a
 
 
-def test_competing_claims_grant_task_to_one_peer() -> None:
+def test_task_chosen_by_two_peers_goes_to_the_peer_that_claims_it_first() -> None:
     log = cluster(a={}, b={})
     submit(log, 1)
     first = PlacementPolicy("first", plugins={"first": lambda _w, _c, _weights: ["a"]})
@@ -222,7 +222,7 @@ def test_placement_ranks_peers_and_lists_unmet_requirements() -> None:
     assert (advice.ahead, advice.starts_in_ms) == (0, 0)
 
 
-def test_placement_without_suitable_peer_has_no_start_estimate() -> None:
+def test_task_has_no_estimated_start_time_if_no_peer_can_run_it() -> None:
     log = cluster(a={})
     log.submit(new(1, handler="other"))
     advice = explain_placement(log.machine, log.task(1), PlacementPolicy())

@@ -1,4 +1,4 @@
-"""Tests for recovery decisions that are precomputed at submission."""
+"""Tests for deciding, when a task is submitted, how the cluster will recover if the task later fails."""
 
 import pytest
 
@@ -36,7 +36,7 @@ def test_recovery_is_precomputed_only_for_failure_types_that_can_affect_the_task
     assert strategies["timeout"].cases == [], "timeouts are decided when they happen"
 
 
-def test_task_is_unchanged_if_no_recovery_strategies_are_configured() -> None:
+def test_no_recovery_decision_is_added_to_task_if_no_strategies_are_configured() -> None:
     assert RecoveryPrecomputer({}).annotate([new(1)], LogHarness().machine) == (new(1),)
 
 

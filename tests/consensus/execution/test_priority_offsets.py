@@ -19,7 +19,7 @@ def offsets_of(log: LogHarness, offsets: PriorityOffsets) -> list[int | None]:
     return [None if task.options is None else task.options.priority_offset_ms for task in tasks]
 
 
-def test_priority_policy_rollout_affects_its_percentage_of_tasks_until_rolled_back() -> None:
+def test_new_priority_policy_applies_to_rollout_percentage_of_tasks_until_rollback() -> None:
     log, offsets = LogHarness(), PriorityOffsets(ConstantPolicy(1_000), {"eager": ConstantPolicy(5_000)})
     assert offsets_of(log, offsets) == [1_000] * 100
     log.done(SetRollout("trial", "policy", "", "eager", 3_000))

@@ -11,7 +11,7 @@ FAILED = Failed(TaskError("MemoryError", "too large"), 40, ("MemoryError", "Exce
 
 
 class StubStrategy:
-    """Records each failure, and returns or raises the configured value."""
+    """A recovery strategy that records each failure, then returns a preset value or raises a preset error."""
 
     name = "own"
 

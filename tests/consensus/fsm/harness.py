@@ -47,7 +47,10 @@ def new(number: int, **overrides: Any) -> NewTask:
 
 
 class LogHarness:
-    """Applies log entries to a state machine at feature level `level`. Each entry advances time by 1 ms."""
+    """Drives one state machine by applying log entries to it. Each entry advances the simulated time by 1 ms.
+
+    `level` is the feature level: the cluster-wide version number that decides which commands are enabled.
+    """
 
     def __init__(self, level: int = NEWEST) -> None:
         self.machine = StateMachine()
@@ -60,9 +63,10 @@ class LogHarness:
         self.numbers: dict[tuple[str, int], int] = {}
 
     def op(self, command: Command, peer: str = "client", incarnation: int = 1) -> msgspec.Raw:
-        """Wrap a command in the next numbered operation from `peer`, and encode it.
+        """Encode a command as a proposal from `peer`, with that peer's next sequence number.
 
-        The operation also acknowledges the results of that peer's earlier operations.
+        The proposal also tells the state machine that it may discard the cached results of the peer's earlier
+        proposals.
         """
         number = self.numbers[peer, incarnation] = self.numbers.get((peer, incarnation), 0) + 1
         return msgspec.Raw(encode(Op(peer, incarnation, number, number, encode(command))))
@@ -151,7 +155,10 @@ class LogHarness:
 
 
 def content(machine: StateMachine) -> Any:
-    """Return the state without the parts that every entry changes: index, clocks and cached proposal results."""
+    """Return the state machine's data without the log index, the clocks and the cached results of proposals.
+
+    Those parts are left out because even a rejected command changes them.
+    """
     tables = dict(msgspec.msgpack.decode(machine.dump()))
     counters = tables.pop("counters")[0][4:]
     return counters, {name: rows for name, rows in tables.items() if name not in ("proposers", "proposal_results")}
@@ -167,9 +174,9 @@ def copy_of(machine: StateMachine, limit_bytes: int = 500) -> StateMachine:
 
 
 def queued_tombstones(machine: StateMachine, queue: str) -> list[TaskId]:
-    """Return the IDs of the tombstones (records of ended tasks) that wait in the named cleanup queue.
+    """Return the IDs of the finished tasks whose records wait in the cleanup queue named `queue`.
 
-    Queue items are skipped if their tombstone was deleted or replaced, or has already expired.
+    A task is left out if its record has since been deleted or replaced, or has already expired.
     """
     now = machine.elapsed if queue == "tombstone_expiry" else 0
     entries = [(machine.tombstones.get(entry[-2]), entry[-1]) for entry in getattr(machine._store, queue)]
@@ -181,7 +188,7 @@ def queued_tombstones(machine: StateMachine, queue: str) -> list[TaskId]:
 
 
 def dump_lock_index(machine: StateMachine) -> Any:
-    """Return the lock index in a comparable form."""
+    """Return the contents of the state machine's lock index as plain values that can be compared with `==`."""
     index = machine._store.lock_index
     return {
         name: dict(value) if isinstance(value, dict) else list(value)
@@ -191,7 +198,7 @@ def dump_lock_index(machine: StateMachine) -> Any:
 
 
 def dump_index(index: object) -> dict[str, Any]:
-    """Return an index's attributes in a comparable form."""
+    """Return the attributes of an in-memory lookup index as plain values that can be compared with `==`."""
     return {name: list(value) if isinstance(value, SortedIndex) else value for name, value in vars(index).items()}
 
 

@@ -1,7 +1,6 @@
-"""A reference model of the task lifecycle, without indexes, budgets or hashes.
+"""A simple reference implementation of the task lifecycle, without the state machine's optimizations.
 
-The model is kept as simple as the specification, so any difference from the state machine indicates a bug in one of
-them.
+The model follows the specification directly. If it disagrees with the state machine, one of the two has a bug.
 """
 
 from dataclasses import dataclass, field
@@ -176,7 +175,7 @@ class Model:
         self.recompute_priorities()
 
     def recompute_priorities(self) -> None:
-        """Remove the priority that tasks inherited from dependents that have ended."""
+        """Recompute inherited priorities, so that no task keeps a priority inherited from a finished dependent."""
         live = [task for task in self.tasks.values() if task.state in LIVE]
         while self.stale_priorities:
             task = self.tasks[self.stale_priorities.pop()]

@@ -49,7 +49,7 @@ def test_nested_idempotent_command_is_rejected() -> None:
     log.rejected(packed, "malformed")
 
 
-def test_repeated_manual_retry_is_deduplicated_even_if_prepared_at_different_log_index() -> None:
+def test_repeating_retry_request_with_same_idempotency_key_does_not_retry_task_again() -> None:
     log = LogHarness()
     log.open()
     log.submit(new(1), new(2))

@@ -53,7 +53,10 @@ class ModelComparison(RuleBasedStateMachine):
         self.model.elapsed, self.model.wall_ms = self.log.elapsed, self.log.wall_ms
 
     def entry(self, command: Command | None, peer: str = "a") -> Applied | None:
-        """Apply an entry to the state machine and advance the model's clocks. The caller then updates the model."""
+        """Apply a log entry to the state machine and advance the reference model's clocks to match.
+
+        The caller must then apply the equivalent command to the reference model.
+        """
         ops = [] if command is None else [self.log.op(command, peer, self.incarnations[peer])]
         change = self.log.entry(ops)
         self.history.update({row.id: row for row in change.ended})

@@ -23,7 +23,7 @@ def test_duplicate_operation_returns_cached_result() -> None:
     assert log.machine.recorded("a", 1, 5) == Done([id_of(1)])
 
 
-def test_cached_rejection_prevents_late_duplicate_from_succeeding() -> None:
+def test_duplicate_of_rejected_proposal_is_rejected_even_if_it_would_now_be_valid() -> None:
     log = LogHarness()
     impossible = Submit((new(2, after=(1,)),))
     (result,) = log.entry([op(1, impossible)]).results
@@ -44,7 +44,7 @@ def test_duplicate_operation_is_ignored_after_proposer_acknowledged_its_result()
     check_invariants(log.machine)
 
 
-def test_operation_numbered_beyond_deduplication_window_is_rejected_and_not_cached() -> None:
+def test_proposal_is_rejected_if_its_sequence_number_is_beyond_deduplication_window() -> None:
     log = LogHarness()
     (result,) = log.entry([op(WINDOW)]).results
     assert isinstance(result[3], Refused)
@@ -81,7 +81,7 @@ def test_peer_restart_clears_cached_results_of_its_proposals() -> None:
     check_invariants(log.machine)
 
 
-def test_operation_from_restarted_peer_fences_off_its_old_process_within_same_log_entry() -> None:
+def test_proposal_from_before_peer_restart_is_rejected_after_newer_one_in_same_log_entry() -> None:
     log = LogHarness()
     results = log.entry([op(1), op(1, Submit((new(2),)), incarnation=2), op(2)]).results
     assert [type(result[3]) for result in results] == [Done, Done, Refused]

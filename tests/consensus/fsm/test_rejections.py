@@ -45,14 +45,14 @@ def test_state_machine_rejects_commands_with_codes_instead_of_free_text() -> Non
     assert not calls_to("Refused")
 
 
-def test_rewording_messages_does_not_change_state(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_rewording_error_messages_does_not_change_replicated_state(monkeypatch: pytest.MonkeyPatch) -> None:
     expected = state_hashes()
     monkeypatch.setattr(rejections, "MESSAGES", dict.fromkeys(rejections.MESSAGES, "reworded"))
     assert reject("malformed").detail == "reworded"
     assert state_hashes() == expected
 
 
-def test_rejection_message_comes_from_template_or_falls_back_to_code_or_given_text() -> None:
+def test_rejection_has_a_message_whether_or_not_its_error_code_has_a_template() -> None:
     rejection = reject("not_found.config", name="{nightly}")
     assert (rejection.reason, rejection.detail) == ("not_found", "config '{nightly}' does not exist")
     assert reject("not_found.from_newer_version").detail == "not_found.from_newer_version"
@@ -60,23 +60,23 @@ def test_rejection_message_comes_from_template_or_falls_back_to_code_or_given_te
 
 
 @pytest.mark.parametrize("value", ["", "plain", "o'clock", "'\", x='1')", "{key} \\n\\", "\n\0\u202e\ufeff Zürich"])
-def test_every_rejection_stored_in_compact_form_expands_to_its_full_message(value: str) -> None:
+def test_every_rejection_stored_as_code_and_arguments_can_be_rendered_as_full_message(value: str) -> None:
     for code, message in rejections.MESSAGES.items():
         rejection = reject(code, **{name: value for _, name, _, _ in Formatter().parse(message) if name})
         assert rejections.expand_summary(summarize(rejection)) == f"{rejection.reason}: {rejection.detail}"
 
 
-def test_stored_rejection_nested_in_another_expands_to_its_full_message() -> None:
+def test_rejection_message_includes_full_message_of_the_rejection_that_caused_it() -> None:
     rejection = reject("impossible.replace", cause=summarize(reject("not_found.config", name="nightly")))
     stored = f"the cluster's result was kept: {summarize(rejection)}"
     assert rejections.expand_message(stored).endswith("result: not_found: config 'nightly' does not exist")
 
 
 @pytest.mark.parametrize("tail", ["cycle (cycle='trunc", "cycle (other='1')", "newer_code (a='1')", "quota: is full"])
-def test_text_that_is_not_a_stored_rejection_is_not_expanded(tail: str) -> None:
+def test_rendering_rejection_messages_leaves_ordinary_text_unchanged(tail: str) -> None:
     text = f"a staged value was rejected: {tail}"
     assert rejections.expand_message(text) == text
 
 
-def test_expanding_forged_rejection_text_cannot_produce_a_unicode_surrogate() -> None:
+def test_rendering_forged_rejection_cannot_produce_invalid_unicode() -> None:
     assert rejections.expand_summary(r"cycle (cycle='\ud800')").isascii()

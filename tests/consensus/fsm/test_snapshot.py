@@ -46,7 +46,7 @@ def test_snapshot_is_consistent_while_entries_are_applied(seed: int, limit_bytes
         check_invariants(machine)
 
 
-def test_snapshot_omits_fields_above_cluster_feature_level() -> None:
+def test_snapshot_omits_fields_of_features_that_the_cluster_has_not_enabled() -> None:
     descriptors = {}
     for level in (1, 2):
         log = LogHarness(level)

@@ -31,7 +31,7 @@ def busy() -> LogHarness:
 
 
 @given(st.binary(max_size=200))
-def test_invalid_entry_changes_nothing(data: bytes) -> None:
+def test_invalid_log_entry_does_not_change_state(data: bytes) -> None:
     log = busy()
     before = content(log.machine)
     log.raw(data)

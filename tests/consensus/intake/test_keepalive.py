@@ -92,7 +92,7 @@ def test_keepalives_stay_batched_without_quorum() -> None:
     assert peer.proposer._next - operations <= 3
 
 
-def test_timed_out_keepalive_is_reported_as_rejected_only_if_it_can_no_longer_commit() -> None:
+def test_timed_out_keepalive_has_unknown_outcome_if_it_may_commit_and_is_rejected_otherwise() -> None:
     peer = IsolatedReplica()
     for session, timeout_s in {"first": 1.0, "never sent": 0.5, "hasty": 2.0, "patient": 5.0}.items():
         peer.renew(session, timeout_s)

@@ -53,7 +53,7 @@ def append_results(log: OfflineLog, *numbers: int) -> None:
         log.append(make_result(n), lambda: None)
 
 
-def test_offline_log_continues_after_restart_and_drops_partially_written_record() -> None:
+def test_offline_log_drops_partially_written_record_when_reopened_after_restart() -> None:
     disk = InstantDisk()
     log = open_log(disk)
     log.begin(5_000)
@@ -84,7 +84,7 @@ def test_each_network_partition_gets_its_own_log_even_if_clock_went_back() -> No
     }
 
 
-def test_offline_log_stores_duplicate_result_once_and_can_be_deleted() -> None:
+def test_offline_log_keeps_one_copy_of_repeated_task_result_until_log_is_deleted() -> None:
     disk = InstantDisk()
     log = open_log(disk)
     log.begin(5_000)

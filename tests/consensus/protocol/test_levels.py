@@ -33,7 +33,7 @@ def test_every_command_belongs_to_exactly_one_feature_level() -> None:
 
 
 @pytest.mark.parametrize("path", VOCABULARIES, ids=lambda path: str(path.parent.name))
-def test_recorded_command_schemas_match_their_feature_level(path: Path) -> None:
+def test_command_schemas_of_existing_feature_levels_match_golden_files(path: Path) -> None:
     """New commands and fields need a higher feature level. Existing ones must not be renamed, reordered or removed."""
     recorded = msgspec.json.decode(path.read_bytes(), type=CommandSchema)
     current = command_schema(recorded.level)
@@ -75,8 +75,12 @@ def test_command_that_uses_new_field_cannot_be_encoded_for_older_feature_level(m
     levels._has_newer_fields.cache_clear()
 
 
-def test_new_advisory_field_is_dropped_when_encoding_for_older_feature_level() -> None:
-    """If the new field caused a rejection, an upgraded peer could not open a session until all peers were upgraded."""
+def test_nonessential_new_field_is_dropped_when_encoding_for_older_feature_level() -> None:
+    """An upgraded peer includes a new field in the command that opens its session.
+
+    If encoding rejected that field instead of dropping it, the peer would have no session until all peers were
+    upgraded.
+    """
     new, plain = Declaration("h", queue="q", idempotent=True), Declaration("h", queue="q")
     assert msgspec.msgpack.decode(encode(session(new), 1), type=Command) == session(plain)
     assert msgspec.msgpack.decode(encode(session(new), 2), type=Command) == session(new)

@@ -262,7 +262,7 @@ class LabCluster:
         return [node for node in self.nodes.values() if node.up]
 
     def leader(self) -> LabNode | None:
-        """Return the ready leader with the highest term, if any."""
+        """Return the leader that is ready to serve requests, or None. If there are several, the highest term wins."""
         found = [node for node in self.up() if node.r.ready_to_serve]
         return max(found, key=lambda node: node.r.term) if found else None
 
@@ -373,7 +373,7 @@ class LabCluster:
                 self.acked.setdefault(entry, index)
 
     def propose(self, entry: bytes) -> bool:
-        """Propose an entry on the leader. It counts as acknowledged once that peer applies it."""
+        """Propose a log entry on the leader. The test treats the entry as acknowledged once the leader applies it."""
         leader = self.leader()
         return leader is not None and self.propose_at(leader, entry)
 

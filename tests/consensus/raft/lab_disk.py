@@ -74,7 +74,7 @@ class LabDisk:
         file[offset : offset + len(data)] = data
 
     def kill(self) -> None:
-        """Simulate `kill -9`: execute a random prefix of the current batch and drop the rest."""
+        """Simulate `kill -9` partway through the pending disk operations: run the first few and drop the rest."""
         if self.batches:
             _, ops = self.batches[0]
             for op in ops[: self.rng.randint(0, len(ops))]:

@@ -39,7 +39,10 @@ class SoloRaft:
         self.poison = b""
         self.apply_s = 0.0
         self.stalls: list[float] = []
-        """Simulated process pauses, in seconds. Each clock read pops the last one and advances time by that much."""
+        """Durations of simulated process pauses, in seconds.
+
+        Each clock read removes one from the end and skips that long.
+        """
         self.raft = Raft(
             me="a",
             listed=self.voters,
@@ -112,7 +115,7 @@ class SoloRaft:
         return self
 
     def step(self) -> None:
-        """Run one step without completing its disk writes."""
+        """Let the Raft node process its pending work once, but leave its disk writes unfinished."""
         self.raft.step()
 
     def flush(self) -> None:
@@ -121,7 +124,7 @@ class SoloRaft:
             self.raft.flushed(self.disk.finish_batch())
 
     def settle(self) -> None:
-        """Step and flush until the node is idle."""
+        """Run the Raft node and complete its disk writes until it has nothing left to do."""
         for _ in range(60):
             self.raft.step()
             self.flush()

@@ -1,4 +1,4 @@
-"""Tests for cluster bootstrap, wiped disks and foreign data directories."""
+"""Tests for cluster bootstrap, wiped disks, and data directories that belong to another peer or cluster."""
 
 import pytest
 
@@ -176,7 +176,7 @@ def test_invalid_handshake_is_rejected_with_reason(hello: Hello, reason: str) ->
     assert solo.raft.hello() == before
 
 
-def test_report_of_forced_new_cluster_is_accepted_only_from_voter_with_known_disk_id() -> None:
+def test_peer_believes_cluster_was_forcibly_recreated_only_if_a_known_voter_reports_it() -> None:
     solo = SoloRaft().bootstrapped()
     for disk, abandoned_by in (("a new disk of b", ""), (solo.raft.config.voters["b"], "b")):
         assert solo.raft.on_hello(Hello(1, "lab", "recovered-1", "b", disk, 2, {}, 0)) is not None

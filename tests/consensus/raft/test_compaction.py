@@ -11,7 +11,7 @@ from tests.consensus.raft.toy import ToySnapshot
 SLICE_S = 0.002
 
 
-def test_snapshot_writer_uses_a_fifth_of_event_loop_time_and_finishes_on_idle_peer(
+def test_snapshot_writer_uses_at_most_a_fifth_of_event_loop_time(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     chunk_times: list[float] = []

@@ -97,7 +97,7 @@ def test_dead_peer_can_be_replaced() -> None:
     assert set(world.wait_for_leader().r.config.voters) == {*world.voters, "d"} - {dead}
 
 
-def test_peer_removed_while_offline_is_rejected_without_disruption() -> None:
+def test_peer_removed_while_offline_cannot_rejoin_or_disrupt_the_cluster() -> None:
     world = LabCluster(5).start()
     removed = next(peer for peer in world.voters if peer != world.wait_for_leader().peer)
     world.kill(removed)
@@ -247,7 +247,7 @@ def test_three_voters_commit_independently_of_27_nonvoters() -> None:
 
 
 def test_new_leader_does_not_promote_lagging_learner() -> None:
-    """A restarted leader has a low commit index, which must not make the learner look caught up."""
+    """A leader's commit index is too low just after a restart, so a learner that has reached it may still lag."""
     solo = SoloRaft().bootstrapped()
     solo.become_leader()
     solo.acknowledge("b", solo.raft.last_index)

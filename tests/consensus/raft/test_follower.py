@@ -26,7 +26,7 @@ def test_follower_commits_only_entries_verified_against_new_leaders_log() -> Non
     assert solo.applied == [b"0", b"1", b"2", b"3"]
 
 
-def test_follower_interrupts_applying_slow_entries_after_one_heartbeat_interval() -> None:
+def test_follower_takes_a_break_from_applying_entries_after_one_heartbeat_interval() -> None:
     """A follower that applied its whole backlog without a break would miss heartbeats and start elections."""
     solo = follower_with_entries(50)
     solo.apply_s = SMALL.heartbeat_s / 4
@@ -62,8 +62,11 @@ def test_flush_started_before_log_truncation_does_not_mark_replacement_entries_d
     assert solo.take(AppendEntriesReply, "c")[-1].match == 10
 
 
-def test_term_is_acknowledged_only_once_flushed() -> None:
-    """If a restart lost the unflushed term, a leader of an older term could truncate acknowledged entries."""
+def test_follower_replies_in_new_term_only_after_flushing_that_term_to_disk() -> None:
+    """A follower that replied before flushing the new term could forget that term in a crash.
+
+    It would then obey a leader of an older term, which could truncate entries that the follower had acknowledged.
+    """
     solo = follower_with_entries(3)
     solo.append("c", 2, (4, 1), [])
     solo.step()

@@ -175,7 +175,7 @@ def test_messages_and_bytes_in_flight_are_bounded(entry_bytes: int, messages: in
     assert len([message for message in solo.take(AppendEntries, "b") if message.entries]) == 2
 
 
-def test_commit_index_is_sent_immediately() -> None:
+def test_leader_sends_new_commit_index_to_followers_immediately() -> None:
     solo = make_leader()
     assert solo.raft.propose(b"x")
     solo.settle()
@@ -327,7 +327,7 @@ def test_leader_collects_state_hashes_from_majority() -> None:
         assert len(set(hashes.values())) == 1
 
 
-def test_history_write_is_flushed_in_same_batch_after_pending_wal_writes() -> None:
+def test_task_history_is_written_after_wal_entries_in_one_batch_of_disk_writes() -> None:
     solo = make_leader()
     done: list[str] = []
     assert solo.raft.propose(b"x")

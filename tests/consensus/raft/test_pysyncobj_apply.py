@@ -10,7 +10,7 @@ from tests.consensus.raft.solo import SoloRaft
 from tests.consensus.raft.stock import StockPeer
 
 
-def test_pysyncobj_accepts_reply_meant_for_previous_process() -> None:
+def test_pysyncobj_accepts_reply_to_request_sent_before_restart() -> None:
     # See defect S6 in consensus/DESIGN.md.
     before = StockPeer()
     before.append("b", term=1, previous=(1, 0), items=[])
@@ -22,7 +22,7 @@ def test_pysyncobj_accepts_reply_meant_for_previous_process() -> None:
     after.append("b", term=1, previous=(1, 0), items=[])
     answers: list[int] = []
     after.sync.put("B", callback=lambda _result, error: answers.append(error))
-    after.tick()  # B is forwarded into a connection that dies
+    after.tick()  # Command B is forwarded to the leader but never arrives.
     after.deliver("b", type="apply_command_response", request_id=1, log_idx=2, log_term=1)
     after.append("b", term=1, previous=(1, 0), items=["A"], commit=2)
     after.tick()
@@ -31,7 +31,7 @@ def test_pysyncobj_accepts_reply_meant_for_previous_process() -> None:
     assert answers == [0], "B was reported as successful but never applied"
 
 
-def test_quorate_ignores_reply_meant_for_previous_process() -> None:
+def test_quorate_ignores_reply_to_request_sent_before_restart() -> None:
     # See defect S6 in consensus/DESIGN.md.
     ours = SoloRaft().bootstrapped()
     ours.append("b", 1, (1, 0), [])
@@ -72,7 +72,7 @@ def test_pysyncobj_reapplies_failing_command_forever() -> None:
     assert stock.sync.items == ["half of it"] * 5
 
 
-def test_quorate_stops_instead_of_reapplying_entry() -> None:
+def test_quorate_peer_stops_instead_of_reapplying_log_entry_that_raised() -> None:
     # See defect S9 in consensus/DESIGN.md.
     ours = SoloRaft().bootstrapped()
     ours.poison = b"bad"
@@ -85,7 +85,7 @@ def test_quorate_stops_instead_of_reapplying_entry() -> None:
     assert ours.applied == [b"good", b"bad"]
 
 
-def test_pysyncobj_applies_twice_when_callback_raises() -> None:
+def test_pysyncobj_applies_log_entry_twice_when_callback_raises() -> None:
     # See defect S10 in consensus/DESIGN.md.
     def broken(_result: object, _error: object) -> None:
         raise RuntimeError("the caller has gone")
@@ -100,7 +100,7 @@ def test_pysyncobj_applies_twice_when_callback_raises() -> None:
     assert stock.sync.items == ["once", "once"]
 
 
-def test_quorate_applies_once_when_callback_raises() -> None:
+def test_quorate_applies_log_entry_once_when_callback_raises() -> None:
     # See defect S10 in consensus/DESIGN.md.
     def broken(_index: int | None) -> None:
         raise RuntimeError("the caller has gone")

@@ -19,7 +19,7 @@ def test_pysyncobj_commits_stale_entries_on_snapshot_message() -> None:
     assert stock.sync.items == ["dead 1", "dead 2"], "uncommitted entries were applied"
 
 
-def test_quorate_commits_nothing_on_snapshot_chunk() -> None:
+def test_quorate_follower_does_not_advance_commit_index_when_snapshot_chunk_arrives() -> None:
     # See defect S1 in consensus/DESIGN.md.
     ours = SoloRaft().bootstrapped()
     ours.append("b", 1, (1, 0), DEAD)
@@ -45,7 +45,7 @@ def test_pysyncobj_truncates_acknowledged_entries_on_resend() -> None:
     assert stock.last_index == 5, "acknowledged entries were truncated"
 
 
-def test_quorate_keeps_matching_entries_on_resend() -> None:
+def test_quorate_follower_keeps_its_log_when_leader_resends_entries_it_already_has() -> None:
     # See defect S2 in consensus/DESIGN.md.
     ours = SoloRaft().bootstrapped()
     items = [b"%d" % number for number in range(8)]

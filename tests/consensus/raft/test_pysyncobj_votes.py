@@ -66,7 +66,7 @@ def test_pysyncobj_does_not_resend_lost_vote() -> None:
     assert len(stock.sent("response_vote")) == 1
 
 
-def test_quorate_resends_vote_only_to_same_candidate() -> None:
+def test_quorate_repeats_its_vote_only_to_the_candidate_it_voted_for() -> None:
     # See defect L3 in consensus/DESIGN.md.
     ours = SoloRaft().bootstrapped()
     for _ in range(2):
@@ -149,7 +149,7 @@ def test_quorate_uses_latest_logged_configuration_after_restart() -> None:
     assert restarted.raft.config == RaftConfig(2, _members(disks))
 
 
-def test_quorate_reverts_truncated_configuration() -> None:
+def test_quorate_reverts_membership_change_when_its_log_entry_is_truncated() -> None:
     # See defect S7 in consensus/DESIGN.md.
     ours = SoloRaft().bootstrapped()
     initial = ours.raft.config

@@ -82,21 +82,25 @@ def row(end: int) -> Task:
     )  # fmt: skip
 
 
-def test_history_rows_that_cannot_be_rebuilt_from_tombstones_are_requested_from_peers() -> None:
+def test_peer_requests_missing_task_history_from_others_if_it_cannot_rebuild_it_locally() -> None:
     replica = FakeReplica(ends=20, rows=10, tombstones=[11, 18, 19, 20])
     assert not replica.backfill.complete
     replica.backfill.step(0.0)
     assert replica.sent == [HistoryRequest(11, 20)]
 
 
-def test_history_is_rebuilt_locally_if_every_missing_row_has_a_tombstone() -> None:
+def test_peer_rebuilds_missing_task_history_locally_if_the_tasks_are_still_in_memory() -> None:
     replica = FakeReplica(ends=13, rows=10, tombstones=[11, 12, 13])
     assert replica.backfill.complete
     assert replica.ports.history.last_end() == 13
 
 
 def test_lagging_peer_reports_only_the_range_of_history_rows_that_it_has() -> None:
-    """If the reply claimed the whole requested range, the requester would assume that the missing rows were pruned."""
+    """A reply to a request for task history states which range of rows it covers.
+
+    If a lagging peer overstated that range, the requester would treat the absent rows as deleted and stop asking for
+    them.
+    """
     lagging = FakeReplica(ends=15, rows=15, tombstones=[])
     lagging.backfill.on_request("b", HistoryRequest(10, 20))
     reply = lagging.sent[0]

@@ -1,4 +1,4 @@
-"""Tests that every proposal ends as applied, rejected or unknown."""
+"""Tests that the caller of every proposal learns that it was applied, was rejected, or has an unknown outcome."""
 
 from quorate.consensus.protocol.commands import Cancel, Done, Outcome, Refused, Unknown
 from quorate.consensus.protocol.levels import NEWEST
@@ -39,8 +39,11 @@ def test_sent_operation_has_unknown_outcome_on_timeout() -> None:
     assert [type(outcome) for outcome in outcomes.seen] == [Unknown]
 
 
-def test_expiring_pending_requests_keeps_pending_task_completions() -> None:
-    """If a peer dropped a task's result when removed from the cluster, it would run the task again after rejoining."""
+def test_proposer_keeps_pending_task_results_when_it_gives_up_on_client_requests() -> None:
+    """A peer gives up on its pending requests when it is removed from the cluster.
+
+    It must keep its uncommitted task results, or it would run those tasks again after rejoining.
+    """
     proposer = Proposer("a", 1, 10, lambda: NEWEST)
     regular, completed = propose(proposer), Outcomes()
     proposer.propose_reserved(Cancel(TaskId("t")), 3600.0, completed)

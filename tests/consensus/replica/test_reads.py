@@ -31,7 +31,7 @@ def test_new_read_does_not_reuse_read_index_request_already_in_flight() -> None:
     assert results == [("first", 5), ("second", 6)]
 
 
-def test_read_waits_until_index_is_applied() -> None:
+def test_read_waits_until_replica_has_applied_log_up_to_read_index() -> None:
     leader = Leader()
     results: list[int | None] = []
     reads = LinearizableReads(leader.read_index, 100)

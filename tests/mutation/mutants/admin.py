@@ -60,12 +60,12 @@ def acknowledge_transfer_early(patch: Patcher) -> None:
 
 
 def keep_leading_while_drained(patch: Patcher) -> None:
-    """Transfer leadership on shutdown, but not on drain."""
+    """Let a leader keep its leadership while it is drained for maintenance, instead of transferring it."""
     patch.setattr(TransferPolicy, "leaving", property(lambda self: self._replica.stopping))
 
 
 def never_requeue_on_drain(patch: Patcher) -> None:
-    """Keep attempts running after the drain timeout."""
+    """Let tasks keep running on a draining peer after the drain timeout, instead of requeuing them."""
     patch.setattr(AttemptManager, "requeue_all", always(None))
 
 

@@ -76,7 +76,7 @@ class _IgnoredError(Exception):
 
 
 def reuse_incarnation_after_restart(patch: Patcher) -> None:
-    """Do not increment the peer's incarnation (restart counter), so new proposals look like earlier ones."""
+    """Do not increment the peer's restart counter, so its new proposals are mistaken for duplicates of old ones."""
     original = components._next_identity
 
     def same(found: Any, given: Any) -> Any:
@@ -113,7 +113,7 @@ def reapply_entry_after_error(patch: Patcher) -> None:
 
 
 def skip_entry_without_advancing_index(patch: Patcher) -> None:
-    """Skip non-command entries without advancing the applied index."""
+    """Do not advance the applied index past log entries that contain no command."""
 
     def run(self: Applier, command: bytes, index: int, term: int) -> None:
         if command[:1] == REGULAR:

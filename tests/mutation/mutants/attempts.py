@@ -149,12 +149,15 @@ def drop_retry_timer(patch: Patcher) -> None:
 
 
 def lose_a_wakeup(patch: Patcher) -> None:
-    """Do not wake waiters when their task finishes."""
+    """Do not notify the clients that are waiting for a task when the task finishes."""
     patch.setattr(Reactor, "_wake", always(None))
 
 
 def skip_snapshot_grants_while_finishing(patch: Patcher) -> None:
-    """After a snapshot install, do not start newly assigned tasks if another task's result is not yet committed."""
+    """Make a peer overlook the tasks that an installed snapshot assigns to it.
+
+    The bug occurs only while the peer is waiting for the result of another task to commit.
+    """
     compare = AttemptManager.resync
 
     def mutated(self: AttemptManager, machine: StateMachine) -> None:
@@ -202,7 +205,7 @@ def ignore_the_clock_rate_bound(patch: Patcher) -> None:
 
 
 def start_lease_at_renewal_reply(patch: Patcher) -> None:
-    """Measure the lease from the renewal's reply instead of from its send time."""
+    """Start a lease's TTL when the reply to a renewal arrives, instead of when the renewal request was sent."""
     original = Proctor._on_outcome
 
     def late(self: Proctor, outcome: Outcome, _sent_at: float, *rest: Any) -> None:
@@ -288,7 +291,7 @@ def reuse_read_request_ids(patch: Patcher) -> None:
 
 
 def report_zero_staleness(patch: Patcher) -> None:
-    """Always report the age of a stale read as zero."""
+    """Make a replica report that its data is zero seconds old, however stale the data is."""
     patch.setattr(RaftView, "leader_contact", property(lambda self: self.clock.monotonic()))
 
 
@@ -314,7 +317,7 @@ def share_pending_read_index(patch: Patcher) -> None:
 
 
 def share_pending_leader_probe(patch: Patcher) -> None:
-    """Confirm a read with a leadership probe that was sent before the read arrived."""
+    """Confirm leadership for a read with a round of heartbeats that was sent before the read arrived."""
     lead = ReadIndexTracker._step_leader
 
     def mutated(self: ReadIndexTracker, now: float) -> None:

@@ -27,7 +27,7 @@ def _replace_housekeeping_step(patch: Patcher, step: Callable[[Store], bool], ot
 
 
 def reuse_lock_fencing_token(patch: Patcher) -> None:
-    """Grant a lock with the previous fencing token."""
+    """Give a lock's new holder the most recently issued fencing token instead of a new one."""
     grant = wait_queues.grant
 
     def grant_again(store: Store, ticket: LockTicket) -> None:
@@ -208,7 +208,7 @@ def skip_lock_waiter_wakeup(patch: Patcher) -> None:
 
 
 def emit_lock_loss_twice(patch: Patcher) -> None:
-    """Emit the `lost` event twice when a session ends."""
+    """Emit the event that reports a lost lock twice when the holder's session ends."""
     original = wait_queues.emit
 
     def mutated(store: Store, kind: str, ticket: LockTicket, detail: str = "") -> None:

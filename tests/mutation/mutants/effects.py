@@ -45,7 +45,7 @@ def emit_uncommitted_events(patch: Patcher) -> None:
 
 
 def save_checkpoint_without_fence_check(patch: Patcher) -> None:
-    """Accept a checkpoint from a stale attempt."""
+    """Accept a checkpoint from a task attempt whose fencing token is no longer valid."""
 
     def save_any(store: Store, command: SaveCheckpoint) -> Applied:
         task = store.tasks.records.get(command.task)

@@ -80,7 +80,7 @@ def persist_term_without_vote(patch: Patcher) -> None:
 
 
 def disable_check_quorum(patch: Patcher) -> None:
-    """Make the leader treat every follower as responsive."""
+    """Make the leader treat every follower as responsive, so that it never steps down after losing its quorum."""
     original = Engine.check_quorum_failed
 
     def mutated(self: Engine, now: float) -> bool:

@@ -1,4 +1,4 @@
-"""Deliberate bugs in the event stream and of waiting for tasks."""
+"""Deliberate bugs in the event stream and in waiting for tasks to finish."""
 
 from collections.abc import Callable, Sequence
 from typing import Any
@@ -23,7 +23,7 @@ def hide_event_gap_on_resume(patch: Patcher) -> None:
 
 
 def hide_event_gap_on_snapshot(patch: Patcher) -> None:
-    """Do not report a gap to subscribers when a snapshot is installed."""
+    """Do not tell subscribers that they missed events when their peer catches up from a snapshot."""
     restart = Reactor.restart
 
     def mutated(self: Reactor, index: int) -> None:
@@ -59,7 +59,7 @@ def resume_at_the_next_entry(patch: Patcher) -> None:
 
 
 def block_waiters_of_finished_task(patch: Patcher) -> None:
-    """Do not wake a waiter if its task has already finished."""
+    """Never answer a client that starts waiting for a task after the task has finished."""
     wait: Callable[..., Any] = Peer.wait
 
     def mutated(self: Peer, task: TaskId, woken: TaskCallback) -> Callable[[], None]:

@@ -59,7 +59,7 @@ def compensate_before_cancelling(patch: Patcher) -> None:
 
 
 def skip_interrupted_step_compensation(patch: Patcher) -> None:
-    """Compensate only the steps that succeeded."""
+    """Compensate only the saga steps that succeeded, and skip those that were interrupted while running."""
 
     def has_succeeded(task: Task) -> bool:
         return task.state is State.SUCCEEDED
@@ -106,7 +106,7 @@ def failure_tolerance_off_by_one(patch: Patcher) -> None:
 
 
 def ignore_failure_tolerance(patch: Patcher) -> None:
-    """Never abort a group because of failures."""
+    """Never abort a task group, however many of its tasks fail."""
     patch.setattr(group_members, "exceeds_tolerance", always(False))
 
 
@@ -194,7 +194,7 @@ def end_group_with_live_members(patch: Patcher) -> None:
 
 
 def never_requeue_work_item(patch: Patcher) -> None:
-    """Keep a work item assigned after its worker's attempt ends."""
+    """Do not requeue an unfinished work item when the worker task that took it stops running."""
     patch.setattr(transitions, "requeue_item", always(None))
 
 

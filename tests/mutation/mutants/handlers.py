@@ -26,7 +26,8 @@ def start_attempt_with_expired_session(patch: Patcher) -> None:
 
     def start_without_lease_check(self: AttemptManager, task: Task, fence: int) -> None:
         trusted = Proctor.trusted
-        overrides = iter([True])  # Only the first call is overridden, so the checker sees the real value.
+        # Fake only the first session check, so that the invariant checker still sees that the session has expired.
+        overrides = iter([True])
         Proctor.trusted = lambda self, now: next(overrides, False) or trusted(self, now)  # type: ignore[method-assign]
         start(self, task, fence)
         Proctor.trusted = trusted  # type: ignore[method-assign]
@@ -47,7 +48,7 @@ def start_attempt_twice(patch: Patcher) -> None:
 
 
 def skip_handler_cancellation(patch: Patcher) -> None:
-    """Do not signal a handler when its attempt is revoked."""
+    """Do not tell a running handler to stop when its peer loses the right to run the task."""
     follow = AttemptManager.on_events
 
     def mutated(self: AttemptManager, events: Sequence[Event]) -> None:
@@ -78,7 +79,7 @@ def disable_attempt_timeout(patch: Patcher) -> None:
 
 
 def expire_result_with_dependents(patch: Patcher) -> None:
-    """Drop a finished task's result on schedule, even if a dependent still needs it."""
+    """Drop a finished task's result when its retention period ends, even if a dependent task still needs it."""
 
     def is_spent(store: Store, tombstone: Tombstone) -> bool:
         return tombstone.until_elapsed <= store.now.elapsed

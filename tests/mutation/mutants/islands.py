@@ -18,7 +18,7 @@ def keep_outbox_in_memory(patch: Patcher) -> None:
 
 
 def assign_island_work_on_every_peer(patch: Patcher) -> None:
-    """Let every peer in a minority partition assign the tasks it accepted, instead of using one coordinator."""
+    """Let every peer in a minority partition assign tasks to workers, instead of leaving that to one coordinator."""
 
     def share(self: IslandExchange, _now: float) -> None:
         unassigned = self.assignments.unassigned(self._island.is_runnable)

@@ -38,7 +38,7 @@ def count_nonvoters_in_quorum(patch: Patcher) -> None:
             self._engine.set_match_index(peer, max(match, min(self.progress[peer].match, own)))
 
     patch.setattr(Replication, "publish_match_indexes", mutated)
-    patch.setattr(Replication, "has_more_to_commit", always(True))  # Force the commit rule to run.
+    patch.setattr(Replication, "has_more_to_commit", always(True))  # Make the leader always recompute its commit index.
 
 
 def commit_with_the_old_majority(patch: Patcher) -> None:
@@ -53,7 +53,7 @@ def commit_with_the_old_majority(patch: Patcher) -> None:
             self._sync._SyncObj__otherNodes = set(self._counted)
 
     patch.setattr(Engine, "_sync_voters", mutated)
-    patch.setattr(Replication, "has_more_to_commit", always(True))  # Force the commit rule to run.
+    patch.setattr(Replication, "has_more_to_commit", always(True))  # Make the leader always recompute its commit index.
 
 
 def keep_leading_after_removal(patch: Patcher) -> None:
@@ -62,7 +62,7 @@ def keep_leading_after_removal(patch: Patcher) -> None:
 
 
 def swap_two_voters_in_one_change(patch: Patcher) -> None:
-    """Demote an offline voter and promote its replacement in a single entry."""
+    """Demote an offline voter and promote its replacement in one membership change instead of two."""
 
     def swap(self: VoterReplacer, gone: PeerId) -> None:
         raft = self._replica.raft

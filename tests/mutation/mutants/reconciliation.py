@@ -44,7 +44,7 @@ def skip_offline_result_dedup(patch: Patcher) -> None:
 
     def mutated(store: Any, episode: Any, result: Any) -> str:
         outcome: str = original(store, episode, result)
-        episode.uploaded = -1  # The caller increments this to 0.
+        episode.uploaded = -1  # The caller adds 1, so the count of uploaded results stays at 0.
         return outcome
 
     def as_if_new(store: Any, result: Any) -> Any:

@@ -25,7 +25,7 @@ def always(value: Any) -> Callable[..., Any]:
 
 
 def skip_fsync_wait(patch: Patcher) -> None:
-    """Treat a batch as durable as soon as it is submitted to the disk."""
+    """Treat writes as durable as soon as they are submitted to the disk, without waiting for fsync."""
     flush = FlushGate.flush
 
     def mutated(self: FlushGate) -> None:
@@ -37,13 +37,13 @@ def skip_fsync_wait(patch: Patcher) -> None:
 
 
 def acknowledge_unflushed(patch: Patcher) -> None:
-    """Treat entries in memory as flushed."""
+    """Treat log entries that are only in memory as if they had been flushed to disk."""
     unflushed = property(lambda self: self.last_index, always(None))
     override_instance_attribute(patch, RaftState, "flushed_index", unflushed)
 
 
 def count_an_unflushed_leader(patch: Patcher) -> None:
-    """Count the leader's own copy towards the quorum before it is flushed."""
+    """Count the leader's own copy of a log entry towards the quorum before that copy is flushed to disk."""
 
     def flushed_index(self: RaftState) -> int:
         return self.last_index if self.leading else vars(self)["_flushed"]
@@ -62,7 +62,7 @@ def commit_without_quorum(patch: Patcher) -> None:
             self._engine.set_match_index(peer, self._state.flushed_index)
 
     patch.setattr(Replication, "publish_match_indexes", show_matches)
-    patch.setattr(Replication, "has_more_to_commit", always(True))  # Force the commit rule to run.
+    patch.setattr(Replication, "has_more_to_commit", always(True))  # Make the leader always recompute its commit index.
 
 
 # --- commit and truncation ---
@@ -81,7 +81,7 @@ def commit_unverified_entries(patch: Patcher) -> None:
 
 
 def commit_on_snapshot_chunk(patch: Patcher) -> None:
-    """Commit the follower's own entries when a snapshot chunk arrives."""
+    """Make a follower commit its log entries, which may differ from the leader's, when a snapshot chunk arrives."""
     on_chunk = SnapshotReceiver.on_chunk
 
     def commit_first(self: SnapshotReceiver, sender: str, message: Any) -> None:
@@ -123,7 +123,7 @@ class _ZeroCommitState:
 
 
 def install_outdated_snapshot(patch: Patcher) -> None:
-    """Install a snapshot older than the commit index, skipping the checks on arrival and on completion."""
+    """Let a follower install a snapshot that is older than its commit index."""
     on_chunk, finish = SnapshotReceiver.on_chunk, SnapshotReceiver._finish
 
     def on_any_chunk(self: SnapshotReceiver, sender: str, message: Any) -> None:
@@ -143,7 +143,7 @@ def install_outdated_snapshot(patch: Patcher) -> None:
 
 
 def discard_log_suffix_on_install(patch: Patcher) -> None:
-    """Discard matching entries that follow an installed snapshot."""
+    """After installing a snapshot, discard the later log entries even though the log agrees with the snapshot."""
     finish = SnapshotReceiver._finish
 
     def finish_and_drop(self: SnapshotReceiver, incoming: Any, header: Any) -> None:
@@ -221,4 +221,4 @@ def commit_old_term_entries_by_count(patch: Patcher) -> None:
             self._engine.commit_to(sorted([own, *held], reverse=True)[self._roster.majority - 1])
 
     patch.setattr(Replication, "publish_match_indexes", count)
-    patch.setattr(Replication, "has_more_to_commit", always(True))  # Force the commit rule to run.
+    patch.setattr(Replication, "has_more_to_commit", always(True))  # Make the leader always recompute its commit index.

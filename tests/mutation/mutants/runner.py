@@ -1,9 +1,8 @@
-"""Run each mutant against the scenarios and profiles that are expected to catch it.
+"""Run each mutant (a deliberate bug) in the simulations that are expected to detect it.
 
-Invariants:
-- A scenario or seed counts only if it passes on unmodified code, which `test_mutants.py` verifies. A scenario that
-  fails during its setup does not count.
-- Each mutant is reverted before the next run, even if its run raised an exception.
+A failing simulation counts as a detection only if it passes on unmodified code, which `test_mutants.py` verifies. A
+scenario that fails during its setup does not count. Each mutant is reverted before the next run, even if its own run
+raised an exception.
 """
 
 import time
@@ -23,7 +22,7 @@ from tests.mutation.scenarios import SCENARIOS
 from tests.mutation.scenarios.harness import SETUP, detect_busy_loop
 
 SEEDS = 20
-"""Number of seeds to try for each profile."""
+"""Number of random seeds to try for each simulation profile (a mix of workloads and faults)."""
 
 
 class MutantResult(msgspec.Struct, frozen=True, kw_only=True):
@@ -128,7 +127,10 @@ def _run_until_caught(mutant: Mutant, candidates: Sequence[tuple[str, int | None
 
 
 def run(mutant: Mutant | None, scenario_or_profile: str, seed: int | None) -> Violation | None:
-    """Run one scenario or seed with the mutant (None for unmodified code) and return the violation, if any."""
+    """Run one simulation with the mutant applied, and return the invariant violation that it finds, if any.
+
+    If the mutant is None, the simulation runs on unmodified code.
+    """
     with Patch() as patch:
         if mutant is not None:
             mutant.apply(patch)

@@ -136,7 +136,7 @@ def ignore_leader_clock_skew(patch: Patcher) -> None:
 
 
 def rewind_cluster_time_on_election(patch: Patcher) -> None:
-    """Move cluster monotonic time back by a second when a new leader starts."""
+    """Set the replicated monotonic clock, which drives leases and timers, back by a second after each election."""
     original_init = LeaderClock.__init__
 
     def early(self: LeaderClock, clock: Any, elapsed: int, *rest: Any) -> None:
@@ -146,7 +146,7 @@ def rewind_cluster_time_on_election(patch: Patcher) -> None:
 
 
 def compare_deadlines_with_monotonic_time(patch: Patcher) -> None:
-    """Compare wall-clock deadlines with cluster monotonic time."""
+    """Check task deadlines, which are wall-clock times, against the monotonic clock instead of the wall clock."""
 
     def by_elapsed(store: Store) -> bool:
         seq = due_seq(store.timers.deadlines, store.now.elapsed)

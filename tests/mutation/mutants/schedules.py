@@ -8,7 +8,7 @@ from tests.mutation.patch import Patcher
 
 
 def fire_occurrence_on_every_proposal(patch: Patcher) -> None:
-    """Create a task for a scheduled time without checking that this time is the next one due."""
+    """Create a task on every request to fire a schedule, even if the requested run is not the next one due."""
 
     def mutated(store: Store, command: FireSchedule) -> Applied:
         schedule = store.schedules.records.get((command.namespace, command.name))

@@ -1,4 +1,4 @@
-"""Deliberate bugs in feature-level handling in mixed-version clusters."""
+"""Deliberate bugs in how a cluster enables new features while its peers run different versions of Quorate."""
 
 from typing import Any
 

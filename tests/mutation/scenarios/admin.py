@@ -171,7 +171,10 @@ def _call(cluster: ScenarioCluster, via: PeerId, command: Command) -> None:
 
 
 def slow_backup_reader() -> None:
-    """Read a backup while newer snapshots are taken. It must contain every task acknowledged before it started."""
+    """Download a backup slowly while the peer takes newer snapshots.
+
+    The backup must contain every task that was acknowledged before the backup was requested.
+    """
     cluster = ScenarioCluster(137, snapshot_entries=20, keep_entries=5)
     peer_id = cluster.others(cluster.leader())[0]
     before = cluster.write(peer_id, 40)
@@ -197,7 +200,10 @@ def slow_backup_reader() -> None:
 
 
 def permanent_quorum_loss() -> None:
-    """Force a new cluster from one survivor. It must keep its data and reject peers that return with old disks."""
+    """Force a new cluster from the only surviving peer.
+
+    The survivor must keep its data, and must reject former members that return with data from the old cluster.
+    """
     cluster = ScenarioCluster(138)
     survivor = cluster.leader()
     gone, returning = cluster.others(survivor)

@@ -50,7 +50,7 @@ def exception_during_apply() -> None:
 
 
 def exception_in_reply_callback() -> None:
-    """Raise in a reply callback. No entry may be applied twice as a result."""
+    """Raise an exception in the callback that receives a proposal's result. No log entry may be applied twice."""
     cluster = ScenarioCluster(62)
     caller = cluster.others(cluster.leader())[0]
     peer = cluster.peer(caller)
@@ -206,7 +206,10 @@ def read_during_pending_leader_probe() -> None:
 
 
 def late_heartbeat_replies_to_deposed_leader() -> None:
-    """Deliver old heartbeat replies to a partitioned leader. They must not confirm a newer read."""
+    """Deliver old heartbeat replies to a leader that is cut off from the other peers.
+
+    The leader must not take them as proof of its leadership for a read that started after they were sent.
+    """
     cluster = ScenarioCluster(97)
     interceptor = MessageInterceptor(cluster.world)
     old = cluster.leader()
@@ -281,7 +284,10 @@ def proposals_after_restart_and_wipe() -> None:
 
 
 def resent_proposal_rejected_once() -> None:
-    """Reject one of two copies of a proposal. The other may still commit, so the caller must not get a rejection."""
+    """Send a proposal twice and reject one copy.
+
+    The other copy may still commit, so the caller must not be told that the proposal was rejected.
+    """
     cluster = ScenarioCluster(67)
     interceptor = MessageInterceptor(cluster.world)
     leader = cluster.leader()
@@ -319,7 +325,10 @@ def resent_proposal_rejected_once() -> None:
 
 
 def partitioned_leader_with_pending_proposal() -> None:
-    """Submit to a partitioned leader. The entry may still commit, so the outcome must be unknown."""
+    """Submit a task to a leader that is cut off from the other peers.
+
+    The submission may still commit later, so the leader must report its outcome as unknown.
+    """
     cluster = ScenarioCluster(68)
     leader = cluster.leader()
     with cluster.partition(leader):

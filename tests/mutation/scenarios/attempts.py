@@ -198,10 +198,11 @@ def waiters_on_every_peer() -> None:
 
 
 def lease_holder_with_slow_clock() -> None:
-    """Block the renewals of a peer with a slow clock. It must stop its handlers before the task is reassigned.
+    """Block the session renewals of a peer whose clock runs slow.
 
-    The peer still receives heartbeats, so only its own clock can signal the expiry. The scenario covers several link
-    delays and points in the renewal cycle.
+    The peer must stop its handlers before the cluster reassigns their tasks. It still receives Raft heartbeats, so it
+    has only its own clock to tell that the session has expired. The scenario is repeated with several network delays
+    and with the block starting at different times.
     """
     for link_s in (0.001, 0.1):
         for since_s in (0.0, 0.3, 0.6):
@@ -249,7 +250,8 @@ def leader_wall_clock_jumps() -> None:
     )
     cluster.host(cluster.leader()).clock.wall_offset_ms += 3_600_000
     cluster.run(3.0)
-    # That leader transferred leadership before writing. Repeat the jump on a leader that has no transfer target.
+    # The first leader gave up leadership before writing a log entry with the wrong time. Repeat the clock jump on a
+    # leader that cannot transfer its leadership.
     leader = cluster.peer(cluster.leader())
     with Patch() as patch:
         patch.setattr(leader.leadership.leader.transfer_policy, "candidates", list)
@@ -379,7 +381,10 @@ def read_during_history_backfill() -> None:
 
 
 def repeated_idempotency_key() -> None:
-    """Resubmit an idempotency key on every peer, before and after its task finishes. Each must return that task."""
+    """Resubmit a task with its idempotency key on every peer, both before and after the task finishes.
+
+    Every resubmission must return the original task.
+    """
     cluster = ScenarioCluster(85)
     first = cluster.submit("a", [cluster.new_task("a", key="k")])
     cluster.run_until(first.answered, 10.0, "the first request is answered")
@@ -402,7 +407,8 @@ def repeated_idempotency_key() -> None:
 def submission_with_stale_history_lookup() -> None:
     """Delay a submission until another task with the same idempotency key has finished and been archived.
 
-    The peer's first check for duplicates is then out of date, so it must check again and return the existing task.
+    The peer that received the submission checked for duplicates before the delay. It must check again and return the
+    existing task.
     """
     cluster = ScenarioCluster(86)
     interceptor = MessageInterceptor(cluster.world)

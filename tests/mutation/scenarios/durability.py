@@ -33,7 +33,7 @@ def both_follower_disks_stall() -> None:
 def leader_and_follower_disks_stall() -> None:
     """Stall the disks of the leader and one follower.
 
-    The leader's unflushed copy must not count towards the quorum.
+    The leader must not count itself towards the quorum for a log entry that it has not flushed.
     """
     cluster = ScenarioCluster(53)
     leader = cluster.leader()

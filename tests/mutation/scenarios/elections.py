@@ -22,7 +22,7 @@ def two_candidates_in_one_term() -> None:
 
 
 def voter_loses_power_after_voting() -> None:
-    """Cut a voter's power before its vote is flushed. No candidate may have received that vote."""
+    """Cut a voter's power before its vote is flushed to disk. The voter must not have sent that vote yet."""
     for seed in range(42, 46):  # Use several seeds, because an unflushed sector may survive.
         cluster, interceptor, (first, second) = _two_candidates(seed)
         voter = cluster.host(first.target)
@@ -124,7 +124,7 @@ def duplicated_vote_messages() -> None:
 
 
 def candidate_with_outdated_log() -> None:
-    """Let only a peer that lacks committed entries campaign. It must not be elected."""
+    """Arrange that the only candidate in an election is a peer that lacks committed entries. It must not win."""
     cluster = ScenarioCluster(44)
     leader = cluster.leader()
     lagging, holder = cluster.others(leader)

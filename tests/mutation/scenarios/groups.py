@@ -66,7 +66,10 @@ def saga_fails_at_third_step() -> None:
 
 
 def saga_cancelled_during_step() -> None:
-    """Cancel a saga while a step runs. The saga must stop and compensate that step, then compensate the one before."""
+    """Cancel a saga while one of its steps is running.
+
+    The running step must be stopped and compensated first, and the preceding step must be compensated after it.
+    """
     cluster = ScenarioCluster(102)
     leader = cluster.leader()
     slow = replace(COMPENSABLE_STEP, run_s=1.5)

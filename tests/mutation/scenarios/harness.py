@@ -24,17 +24,17 @@ STARTUP_TIMEOUT_S = 15.0
 SETUP = "directed"
 """The check name that is reported when a scenario's setup fails. Such a failure does not count as detecting a bug."""
 BUSY_LOOP_STEPS = 5_000
-"""More steps than this within 100 ms of virtual time indicate a busy loop."""
+"""If the peers run more event-loop iterations than this in 100 ms of simulated time, they are in a busy loop."""
 
 
 def require(condition: object, check: str, text: str) -> None:
-    """Raise a `Violation` of the named check unless the condition holds."""
+    """Raise `Violation`, labelled with the name of the failed check, if the condition is false."""
     if not condition:
         raise Violation(check, text)
 
 
 def detect_busy_loop(world: World) -> None:
-    """Make the simulation raise `Violation` if peers keep stepping while virtual time barely advances."""
+    """Make the simulation raise `Violation` if the peers run in a busy loop while simulated time barely advances."""
     slot, steps = 0, 0
 
     def count(_machine: SimHost) -> None:
@@ -89,7 +89,7 @@ class ScenarioCluster:
         )
         self.replies: list[ReplyRecorder] = []
         self.record = ClientRecord()
-        """What the clients requested and were answered, which the invariant checkers cannot read from the peers."""
+        """A record of client requests and the replies to them, kept for the invariant checkers."""
         self._checkers = InvariantMonitor(world, checkers_for_partial_run(world, self.record))
         world.watchers.append(self._checkers.step)
         detect_busy_loop(world)
@@ -191,7 +191,10 @@ class ScenarioCluster:
         return replies
 
     def read(self, peer_id: PeerId, deadline_s: float = 5.0) -> list[int | None]:
-        """Start a linearizable read. The returned list receives the read index, or None on timeout."""
+        """Start a linearizable read and return a list for its outcome.
+
+        The read index is appended to the list when the read completes. None is appended if the read times out.
+        """
         seen: list[int | None] = []
         peer = self.peer(peer_id)
         peer.read(peer.now() + deadline_s, seen.append)

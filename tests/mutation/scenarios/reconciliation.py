@@ -135,7 +135,7 @@ def _uploaded_count(cluster: ScenarioCluster) -> int:
 def _submit_to_outbox(
     cluster: ScenarioCluster, peer_id: PeerId, count: int, rule: OnConflict, key: str = ""
 ) -> list[TaskId]:
-    """Put tasks that may run without a quorum into the peer's outbox."""
+    """Submit tasks that may run without a quorum to the peer's outbox, its local queue during network partitions."""
     cluster.workers(peer_id).run_s, cluster.workers(peer_id).failure_rate = (0.02, 0.05), 0.0
     options = TaskOptions(island=IslandOptions(run=True, on_conflict=rule, merge=merge_handler_for(rule)))
     tasks = [replace(cluster.new_task(peer_id, key=key), options=options) for _ in range(count)]

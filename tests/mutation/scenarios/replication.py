@@ -32,7 +32,10 @@ def snapshot_sent_to_diverged_peer() -> None:
 
 
 def snapshot_conflicts_with_longer_log() -> None:
-    """Install a snapshot on a peer whose diverged log extends beyond it. The peer must discard its log."""
+    """Install a snapshot on a peer whose log conflicts with the snapshot and extends past the snapshot's index.
+
+    The peer must discard its log.
+    """
     cluster = ScenarioCluster(35, snapshot_entries=20, keep_entries=5)
     old_leader = cluster.leader()
     with cluster.partition(old_leader):
@@ -135,9 +138,9 @@ def redelivered_old_snapshot() -> None:
 
 
 def snapshot_of_matching_log_prefix() -> None:
-    """Install a snapshot of a prefix of a follower's log, and kill the leader.
+    """Send a follower a snapshot that covers only the start of its log, and then kill the leader.
 
-    The rest of the log must be kept.
+    The follower must keep the log entries that come after the snapshot.
     """
     cluster = ScenarioCluster(35, snapshot_entries=20, keep_entries=15)
     interceptor = MessageInterceptor(cluster.world)
@@ -177,7 +180,10 @@ def _term_of(cluster: ScenarioCluster, peer_id: PeerId, index: int) -> int:
 
 
 def append_reply_from_earlier_term() -> None:
-    """Deliver append replies from a leader's earlier term. They must not count for its new entries."""
+    """Deliver AppendEntries replies from an earlier term to a re-elected leader.
+
+    The leader must not count them as acknowledgements of its new log entries.
+    """
     cluster = ScenarioCluster(36, peers=5)
     interceptor = MessageInterceptor(cluster.world)
     first = cluster.leader()

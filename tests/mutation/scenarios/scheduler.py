@@ -18,7 +18,7 @@ from tests.mutation.scenarios.harness import SETUP, ReplyRecorder, ScenarioClust
 
 NAMESPACES, TASKS_PER_NAMESPACE = 30, 15
 MIN_BACKLOG = 200
-"""How many backlog tasks must still be unfinished when a task submitted after them finishes, to show fairness."""
+"""The minimum number of backlog tasks that a later task must overtake for the scheduling to count as fair."""
 FLOOD_TASKS, PROBE_TASKS = 1_400, 40
 
 
@@ -78,7 +78,10 @@ def single_tasks_during_flood() -> None:
 
 
 def stale_attempt_saves_checkpoint() -> None:
-    """Let a frozen attempt save a checkpoint after the task was reassigned. Later attempts must not use it."""
+    """Let a stalled task attempt save a checkpoint after the task was reassigned to another peer.
+
+    Later attempts must not resume from that checkpoint.
+    """
     cluster = ScenarioCluster(122)
     frozen = cluster.others(cluster.leader())[0]
     task = replace(cluster.new_task(frozen), args=b'{"run_s":20.0,"failures":0,"saves":1}')
@@ -106,7 +109,7 @@ def stale_attempt_saves_checkpoint() -> None:
 
 
 def restart_while_holding_resource() -> None:
-    """Restart a peer whose attempt holds all of a resource. The resource must be released."""
+    """Restart a peer while a task on it uses the entire capacity of one resource. That capacity must be freed."""
     cluster = ScenarioCluster(123, peers=1)
     (peer,) = cluster.ids
     cluster.world.info = replace(cluster.world.info, resources={"gpu": 1_000})
@@ -206,7 +209,7 @@ def kv_key_deleted_and_recreated() -> None:
 
 
 def _change(cluster: ScenarioCluster, peer: str, change: PutValue | DeleteValue) -> TaskId:
-    """Apply the change and return the new version."""
+    """Write or delete a key in the key-value store, and return the resulting version number."""
     return _call(cluster, peer, ChangeValue(change)).task
 
 

@@ -7,7 +7,7 @@ from quorate.scheduling.model.task import TaskId
 from tests.mutation.scenarios.harness import ReplyRecorder, ScenarioCluster, require
 
 NEW_COMMAND = RevokeJoinToken("absent")
-"""A command that older versions do not know. If it is applied, it is rejected and changes nothing."""
+"""A command that older versions of Quorate do not know. It is harmless, because the token to revoke does not exist."""
 FEATURE_LEVEL_CHECK = "feature_level"
 
 
@@ -62,7 +62,10 @@ def _install(cluster: ScenarioCluster, peer: PeerId, newest_level: int) -> None:
 
 
 def _submit_after_cancelled(cluster: ScenarioCluster, peer: PeerId, dependency: TaskId) -> None:
-    """Submit a task that depends on a cancelled task. All versions must record its failure identically."""
+    """Submit a task that fails because its dependency was cancelled.
+
+    Peers must record this failure identically, whichever version of Quorate they run.
+    """
     require(
         _call(cluster, peer, Cancel(dependency, "enough")).done,
         FEATURE_LEVEL_CHECK,

@@ -1,4 +1,4 @@
-"""Tests for the catch-up rules of schedules."""
+"""Tests for how a schedule catches up on runs that it missed during an outage."""
 
 from datetime import UTC
 
@@ -67,7 +67,7 @@ def test_catch_up_after_outage_matches_reference_model(
     assert missed == len(due) - len(fired) or missed == MAX_MISSED_COUNT
 
 
-def test_occurrence_within_grace_period_is_not_missed() -> None:
+def test_late_run_within_grace_period_does_not_count_as_missed() -> None:
     spec, rule = make_spec("every 1h", "none", 0), parse_rule("every 1h")
     due_ms = calendar.first_occurrences(rule, UTC, START_MS, 1)[0]
     assert decide(spec, rule, UTC, due_ms, due_ms + MISFIRE_GRACE_MS) == FireDecision(due_ms, due_ms + 3_600_000, 0)

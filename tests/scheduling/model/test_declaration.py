@@ -42,7 +42,7 @@ def test_validation_agrees_with_python_argument_binding(function: Any, args: Any
     assert (found is None) == binds(function, args), found
 
 
-def test_oversized_signature_is_omitted() -> None:
+def test_handler_declaration_omits_signature_with_too_many_parameters() -> None:
     def wide(*_positions: int) -> None: ...
 
     kind = inspect.Parameter.POSITIONAL_OR_KEYWORD

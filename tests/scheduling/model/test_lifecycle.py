@@ -21,7 +21,7 @@ def test_task_leaves_terminal_state_only_by_retry_or_network_partition_reconcili
     assert set(TRANSITIONS[State.FAILED]) == set(TRANSITIONS[State.CANCELLED]) == {"retried", "reconciled"}
 
 
-def test_only_ready_tasks_start_running_except_when_reconciling_a_network_partition() -> None:
+def test_task_starts_running_only_from_ready_state_except_when_network_partition_heals() -> None:
     before = {
         (state, event)
         for state in TRANSITIONS

@@ -99,7 +99,7 @@ def test_constraints_round_trip_through_json(form: dict[str, Any]) -> None:
     assert parse_constraints(dump_constraints(constraints)) == constraints
 
 
-def test_list_of_capabilities_requires_all_but_list_of_regions_requires_only_one() -> None:
+def test_peer_must_have_all_listed_capabilities_but_may_be_in_any_listed_region() -> None:
     assert parse_constraints({"capability": ["a", "b"], "region": ["x", "y"]}) == (
         Constraint("capability", "=", ("a",)),
         Constraint("capability", "=", ("b",)),

@@ -136,9 +136,10 @@ def naive_similarity(item: str, other: str) -> float:
 
 
 @given(REQUESTS, st.lists(NAMES, min_size=1, max_size=6), NAMES, NAMES, NAMES)
-def test_geographic_strategy_targets_preferred_region_else_required_else_origin_region(
+def test_geographic_strategy_ranks_peers_by_closeness_to_target_region_of_task(
     request: PlacementRequest, regions: list[str], preferred: str, required: str, origin: str
 ) -> None:
+    """The target is the task's preferred region, or else its required region, or else the region it came from."""
     peers = [Candidate(str(n), region, (), {}, {}, {}, 0, 1, 0, PeerLoad()) for n, region in enumerate(regions)]
     request = msgspec.structs.replace(
         request,

@@ -51,7 +51,7 @@ def test_long_chain_does_not_overflow_the_stack() -> None:
     assert len(find_cycle(chain | {100_000: [0]})) == 100_001
 
 
-def test_resolve_maps_refs_to_ids_and_removes_duplicates() -> None:
+def test_dependency_references_resolve_to_task_ids_without_duplicates() -> None:
     assert resolve(["pay", "x", "01J", "pay"], {"pay": "01J", "ship": "01K"}) == ["01J", "x"]
 
 
@@ -89,7 +89,7 @@ def test_missing_result_error_names_the_task() -> None:
 @pytest.mark.parametrize(
     "value", [{"$result": 1}, {"$result": "a", "path": 1}, {"$result": "a", "more": 1}, {"path": "a"}]
 )
-def test_objects_that_resemble_references_are_unchanged(value: Json) -> None:
+def test_arguments_that_only_resemble_result_references_are_not_substituted(value: Json) -> None:
     assert fill_results(value, {}) == value
 
 
@@ -101,7 +101,7 @@ def test_deeply_nested_arguments_are_rejected() -> None:
         result_names(value)
 
 
-def test_fallback_replaces_missing_result_or_path() -> None:
+def test_result_reference_uses_its_fallback_value_if_result_or_path_is_missing() -> None:
     results: dict[str, Json] = {"a": {"n": 1}}
     assert fill_results({"$result": "a", "path": "n", "or": 0}, results) == 1
     assert fill_results([{"$result": "a", "path": "m", "or": 0}, {"$result": "b", "or": None}], results) == [0, None]

@@ -1,4 +1,4 @@
-"""Compare the dependencies of each group mode with a reference model."""
+"""Compare the task dependencies in each kind of group (sequential, pipeline, etc.) with a reference model."""
 
 from collections.abc import Callable
 
@@ -8,11 +8,11 @@ from hypothesis import strategies as st
 from quorate.scheduling.policy.modes import PlannedTask, map_reduce, parallel, pipelined, sequential, worker_pool
 
 MayRun = Callable[[PlannedTask, dict[str, bool]], bool]
-"""Returns whether a member can run, given a mapping from each finished member to whether it succeeded."""
+"""A predicate for whether a task in a group can run. Its second argument maps finished tasks to their success."""
 
 
 def ready(planned: list[PlannedTask], ended: dict[str, bool]) -> set[str]:
-    """Return the members whose dependencies are satisfied."""
+    """Return the tasks in the group whose dependencies are satisfied."""
     found = set()
     for member in planned:
         needs = [planned[index].ref for index in member.needs]
@@ -31,7 +31,10 @@ def doomed(planned: list[PlannedTask], ended: dict[str, bool]) -> set[str]:
 
 
 def check_against_model(planned: list[PlannedTask], may_run: MayRun, data: st.DataObject) -> None:
-    """Finish members in random order with random outcomes, and compare the ready set with the model at each step."""
+    """Finish a group's tasks in random order with random outcomes.
+
+    After each task, check that the tasks that are ready to run are those that the reference model expects.
+    """
     assert len({member.ref for member in planned}) == len(planned)
     assert all(index < at for at, member in enumerate(planned) for index in (*member.needs, *member.follows))
     ended: dict[str, bool] = {}

@@ -49,7 +49,7 @@ def test_priority_offsets_of_any_two_tasks_differ_by_a_bounded_amount(
 
 
 @given(INPUTS)
-def test_each_priority_level_moves_task_ahead_in_queue_by_a_fixed_time(task: PriorityInputs) -> None:
+def test_each_priority_point_gives_task_a_fixed_head_start_in_the_queue(task: PriorityInputs) -> None:
     if task.priority < 100:
         higher = replace(task, priority=task.priority + 1)
         assert (
@@ -59,7 +59,7 @@ def test_each_priority_level_moves_task_ahead_in_queue_by_a_fixed_time(task: Pri
 
 
 @given(st.integers(1, 1 << 40), st.integers(1, 1 << 40), st.integers(0, 1 << 30))
-def test_earlier_deadline_never_moves_task_back_in_queue(first: int, second: int, run_ms: int) -> None:
+def test_giving_task_an_earlier_deadline_never_worsens_its_queue_position(first: int, second: int, run_ms: int) -> None:
     near, far = sorted((NOW_MS + first, NOW_MS + second))
     starts = [
         DEFAULT_PRIORITY_POLICY.priority_offset_ms(inputs(deadline_ms=deadline, run_ms=run_ms))

@@ -37,7 +37,7 @@ CASE = FailureContext(
     handling=st.booleans(),
     kind=st.sampled_from(("E", "Fail", "BadArguments")),
 )
-def test_default_recovery_retries_then_runs_failure_handler_then_fails(
+def test_task_fails_by_default_only_after_its_retries_and_failure_handler_have_run(
     failures: int,
     most: int | None,
     on: tuple[str, ...],
@@ -73,7 +73,7 @@ def test_default_recovery_retries_then_runs_failure_handler_then_fails(
     requested_ms=st.none() | st.integers(0, 60_000),
     handling=st.booleans(),
 )
-def test_retry_uses_requested_delay_else_retry_schedule_else_exponential_backoff(
+def test_explicit_retry_delay_overrides_retry_schedule_which_overrides_exponential_backoff(
     failures: int, schedule: tuple[int, ...], requested_ms: int | None, handling: bool
 ) -> None:
     """Retries of a task's failure handler do not use the retry schedule of the task itself."""

@@ -92,7 +92,7 @@ def test_retry_limit_defaults_to_number_of_delays_in_schedule() -> None:
     assert resolve_retry(Retry(max=9, schedule=(1, 2, 3))).max == 9
 
 
-def test_split_errors_parses_names_and_codes() -> None:
+def test_retry_error_filter_is_parsed_into_exception_names_and_error_codes() -> None:
     assert split_errors(" Exception1;Exception2:ErrorCode2 ;") == ("Exception1", "Exception2:ErrorCode2")
 
 

@@ -29,7 +29,10 @@ def acquire_command(session: str, *names: str, key: str = "k", **overrides: Any)
 
 
 def acquire(log: LogHarness, session: str, *names: str, **overrides: Any) -> tuple[int, ...]:
-    """Request locks. Return the request number, followed by the fencing tokens if all were granted."""
+    """Request locks for a session and return a tuple of integers.
+
+    The first integer identifies the request. If all locks were acquired, their fencing tokens follow.
+    """
     outcome: Applied = log.do(acquire_command(session, *names, **overrides))
     assert isinstance(outcome, Done), outcome
     return tuple(map(int, outcome.value))

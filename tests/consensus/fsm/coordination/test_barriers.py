@@ -23,7 +23,7 @@ RETENTION_MS = 60_000
 
 @pytest.fixture
 def log() -> LogHarness:
-    """Return a harness with three client sessions."""
+    """Return a state machine test harness in which three client sessions are open."""
     log = LogHarness()
     begin(log, "a", "b", "c")
     return log
@@ -121,14 +121,14 @@ def test_barrier_with_shrink_policy_stops_waiting_for_party_that_lost_its_sessio
     check_invariants(log.machine)
 
 
-def test_withdrawing_party_breaks_barrier(log: LogHarness) -> None:
+def test_barrier_breaks_when_a_waiting_party_withdraws(log: LogHarness) -> None:
     number, _ = arrive(log, "a")
     arrive(log, "b")
     assert leave(log, "a") == (number, "broken")
     assert arrive(log, "b") == (number, "broken")
 
 
-def test_shortest_timeout_applies_to_all_parties(log: LogHarness) -> None:
+def test_barrier_uses_shortest_timeout_requested_by_any_party(log: LogHarness) -> None:
     arrive(log, "a", timeout_ms=5_000)
     number, _ = arrive(log, "b", timeout_ms=2_000)
     log.wait(1_998)
@@ -140,7 +140,7 @@ def test_shortest_timeout_applies_to_all_parties(log: LogHarness) -> None:
     check_invariants(log.machine)
 
 
-def test_arrival_with_different_settings_is_rejected(log: LogHarness) -> None:
+def test_arrival_is_rejected_if_its_settings_differ_from_those_of_the_barrier(log: LogHarness) -> None:
     arrive(log, "a")
     log.rejected(arrive_command("b", 4), "settings_mismatch", "parties")
     log.rejected(arrive_command("b", on_death="shrink"), "settings_mismatch", "on_death")
@@ -242,7 +242,10 @@ def test_operator_can_force_barrier_to_release_waiting_parties(log: LogHarness) 
 
 
 def test_double_barrier_that_no_party_entered_can_be_reused_immediately(log: LogHarness) -> None:
-    """If the barrier waited for parties to leave although none had entered, it would be unusable for a week."""
+    """A double barrier normally cannot be reused until the parties that entered it have left.
+
+    If no party entered, none will ever leave, so waiting would block the barrier for a week.
+    """
     arrive(log, "a", style="double", on_death="shrink")
     end(log, "a")
     log.done(ResolveBarrier("barrier", "default", "gate", "passed", "", "ann"))
@@ -277,8 +280,8 @@ def test_large_barrier_releases_all_parties_at_once_and_is_deleted_in_batches(lo
     assert not log.machine._store.generations.records
 
 
-def test_record_of_closed_session_is_kept_until_it_is_removed_from_all_barriers(log: LogHarness) -> None:
-    """If the record were deleted earlier, a new session with the same ID would inherit the barrier arrivals."""
+def test_closed_session_is_kept_until_its_arrivals_are_removed_from_all_barriers(log: LogHarness) -> None:
+    """If the closed session were deleted first, a new session with its ID would inherit its barrier arrivals."""
     for n in range(1_200):
         arrive(log, f"p{n}", name=f"n{n}", lease="a")
     end(log, "a")

@@ -18,7 +18,10 @@ class Model:
     def __init__(self, on_death: str, style: str) -> None:
         self.on_death, self.style = on_death, style
         self.states: list[str] = []
-        """State of each generation (round) of the barrier. Leaving a double barrier is a separate generation."""
+        """The state of each round of the barrier.
+
+        A double barrier uses one round for entering and another for leaving.
+        """
         self.arrivals: dict[str, list[tuple[str, int]]] = {name: [] for name in NAMES}
         """For each party, the idempotency key and the barrier generation (round) of each of its arrivals."""
         self.present: set[str] = set()

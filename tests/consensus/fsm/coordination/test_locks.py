@@ -35,7 +35,7 @@ from tests.consensus.fsm.harness import LogHarness, check_invariants, id_of, new
 
 @pytest.fixture
 def log() -> LogHarness:
-    """Return a harness with four client sessions."""
+    """Return a state machine test harness in which four client sessions are open."""
     log = LogHarness()
     begin(log, "a", "b", "c", "d")
     return log
@@ -89,7 +89,7 @@ def test_release_rejects_stale_fencing_token(log: LogHarness) -> None:
     log.rejected(Release("lock", "default", "door", "b", "", holders(log, "door")[0].fence), "not_held", "fence")
 
 
-def test_nonblocking_acquire_reports_holder(log: LogHarness) -> None:
+def test_failed_nonblocking_acquire_reports_who_holds_the_lock(log: LogHarness) -> None:
     acquire(log, "a", "door")
     assert "held by a" in log.rejected(acquire_command("b", "door", wait_ms=0), "held").detail
 
@@ -200,7 +200,7 @@ def test_withdrawing_lock_request_removes_it_whether_waiting_or_granted(log: Log
     assert held(log, "door") == []
 
 
-def test_multi_lock_request_completes_when_all_are_granted(log: LogHarness) -> None:
+def test_request_for_several_locks_completes_when_all_of_them_are_acquired(log: LogHarness) -> None:
     acquire(log, "a", "y")
     (request,) = acquire(log, "b", "x", "y", "z")
     assert (held(log, "x"), held(log, "z")) == (["b"], [])
@@ -221,7 +221,7 @@ def test_locks_acquired_together_are_released_individually(log: LogHarness) -> N
         check_invariants(log.machine)
 
 
-def test_deadlock_check_uses_inherited_priority(log: LogHarness) -> None:
+def test_deadlock_detection_accounts_for_queue_order_changed_by_priority_inheritance(log: LogHarness) -> None:
     """Regression test: the state machine raised an exception when deadlock detection ignored inherited priority."""
     acquire(log, "b", "inner")
     acquire(log, "a", "outer")
@@ -249,7 +249,7 @@ def test_deadlock_rejection_describes_cycle(log: LogHarness) -> None:
     assert detail.endswith("c waits for lock 'x', a waits for lock 'y', b waits for lock 'z'")
 
 
-def test_multi_lock_request_is_aborted_on_later_deadlock(log: LogHarness) -> None:
+def test_request_for_several_locks_is_aborted_if_waiting_for_its_next_lock_would_deadlock(log: LogHarness) -> None:
     acquire(log, "d", "s")
     acquire(log, "c", "r")
     (request,) = acquire(log, "c", "s", "q", key="2")
@@ -275,7 +275,9 @@ def test_semaphore_deadlocks_only_when_all_holders_are_blocked(log: LogHarness) 
     log.rejected(acquire_command("c", "pool", key="2", **pool), "deadlock", "name")
 
 
-def test_deadlock_search_skips_semaphore_with_many_holders(log: LogHarness, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_deadlock_detection_gives_up_on_semaphore_with_too_many_holders(
+    log: LogHarness, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(wait_queues, "SEARCH_LIMIT", 2)
     acquire(log, "a", "door")
     for session in "bc":
@@ -284,7 +286,7 @@ def test_deadlock_search_skips_semaphore_with_many_holders(log: LogHarness, monk
     assert len(acquire(log, "a", "s", kind="semaphore", share=1, limit=2)) == 1
 
 
-def test_lock_of_task_attempt_is_freed_with_delay_only_if_its_peer_crashed(log: LogHarness) -> None:
+def test_lock_held_by_task_is_freed_at_once_on_requeue_but_after_a_delay_on_peer_crash(log: LogHarness) -> None:
     log.open()
     log.submit(new(1))
     log.claim(1)
@@ -304,7 +306,7 @@ def test_lock_of_task_attempt_is_freed_with_delay_only_if_its_peer_crashed(log: 
     check_invariants(log.machine)
 
 
-def test_locks_per_attempt_are_limited(log: LogHarness) -> None:
+def test_number_of_locks_held_by_one_task_attempt_is_limited(log: LogHarness) -> None:
     log.open()
     log.submit(new(1))
     log.claim(1)
@@ -313,7 +315,7 @@ def test_locks_per_attempt_are_limited(log: LogHarness) -> None:
     log.rejected(acquire_command(lease, "one more", key="2"), "too_many_held", "names")
 
 
-def test_lock_release_staged_by_handler_commits_atomically_with_task_result(log: LogHarness) -> None:
+def test_handler_can_release_lock_atomically_with_commit_of_its_task_result(log: LogHarness) -> None:
     log.open()
     for number, is_broken in ((1, False), (2, True)):
         log.submit(new(number))
@@ -338,7 +340,7 @@ def test_acquire_rejects_reused_idempotency_key(log: LogHarness) -> None:
     log.rejected(acquire_command("a", "x", "y", share=1), "key_reused", "Idempotency-Key")
 
 
-def test_forced_release_is_recorded_for_one_week(log: LogHarness) -> None:
+def test_audit_record_of_forced_lock_release_is_kept_for_one_week(log: LogHarness) -> None:
     _, fence = acquire(log, "a", "door")
     acquire(log, "b", "door")
     log.rejected(ForceRelease("lock", "default", "door", fence + 7, "", "ann"), "not_held", "fence")
@@ -380,7 +382,7 @@ def test_expired_session_releases_many_locks_in_batches(log: LogHarness) -> None
     check_invariants(log.machine)
 
 
-def test_locks_and_attempts_share_fencing_token_sequence(log: LogHarness) -> None:
+def test_locks_and_task_attempts_draw_fencing_tokens_from_one_counter(log: LogHarness) -> None:
     log.open()
     log.submit(new(1))
     _, fence = acquire(log, "a", "door")

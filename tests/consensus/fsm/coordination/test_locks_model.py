@@ -13,11 +13,11 @@ SESSIONS, NAMES = "abcd", "xyz"
 class Model:
     def __init__(self) -> None:
         self.held: dict[str, list[tuple[str, bool]]] = {name: [] for name in NAMES}
-        """(session, whether the lock is shared) for each holder."""
+        """The holders of each lock, as pairs of a session ID and a flag that is true for a shared (read) lock."""
         self.waiters: dict[str, list[tuple[str, bool]]] = {name: [] for name in NAMES}
 
     def take(self, session: str, name: str, reads: bool) -> str:
-        """Request a lock, and return the rejection code or ""."""
+        """Request a lock. Return the error code if the request is rejected, or an empty string otherwise."""
         for holder, holder_reads in self.held[name]:
             if holder == session:
                 return "cannot_upgrade" if holder_reads and not reads else ""
@@ -45,7 +45,7 @@ class Model:
         )
 
     def _leads_to(self, session: str, name: str, seen: list[str]) -> bool:
-        """Return whether a holder of `name` waits directly or indirectly for `session`."""
+        """Return whether a holder of the lock `name` waits, directly or indirectly, for a lock that `session` holds."""
         holders = [holder for holder, _ in self.held[name]]
         further = [other for other in NAMES if any(waiter in holders for waiter, _ in self.waiters[other])]
         return session in holders or any(

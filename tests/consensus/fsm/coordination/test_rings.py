@@ -89,6 +89,6 @@ def test_ring_matches_reference_model(actions: list[str]) -> None:
             last = current
             wait.remove(current)
         if not current and not wait:
-            last = ""  # An idle ring does not retain its position.
+            last = ""  # When no member holds or wants the token, the ring forgets who held it last.
         assert held(log, "round", "ring") == list(current)
     check_invariants(log.machine)

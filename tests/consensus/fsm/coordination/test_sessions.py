@@ -1,4 +1,4 @@
-"""Tests for the expiry and renewal cost of client sessions."""
+"""Tests for when client sessions expire and for how much work it takes to renew them."""
 
 import sys
 from collections.abc import Callable
@@ -48,7 +48,7 @@ def test_new_leader_renews_all_client_sessions(log: LogHarness) -> None:
     assert log.machine.coordination.sessions == {}
 
 
-def test_renewal_by_new_leader_survives_snapshot(log: LogHarness) -> None:
+def test_session_expiry_extended_by_new_leader_survives_snapshot_restore(log: LogHarness) -> None:
     begin(log, "a")
     log.elapsed += TTL_MS - 1
     log.entry([], first_of_term=True)

@@ -38,7 +38,7 @@ def cast(log: LogHarness, voter: str, choice: Choice = "yes") -> str:
     return log.done(CastVote("default", "plan", voter, choice))[1]
 
 
-def test_vote_is_accepted_once_outcome_is_certain(log: LogHarness) -> None:
+def test_proposal_is_accepted_as_soon_as_remaining_ballots_cannot_defeat_it(log: LogHarness) -> None:
     propose(log)
     assert [cast(log, "a"), cast(log, "b")] == ["open", "accepted"]
     assert log.kinds() == ["accepted"]
@@ -64,7 +64,7 @@ def test_single_no_ballot_rejects_proposal_that_requires_unanimity(log: LogHarne
     assert [cast(log, "a"), cast(log, "b", "no")] == ["open", "rejected"]
 
 
-def test_veto_rejects_immediately(log: LogHarness) -> None:
+def test_veto_rejects_proposal_immediately(log: LogHarness) -> None:
     propose(log, "abcde", veto="e")
     assert cast(log, "e", "no") == "rejected"
 
@@ -83,7 +83,7 @@ def test_proposal_is_accepted_at_timeout_if_veto_holder_has_not_voted(log: LogHa
     assert log.kinds() == ["accepted"]
 
 
-def test_timeout_decides_vote_if_quorum_is_met(log: LogHarness) -> None:
+def test_vote_is_decided_at_timeout_by_ballots_cast_so_far_if_they_form_a_quorum(log: LogHarness) -> None:
     propose(log, "abcde", quorum=2)
     cast(log, "a")
     cast(log, "b", "abstain")

@@ -59,7 +59,7 @@ def test_ready_tasks_of_different_handlers_are_returned_in_one_priority_order(
         assert [task.id for task in log.machine.ready_head(handlers, 3)] == expected[:3]
 
 
-def test_next_due_reports_earliest_timers() -> None:
+def test_next_due_returns_earliest_monotonic_timer_and_earliest_wall_clock_timer() -> None:
     log = LogHarness()
     assert log.machine.next_due() == (None, None)
     log.submit(new(1, not_before_ms=log.wall_ms + 60_000))
@@ -77,7 +77,7 @@ def test_next_due_reports_earliest_timers() -> None:
     )
 
 
-def test_task_can_be_found_by_idempotency_key_until_its_tombstone_expires() -> None:
+def test_finished_task_is_found_by_idempotency_key_until_its_in_memory_record_expires() -> None:
     log = LogHarness()
     log.submit(new(1, key="k"))
     assert log.machine.by_key("default", "k") == id_of(1)

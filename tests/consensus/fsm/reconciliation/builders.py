@@ -45,7 +45,10 @@ def episode(peer: str = "b", offset_ms: int = 10) -> PartitionEpisode:
 def upload(
     log: LogHarness, *results: OfflineResult, first: int = 0, last: bool = True, of: PartitionEpisode | None = None
 ) -> list[str]:
-    """Upload results produced during a network partition, and return the cluster's outcome code for each."""
+    """Upload task results produced during a network partition.
+
+    Return how the cluster handled each result, such as "imported", "duplicate" or "conflict".
+    """
     return log.done(Reconcile(of or episode(), first, results, last, log.machine.index))
 
 

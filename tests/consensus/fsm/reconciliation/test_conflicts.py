@@ -52,7 +52,7 @@ def with_task(options: TaskOptions, state: str) -> LogHarness:
 
 
 def heal(log: LogHarness, options: TaskOptions, *ops: object, ended: int = EARLY) -> ConflictRecord:
-    """Upload a result from a minority partition that has task 1's idempotency key, and return the conflict."""
+    """Upload a competing result for task 1 from a minority partition, and return the conflict that this creates."""
     new_task = outbox_task(2, key="k1", options=options)
     assert upload(log, offline_result(new_task, *ops, ended=ended)) == ["conflict"]  # type: ignore[arg-type]
     check_invariants(log.machine)
@@ -83,7 +83,7 @@ def finish(log: LogHarness, task: TaskId, outcome: SetResult | SetError) -> None
 @pytest.mark.parametrize("state", ["succeeded", "failed", "cancelled", "running"])
 @pytest.mark.parametrize("rule", ["keep_first", "keep_latest"])
 @pytest.mark.parametrize("ended", [EARLY, LATE])
-def test_keep_first_and_keep_latest_policies_prefer_success_then_compare_end_times(
+def test_keep_first_and_keep_latest_policies_choose_result_by_success_and_then_by_end_time(
     rule: str, ended: int, state: str
 ) -> None:
     options = with_rule(rule)  # type: ignore[arg-type]
@@ -102,7 +102,7 @@ def test_keep_first_and_keep_latest_policies_prefer_success_then_compare_end_tim
     check_invariants(log.machine)
 
 
-def test_keep_first_policy_adopts_offline_result_and_invalidates_running_attempt() -> None:
+def test_running_attempt_cannot_commit_after_keep_first_policy_adopts_minority_result() -> None:
     options = with_rule("keep_first")
     log = with_task(options, "running")
     fence = log.task(1).fence
@@ -110,7 +110,7 @@ def test_keep_first_policy_adopts_offline_result_and_invalidates_running_attempt
     log.rejected(Finish(id_of(1), fence, (SetResult(CLUSTER),)), "stale_fence", "fence")
 
 
-def test_task_outcome_replaced_by_offline_result_is_purged_from_history() -> None:
+def test_task_outcome_is_purged_from_history_when_minority_partition_result_replaces_it() -> None:
     options = with_rule("keep_first")
     log = with_task(options, "succeeded")
     first = log.machine.tombstones[id_of(1)].end_seq
@@ -143,7 +143,10 @@ def test_merging_conflicting_results_waits_until_running_attempt_finishes() -> N
 
 
 def test_conflict_is_resolved_if_its_task_finishes_and_is_purged_in_one_log_entry() -> None:
-    """A conflict that kept waiting for a purged task would be rechecked forever and starve other cleanup work."""
+    """A conflict waits for its task to finish, so it must also stop waiting if the task is deleted.
+
+    Otherwise the state machine would recheck the conflict forever and never get to its other cleanup work.
+    """
     options = with_rule("keep_latest")
     log = with_task(options, "running")
     heal(log, options)
@@ -154,7 +157,7 @@ def test_conflict_is_resolved_if_its_task_finishes_and_is_purged_in_one_log_entr
     check_invariants(log.machine)
 
 
-def test_merge_handler_runs_again_if_cluster_result_changed_during_merge() -> None:
+def test_merge_handler_runs_again_if_stored_task_result_changed_while_it_was_merging() -> None:
     options = with_rule("merge", merge="merge")
     log = with_task(options, "succeeded")
     for number in (2, 3):
@@ -216,7 +219,7 @@ def test_manual_resolution_is_idempotent(state: str, resolution: str) -> None:
     check_invariants(log.machine)
 
 
-def test_impossible_resolution_is_rejected() -> None:
+def test_manual_resolution_is_rejected_if_it_cannot_be_applied_to_the_conflict() -> None:
     options = with_rule("ask")
     log = with_task(options, "succeeded")
     number = heal(log, options).number
@@ -236,13 +239,13 @@ def test_attempt_that_failed_in_minority_partition_does_not_replace_cluster_outc
         assert heal(log, options, FAILED).outcome == "cluster"
 
 
-def test_timed_out_offline_attempt_is_compensated() -> None:
+def test_compensation_runs_for_attempt_that_timed_out_in_minority_partition() -> None:
     options = with_rule("compensate", compensation=UNDO)
     log = with_task(options, "succeeded")
     assert heal(log, options, SetError(TaskError("TimeoutError", "too slow"), None)).phase == "compensating"
 
 
-def test_upload_of_offline_results_pauses_when_too_many_conflicts_are_unresolved(
+def test_upload_of_minority_partition_results_pauses_when_too_many_conflicts_are_unresolved(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(conflicts, "CONFLICTS_MAX", 2)
@@ -306,7 +309,7 @@ def test_result_is_independent_of_partition_healing_order(
 
 
 @pytest.mark.parametrize("rule", ["ask", "merge"])
-def test_second_conflict_on_same_task_can_be_resolved_after_task_tombstone_expires(rule: str) -> None:
+def test_second_conflict_on_task_can_be_resolved_after_finished_task_is_dropped_from_memory(rule: str) -> None:
     options = with_rule(rule, merge="merge")  # type: ignore[arg-type]
     log = with_task(options, "succeeded")
     for number in (2, 3):

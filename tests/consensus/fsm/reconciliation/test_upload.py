@@ -35,7 +35,7 @@ def partitioned(**overrides: object) -> LogHarness:
     return log
 
 
-def test_uploading_offline_result_of_unknown_task_creates_the_task() -> None:
+def test_uploading_result_of_task_unknown_to_the_cluster_creates_the_task() -> None:
     log = LogHarness()
     assert upload(log, offline_result(outbox_task(1, labels={"a": "1"}))) == ["imported"]
     (row,) = log.changes[-1].ended
@@ -46,7 +46,7 @@ def test_uploading_offline_result_of_unknown_task_creates_the_task() -> None:
     check_invariants(log.machine)
 
 
-def test_task_run_offline_is_imported_despite_full_quota_and_counted_as_over_quota() -> None:
+def test_task_that_ran_in_minority_partition_is_imported_even_if_namespace_quota_is_full() -> None:
     log = LogHarness()
     log.done(SetNamespace("default", live=1))
     log.submit(new(9))
@@ -55,7 +55,7 @@ def test_task_run_offline_is_imported_despite_full_quota_and_counted_as_over_quo
     assert (record.taken, record.over_quota) == (2, 2)
 
 
-def test_offline_result_completes_requeued_task() -> None:
+def test_result_from_minority_partition_completes_task_that_majority_had_requeued() -> None:
     log = partitioned()
     assert upload(log, offline_result(1, fence=1)) == ["adopted"]
     (row,) = log.changes[-1].ended
@@ -65,7 +65,9 @@ def test_offline_result_completes_requeued_task() -> None:
 
 
 @pytest.mark.parametrize("overrides", [{"held": True}, {"after": (8,)}, {"not_before_ms": 1 << 45}, {}])
-def test_offline_result_completes_waiting_task_with_same_idempotency_key(overrides: dict[str, object]) -> None:
+def test_result_from_minority_partition_completes_waiting_task_with_same_idempotency_key(
+    overrides: dict[str, object],
+) -> None:
     log = LogHarness()
     log.submit(new(8), outbox_task(1, **overrides))
     assert upload(log, offline_result(outbox_task(2, key="k1"))) == ["adopted"]
@@ -74,7 +76,7 @@ def test_offline_result_completes_waiting_task_with_same_idempotency_key(overrid
     check_invariants(log.machine)
 
 
-def test_offline_result_with_still_valid_fencing_token_finishes_task_normally() -> None:
+def test_result_from_minority_partition_commits_normally_if_its_fencing_token_is_still_valid() -> None:
     log = LogHarness()
     log.open("b")
     log.submit(new(1))
@@ -84,14 +86,14 @@ def test_offline_result_with_still_valid_fencing_token_finishes_task_normally() 
     check_invariants(log.machine)
 
 
-def test_offline_result_unblocks_dependents() -> None:
+def test_result_from_minority_partition_unblocks_dependent_tasks() -> None:
     log = partitioned()
     log.submit(new(2, after=(1,)))
     upload(log, offline_result(1, fence=1))
     assert log.state(2) == "ready"
 
 
-def test_offline_failure_follows_retry_policy() -> None:
+def test_task_that_failed_in_minority_partition_follows_its_retry_policy() -> None:
     log = partitioned(retry=Retry(max=3))
     failed = SetError(FAILED.error, 500)
     assert upload(log, offline_result(1, failed, fence=1, attempts=2)) == ["adopted"]
@@ -109,7 +111,7 @@ def test_side_effects_staged_during_network_partition_commit_with_uploaded_resul
     check_invariants(log.machine)
 
 
-def test_uploaded_attempt_fails_if_its_staged_side_effect_is_rejected() -> None:
+def test_attempt_from_minority_partition_fails_if_cluster_rejects_its_side_effect() -> None:
     log = partitioned()
     upload(log, offline_result(1, StageTasks((new(5, after=(77,)),), log.machine.index), SetResult(b"1"), fence=1))
     (row,) = log.changes[-1].ended
@@ -132,7 +134,7 @@ def test_upload_is_idempotent_and_resumable() -> None:
     check_invariants(log.machine)
 
 
-def test_duplicate_results_are_detected_across_separate_network_partitions() -> None:
+def test_result_uploaded_again_after_second_network_partition_is_recognized_as_duplicate() -> None:
     log = partitioned()
     results = offline_result(outbox_task(2)), offline_result(1, fence=1)
     assert upload(log, *results) == ["imported", "adopted"]
@@ -190,7 +192,7 @@ def test_default_conflict_policy_keeps_majority_outcome_and_records_both_outcome
     check_invariants(log.machine)
 
 
-def test_upload_detects_conflict_with_task_that_exists_only_in_history() -> None:
+def test_uploaded_result_conflicts_with_finished_task_that_is_already_archived() -> None:
     log = partitioned()
     log.claim(1, "a")
     log.succeed(1, b'"cluster"')
@@ -215,7 +217,7 @@ def test_upload_detects_conflict_with_task_that_exists_only_in_history() -> None
         (StageTasks(()),),
     ],
 )
-def test_result_without_valid_outcome_rejects_whole_upload(ops: tuple[FinishOp, ...]) -> None:
+def test_whole_upload_is_rejected_if_one_result_has_no_valid_outcome(ops: tuple[FinishOp, ...]) -> None:
     log = partitioned()
     results = offline_result(outbox_task(2)), offline_result(1, *ops, fence=1)
     log.rejected(Reconcile(episode(), 0, results, True, log.machine.index), "malformed", "results")
@@ -227,7 +229,7 @@ def test_result_with_mismatched_task_id_is_rejected() -> None:
     log.rejected(Reconcile(episode(), 0, (wrong,), True, log.machine.index), "malformed", "results")
 
 
-def test_task_with_several_offline_attempts_can_be_retried_from_history() -> None:
+def test_archived_task_that_failed_repeatedly_in_minority_partition_can_be_retried() -> None:
     log = LogHarness()
     upload(log, offline_result(outbox_task(1), FAILED, attempts=5))
     row = log.changes[-1].ended[0]
@@ -245,7 +247,7 @@ def test_out_of_range_attempt_count_is_rejected() -> None:
     log.rejected(Reconcile(episode(), 0, (offline_result(1, attempts=1 << 48),), True, log.machine.index), "malformed")
 
 
-def test_record_of_network_partition_is_kept_until_late_conflict_is_resolved() -> None:
+def test_record_of_network_partition_does_not_expire_while_it_has_an_unresolved_conflict() -> None:
     log = LogHarness()
     log.open()
     options = with_rule("ask")

@@ -13,7 +13,10 @@ HIGHEST = 60
 
 @pytest.mark.parametrize("seed", range(20))
 def test_sorted_index_matches_sorted_list(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The index stores its values in a head and a tail. A tiny head makes values move between the two often."""
+    """`SortedIndex` keeps its smallest values in a separate list, the head.
+
+    This test makes the head tiny, so that values often move into and out of it.
+    """
     monkeypatch.setattr(sorted_index, "MAX_HEAD_SIZE", 6)
     monkeypatch.setattr(sorted_index, "REFILL_SIZE", 3)
     random = Random(seed)

@@ -31,7 +31,7 @@ BROKEN = TaskError("Broken", "it broke")
 
 
 class NaiveBreaker:
-    """A reference model of a handler's breaker that recounts all outcomes every time."""
+    """A reference model of a handler's circuit breaker. It keeps a list of attempt outcomes instead of counters."""
 
     def __init__(self) -> None:
         self.state = "closed"
@@ -66,7 +66,7 @@ class NaiveBreaker:
 
     def count(self, now: int, ok: bool) -> None:
         if ok and not self.ends:
-            return  # Counting starts at the first failure.
+            return  # A circuit breaker ignores successes until it has seen a failure.
         self.ends.append((now, ok))
         slot_ms = RULE.window_ms // WINDOW_BUCKETS
         recent = [good for at, good in self.ends if at // slot_ms > now // slot_ms - WINDOW_BUCKETS]
@@ -191,7 +191,7 @@ class Peers:
 
 
 class NaivePeers:
-    """A reference model of peer breakers that recounts all outcomes every time."""
+    """A reference model of per-peer circuit breakers. It keeps lists of attempt outcomes instead of counters."""
 
     def __init__(self) -> None:
         self.state = dict.fromkeys("abc", "closed")
@@ -201,7 +201,10 @@ class NaivePeers:
         self.passed = dict.fromkeys("abc", 0)
 
     def ended(self, now: int, peer: str, ok: bool) -> None:
-        """Record the outcome of an attempt, which is a probe if the peer's breaker is half-open."""
+        """Record the outcome of a task attempt.
+
+        If the peer's circuit breaker is half-open, the attempt counts as a trial run.
+        """
         if not ok:
             self.failed_at = now
         if self.state[peer] == "half_open":
@@ -288,9 +291,9 @@ TestPeerBreakersMatchModel = PeerBreakerComparison.TestCase
 TestPeerBreakersMatchModel.settings = settings(stateful_step_count=15, max_examples=40)
 
 
-def test_failing_peer_is_blocked_except_for_probes() -> None:
+def test_peer_with_open_circuit_breaker_gets_no_tasks_except_trial_runs() -> None:
     peers = Peers(RULE)
-    peers.run("b", False)  # The first failure starts the counting.
+    peers.run("b", False)  # A circuit breaker ignores successes until it has seen a failure.
     peers.run("b", *[True] * 9)
     peers.run("a", False, False, False)
     assert (peers.state("a"), peers.state("b")) == ("open", "closed")
@@ -326,7 +329,7 @@ def test_peer_circuit_breaker_stays_closed_if_no_other_peer_runs_tasks() -> None
     assert peers.state("a") == "closed"
 
 
-def test_breaker_records_exist_only_after_failures() -> None:
+def test_circuit_breaker_state_is_stored_only_after_a_failure() -> None:
     peers = Peers(RULE)
     peers.run("a", *[True] * 5)
     assert not peers.log.machine.breakers
@@ -336,7 +339,7 @@ def test_breaker_records_exist_only_after_failures() -> None:
     assert not peers.log.machine.breakers
 
 
-def test_removing_rule_deletes_its_breakers() -> None:
+def test_disabling_peer_circuit_breakers_deletes_their_stored_state() -> None:
     peers = Peers(RULE)
     peers.run("b", False, *[True] * 9)
     peers.run("a", False, False, False)

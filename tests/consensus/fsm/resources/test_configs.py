@@ -30,7 +30,7 @@ def test_submit_rejects_outdated_config_version() -> None:
     check_invariants(log.machine)
 
 
-def test_unchanged_config_keeps_its_version() -> None:
+def test_saving_config_with_identical_contents_keeps_its_version() -> None:
     log = LogHarness()
     assert put(log, "c", retries=1) == put(log, "c", retries=1)
 
@@ -44,7 +44,7 @@ def test_recreated_config_gets_higher_version() -> None:
     assert put(log, "c") > first
 
 
-def test_inactive_config_is_rejected_for_tasks_and_groups() -> None:
+def test_submitting_task_or_group_that_uses_inactive_config_is_rejected() -> None:
     log = LogHarness()
     version = put(log, "c", active=False)
     log.rejected(Submit((named(1, f"c@{version}"),)), "inactive_config", "config")

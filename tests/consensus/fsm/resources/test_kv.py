@@ -52,7 +52,10 @@ class Model:
         return False
 
     def _fits(self, before: dict[tuple[str, str], tuple[bytes, int]]) -> bool:
-        """Return whether the key count and the total size are each within their limit or no larger than before."""
+        """Return whether a change respects the limits on key count and total size.
+
+        A store that already exceeded a limit in the state `before` may stay above that limit, but must not grow.
+        """
         for namespace in {namespace for namespace, _ in self.values}:
             count, old = (len([1 for name, _ in these if name == namespace]) for these in (self.values, before))
             if count > max(LIMITS.kv_keys, old):
@@ -144,7 +147,7 @@ def test_store_over_its_limit_still_allows_deleting_keys_and_shrinking_values() 
     log.done(ChangeValue(DeleteValue("default", "b")))
 
 
-def test_size_rejection_reports_size_and_limit() -> None:
+def test_error_for_oversized_write_reports_size_and_limit() -> None:
     log = LogHarness()
     log.done(SetLimits(LIMITS))
     rejection: Any = log.rejected(ChangeValue(PutValue("default", "k", b'"123456789"')), "value_too_large", "value")
@@ -191,7 +194,7 @@ def test_key_is_deleted_when_session_that_owns_it_ends(log: LogHarness) -> None:
     check_invariants(log.machine)
 
 
-def test_key_owned_by_closed_session_is_deleted_even_if_it_is_incremented(log: LogHarness) -> None:
+def test_incrementing_key_right_after_its_session_closes_does_not_prevent_its_deletion(log: LogHarness) -> None:
     log.done(OpenClientSession("s", 1_000))
     log.done(ChangeValue(PutValue("default", "n", b"1", session="s")))
     log.entry([log.op(CloseClientSession("s")), log.op(ChangeValue(IncrementValue("default", "n", 1)))])

@@ -31,7 +31,7 @@ def expected_priority(number: int, own: dict[int, int], after: dict[int, list[in
 
 @given(STEPS)
 @of_hypothesis(max_examples=60)
-def test_effective_priority_is_maximum_over_live_dependents(steps: list[Any]) -> None:
+def test_task_inherits_highest_priority_among_its_unfinished_dependents(steps: list[Any]) -> None:
     log, own, after = LogHarness(), dict[int, int](), dict[int, list[int]]()
     open_peer(log)
     for number in range(1, 5):
@@ -75,7 +75,7 @@ def visits(monkeypatch: pytest.MonkeyPatch) -> Counter[str]:
     return visits
 
 
-def test_priority_of_shared_dependency_is_recomputed_once_when_dependents_end(visits: Counter[str]) -> None:
+def test_priority_of_dependency_is_recomputed_only_once_when_many_dependents_end_together(visits: Counter[str]) -> None:
     log = LogHarness()
     open_peer(log)
     log.submit(*[new(n) for n in range(1, 12)])

@@ -55,7 +55,7 @@ def opened() -> LogHarness:
 
 
 class NaiveThrottles:
-    """A reference model of throttles that records every start."""
+    """A reference model of task throttles that remembers when every task started."""
 
     def __init__(self) -> None:
         self.limits: dict[str, Throttle] = {}
@@ -100,7 +100,7 @@ def test_throttles_match_reference_model(steps: list[Any]) -> None:
 
 
 def claim(log: LogHarness, naive: NaiveThrottles, keys: dict[int, str], limit: int) -> None:
-    """Try to claim every ready task, starting with the eligible ones, and compare each result with the model."""
+    """Try to claim every ready task, and check that each claim succeeds only if the reference model allows it."""
     shown = [task.seq for task in log.machine.ready_for(log.machine.sessions["a"], limit)]
     hidden = [task.seq for task in log.machine.tasks.values() if task.state == "ready" and task.seq not in shown]
     for seq in [*shown, *hidden]:
@@ -119,7 +119,7 @@ def claim(log: LogHarness, naive: NaiveThrottles, keys: dict[int, str], limit: i
 
 
 def others_go_first(log: LogHarness, keys: dict[int, str], seq: int) -> bool:
-    """Return whether the throttle has admitted another ready task ahead of this one."""
+    """Return whether the throttle of task `seq` is currently letting another ready task through."""
     store = log.machine._store
     return any(
         task.state == "ready" and keys.get(task.seq) == keys[seq] and not store.throttle_index.is_waiting(task)
@@ -283,7 +283,7 @@ def test_closed_namespace_rejects_submissions_but_runs_existing_tasks() -> None:
     log.run(1)
 
 
-def test_pause_blocks_claims_but_not_running_attempts() -> None:
+def test_pausing_stops_new_tasks_from_starting_but_lets_running_tasks_continue() -> None:
     for kind, name in (("cluster", ""), ("namespace", "t"), ("queue", "t/q"), ("handler", "h"), ("peer", "a")):
         log = opened()
         log.submit(new(1, namespace="t", queue="q"), new(2, namespace="t", queue="q"), new(3, handler="g"))
@@ -300,7 +300,7 @@ def test_pause_blocks_claims_but_not_running_attempts() -> None:
         check_invariants(log.machine)
 
 
-def test_only_peers_can_be_drained_and_pausing_again_keeps_drain_deadline() -> None:
+def test_drain_deadline_applies_only_to_peers_and_survives_a_repeated_pause() -> None:
     log = opened()
     log.rejected(Pause("queue", "t/q", drain_ms=5), "malformed", "kind")
     assert not log.machine.pauses

@@ -71,7 +71,7 @@ def test_tasks_with_same_idempotency_key_get_same_handler_version() -> None:
         assert len(got) == 1
 
 
-def test_tasks_with_unavailable_version_do_not_block_queue(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_tasks_whose_handler_version_no_peer_has_do_not_block_the_queue(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(versions, "SCAN_LIMIT", 20)
     log = cluster(a=("1",))
     log.done(rollout(30))
@@ -102,7 +102,7 @@ def test_task_can_be_claimed_only_by_peer_that_has_its_handler_version() -> None
     assert claim_version(log, only_on_b, "b") == "2"
 
 
-def test_task_with_unavailable_version_waits_until_rollback() -> None:
+def test_task_whose_handler_version_no_peer_has_waits_until_rollout_is_rolled_back() -> None:
     log = cluster(a=("1",))
     log.submit(new(1))
     log.done(rollout(100))
@@ -185,7 +185,7 @@ def test_failing_new_version_is_rolled_back_automatically() -> None:
     assert not run(log, 10, {})["2", True]
 
 
-def test_no_rollback_when_both_versions_fail() -> None:
+def test_rollout_is_not_rolled_back_when_old_and_new_versions_both_fail() -> None:
     log = cluster(a=("1", "2"))
     log.done(rollout(50, rule=RULE))
     run(log, 10, {"1": 1})
@@ -200,7 +200,7 @@ def test_no_rollback_below_failure_threshold() -> None:
     assert log.machine.rollouts["h"].state == "in_progress"
 
 
-def test_rollout_counts_lost_attempts_as_failures_but_not_requeued_attempts() -> None:
+def test_rollout_failure_count_includes_peer_crashes_but_excludes_voluntary_requeues() -> None:
     log = cluster(a=("1", "2"), b=("1", "2"))
     log.done(rollout(100, rule=RULE))
     log.submit(*[new(number) for number in range(1, 7)])

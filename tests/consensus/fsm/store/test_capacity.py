@@ -38,7 +38,7 @@ def reason(log: LogHarness, number: int) -> str:
     return log.machine.blocking_reason(log.task(number))
 
 
-def test_claim_respects_free_resources() -> None:
+def test_peer_cannot_claim_task_that_exceeds_its_free_resources() -> None:
     log = LogHarness()
     open_peer(log, "a", resources={"cpu": 4_000, "gpu": 1_000})
     log.submit(*[new(n, options=TaskOptions(requires={"cpu": 1_500})) for n in (1, 2, 3)])
@@ -50,7 +50,7 @@ def test_claim_respects_free_resources() -> None:
     assert claim(log, 3, "a")
 
 
-def test_claim_respects_constraints() -> None:
+def test_peer_cannot_claim_task_whose_placement_constraints_it_does_not_meet() -> None:
     log = LogHarness()
     open_peer(log, "a", region="us")
     log.submit(new(1, options=TaskOptions(where=IN_EU)))
@@ -69,7 +69,7 @@ def test_oversized_task_has_no_suitable_peer() -> None:
     assert (reason(log, 1), reason(log, 2)) == ("no_suitable_peer", "no_suitable_peer")
 
 
-def test_reducing_capacity_keeps_running_attempts() -> None:
+def test_reducing_peer_capacity_does_not_stop_its_running_tasks() -> None:
     log = LogHarness()
     open_peer(log, "a", resources={"cpu": 4_000})
     log.submit(*[new(n, options=TaskOptions(requires={"cpu": 2_000})) for n in (1, 2, 3)])
@@ -103,7 +103,7 @@ def test_session_renewal_updates_reported_peer_load() -> None:
 
 
 class Traffic:
-    """Generates tasks with requirements, and peers that join, change, renew, leave and crash."""
+    """Generates random tasks with resource requirements, and random peer events such as joins, updates and crashes."""
 
     def __init__(self, seed: int) -> None:
         self.rng = Random(seed)
@@ -155,7 +155,7 @@ class Traffic:
 
 
 @pytest.mark.parametrize("seed", range(6))
-def test_resource_usage_matches_recount_under_random_traffic(seed: int) -> None:
+def test_tracked_resource_usage_equals_sum_over_running_tasks_after_random_commands(seed: int) -> None:
     traffic, other = Traffic(seed), StateMachine()
     log = traffic.log
     for step in range(400):

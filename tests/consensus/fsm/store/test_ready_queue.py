@@ -29,7 +29,7 @@ def paths(namespace: str, queue: str) -> tuple[tuple[str, ...], tuple[str, ...]]
 class FairShareModel:
     """A brute-force reference model of weighted fair scheduling.
 
-    It picks the competitor that has been served least, relative to its weight, since it last became active.
+    It picks the namespace or queue that has been served least, relative to its weight, since it last became non-empty.
     """
 
     def __init__(self, weights: dict[str, int]) -> None:
@@ -173,7 +173,7 @@ def test_tenant_shares_follow_weights(weights: tuple[int, int], shares: tuple[in
     assert all(abs(granted[name] - share) <= 1 for name, share in zip("xy", shares, strict=True))
 
 
-def test_idle_tenant_accumulates_no_credit() -> None:
+def test_tenant_gets_no_extra_share_of_workers_for_time_spent_idle() -> None:
     log = LogHarness()
     open_peer(log)
     log.submit(*[new(number, namespace=("busy", "third")[number % 2]) for number in range(1, 101)])
@@ -216,7 +216,7 @@ def test_estimated_handler_run_time_is_capped_after_wall_clock_jump() -> None:
     check_invariants(log.machine)
 
 
-def test_task_with_longer_dependent_chain_goes_first() -> None:
+def test_task_with_longer_chain_of_dependents_runs_first() -> None:
     log = LogHarness()
     open_peer(log)
     log.submit(new(1))
@@ -230,7 +230,7 @@ def test_task_with_longer_dependent_chain_goes_first() -> None:
     check_invariants(log.machine)
 
 
-def test_failed_attempt_moves_task_back_in_ready_queue() -> None:
+def test_task_that_failed_once_is_queued_behind_slightly_newer_task() -> None:
     log = LogHarness()
     open_peer(log)
     log.submit(new(1, retry=Retry(max=3)))
@@ -253,7 +253,7 @@ def test_low_priority_task_is_overtaken_only_for_bounded_time(priorities: list[i
     assert head(log.machine)[0] == id_of(1)
 
 
-def test_offset_from_priority_policy_overrides_task_priority_in_queue_order() -> None:
+def test_queue_position_computed_by_priority_policy_overrides_numeric_task_priority() -> None:
     log = LogHarness()
     open_peer(log)
     log.submit(new(1, priority=100), new(2, options=TaskOptions(priority_offset_ms=2_000_000)), new(3))
@@ -282,7 +282,7 @@ class Counted(int):
         return int.__lt__(self, other)
 
 
-def test_selection_cost_is_independent_of_backlog(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_cost_of_selecting_next_task_does_not_grow_with_backlog(monkeypatch: pytest.MonkeyPatch) -> None:
 
     def counted(task: Task) -> Counted:
         return Counted(order_key(task))
@@ -301,7 +301,7 @@ def test_selection_cost_is_independent_of_backlog(monkeypatch: pytest.MonkeyPatc
     assert costs[1] <= costs[0] + 20
 
 
-def test_priority_propagation_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_propagating_priority_to_dependencies_takes_bounded_work(monkeypatch: pytest.MonkeyPatch) -> None:
     from quorate.consensus.fsm.resources import priority
 
     calls = Counter[str]()

@@ -60,7 +60,7 @@ def test_batch_claim_grants_or_denies_each_task_independently() -> None:
     assert log.done(Claim("a", 1, claims)) == ["1", "", "", "2", ""]
 
 
-def test_claim_respects_peer_slots() -> None:
+def test_peer_cannot_claim_more_tasks_than_it_has_worker_slots() -> None:
     log = LogHarness()
     log.open(slots=2)
     log.submit(new(1), new(2), new(3))
@@ -90,7 +90,7 @@ def test_fencing_tokens_increase_across_tasks() -> None:
     assert fences == [1, 2, 3, 4, 5]
 
 
-def test_result_ends_task_and_produces_history_row() -> None:
+def test_committing_result_finishes_task_and_adds_it_to_task_history() -> None:
     log = running(labels={"b": "1", "a": "2"})
     log.succeed(1, b"42")
     (row,) = log.changes[-1].ended
@@ -122,7 +122,7 @@ def test_finishing_task_requires_current_fencing_token(fence: int) -> None:
         (StageTasks(()), Requeue("full")),
     ],
 )
-def test_finish_rejects_invalid_operation_combinations(ops: tuple[FinishOp, ...]) -> None:
+def test_finish_command_with_invalid_combination_of_operations_is_rejected(ops: tuple[FinishOp, ...]) -> None:
     running().rejected(Finish(id_of(1), 1, ops), "malformed", "ops")
 
 
@@ -178,7 +178,7 @@ def test_attempt_fails_after_timeout_and_grace_period() -> None:
     check_invariants(log.machine)
 
 
-def test_attempt_without_timeout_runs_while_session_lives() -> None:
+def test_attempt_without_timeout_keeps_running_while_session_of_its_peer_is_alive() -> None:
     log = running(timeout_ms=0)
     for _ in range(1_000):
         log.wait(4_000)
@@ -208,7 +208,7 @@ def test_task_can_be_cancelled_in_every_unfinished_state(state: str) -> None:
     check_invariants(log.machine)
 
 
-def test_cancel_can_be_repeated_but_is_rejected_for_task_that_ended_without_cancellation() -> None:
+def test_cancel_succeeds_for_already_cancelled_task_but_is_rejected_for_succeeded_task() -> None:
     log = LogHarness()
     log.open()
     log.submit(new(1), new(2))

@@ -47,7 +47,7 @@ def next_attempt(log: LogHarness) -> None:
     log.claim(1)
 
 
-def test_recent_checkpoints_are_offered_newest_first() -> None:
+def test_checkpoints_to_resume_from_are_listed_newest_first() -> None:
     log = running()
     assert [save(log, n) for n in range(5)] == [1, 2, 3, 4, 5]
     assert resume_candidates(log) == [5, 4, 3]
@@ -86,7 +86,7 @@ def test_task_start_event_reports_which_checkpoint_the_attempt_resumes_from() ->
     assert details == ["from checkpoint 1"]
 
 
-def test_next_attempt_resumes_from_restored_checkpoint_even_if_newer_ones_were_saved() -> None:
+def test_next_attempt_resumes_from_manually_selected_checkpoint_even_if_newer_ones_exist() -> None:
     log = running()
     for n in range(3):
         save(log, n)
@@ -100,7 +100,7 @@ def test_next_attempt_resumes_from_restored_checkpoint_even_if_newer_ones_were_s
     check_invariants(log.machine)
 
 
-def test_unknown_checkpoint_rejection_lists_available_ones() -> None:
+def test_error_for_unknown_checkpoint_lists_the_available_checkpoints() -> None:
     log = running()
     rejection = log.rejected(RestoreCheckpoint(id_of(1), 7), "unknown_checkpoint", "checkpoint")
     assert "available: []" in rejection.detail
@@ -121,7 +121,7 @@ def test_manual_retry_resumes_from_last_checkpoint() -> None:
     check_invariants(log.machine)
 
 
-def test_manual_retry_cancels_checkpoint_expiry() -> None:
+def test_checkpoints_of_failed_task_no_longer_expire_once_it_is_retried_manually() -> None:
     log = running(timeout_ms=0)
     log.done(SetLimits(Limits(history_ms=60_000)))
     save(log, 1)
@@ -132,7 +132,7 @@ def test_manual_retry_cancels_checkpoint_expiry() -> None:
     check_invariants(log.machine)
 
 
-def test_checkpoints_of_failed_task_expire_with_history() -> None:
+def test_checkpoints_of_failed_task_are_deleted_after_history_retention_period() -> None:
     log = running()
     log.done(SetLimits(Limits(history_ms=60_000)))
     save(log, 1)

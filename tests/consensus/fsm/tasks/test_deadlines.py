@@ -28,7 +28,10 @@ def ended(log: LogHarness, number: int) -> Task:
 
 
 def in_every_state() -> LogHarness:
-    """Return a harness with one task in each live state, all of which are cancelled at their deadline."""
+    """Return a test harness with one task in each unfinished state.
+
+    Each task is set to be cancelled at its deadline.
+    """
     log = LogHarness()
     log.open()
     log.submit(
@@ -58,7 +61,7 @@ def plans(task: Task) -> list[tuple[str, str, str]]:
     return [(plan.failure, plan.action, plan.outcome) for plan in task.runtime.plans]
 
 
-def test_exceeding_deadline_or_total_timeout_records_recovery_action_on_task() -> None:
+def test_task_records_which_action_was_taken_when_its_deadline_or_total_timeout_passed() -> None:
     log = in_every_state()
     handled = TaskOptions(total_timeout_ms=SOON_MS, on_failure=HandlerCall("h", b"{}"))
     log.submit(total(6, SOON_MS, held=True), new(7, options=handled), due(8, "cancel", retry=Retry(1)))
@@ -81,7 +84,7 @@ def test_state_machine_schedules_timer_for_task_deadline() -> None:
     assert log.machine.due(log.elapsed, START_MS + SOON_MS)
 
 
-def test_deadline_escalates_priority_without_stopping_attempt() -> None:
+def test_missed_deadline_can_raise_task_priority_without_stopping_the_running_attempt() -> None:
     log = LogHarness()
     log.open()
     log.submit(new(1, priority=50), due(2, "escalate"), due(3, "escalate"), due(4, "escalate", held=True))
@@ -96,7 +99,7 @@ def test_deadline_escalates_priority_without_stopping_attempt() -> None:
     check_invariants(log.machine)
 
 
-def test_deadline_without_action_leaves_task_unchanged() -> None:
+def test_missed_deadline_has_no_effect_on_task_if_no_action_is_configured() -> None:
     log = LogHarness()
     log.submit(due(1, "nothing"), new(2, deadline_ms=START_MS + SOON_MS))
     log.wait(SOON_MS * 2)

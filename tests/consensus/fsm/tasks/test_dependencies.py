@@ -48,7 +48,7 @@ def test_task_allowed_to_run_after_failed_dependency_receives_only_successful_re
     assert log.machine.results_for(log.task(3)) == {id_of(2): b"1"}
 
 
-def test_unblocked_task_with_future_start_is_scheduled() -> None:
+def test_task_still_waits_for_its_start_time_after_its_dependencies_finish() -> None:
     log = LogHarness()
     log.open()
     log.submit(new(1), new(2, after=(1,), not_before_ms=log.wall_ms + 60_000))
@@ -130,7 +130,10 @@ def test_retrying_failed_task_stops_its_failure_from_spreading_to_remaining_depe
 
 
 def test_replica_restored_from_snapshot_does_same_cleanup_per_log_entry_as_original() -> None:
-    """A snapshot omits stale items of the cleanup queues, so those items must not affect how fast cleanup proceeds."""
+    """The original replica's cleanup queues contain obsolete items, which a snapshot omits.
+
+    If those items counted towards the cleanup limit per log entry, the original and the restored replica would diverge.
+    """
     log = LogHarness()
     log.open()
     log.submit(*[new(number) for number in range(1, 1_201)])
@@ -160,7 +163,10 @@ def test_rejected_submission_registers_no_dependents() -> None:
 
 
 def test_dependent_retried_while_other_dependents_are_being_unblocked_becomes_ready() -> None:
-    """Dependents are unblocked in batches, once each. If the retry blocked this task again, it would never run."""
+    """When a task finishes, its dependents are unblocked in batches, and each dependent is visited only once.
+
+    A dependent that is retried after its visit must therefore not be blocked again, because nothing would unblock it.
+    """
     log = LogHarness()
     log.open()
     log.submit(new(1), *[new(number, after=(1,)) for number in range(2, 8 * BUDGET)])

@@ -1,4 +1,4 @@
-"""Checks that the side effects that a handler stages, such as key-value writes, commit atomically with its result."""
+"""Checks that a handler's side effects, such as key-value writes, commit atomically with the task's result."""
 
 from random import Random
 
@@ -105,7 +105,7 @@ def test_all_staged_side_effects_commit_with_task_result() -> None:
 
 
 @pytest.mark.parametrize("reason", BAD)
-def test_invalid_staged_side_effect_fails_attempt_and_applies_nothing(reason: str) -> None:
+def test_attempt_fails_without_changing_data_if_a_staged_side_effect_is_invalid(reason: str) -> None:
     log = started()
     before = untouched(log)
     assert log.done(finish(log, *GOOD, BAD[reason])) == ["staged_refused", reason]
@@ -133,7 +133,7 @@ def test_no_staged_side_effect_is_applied_if_any_one_is_invalid(good: list[Finis
     assert untouched(log) == before
 
 
-def test_finish_is_rejected_if_duplicate_check_for_its_child_task_is_outdated() -> None:
+def test_task_result_is_rejected_if_idempotency_key_lookup_for_its_child_task_is_outdated() -> None:
     log = started()
     log.run(2)
     log.wait(60_000)
@@ -156,7 +156,7 @@ def test_attempt_with_stale_fencing_token_commits_no_side_effects() -> None:
     log.rejected(Finish(id_of(1), log.task(1).fence - 1, (*GOOD, SetResult(b"1"))), "stale_fence", "fence")
 
 
-def test_staged_conditional_writes_all_compare_against_key_version_before_commit() -> None:
+def test_two_conditional_writes_to_one_key_in_one_commit_can_expect_the_same_version() -> None:
     log = started()
     existing = log.machine.kv.value("default", "there")
     assert existing is not None
@@ -168,7 +168,7 @@ def test_staged_conditional_writes_all_compare_against_key_version_before_commit
     assert (after.value, after.version > version) == (b"2", True)
 
 
-def test_interim_checkpoint_is_kept_when_staged_side_effects_are_rejected() -> None:
+def test_checkpoint_saved_during_attempt_is_kept_when_final_commit_is_rejected() -> None:
     log = started()
     assert log.done(SaveCheckpoint(id_of(1), log.task(1).fence, checkpoint())) == ["1"]
     log.done(finish(log, *GOOD, BAD["version_mismatch"]))

@@ -36,7 +36,7 @@ def finish(log: LogHarness, number: int, outcome: OutcomeOp) -> None:
 
 
 def record(log: LogHarness, number: int) -> Task:
-    """Return the record of a live or ended task."""
+    """Return a task's record, whether or not the task has finished."""
     task = log.machine.tasks.get(id_of(number))
     if task is not None:
         return task
@@ -139,7 +139,7 @@ def test_manual_retry_runs_task_handler_instead_of_failure_handler() -> None:
     assert (log.task(1).current_handler, log.task(1).failures) == ("h", 0)
 
 
-def test_failed_dependency_starts_failure_handler_immediately() -> None:
+def test_failure_handler_of_task_starts_immediately_when_its_dependency_fails() -> None:
     log = LogHarness()
     log.open()
     log.submit(new(1), new(2), new(3, after=(1, 2), options=HANDLED))
@@ -154,7 +154,7 @@ def test_failed_dependency_starts_failure_handler_immediately() -> None:
     check_invariants(log.machine)
 
 
-def test_timed_out_attempt_starts_failure_handler_and_records_that_decision() -> None:
+def test_failure_handler_starts_when_task_attempt_times_out() -> None:
     log = log_with_running_task(timeout_ms=100, options=HANDLED)
     log.claim(1)
     log.machine.sessions["a"].expires_elapsed = 1 << 40
@@ -183,7 +183,7 @@ def test_task_keeps_its_latest_recovery_decisions_with_their_outcomes() -> None:
     ]
 
 
-def test_attempt_lost_with_its_peer_is_recorded_and_requeued_without_using_a_retry() -> None:
+def test_task_interrupted_by_peer_failure_is_requeued_without_using_a_retry() -> None:
     log = log_with_running_task()
     log.claim(1)
     log.wait(10_000)

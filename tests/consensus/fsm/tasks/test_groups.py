@@ -36,7 +36,7 @@ from tests.consensus.fsm.tasks.group_helpers import (
 )
 
 
-def test_group_ends_with_its_last_member() -> None:
+def test_group_finishes_when_its_last_task_finishes() -> None:
     log = ready_log()
     group = submit(log, [member(1), member(2)])
     assert (group.members, group.phase) == (2, "running")
@@ -48,7 +48,7 @@ def test_group_ends_with_its_last_member() -> None:
     check_groups(log.machine)
 
 
-def test_invalid_member_rejects_whole_group() -> None:
+def test_whole_group_is_rejected_if_one_of_its_tasks_is_invalid() -> None:
     log = ready_log()
     bad = SubmitGroup(NewGroup(gid(), "parallel"), (member(1), member(2, after=(77,))), log.machine.index)
     log.rejected(bad, "unknown_dependency", "after")
@@ -208,7 +208,7 @@ def test_task_still_runs_if_dependency_that_is_allowed_to_fail_fails() -> None:
     assert log.state(3) == "ready"
 
 
-def test_attempt_lost_with_its_peer_increments_failover_count_of_group() -> None:
+def test_failover_count_of_group_increases_when_peer_failure_interrupts_one_of_its_tasks() -> None:
     log = ready_log()
     group = submit(log, [member(1)])
     log.claim(1)
@@ -224,7 +224,7 @@ def test_successful_saga_runs_no_compensations() -> None:
     assert (group.phase, group.outcome, group.compensated) == ("ended", "done", 0)
 
 
-def test_failed_step_compensates_earlier_steps_in_reverse() -> None:
+def test_saga_compensates_earlier_steps_in_reverse_order_when_a_step_fails() -> None:
     log = ready_log()
     group = saga(log, 4)
     run(log, id_of(1))
@@ -245,7 +245,7 @@ def test_failed_step_compensates_earlier_steps_in_reverse() -> None:
     check_groups(log.machine)
 
 
-def test_compensation_receives_result_of_saga_step_even_after_step_tombstone_expires() -> None:
+def test_compensation_receives_result_of_saga_step_that_finished_long_ago() -> None:
     log = ready_log()
     group = saga(log, 2)
     run(log, id_of(1))
@@ -284,7 +284,7 @@ def test_step_cancelled_between_retries_is_not_compensated() -> None:
     assert (group.phase, group.outcome, group.compensated) == ("ended", "compensated", 0)
 
 
-def test_saga_step_is_compensated_if_its_attempt_was_lost_with_its_peer() -> None:
+def test_saga_step_is_compensated_if_peer_failure_interrupted_it() -> None:
     log = ready_log()
     group = saga(log, 1)
     log.claim(1)
@@ -383,7 +383,7 @@ def test_ended_saga_drops_step_results(fails: bool) -> None:
     assert log.machine.live_bytes == 0
 
 
-def test_history_row_records_group() -> None:
+def test_archived_task_records_which_group_it_belonged_to() -> None:
     log = ready_log()
     submit(log, [member(1)])
     run(log, id_of(1))

@@ -56,7 +56,7 @@ def test_session_expires_unless_renewed() -> None:
     assert not log.machine.sessions
 
 
-def test_expired_session_requeues_tasks_at_original_position() -> None:
+def test_tasks_of_expired_session_return_to_their_original_queue_position() -> None:
     log = three(4)
     order = [task.id for task in log.machine.ready_head(("h",), 9)]
     lose(log, "a")
@@ -88,7 +88,7 @@ def test_restarted_peer_replaces_its_session_and_its_tasks_are_requeued() -> Non
     check_invariants(log.machine)
 
 
-def test_reopening_session_updates_peer_descriptor() -> None:
+def test_reopening_session_updates_stored_peer_metadata() -> None:
     log = three()
     log.open("a")
     assert log.kinds() == []
@@ -100,7 +100,7 @@ def test_reopening_session_updates_peer_descriptor() -> None:
     check_invariants(log.machine)
 
 
-def test_graceful_close_requeues_without_counting_failure() -> None:
+def test_closing_session_gracefully_requeues_its_tasks_without_counting_a_failure() -> None:
     log = three()
     log.done(CloseSession("a", 1))
     assert log.kinds() == ["requeued", "closed"]
@@ -120,7 +120,7 @@ def test_tasks_are_requeued_in_submission_order() -> None:
     assert log.tasks_of("requeued") == [id_of(number) for number in range(1, 6)]
 
 
-def test_crash_of_single_peer_counts_towards_poison_limit_of_its_running_tasks() -> None:
+def test_tasks_running_on_a_peer_are_suspected_as_poison_when_only_that_peer_crashes() -> None:
     log = three()
     lose(log, "a")
     assert [log.task(number).peer_failures for number in (1, 2, 3)] == [1, 0, 0]
@@ -128,7 +128,7 @@ def test_crash_of_single_peer_counts_towards_poison_limit_of_its_running_tasks()
     check_invariants(log.machine)
 
 
-def test_simultaneous_peer_crashes_do_not_count_towards_poison_task_limit() -> None:
+def test_tasks_are_not_suspected_as_poison_when_several_peers_crash_together() -> None:
     log = three()
     log.wait(TTL_MS)
     assert [log.task(number).peer_failures for number in (1, 2, 3)] == [0, 0, 0]
@@ -136,7 +136,7 @@ def test_simultaneous_peer_crashes_do_not_count_towards_poison_task_limit() -> N
     check_invariants(log.machine)
 
 
-def test_shared_outage_does_not_count_towards_poison_limit_if_sessions_expire_one_by_one() -> None:
+def test_tasks_are_not_suspected_as_poison_when_one_outage_expires_sessions_one_by_one() -> None:
     log = three()
     log.wait(1_000)
     renew(log, "b")
@@ -152,7 +152,7 @@ def test_shared_outage_does_not_count_towards_poison_limit_if_sessions_expire_on
     assert log.task(3).peer_failures == 1, "c renewed its session, so its failure is independent"
 
 
-def test_full_cluster_restart_does_not_count_towards_poison_task_limit() -> None:
+def test_tasks_are_not_suspected_as_poison_when_whole_cluster_restarts() -> None:
     log = three()
     for incarnation in range(2, 20):
         log.entry([], first_of_term=True)
@@ -182,7 +182,7 @@ def test_poison_task_is_quarantined_after_crashing_too_many_peers() -> None:
     assert (log.state(1), log.task(1).peer_failures, log.task(1).reason) == ("ready", 0, "")
 
 
-def test_suspected_poison_task_is_released_if_another_peer_crashed_at_the_same_time() -> None:
+def test_suspected_poison_task_leaves_quarantine_if_another_peer_crashed_at_the_same_time() -> None:
     log = three()
     log.done(SetLimits(Limits(poison_limit=1)))
     log.open("a", 2)
@@ -194,6 +194,7 @@ def test_suspected_poison_task_is_released_if_another_peer_crashed_at_the_same_t
 
 
 def test_two_peer_crashes_count_as_unrelated_if_second_peer_claimed_a_task_in_between() -> None:
+    """Claiming a task proves that the second peer outlived the first, so one outage did not cause both crashes."""
     log = three(4)
     log.open("a", 2)
     log.claim(4, "b")
@@ -202,7 +203,7 @@ def test_two_peer_crashes_count_as_unrelated_if_second_peer_claimed_a_task_in_be
 
 
 @pytest.mark.parametrize("slots", [1, 999])
-def test_expiring_fully_loaded_peers_emits_bounded_number_of_events_per_log_entry(slots: int) -> None:
+def test_events_per_log_entry_are_bounded_when_sessions_of_fully_loaded_peers_expire(slots: int) -> None:
     log = LogHarness()
     log.open("a", slots=slots)
     log.open("b", slots=slots)

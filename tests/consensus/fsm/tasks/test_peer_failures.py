@@ -68,7 +68,7 @@ def test_failure_report_lists_handlers_that_no_remaining_peer_can_run() -> None:
     assert (last(log).plan, last(log).unserved, last(log).expected_ms) == ("await", ["h"], 0)
 
 
-def test_restart_before_session_expiry_counts_as_failure() -> None:
+def test_peer_restart_is_recorded_as_peer_failure_even_if_its_session_has_not_expired() -> None:
     log = LogHarness()
     log.open("a")
     log.submit(new(1))

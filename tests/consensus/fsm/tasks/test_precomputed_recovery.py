@@ -1,4 +1,7 @@
-"""Tests for precomputed recovery decisions, which apply to failures that the state machine detects."""
+"""Tests for recovery decisions that are stored with a task when it is submitted.
+
+The state machine applies them to the failures that it detects itself, such as the loss of the peer running the task.
+"""
 
 from collections.abc import Callable
 
@@ -106,7 +109,7 @@ def test_task_submitted_after_failed_dependency_can_be_held_and_released() -> No
     check_invariants(log.machine)
 
 
-def test_lost_attempt_is_retried_after_precomputed_delay() -> None:
+def test_task_interrupted_by_peer_failure_is_retried_after_delay_chosen_at_submission() -> None:
     log = after_failure("peer_lost", "retry", delay_ms=500)
     assert (log.state(1), log.task(1).failures) == ("scheduled", 0)
     log.wait(500)

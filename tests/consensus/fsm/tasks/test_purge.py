@@ -32,7 +32,7 @@ def purge(log: LogHarness, *named: tuple[int, int]) -> list[str]:
     return log.done(PurgeTasks(tuple((id_of(number), end) for number, end in named), log.machine.index))
 
 
-def test_purge_deletes_tombstone_and_history_row() -> None:
+def test_purge_deletes_finished_task_from_memory_and_from_task_history() -> None:
     log = started()
     ends = ended(log, 1, 2)
     assert purge(log, (1, ends[1])) == [""]
@@ -94,7 +94,7 @@ def test_purged_task_cannot_be_retried() -> None:
     log.rejected(Cancel(id_of(1)), "not_found")
 
 
-def test_manual_retry_purges_previous_outcome() -> None:
+def test_manual_retry_removes_previous_failure_from_task_history() -> None:
     log = started()
     log.submit(new(1))
     log.claim(1)
@@ -119,7 +119,7 @@ def test_record_of_purged_history_rows_survives_snapshot() -> None:
     assert other.next_due() == log.machine.next_due()
 
 
-def test_bitmap_of_purged_rows_drops_blocks_older_than_history_retention() -> None:
+def test_state_machine_stops_tracking_purged_tasks_once_they_are_past_history_retention() -> None:
     log = started()
     log.done(SetLimits(Limits(history_rows=10)))
     rows = 2 * PURGED_BLOCK_SIZE

@@ -36,7 +36,7 @@ TEMPLATE = NewTask(TaskId(""), "h", b'{"n":1}', priority=3, options=TaskOptions(
 
 
 class ScheduleDriver:
-    """A harness with one schedule, which fires occurrences as the leader would."""
+    """A test harness with one schedule. It triggers the scheduled runs as the leader would."""
 
     def __init__(self, overlap: Overlap = "allow") -> None:
         self.log = LogHarness()
@@ -144,7 +144,7 @@ def test_paused_schedule_does_not_fire_until_resumed() -> None:
     assert driver.log.machine.schedules.next_ms() == later
 
 
-def test_deleting_schedule_keeps_its_live_task() -> None:
+def test_deleting_schedule_does_not_cancel_its_unfinished_task() -> None:
     driver = ScheduleDriver("queue")
     driver.fire_next()
     driver.fire_next()
@@ -184,7 +184,7 @@ def test_skipped_and_missed_occurrences_emit_events() -> None:
     ]
 
 
-def test_replace_policy_cancels_live_task() -> None:
+def test_replace_policy_cancels_unfinished_task_of_previous_run() -> None:
     driver = ScheduleDriver("replace")
     driver.fire_next()
     first = driver.live()[0].id
@@ -218,7 +218,7 @@ def test_manual_trigger_is_idempotent_and_respects_overlap_policy_unless_forced(
 
 
 @pytest.mark.parametrize("overlap", ["allow", "skip", "queue", "replace"])
-def test_forced_trigger_is_rejected_at_live_task_limit(overlap: Overlap) -> None:
+def test_forced_trigger_is_rejected_when_schedule_has_too_many_unfinished_tasks(overlap: Overlap) -> None:
     driver = ScheduleDriver(overlap)
     for _ in range(MAX_LIVE):
         driver.log.done(driver.trigger(forced=True))

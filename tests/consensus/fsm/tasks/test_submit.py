@@ -120,7 +120,7 @@ def test_number_and_total_size_of_unfinished_tasks_are_limited() -> None:
 
 
 def ended_long_ago(number: int = 1, **overrides: object) -> LogHarness:
-    """Return a harness in which a task has ended and its tombstone has expired."""
+    """Return a test harness in which a task finished so long ago that the state machine no longer remembers it."""
     log = LogHarness()
     log.open()
     log.submit(new(number, **overrides))
@@ -139,12 +139,12 @@ def test_submission_based_on_outdated_read_of_task_history_is_rejected() -> None
     log.done(Submit((new(2, key="k"),), floor))
 
 
-def test_submission_without_idempotency_keys_or_outside_dependencies_needs_no_history_lookup() -> None:
+def test_task_history_is_not_needed_to_submit_keyless_tasks_that_depend_only_on_each_other() -> None:
     log = ended_long_ago()
     log.done(Submit((new(2), new(3, after=(2,))), 0))
 
 
-def test_dependency_from_history_provides_its_result() -> None:
+def test_task_receives_result_of_dependency_that_is_already_archived() -> None:
     log = ended_long_ago()
     found = (FinishedDependency(id_of(1), State.SUCCEEDED, b"41"),)
     log.done(Submit((new(2, after=(1,)),), log.machine.index, found))
@@ -157,7 +157,7 @@ def test_dependency_from_history_provides_its_result() -> None:
     log.rejected(Submit((new(3, after=(4,)),), log.machine.index, found), "unknown_dependency", "after")
 
 
-def test_failed_dependency_from_history_fails_task_immediately() -> None:
+def test_task_fails_immediately_if_it_depends_on_archived_task_that_failed() -> None:
     log = ended_long_ago()
     found = (FinishedDependency(id_of(1), State.FAILED, None),)
     log.done(Submit((new(2, after=(1,)), new(3, after=(1,), run_after_failure=True)), log.machine.index, found))
@@ -166,7 +166,7 @@ def test_failed_dependency_from_history_fails_task_immediately() -> None:
     check_invariants(log.machine)
 
 
-def test_submission_is_rejected_if_history_record_of_dependency_is_not_in_a_final_state() -> None:
+def test_submission_is_rejected_if_it_describes_an_archived_dependency_as_still_running() -> None:
     log = LogHarness()
     log.rejected(
         Submit((new(2, after=(1,)),), 1, (FinishedDependency(id_of(1), State.RUNNING, None),)),
@@ -193,7 +193,7 @@ def test_child_tasks_staged_by_handler_commit_with_its_result() -> None:
     check_invariants(log.machine)
 
 
-def test_rejected_child_task_fails_parent_attempt_and_creates_nothing() -> None:
+def test_parent_attempt_fails_and_creates_no_tasks_if_a_child_task_is_rejected() -> None:
     log = LogHarness()
     log.open()
     log.submit(new(1))
@@ -208,7 +208,7 @@ def test_rejected_child_task_fails_parent_attempt_and_creates_nothing() -> None:
     assert not log.machine.tasks
 
 
-def test_parent_attempt_keeps_running_if_history_lookup_for_child_task_is_outdated() -> None:
+def test_parent_task_can_resend_result_rejected_for_outdated_duplicate_check_of_child_task() -> None:
     log = ended_long_ago()
     log.open()
     log.submit(new(2))
@@ -237,7 +237,7 @@ def test_manual_retry_keeps_task_id_and_sequence_number_and_attempt_count() -> N
     check_invariants(log.machine)
 
 
-def test_manual_retry_works_from_history_record() -> None:
+def test_archived_task_can_be_retried_manually() -> None:
     log = failed_once()
     record = msgspec.msgpack.encode(log.changes[-1].ended[0])
     log.wait(16_000)

@@ -121,7 +121,7 @@ class Traffic:
                 )
 
     def resource_command(self, kind: str) -> Command:
-        """Return a command that does not concern submissions, attempts or sessions."""
+        """Return a random command of the given kind, such as a key-value write, a purge or a schedule change."""
         rng, machine = self.rng, self.log.machine
         match kind:
             case "v":
@@ -160,7 +160,7 @@ class Traffic:
         )
 
     def task_options(self) -> dict[str, Any]:
-        """Return random options, such as a deadline and a total timeout, for one task in five."""
+        """Return random task options, such as a deadline and a total timeout. Four in five calls set no options."""
         rng = self.rng
         if rng.random() < 0.8:
             return {}
@@ -175,7 +175,7 @@ class Traffic:
         return {"deadline_ms": rng.choice((0, self.log.wall_ms + rng.randrange(4_000))), "options": options}
 
     def found(self) -> tuple[FinishedDependency, ...]:
-        """Simulate a history lookup of recent tasks whose tombstones have expired."""
+        """Invent the outcomes that a task history lookup would return for tasks that the state machine has dropped."""
         machine = self.log.machine
         recent = [id_of(number) for number in range(max(1, self.last - 12), self.last + 1)]
         gone = [

@@ -89,7 +89,7 @@ def _take_token(rng: Random, lease: str) -> Acquire:
 
 
 def _value(rng: Random, client: str) -> Command:
-    """Return a command for a key with a TTL, a key owned by a session, a counter or a rate limiter."""
+    """Return a random command that affects an expiring key, a session-owned key, a counter or a rate limiter."""
     key = f"e{rng.randrange(4)}"
     if rng.random() < 0.2:
         return ReservePermits("default", key, rng.choice((1, 2)), 3, 1_000, 3, rng.choice((0, 900)))

@@ -23,7 +23,10 @@ UNDO = Compensation("g", b"{}", retries=1)
 
 
 def reconcile_command(rng: Random, machine: StateMachine, last: int) -> Reconcile | ResolveConflict:
-    """Return a random upload or conflict resolution. `last` is the number of the newest task."""
+    """Return a random command that uploads results from a minority partition or resolves a conflict between results.
+
+    `last` is the number of the most recently submitted task.
+    """
     unresolved = [conflict for conflict in machine.reconciliation.conflicts() if not conflict.outcome]
     if unresolved and rng.random() < 0.2:
         return ResolveConflict(rng.choice(unresolved).number, rng.choice(VERDICTS))
