@@ -203,7 +203,7 @@ MUTANTS = [
     Mutant(
         "regression",
         bugs.skip_snapshot_grants_while_finishing,
-        test_regressions.test_task_assigned_via_snapshot_starts_while_result_of_another_task_is_uncommitted,
+        test_regressions.test_peer_starts_task_found_in_snapshot_without_waiting_for_prior_result_to_commit,
     ),
     Mutant(
         "regression",

@@ -16,7 +16,7 @@ class ReplyRecorder:
         self.outcome: Outcome | None = None
         self.reply_count = 0
         self.index = 0
-        """The log index that the reply reflects."""
+        """The Raft log index of the cluster state on which the reply is based."""
 
     def __call__(self, outcome: Outcome, index: int) -> None:
         self.outcome, self.index = outcome, index

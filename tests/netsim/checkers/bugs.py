@@ -1,6 +1,7 @@
-"""Deliberate bugs for checkers that no mutant in `tests/mutation` triggers.
+"""Deliberate bugs that prove that the simulator's invariant checkers can fail.
 
-Each function patches production code in memory. None of them changes a checker or a client.
+These bugs cover the checkers that the bugs in `tests/mutation` do not trigger. Each function patches production code in
+memory. None of them changes a checker or a client.
 """
 
 from collections.abc import Callable, Sequence
@@ -40,7 +41,7 @@ def always(value: Any) -> Callable[..., Any]:
 
 
 class FirstInstance:
-    """Identifies the first instance passed to `first`, so that a bug can affect only one peer."""
+    """Remembers the first object passed to `first`, so that a bug patched into a class can be limited to one peer."""
 
     def __init__(self) -> None:
         self._seen: list[object] = []
@@ -167,7 +168,7 @@ def ignore_idempotency_keys(patch: Patch) -> None:
 
 
 def reply_before_apply(patch: Patch) -> None:
-    """Report a submission as successful as soon as it is sent to the leader."""
+    """Inject a bug that acknowledges a submission when it is sent to the leader, before it is committed."""
     sent = Proposer.mark_sent
 
     def sent_and_done(self: Proposer, pending: PendingOp, now: float) -> None:
@@ -181,7 +182,7 @@ def reply_before_apply(patch: Patch) -> None:
 
 
 def acknowledge_late_cancel(patch: Patch) -> None:
-    """Report success for cancelling a task that has already ended."""
+    """Inject a bug that reports a cancellation as successful although the task had already ended."""
     cancel = attempts.cancel
 
     def cancel_anything(store: Store, command: Cancel) -> Applied:

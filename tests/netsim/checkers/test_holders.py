@@ -17,9 +17,10 @@ def grant(session: str, fence: int) -> LockEvent:
 
 
 def check_grants(*granted: str) -> None:
-    """Run the checker on one simulation step that grants a lock to each of the given sessions in turn.
+    """Run the mutual exclusion checker on one simulation step in which the given sessions acquire a lock in turn.
 
-    After the step, session `s2` believes that it still holds the lock from the first time that it acquired it.
+    The sessions are named `s1` and `s2`. Whatever the order, the client of `s2` is set up to believe that its first
+    acquisition is still valid after the step.
     """
     event_log, record = MergedEventLog(ProgressTracker()), CoordinationRecord()
     for session in ("s1", "s2"):
@@ -32,7 +33,7 @@ def check_grants(*granted: str) -> None:
 
 
 def test_checker_accepts_lock_passing_between_two_clients_within_one_step() -> None:
-    """With delayed replication, a peer can apply one client's acquisition, its expiry and the next one together."""
+    """A lagging peer can apply three changes at once: a client locks, its lease expires, and another client locks."""
     check_grants("s1", "s2")
 
 

@@ -387,19 +387,19 @@ def test_scenario_passes_without_injected_bug(scenario: Scenario) -> None:
     )
 
 
-def test_write_with_stale_fencing_token_is_attempted_and_rejected() -> None:
+def test_resource_rejects_write_from_lock_holder_with_stale_fencing_token() -> None:
     """A lock holder freezes until its session expires, and then writes with its outdated fencing token."""
     outcome = play(ONE_LOCK)
     assert outcome.violation is None
     assert outcome.report.stale_writes >= 3
 
 
-def test_every_checker_has_an_injected_bug() -> None:
+def test_every_checker_is_tested_with_an_injected_bug() -> None:
     injected = {injected.checker for injected in INJECTED_BUGS} | DIRECTED.keys()
     assert {checker.name for checker in all_checkers(World(1), ClientRecord())} == injected
 
 
-def test_docs_list_every_checker_with_its_bugs() -> None:
+def test_docs_list_every_checker_with_the_injected_bugs_that_it_detects() -> None:
     guide = (Path(__file__).parents[3] / "docs/concepts/simulation.md").read_text("utf-8")
     rows = re.findall(r"^\| (`[^|]*) \| [^|]* \| (`[^|]*) \|$", guide, re.MULTILINE)
     documented = {frozenset(re.findall(r"`(\w+)`", names)): set(re.findall(r"`(\w+)`", bugs)) for names, bugs in rows}
@@ -414,15 +414,15 @@ def test_scripted_scenario_with_injected_bug_fails_the_expected_checker(checker:
     assert catch(DIRECTED[checker]).check == checker
 
 
-def test_safety_violation_is_reported_immediately(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_safety_violation_is_reported_without_waiting_for_end_of_simulation(monkeypatch: pytest.MonkeyPatch) -> None:
     replication.commit_without_quorum(monkeypatch)
     violation = play(QUIET).violation
     assert violation is not None
     assert violation.at < 2.0
 
 
-def test_read_from_lagging_replica_is_detected() -> None:
-    """The read index is correct, but the replica has not applied it yet."""
+def test_checker_detects_stale_read_served_by_lagging_replica() -> None:
+    """The replica obtains a correct Raft read index, but answers before it has applied the log up to that index."""
     event_log, record = MergedEventLog(ProgressTracker()), ClientRecord()
     event_log.accepted[TaskId("T")] = 7
     record.add_response(record.add_request("a", 1, "submit", "k", 1.0), Done(["T"]), 7)

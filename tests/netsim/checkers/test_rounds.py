@@ -9,14 +9,14 @@ from bench.event_recorder import parse_events
 from quorate.netsim.checkers.scheduling.rounds import LoggedTaskEvent, RoundsWaited, rounds_waited
 
 FULL = [LoggedTaskEvent(1, n, "running", f"at first {n}", peer) for n, peer in enumerate("aabb")]
-"""Two peers with two busy slots each."""
+"""Task events that fill both worker slots on each of two peers."""
 
 
 def log(*entries: str) -> tuple[list[LoggedTaskEvent], list[LoggedTaskEvent]]:
-    """Build the task events of a large and a small tenant from one string per log entry.
+    """Build task events from a shorthand in which each string describes one log entry.
 
-    `a+` starts one of the large tenant's tasks on peer `a`, and `a-` completes one. `?` submits the small tenant's
-    task, and `a!` starts that task on peer `a`.
+    The events involve a tenant with many tasks and a tenant with a single task. `a+` starts one of the many tasks on
+    peer `a`, and `a-` completes one. `?` submits the single task, and `a!` starts it on peer `a`.
     """
     large, small = list(FULL), []
     for index, entry in enumerate(entries, 2):
@@ -71,7 +71,7 @@ data: {"kind": "submitted", "task": "U", "namespace": "many", "peer": null}
 """.splitlines(keepends=True)
 
 
-def test_stream_events_are_parsed_with_log_positions() -> None:
+def test_parsing_the_event_stream_keeps_the_log_position_of_each_event() -> None:
     assert parse_events(STREAM) == [
         LoggedTaskEvent(7, 2, "running", "T", "a"),
         LoggedTaskEvent(8, 0, "submitted", "U", ""),

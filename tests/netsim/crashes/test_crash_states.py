@@ -46,7 +46,7 @@ def first_batch() -> list[DiskOp]:
 
 
 def flushed_files(recording: DiskRecorder) -> dict[str, bytes]:
-    """Return the fully flushed files of peer a."""
+    """Return the name and contents of each file of peer `a`, with all recorded writes flushed to disk."""
     return recording.flushed_files("a")
 
 
@@ -55,12 +55,12 @@ def newest_segment(files: dict[str, bytes]) -> str:
     return max(name for name, data in files.items() if segment_number(name) is not None and any(data))
 
 
-# --- the campaign
+# --- Random crash and corruption trials
 
 
 @pytest.mark.slow
 def test_crashes_keep_flushed_data_and_corruption_is_detected() -> None:
-    """Run a tenth of the trials of `make soak`."""
+    """Simulate random crashes, bit flips and file truncations, a tenth as many as `make soak` does."""
     report = campaign(1_000, 1_000, 200, seed=1)
     assert report.states == 1_000
     assert 0 < report.kills < report.states
@@ -83,22 +83,22 @@ def test_recorded_disk_operations_include_wal_rotation_truncation_and_snapshots(
     ] == []
 
 
-# --- mutants
+# --- Deliberate storage bugs
 
 
 def skip_flush_marker(patch: pytest.MonkeyPatch) -> None:
-    """Do not record which WAL segments have been flushed."""
+    """Inject a bug that stops the peer from recording which WAL segments it has flushed."""
     patch.setattr(VoterEligibility, "record_flush", lambda _self, _mark: [])
 
 
 def reuse_stale_identity_file(patch: pytest.MonkeyPatch) -> None:
-    """Write the peer's identity file over a leftover temporary file without truncating that file."""
+    """Inject a bug that writes the peer's identity to a leftover temporary file without truncating it first."""
     for module in (components, voters):
         patch.setattr(module, "write_identity", lambda identity: original_write_identity(identity)[1:])
 
 
 def write_wal_before_identity(patch: pytest.MonkeyPatch) -> None:
-    """Write the WAL header before the identity file."""
+    """Inject a bug that makes a new peer write its WAL header before the file that stores its identity."""
     original_init = FlushGate.__init__
 
     def late(self: FlushGate, *args: object) -> None:
@@ -122,7 +122,7 @@ def drop_the_tail(patch: pytest.MonkeyPatch) -> None:
 
 
 def acknowledge_before_the_flush(patch: pytest.MonkeyPatch) -> None:
-    """Mark a WAL segment as flushed before its data has reached the disk."""
+    """Inject a bug that marks a WAL segment as flushed before its data has reached the disk."""
     flush = FlushGate.flush
 
     def early(self: FlushGate) -> None:
@@ -154,7 +154,7 @@ KNOWN: dict[Callable[[pytest.MonkeyPatch], None], tuple[int, int, int, int]] = {
     drop_the_tail: (1, 0, 0, 3),
     acknowledge_before_the_flush: (22, 0, 0, 3),
 }
-"""For each injected bug, the numbers of crashes, bit flips and truncations, and the seed, that expose it."""
+"""Maps each injected bug to trial settings known to expose it: (crashes, bit flips, truncations, seed)."""
 
 
 @pytest.mark.slow
@@ -174,11 +174,11 @@ def test_crash_and_corruption_trials_detect_injected_storage_bug(
         run_campaigns()
 
 
-# --- regressions found by the campaign
+# --- Regression tests for bugs that the random trials found
 
 
 def test_leftover_identity_temp_file_does_not_break_startup() -> None:
-    """Overwriting a longer temporary file must not leave its tail in the new identity file."""
+    """The identity file is written through a temporary file. Bytes left there by a crash must not end up in it."""
     directory = CrashDirectory()
     directory.execute(first_batch())
     directory.finish_batch()
@@ -194,7 +194,7 @@ def test_leftover_identity_temp_file_does_not_break_startup() -> None:
 
 
 def test_peer_recovers_from_power_loss_during_first_start() -> None:
-    """A WAL header without an identity file would be rejected, so the identity must be written first."""
+    """A peer refuses to start if it finds a WAL but no identity file, so it must write the identity file first."""
     ops = first_batch()
     for done in range(len(ops) + 1):
         for keep in (0.0, 1.0):
@@ -206,7 +206,7 @@ def test_peer_recovers_from_power_loss_during_first_start() -> None:
 
 @pytest.mark.parametrize("length", [0, 100, 512, 900, 4_000])
 def test_truncated_newest_wal_segment_is_rejected(recording: DiskRecorder, length: int) -> None:
-    """Mistaking the truncation for a torn write would drop acknowledged entries."""
+    """If recovery treated the shortened file as a write interrupted by a crash, it would drop acknowledged entries."""
     files = flushed_files(recording)
     name = newest_segment(files)
     with pytest.raises(CorruptWalError, match="if the other peers have a quorum, empty the directory"):
@@ -221,7 +221,7 @@ def test_missing_newest_wal_segment_is_rejected(recording: DiskRecorder) -> None
 
 
 def test_truncated_identity_file_is_rejected(recording: DiskRecorder) -> None:
-    """One truncation leaves an empty payload, which a checksum alone would accept as valid."""
+    """Truncate the file to every possible length, including the one at which an empty payload passes the checksum."""
     files = flushed_files(recording)
     for length in range(len(files["identity"])):
         with pytest.raises(ForeignDataDirError):
@@ -248,7 +248,9 @@ def _has_snapshot(instance: DiskRecorder) -> bool:
 # --- the real disk
 
 
-def test_real_disk_writer_matches_simulated_directory(recording: DiskRecorder, tmp_path: Path) -> None:
+def test_disk_operations_produce_identical_files_on_real_and_simulated_disks(
+    recording: DiskRecorder, tmp_path: Path
+) -> None:
     disk = recording.disks["a"]
     writer = DirectoryWriter(tmp_path, OsFileSystem(), set())
     for batch in disk.recorded_batches[:60]:
@@ -306,7 +308,7 @@ def test_power_loss_keeps_or_drops_each_unsynced_sector_independently() -> None:
     assert inode.synced().after_power_loss(SeededEntropy("1"), 0.0) == b"b" * 2_048
 
 
-def test_any_version_of_rewritten_sector_can_survive() -> None:
+def test_power_loss_can_leave_any_version_of_a_sector_that_was_rewritten_without_sync() -> None:
     inode = Inode(b"a" * 512, b"a" * 512).with_write(0, b"b" * 100).with_write(100, b"c" * 100)
     seen = {inode.after_power_loss(SeededEntropy(f"{seed}"), 0.3)[:200] for seed in range(100)}
     assert seen == {b"a" * 200, b"b" * 100 + b"a" * 100, b"b" * 100 + b"c" * 100}

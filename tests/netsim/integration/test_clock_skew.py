@@ -14,7 +14,7 @@ from tests.netsim.integration.test_schedules import create_schedule, occurrences
 DAY_MS = 86_400_000
 
 
-def test_leader_clock_jump_does_not_advance_timestamps() -> None:
+def test_log_timestamps_do_not_follow_a_jump_of_the_leaders_wall_clock() -> None:
     world = cluster(seed=31)
     world.run(2.5)
     leader = leader_id(world)
@@ -76,7 +76,7 @@ def test_task_in_outbox_survives_correction_of_peer_restart_counter() -> None:
 
 
 @pytest.mark.parametrize("offset_ms", [DAY_MS, -DAY_MS])
-def test_follower_with_skewed_clock_uses_cluster_time(offset_ms: int) -> None:
+def test_follower_with_skewed_wall_clock_takes_the_time_from_the_other_peers(offset_ms: int) -> None:
     world = cluster(seed=31)
     skewed = others(world, leader_id(world))[0]
     world.hosts[skewed].clock.wall_offset_ms += offset_ms
@@ -86,7 +86,7 @@ def test_follower_with_skewed_clock_uses_cluster_time(offset_ms: int) -> None:
 
 @pytest.mark.parametrize("seed", [1, 31])
 @pytest.mark.parametrize("offset_ms", [DAY_MS, -DAY_MS])
-def test_two_skewed_peers_do_not_pass_leadership_back_and_forth(
+def test_two_peers_with_skewed_clocks_do_not_pass_leadership_back_and_forth(
     offset_ms: int, seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     world = cluster(seed=seed, peers=5)

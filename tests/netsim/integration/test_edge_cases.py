@@ -77,7 +77,7 @@ def test_handler_registered_during_session_renewal_is_announced_to_cluster() -> 
 
 
 def test_peer_does_not_reclaim_task_while_its_earlier_attempt_still_runs() -> None:
-    """Repeatedly claiming and requeuing the task would flood the log."""
+    """If the peer claimed the task, it would have to requeue it, and repeating both steps would flood the Raft log."""
     world = cluster(peers=1)
     work = workers_of(world, "a")
     work.run_s, work.failure_rate = (60.0, 60.0), 0.0
@@ -118,7 +118,7 @@ def test_due_timer_causes_no_busy_loop_during_leadership_transfer() -> None:
 @pytest.mark.parametrize("size_bytes", [16 * 1024 * 1024 - 4_000, 17 * 1024 * 1024])
 @pytest.mark.parametrize("role", ["leader", "follower"])
 def test_oversized_command_is_rejected_and_peer_keeps_running(role: str, size_bytes: int) -> None:
-    """Even a small request can produce a large command, because it includes the results of finished dependencies."""
+    """A small submission can become a large Raft command, because the peer adds its dependencies' results to it."""
     world = cluster()
     leader = leader_id(world)
     via = leader if role == "leader" else others(world, leader)[0]
@@ -130,7 +130,7 @@ def test_oversized_command_is_rejected_and_peer_keeps_running(role: str, size_by
 
 
 def run_until_archived(world: World, peer_id: str, task: NewTask, state: State = State.SUCCEEDED) -> None:
-    """Submit a task and run until it has ended and exists only in history."""
+    """Submit a task and simulate until it has finished and moved from the replicated state to the task history."""
     assert wait_for_reply(world, submit_tasks(world, peer_id, [task]))
     peer = running(world, peer_id)
     assert world.run_until(lambda: (found := peer.find(task.id)) is not None and found.state is state, 10.0)
@@ -235,8 +235,8 @@ def test_task_submitted_by_handler_is_deduplicated_against_archived_tasks(same: 
 
 
 @pytest.mark.parametrize("up", [3, 2])
-def test_leader_with_fast_wall_clock_does_not_advance_timestamps(up: int) -> None:
-    """Cluster time never moves back, so one timestamp far in the future would start all delayed tasks early."""
+def test_log_timestamps_stay_correct_when_leaders_wall_clock_is_ahead(up: int) -> None:
+    """Log timestamps never decrease, so a single timestamp far in the future would start all delayed tasks early."""
     world = cluster(seed=2)
     leader = leader_id(world)
     ahead, correct = others(world, leader)

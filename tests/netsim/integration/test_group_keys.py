@@ -13,7 +13,7 @@ TOMBSTONES_EXPIRED_S = 60.0
 
 
 def submit_group(world: World, peer_id: str, digest: bytes = b"1") -> tuple[ReplyRecorder, TaskId]:
-    """Submit a group of one task with the key `once`. Returns the reply and the proposed task ID."""
+    """Submit a one-task group with the idempotency key `once`, and return the reply and the proposed task ID."""
     peer = running(world, peer_id)
     group, task = peer.new_id(), peer.new_id()
     reply = ReplyRecorder()

@@ -67,7 +67,7 @@ def test_partitioned_follower_rejects_submission_by_request_deadline() -> None:
 
 
 def test_partitioned_leader_reports_unknown_outcome() -> None:
-    """The entry is in the leader's log and could still commit. Retrying with the same key is safe."""
+    """The submission is in the leader's log and could still commit. Retrying with its idempotency key is safe."""
     world = cluster()
     leader = leader_id(world)
     with world.partition(leader):
@@ -154,14 +154,17 @@ def test_stale_result_does_not_end_newer_attempt() -> None:
 
 @pytest.mark.parametrize("link_s", [0.001, 0.1])
 def test_peer_detects_its_lease_expiry_before_its_task_is_reassigned(link_s: float) -> None:
-    """The lease holder's clock is 4% slow. Heartbeats still arrive, so it must detect the expiry by that clock."""
+    """The peer that holds the lease must notice the expiry in time, even though its own clock runs 4% slow.
+
+    It still receives Raft heartbeats, so its clock is the only sign that the lease has expired.
+    """
     for since_s in (0.0, 0.2, 0.4, 0.6, 0.8):
         lost_at, reassigned_at = _expire_lease_with_slow_clock(link_s, since_s)
         assert lost_at < reassigned_at
 
 
 def _expire_lease_with_slow_clock(link_s: float, since_s: float) -> tuple[float, float]:
-    """Return the simulation times at which the handlers were notified and the task was reassigned."""
+    """Let a peer's lease expire, and return when its handlers learned of that and when its task was reassigned."""
     world = cluster(seed=4)
     world.network.delay_s = (link_s / 2, link_s)
     slow = others(world, leader_id(world))[0]
@@ -339,7 +342,7 @@ def test_read_waits_until_peer_has_fetched_missing_task_history() -> None:
     reply = submit(world, "a")
     assert wait_for_reply(world, reply)
     assert world.run_until(ended_everywhere(world, reply.task), 20.0)
-    world.run(40.0)  # Wait until the tombstone has expired.
+    world.run(40.0)  # Wait until the finished task has left the replicated state.
     lost = others(world, leader_id(world))[0]
     world.kill(lost)
     world.hosts[lost].history.wipe()
@@ -352,7 +355,7 @@ def test_read_waits_until_peer_has_fetched_missing_task_history() -> None:
     assert reader.find(reply.task) is not None
 
 
-def test_reads_continue_after_all_peers_lose_history() -> None:
+def test_peers_still_serve_reads_after_all_task_history_databases_are_wiped() -> None:
     world = cluster(seed=9)
     reply = submit(world, "a")
     assert wait_for_reply(world, reply)

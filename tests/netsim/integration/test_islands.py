@@ -33,19 +33,19 @@ def runs_of(world: World, task: TaskId) -> list[str]:
 
 
 def starts_of(world: World, task: TaskId) -> list[StartedAttempt]:
-    """Return the task's attempts: first those assigned through Raft, then those run in a minority partition."""
+    """Return the task's attempts, listing those assigned through Raft before those started without a quorum."""
     offline = [start for _, start in world.offline_attempts]
     return [start for start in (*world.started_attempts, *offline) if start.attempt.task == task]
 
 
 def wait_for_offline_results(world: World, peer_id: str, *tasks: TaskId) -> bool:
-    """Run until the partitioned peer has stored a local result for each task. Returns False on timeout."""
+    """Simulate until the peer without a quorum has stored a result for each task. Return False on timeout."""
     results = running(world, peer_id).islands.island.offline_log.results
     return world.run_until(lambda: all(task in results for task in tasks), 10.0)
 
 
 @pytest.mark.parametrize("peers", [3, 5])
-def test_peer_detects_partition_after_two_to_three_seconds(peers: int) -> None:
+def test_peer_detects_network_partition_after_two_to_three_seconds(peers: int) -> None:
     world = cluster(peers=peers)
     for island in (leader_id(world), others(world, leader_id(world))[0]):
         with world.partition(island):
@@ -132,14 +132,14 @@ def test_upload_of_results_computed_without_quorum_is_split_when_large() -> None
         assert world.run_until(lambda: all(finished(world, leader, reply.task) for reply in done), 20.0)
         tasks = [accept(world, island, key=f"k{n}") for n in range(24)]
         assert wait_for_offline_results(world, island, *tasks)
-        world.run(17.0)  # Wait until the tombstones have expired.
+        world.run(17.0)  # Wait until the finished tasks have left the replicated state.
     assert world.run_until(lambda: not running(world, island).islands.island.offline_log.episodes, 10.0)
     (episode,) = running(world, leader).machine.reconciliation.episodes()
     assert (episode.uploaded, episode.conflicts) == (24, 24)
 
 
 @pytest.mark.parametrize(("mode", "failures"), [("finish", 0), ("continue", 1)])
-def test_running_attempt_can_finish_during_partition(mode: OnPartition, failures: int) -> None:
+def test_running_task_attempt_can_finish_during_network_partition(mode: OnPartition, failures: int) -> None:
     """The task is pinned to the partitioned peer, so the majority cannot start a competing attempt."""
     world = cluster()
     leader = leader_id(world)
@@ -165,7 +165,7 @@ def test_running_attempt_can_finish_during_partition(mode: OnPartition, failures
     assert not any(fences[1:]), "offline attempts must have no fence"
 
 
-def test_losing_unforwarded_tasks_with_a_wiped_disk_is_not_an_invariant_violation() -> None:
+def test_checkers_allow_loss_of_tasks_that_were_stored_only_in_outbox_of_wiped_peer() -> None:
     scenario = Scenario(
         seed=3,
         seconds=6.0,

@@ -65,7 +65,7 @@ def test_peer_reports_status_before_cluster_forms() -> None:
     assert status.checks["quorum"].detail == "leader unknown, no contact yet"
 
 
-def test_removed_peer_rejects_requests_and_its_tasks_still_finish() -> None:
+def test_removed_peer_rejects_requests_while_the_cluster_finishes_its_tasks() -> None:
     world = cluster_with_six_spares()
     world.run(2.0)
     removed = next(peer for peer in world.initial_voters if peer != leader_id(world))

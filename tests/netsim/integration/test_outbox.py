@@ -38,7 +38,7 @@ def succeeds(world: World, peer_id: str, reply: ReplyRecorder) -> bool:
     return world.run_until(has_succeeded, 20.0)
 
 
-def test_outbox_entries_survive_power_loss_and_are_forwarded() -> None:
+def test_peer_forwards_tasks_from_its_outbox_even_after_a_power_loss() -> None:
     world = cluster()
     island = others(world, leader_id(world))[0]
     with world.partition(island):

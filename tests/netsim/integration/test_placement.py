@@ -44,7 +44,7 @@ def submit(world: World, via: str, count: int, **options: Any) -> list[TaskId]:
 
 
 class PlacementObserver:
-    """Records where attempts start, and checks after each step that no peer is over capacity."""
+    """Records which peer starts each task, and checks after each simulation step that no peer is over capacity."""
 
     def __init__(self, world: World) -> None:
         self.started_on: dict[TaskId, set[str]] = {}
@@ -121,8 +121,12 @@ def broken(_wanted: PlacementRequest, _candidates: Sequence[Candidate], _weights
     raise RuntimeError("plugin bug")
 
 
-def test_different_placement_plugins_do_not_cause_divergence() -> None:
-    """Peers have different default placement strategies and different plugins under one name. One plugin raises."""
+def test_replicas_stay_identical_when_peers_have_different_placement_plugins() -> None:
+    """The peers disagree about how to place tasks.
+
+    Their default strategies differ, one plugin name refers to different code on different peers, and one of those
+    plugins raises an exception.
+    """
     strategies = {
         "a": PlacementPolicy("mine", plugins={"mine": last_name}),
         "b": PlacementPolicy("load", plugins={"mine": broken}),

@@ -49,7 +49,7 @@ def priority_offsets(world: World, peer: str) -> list[int | None]:
 
 
 def test_different_or_failing_priority_policies_do_not_cause_divergence() -> None:
-    """Replicas agree because only the peer that accepts a task computes its priority, which is then replicated."""
+    """Only the peer that receives a submission computes the task's priority. The others replicate that value."""
     world = MixedPolicyWorld(1, 3)
     for peer in world.ids:
         world.start(peer)
@@ -112,7 +112,7 @@ class MixedRecoveryWorld(World):
 
 
 def test_different_recovery_strategies_do_not_cause_divergence() -> None:
-    """When a peer fails, each of its tasks is recovered by the strategy of the peer that accepted the submission."""
+    """A task interrupted by a peer failure is recovered with the strategy of the peer to which it was submitted."""
     world = MixedRecoveryWorld(2, 3)
     for peer in world.ids:
         world.start(peer)

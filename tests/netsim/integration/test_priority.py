@@ -11,7 +11,7 @@ from tests.netsim.cluster import ReplyRecorder, cluster, running, wait_for_reply
 
 BACKLOG = 1_000
 SHORT_RUNS = [msgspec.json.encode(HandlerBehavior(ms / 1000, 0)) for ms in (3, 5, 7, 11, 13, 17, 19, 23)]
-"""Different run times, so that slots become free one at a time."""
+"""Task arguments with different run times, so that worker slots become free one at a time."""
 
 
 def has_finished(peer: Peer, task: NewTask) -> bool:

@@ -1,4 +1,4 @@
-"""Tests that purges reach every peer despite crashes, restarts and snapshots."""
+"""Tests that purging a finished task deletes it on every peer, despite crashes, restarts and snapshots."""
 
 from msgspec.json import encode
 
@@ -82,7 +82,7 @@ def test_purge_survives_immediate_restart_of_all_peers() -> None:
         assert running(world, peer).replica.history_complete
 
 
-def test_key_of_purged_task_can_be_reused_on_any_peer() -> None:
+def test_idempotency_key_of_purged_task_can_be_reused_on_any_peer() -> None:
     world = start_cluster(63)
     first = run_task(world, leader_id(world), key="once")
     world.run(40.0)

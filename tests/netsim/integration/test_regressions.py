@@ -87,7 +87,7 @@ def test_idle_cluster_assigns_task_in_the_same_commit_as_its_submission() -> Non
         world.run(2.0)
 
 
-def test_reply_to_duplicate_submission_has_log_index_no_older_than_original_task() -> None:
+def test_reply_to_duplicate_submission_reports_at_least_the_log_index_of_the_original() -> None:
     """After a restart, the on-disk task history can contain a task whose log entry has not been replayed yet."""
     world = cluster(seed=24, peers=1)
     first = submit(world, "a", key="k", digest=b"d" * 16)
@@ -184,7 +184,7 @@ def attempts_of_a(log: LogHarness, work: RecordingWorkers) -> tuple[AttemptManag
     return attempts, peer
 
 
-def test_task_assigned_via_snapshot_starts_while_result_of_another_task_is_uncommitted() -> None:
+def test_peer_starts_task_found_in_snapshot_without_waiting_for_prior_result_to_commit() -> None:
     log = LogHarness()
     log.open()
     log.submit(new(1), new(2))
@@ -197,7 +197,7 @@ def test_task_assigned_via_snapshot_starts_while_result_of_another_task_is_uncom
     assert work.tasks == [id_of(1), id_of(2)]
 
 
-def test_result_is_proposed_again_after_its_proposal_expires() -> None:
+def test_peer_resends_task_result_when_its_raft_proposal_times_out() -> None:
     """If the result were dropped during a long outage, a task without a timeout would appear to run forever."""
     log = LogHarness()
     log.open()
@@ -245,7 +245,7 @@ def test_lagging_peer_does_not_deduplicate_against_purged_task() -> None:
     assert again.task != first.task
 
 
-def test_lagging_peer_does_not_treat_task_from_handler_as_duplicate_of_purged_task() -> None:
+def test_lagging_peer_lets_child_task_reuse_idempotency_key_of_purged_task() -> None:
     world = cluster(seed=25)
     leader = leader_id(world)
     first = submit(world, leader, key="k", digest=b"1")
@@ -280,11 +280,11 @@ def test_lagging_peer_does_not_treat_task_from_handler_as_duplicate_of_purged_ta
     assert leader_peer.find(staged.id) is not None
 
 
-def test_lagging_peer_detects_duplicate_submission_after_task_tombstone_expired_on_leader() -> None:
-    """The finished task's tombstone has expired on the leader, but not yet on the lagging peer.
+def test_lagging_peer_detects_duplicate_submission_of_task_that_leader_has_archived() -> None:
+    """A finished task stays in the replicated state only for a short time, and the leader has already dropped it.
 
-    The leader's state machine no longer knows the idempotency key, so the lagging peer must detect the duplicate
-    itself.
+    The leader's state machine therefore no longer knows the task's idempotency key. The lagging peer still has the
+    task, and must detect the duplicate submission itself.
     """
     world = cluster(seed=26)
     leader = leader_id(world)
@@ -319,7 +319,7 @@ def test_new_leader_does_not_consider_itself_isolated() -> None:
     assert 0.0 < max(isolated_s) < 1.0
 
 
-def test_batched_keepalives_time_out_at_their_own_deadlines() -> None:
+def test_each_keepalive_in_a_batch_times_out_at_its_own_deadline() -> None:
     world = cluster(seed=23)
     peer = running(world, "a")
     late: dict[str, float] = {}

@@ -70,7 +70,7 @@ def schedule_at(world: World, peer_id: str) -> ScheduleRecord:
 
 
 def created_tasks(world: World, peer_id: str) -> list[Task]:
-    """Return all live and finished tasks of the schedule, as seen by one peer."""
+    """Return all finished and unfinished tasks that the cron schedule has created, as seen by one peer."""
     peer = running(world, peer_id)
     known = {task.id: task for task in peer.machine.tasks.values()}
     for tombstone in peer.machine.tombstones.values():
@@ -168,7 +168,7 @@ def fixed_offset_zone(hours: int) -> tzinfo:
 
 @pytest.mark.slow
 def test_different_time_zone_databases_do_not_cause_divergence() -> None:
-    """Only the leader computes the next occurrence, and it replicates the result."""
+    """Only the leader computes a schedule's next run time. The other peers receive that time through the log."""
     world = cluster(seed=34)
     for hours, peer in enumerate(world.ids):
         tables = {"Test/Zone": fixed_offset_zone(hours)}
@@ -193,7 +193,7 @@ def test_different_time_zone_databases_do_not_cause_divergence() -> None:
     assert len({running(world, peer).machine.state_hash for peer in world.ids}) == 1
 
 
-def test_schedule_reports_time_zone_unknown_to_leader() -> None:
+def test_schedule_reports_a_problem_when_leader_does_not_know_its_time_zone() -> None:
     world = cluster(seed=35)
     leader = leader_id(world)
     world.hosts[leader].zones = {"Test/Zone": fixed_offset_zone(1)}.get
@@ -277,9 +277,10 @@ def test_overlapping_scheduled_runs_are_queued_and_run_one_at_a_time() -> None:
 
 @pytest.mark.slow
 def test_schedules_whose_tasks_are_rejected_do_not_block_other_schedules() -> None:
-    """A namespace that rejects new tasks has more due schedules than the leader fires in one batch.
+    """Schedules in a namespace that rejects new tasks must not starve a schedule in another namespace.
 
-    A schedule in another namespace must keep firing, and the blocked schedules must fire once their namespace reopens.
+    The leader fires due schedules in batches, and the test blocks more schedules than fit in one batch. The blocked
+    schedules must fire once their namespace accepts tasks again.
     """
     world = cluster(seed=33)
     leader = leader_id(world)

@@ -73,7 +73,7 @@ def digest_of(profile: str) -> str:
 
 
 def disable_idle_checks(patch: Patcher) -> None:
-    """Make every step run all of the peer's components, including idle ones."""
+    """Disable the optimization that skips a peer's idle components in each event-loop iteration."""
     step = Peer.step
 
     def full_step(self: Peer) -> None:
@@ -98,7 +98,7 @@ def test_skipping_idle_peer_components_does_not_change_simulation_trace(
 def test_skipping_idle_peer_components_does_not_change_trace_of_long_outages(
     name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The outages cause snapshot installs, task history transfers, session loss and execution without a quorum."""
+    """Long outages exercise rare code: catching up on snapshots and history, session loss and work without a quorum."""
     scenario = load_scenario(SCENARIOS_DIR / f"{name}.yaml")
     before = play(scenario).report.digest
     disable_idle_checks(monkeypatch)
@@ -117,8 +117,11 @@ RARE_INPUTS: dict[str, Callable[[Peer], None]] = {
 
 
 @pytest.mark.parametrize("name", RARE_INPUTS)
-def test_idle_peer_wakes_immediately_for_inputs_that_random_simulations_omit(name: str) -> None:
-    """Random simulations never generate these inputs. If one did not wake the peer, it would wait up to a second."""
+def test_idle_peer_wakes_immediately_for_rare_inputs_such_as_backup_requests(name: str) -> None:
+    """Random simulations never generate these inputs.
+
+    One that failed to wake the peer would be up to a second late.
+    """
     stage = ScenarioCluster(101)
     peer = stage.peer(stage.others(stage.leader())[0])
     stage.run_until(lambda: peer.replica.ticker.due > peer.now(), 5.0, "all components are idle")

@@ -9,7 +9,10 @@ from tests.netsim.linearizability import brute_force, generators
 
 
 def disagreement(kind: str, operations: list[HistoryOperation]) -> str | None:
-    """Describe how the checker or its searches disagree with brute force, or return None if all agree."""
+    """Check a history with each linearizability algorithm, and describe any verdict that differs from brute force.
+
+    Returns None if all verdicts agree.
+    """
     model = MODELS[generators.KINDS[kind][0]]
     expected = brute_force.has_order(operations, model, [model.initial])
     whole = check(operations, model, SearchBudget()).result == "linearizable"
@@ -22,7 +25,7 @@ def disagreement(kind: str, operations: list[HistoryOperation]) -> str | None:
 
 
 def small_history(kind: str, rng: random.Random) -> list[HistoryOperation]:
-    """Generate a short history that is arbitrary, valid, or valid except for one changed result."""
+    """Generate a short operation history whose results are all random, all correct, or correct except for one."""
     unknown = rng.choice([0.0, 0.25])
     draw = rng.randrange(3)
     if draw == 0:

@@ -1,4 +1,4 @@
-"""Generate random valid and invalid histories for each model."""
+"""Generate random operation histories, linearizable or not, for registers, locks, queues and other data types."""
 
 import random
 from collections import deque
@@ -131,7 +131,7 @@ KINDS: dict[str, tuple[str, Callable[[random.Random], Register | Lock | Queue | 
     "queue, unique values": ("queue", lambda _: Queue(), unique_queue_call),
     "submissions": ("submissions", Submission, submission_call),
 }
-"""Maps each kind of history to its model name, object factory and call generator."""
+"""For each kind of history: the checker's model name, a factory for the object, and a source of random calls."""
 
 
 class _InFlight(msgspec.Struct):
@@ -224,7 +224,7 @@ _ARBITRARY_OPERATIONS: dict[str, Callable[[random.Random, int], tuple[str, Value
         ]
     ),
 }
-"""Generators of a random (name, argument, result) for each kind of history."""
+"""For each kind of history, a function that returns a random operation as (name, argument, result)."""
 
 
 def arbitrary_history(
@@ -257,7 +257,7 @@ def rngs() -> st.SearchStrategy[random.Random]:
 
 
 def mutate_result(operations: Sequence[HistoryOperation], rng: random.Random) -> list[HistoryOperation]:
-    """Replace the result of one operation with that of another operation of the same name."""
+    """Corrupt a history by giving one operation the result of another of its kind, such as another read."""
     completed = [n for n, operation in enumerate(operations) if not operation.is_open]
     if not completed:
         return list(operations)

@@ -89,7 +89,7 @@ def test_shrinking_steps_never_make_a_linearizable_history_non_linearizable(kind
 
 @kinds
 @given(rng=generators.rngs())
-def test_counterexample_lists_valid_order_up_to_operation_that_cannot_be_linearized(
+def test_counterexample_shows_the_operations_that_were_linearized_before_the_failing_one(
     kind: str, rng: random.Random
 ) -> None:
     counterexample = generate_counterexample(kind, rng)
@@ -118,7 +118,7 @@ def test_stale_read_in_long_history_shrinks_to_two_operations() -> None:
     assert verdict.counterexample.stuck == stale
 
 
-def test_counterexample_is_marked_non_minimal_when_budget_runs_out() -> None:
+def test_counterexample_is_marked_non_minimal_when_search_budget_runs_out() -> None:
     operations = generators.valid_history("cas-register", random.Random(2), 300, 4, 0.0)
     operations.append(HistoryOperation(99, "read", None, None, "never", 10_000, 10_001))
     model = MODELS["cas-register"]

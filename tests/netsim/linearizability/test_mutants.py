@@ -22,7 +22,7 @@ from quorate.netsim.linearizability.operation import NEVER, HistoryOperation
 from tests.netsim.linearizability import agreement, generators
 
 HISTORIES = 600
-"""Maximum number of histories to generate for each kind."""
+"""Maximum number of random operation histories to generate for each data type, such as a register or a queue."""
 _search = search.search
 Patch = Callable[[pytest.MonkeyPatch], None]
 
@@ -32,7 +32,7 @@ def patch_model(patch: pytest.MonkeyPatch, name: str, **parts: object) -> None:
 
 
 def with_altered_operations(change: Callable[[HistoryOperation], HistoryOperation | None]) -> Patch:
-    """Return a mutant that alters or drops operations before the search sees them."""
+    """Return a deliberate bug that alters or drops operations before the linearizability search sees them."""
 
     def changed(
         operations: Sequence[HistoryOperation], model: SequentialModel, start: ModelState, budget: SearchBudget
@@ -48,7 +48,7 @@ def with_altered_operations(change: Callable[[HistoryOperation], HistoryOperatio
 
 
 class AlwaysEqualState:
-    """A state that equals every other."""
+    """A deliberately broken model state that compares equal to every other state."""
 
     def __init__(self, state: ModelState) -> None:
         self.state = state
@@ -166,7 +166,7 @@ def first_disagreement() -> str | None:
 
 
 @pytest.mark.parametrize("name", MUTANTS)
-def test_checker_mutant_disagrees_with_brute_force(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_deliberately_broken_checker_disagrees_with_brute_force(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     MUTANTS[name](monkeypatch)
     assert first_disagreement() is not None
 

@@ -92,7 +92,9 @@ def test_malformed_history_error_names_line_and_field(name: str) -> None:
         ("submissions", "cancel", 3, None),
     ],
 )
-def test_value_invalid_for_model_is_rejected(model: str, f: str, value: Json, result: Json) -> None:
+def test_history_is_rejected_when_an_operation_value_does_not_fit_the_data_type(
+    model: str, f: str, value: Json, result: Json
+) -> None:
     recorded = OperationHistory(MODELS[model])
 
     def record_call() -> None:

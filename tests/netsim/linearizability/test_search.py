@@ -31,7 +31,7 @@ def test_generated_histories_include_linearizable_and_non_linearizable_ones(kind
 
 @kinds
 @given(rng=generators.rngs())
-def test_history_of_real_object_is_linearizable(kind: str, rng: random.Random) -> None:
+def test_history_recorded_from_correct_implementation_is_linearizable(kind: str, rng: random.Random) -> None:
     model = MODELS[generators.KINDS[kind][0]]
     operations = generators.valid_history(kind, rng, rng.randrange(1, 60), 5, rng.choice([0.0, 0.03]))
     assert check(operations, model, SearchBudget()).result == "linearizable"
@@ -39,7 +39,7 @@ def test_history_of_real_object_is_linearizable(kind: str, rng: random.Random) -
 
 @kinds
 @given(rng=generators.rngs())
-def test_found_order_is_valid_and_respects_real_time(kind: str, rng: random.Random) -> None:
+def test_search_returns_valid_linearization_that_respects_real_time_order(kind: str, rng: random.Random) -> None:
     model = MODELS[generators.KINDS[kind][0]]
     operations = generators.valid_history(kind, rng, rng.randrange(1, 12), 4, rng.choice([0.0, 0.05]))
     order = search(operations, model, model.initial, SearchBudget()).order
@@ -65,7 +65,7 @@ def test_optimized_queue_model_gives_same_verdict_as_plain_model(kind: str, rng:
 
 @pytest.mark.parametrize("kind", ["register, unique values", "cas-register, unique values", "queue, unique values"])
 @given(rng=generators.rngs())
-def test_shortcut_for_unique_values_gives_same_verdict_as_full_search(kind: str, rng: random.Random) -> None:
+def test_fast_check_of_histories_with_unique_values_agrees_with_full_search(kind: str, rng: random.Random) -> None:
     model = MODELS[generators.KINDS[kind][0]]
     operations = generators.valid_history(kind, rng, rng.randrange(5, 40), 4, rng.choice([0.0, 0.03]))
     operations = generators.mutate_result(operations, rng)
@@ -102,7 +102,7 @@ def test_keys_are_checked_independently() -> None:
     assert (verdict.result, verdict.key) == ("not linearizable", 7)
 
 
-def test_exhausted_budget_gives_unknown_verdict() -> None:
+def test_verdict_is_unknown_when_search_budget_runs_out() -> None:
     operations = generators.valid_history("cas-register", random.Random(1), 400, 8, 0.0)
     model = MODELS["cas-register"]
     assert check(operations, model, SearchBudget(steps=20)).result == "unknown"

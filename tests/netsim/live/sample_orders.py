@@ -103,7 +103,7 @@ def valid_evidence() -> OrderEvidence:
 
 
 def with_line(observed: OrderEvidence, name: str, **changed: object) -> OrderEvidence:
-    """Change fields of one ledger line."""
+    """Return the sample records with some fields changed in one line of the shop's ledger."""
     lines = [structs.replace(line, **changed) if line.name == name else line for line in observed.ledger.lines]
     return structs.replace(observed, ledger=structs.replace(observed.ledger, lines=lines))
 

@@ -23,7 +23,7 @@ def failed_checks(evidence: Evidence) -> set[str]:
 def with_tasks(
     evidence: Evidence, changes: Mapping[str, ObservedTask | None], peers: tuple[str, ...] = PEERS
 ) -> Evidence:
-    """Replace tasks on the given peers. None removes a task."""
+    """Return the sample records with the given tasks replaced on the given peers. A value of None removes a task."""
     tasks = {peer: dict(peer_tasks) for peer, peer_tasks in evidence.tasks.items()}
     for peer in peers:
         for name, replacement in changes.items():
@@ -157,7 +157,7 @@ TAMPERED: list[tuple[str, Tamper, set[str]]] = [
 ]
 
 
-def test_records_of_correct_run_pass_and_exercise_every_check() -> None:
+def test_every_check_runs_and_passes_on_records_of_correct_chaos_run() -> None:
     verdicts = [*guarantees.run_checks(valid_evidence()), check_history(history_lines(valid_evidence()))]
     assert {verdict.check: verdict.violations for verdict in verdicts if verdict.violations} == {}
     assert all(verdict.examined for verdict in verdicts)
@@ -175,7 +175,7 @@ def test_every_check_is_tested_with_corrupted_run_records() -> None:
     assert set().union(*(expected_checks for _, _, expected_checks in TAMPERED)) == every
 
 
-def test_checks_that_need_handler_records_are_skipped_when_none_were_collected() -> None:
+def test_checks_of_handler_execution_logs_are_skipped_when_no_logs_were_collected() -> None:
     verdicts = {
         verdict.check: verdict for verdict in guarantees.run_checks(structs.replace(valid_evidence(), effects=None))
     }

@@ -1,4 +1,4 @@
-"""Reading handler records, corrupting WAL files and finding peer processes."""
+"""Tests of the chaos test utilities that read task execution logs, corrupt WAL files and find peer processes."""
 
 import os
 from pathlib import Path
@@ -61,7 +61,7 @@ def test_corrupting_directory_without_wal_raises(tmp_path: Path) -> None:
     assert wal_files.written_bytes(tmp_path) == 0
 
 
-def test_peer_pid_is_current_holder_of_directory_lock(tmp_path: Path) -> None:
+def test_peer_pid_is_found_from_the_process_that_locks_its_data_directory(tmp_path: Path) -> None:
     """The PID written in the lock file can be stale, so it must not be used."""
     with pytest.raises(external.PeerNotLocalError):
         external.find_peer_pid(tmp_path)

@@ -116,7 +116,7 @@ TAMPERED: list[tuple[str, Tamper, set[str]]] = [
 ]
 
 
-def test_correct_order_records_pass_and_exercise_every_check() -> None:
+def test_every_check_runs_and_passes_on_correct_records_of_shop_orders() -> None:
     verdicts = checks.run_checks(OrderIndex(valid_evidence()))
     assert {verdict.check: verdict.violations for verdict in verdicts if verdict.violations} == {}
     assert all(verdict.examined for verdict in verdicts)
@@ -129,13 +129,13 @@ def test_corrupted_order_records_fail_exactly_the_expected_checks(tamper: Tamper
     assert failed_checks(tamper(valid_evidence())) == expected_checks
 
 
-def test_every_order_check_is_tested_with_corrupted_records() -> None:
+def test_every_check_of_shop_orders_is_tested_with_corrupted_records() -> None:
     assert set().union(*(expected_checks for _, _, expected_checks in TAMPERED)) == {
         check.__name__ for check in checks.ORDER_CHECKS
     }
 
 
-def test_summary_totals_orders_and_ledger_lines() -> None:
+def test_summary_reports_count_and_total_amount_of_orders_and_charges() -> None:
     rows = {row.label: (row.count, row.cents) for row in summarize(OrderIndex(valid_evidence()))}
     assert rows["orders accepted"] == rows["charges in the ledger"] == (3, 820)
     assert rows["charges compensated"] == (2, 351)

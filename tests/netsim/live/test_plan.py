@@ -1,4 +1,4 @@
-"""Generation of live fault schedules from a seed."""
+"""Tests of generating, from a random seed, the schedule of faults to inject into a real cluster."""
 
 import itertools
 
@@ -22,7 +22,7 @@ def test_seed_determines_fault_schedule() -> None:
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_faults_of_same_category_never_overlap_and_end_before_the_run_ends(seed: int) -> None:
+def test_plan_schedules_at_most_one_network_fault_and_one_other_fault_at_a_time(seed: int) -> None:
     faults = plan(seed, PEERS, 60, ALL)
     network_kinds = {kind for family in NETWORK_FAMILIES for kind in FAMILIES[family]}
     for sequence in ([f for f in faults if f.do in network_kinds], [f for f in faults if f.do not in network_kinds]):

@@ -152,7 +152,7 @@ async def test_link_stays_blocked_until_all_overlapping_block_rules_are_removed(
     connection.writer.close()
 
 
-async def test_reset_rule_breaks_existing_and_new_connections(link: LinkProxy) -> None:
+async def test_proxy_in_reset_mode_breaks_existing_and_new_connections(link: LinkProxy) -> None:
     connection = await dial(link)
     await connection.round_trip(b"x")
     reset = ResetConnections()
@@ -178,7 +178,7 @@ async def test_dropping_connections_breaks_existing_ones_but_allows_new_ones(lin
     again.writer.close()
 
 
-async def test_latency_does_not_accumulate_across_writes(link: LinkProxy) -> None:
+async def test_injected_latency_does_not_accumulate_across_consecutive_writes(link: LinkProxy) -> None:
     connection = await dial(link)
     await connection.round_trip(b"x")
     await link.add(AddLatency(0.2))
@@ -232,7 +232,7 @@ async def test_blocking_one_direction_affects_connections_opened_by_either_peer(
     b.close()
 
 
-def test_both_directions_function_returns_each_source_target_pair_once() -> None:
+def test_links_between_two_sets_of_peers_are_listed_once_in_each_direction() -> None:
     assert both_directions(["a"], ["b", "c"]) == [("a", "b"), ("a", "c"), ("b", "a"), ("c", "a")]
     assert both_directions(["a", "b"], ["a", "b"]) == [("a", "b"), ("b", "a")]
 

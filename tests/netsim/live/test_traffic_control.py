@@ -1,4 +1,4 @@
-"""Traffic control between real network namespaces."""
+"""Tests of limiting bandwidth and adding latency between Linux network namespaces with `tc`."""
 
 import asyncio
 import os
@@ -42,7 +42,7 @@ connection.recv(1)
 
 
 class ThreeNamespaces:
-    """Namespaces for peers a, b and c, with a server in b that discards its input."""
+    """Linux network namespaces for peers `a`, `b` and `c`. A server in the namespace of `b` discards all its input."""
 
     def __init__(self) -> None:
         self.net = NamespaceNetwork(("a", "b", "c"))
@@ -83,7 +83,7 @@ def test_bandwidth_limit_applies_until_removed(three: ThreeNamespaces) -> None:
     assert min(three.measure_send_s() for _ in range(5)) < min_s
 
 
-def test_latency_applies_or_is_skipped_without_netem(three: ThreeNamespaces) -> None:
+def test_latency_is_injected_only_if_the_kernel_supports_netem(three: ThreeNamespaces) -> None:
     pairs = both_directions("a", "b")
     if not has_netem(three.net):
         with pytest.raises(FaultSkipped, match="netem delay 300ms"):

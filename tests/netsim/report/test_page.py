@@ -103,7 +103,7 @@ def test_page_escapes_text_from_the_run() -> None:
     assert json.loads(parsed.data)["title"] == EVIL
 
 
-def test_chart_matches_trace(run: RecordedRun) -> None:
+def test_timeline_chart_shows_the_events_recorded_in_the_simulation_trace(run: RecordedRun) -> None:
     chart = build_chart("t", ["a", "b", "c"], run.events, {})
     leaders = [(span.peer, span.term) for span in chart.spans if span.kind == "leader"]
     assert leaders[:2] == [("b", 1), ("c", 2)]

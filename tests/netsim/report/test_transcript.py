@@ -41,7 +41,7 @@ def test_request_and_response_get_separate_lines_when_a_peer_is_killed_between_t
     ]
 
 
-def test_unanswered_request_is_marked() -> None:
+def test_transcript_marks_request_that_received_no_response() -> None:
     assert lines(request(1.0, 1)) == ["1.000  a client asks c to submit k7 → no response"]
 
 
@@ -57,19 +57,19 @@ def test_transcript_refers_to_task_by_its_idempotency_key() -> None:
     assert lines(other) == ["2.000  a runs task …89ABCDEF (fence 2)"]
 
 
-def test_end_of_attempt_on_crashed_peer_is_omitted() -> None:
+def test_transcript_omits_outcome_of_task_attempt_whose_peer_was_killed() -> None:
     started = TraceEvent(2.0, "attempt", "a", {"task": "T1", "fence": 1, "handler": "h"})
     ended = TraceEvent(3.0, "attempt_over", "a", {"task": "T1", "fence": 1, "how": "succeeded"})
     assert len(lines(started, ended)) == 2
     assert lines(started, TraceEvent(2.5, "kill", "a", {}), ended)[-1] == "2.500  a is killed (kill -9)"
 
 
-def test_only_role_changes_to_leader_are_shown() -> None:
+def test_transcript_shows_role_change_only_when_a_peer_becomes_leader() -> None:
     follows = TraceEvent(1.2, "role", "a", {"role": "follower", "term": 3})
     assert lines(LEADS, follows) == ["1.000  b becomes leader of term 3"]
 
 
-def test_fault_aimed_at_leader_names_the_peer_that_led_when_it_was_injected() -> None:
+def test_transcript_names_the_actual_peer_when_a_fault_targets_the_leader() -> None:
     partition = TraceEvent(2.0, "fault", "", {"n": 1, "do": "partition", "on": "leader"})
     healed = TraceEvent(3.0, "fault_over", "", {"n": 1, "do": "partition", "on": "leader"})
     other = TraceEvent(2.5, "role", "a", {"role": "leader", "term": 4})
@@ -106,7 +106,7 @@ def test_every_fault_kind_has_a_description(kind: str) -> None:
     assert "{" not in sentence
 
 
-def test_learner_events_are_complete_sentences() -> None:
+def test_transcript_describes_raft_learner_events_in_complete_sentences() -> None:
     describe = EventFormatter([]).describe
     assert describe(TraceEvent(1.0, "start", "a", {"recovery": "learner"})) == "a starts as a learner"
     assert describe(TraceEvent(1.0, "role", "a", {"role": "learner", "term": 2})) == "a becomes a learner in term 2"

@@ -24,7 +24,7 @@ BAD = Scenario(faults=(Fault(at=1.0, do="kill", on=("a",)),), operations=(Operat
 
 
 @pytest.mark.slow
-def test_parallel_results_arrive_in_job_order() -> None:
+def test_results_of_parallel_simulations_arrive_in_submission_order() -> None:
     jobs = list(interleave_jobs(("single", "pair"), range(5, 7)))
     assert [(job.profile, job.seed) for job in jobs] == [("single", 5), ("pair", 5), ("single", 6), ("pair", 6)]
     parallel = list(run(jobs, 2))
@@ -52,7 +52,7 @@ def test_result_of_failing_simulation_contains_the_invariant_violation(monkeypat
     assert (result.check, result.text, result.at, result.failed) == ("fake_check", "a peer was killed", 1.0, True)
 
 
-def test_job_fails_when_expected_violation_does_not_occur(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_simulation_that_expects_an_invariant_violation_fails_when_none_occurs(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(campaign, "play", fake_play.play)
     expected_failure = Scenario(faults=BAD.faults, operations=BAD.operations, expect="fake_check")
     assert not run_job(CampaignJob("mine", 0, expected_failure)).failed
@@ -68,7 +68,7 @@ def test_simulator_exception_counts_as_failure(monkeypatch: pytest.MonkeyPatch) 
     assert (result.check, result.text, result.failed) == (ERROR, "ZeroDivisionError: by zero", True)
 
 
-def test_stats_accumulate_and_report_coverage_gaps() -> None:
+def test_combined_statistics_list_faults_and_failpoints_that_no_simulation_exercised() -> None:
     stats: CampaignStats = empty_stats()
     points = {*FAILPOINTS, *DISK_FAILPOINTS.values()}
     assert set(stats.coverage_gaps()) == {f"fault {kind}" for kind in FAULT_KINDS} | {

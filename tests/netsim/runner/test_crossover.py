@@ -21,7 +21,7 @@ def test_every_workload_is_combined_with_every_fault() -> None:
     assert not {(work, kind) for work in GENERATORS for kind in FAULT_KINDS} - covered
 
 
-def test_combining_profiles_merges_their_settings_and_first_profile_wins_conflicts() -> None:
+def test_merging_simulation_profiles_prefers_the_first_when_their_settings_conflict() -> None:
     combined = combine_profiles(CROSSED, [PROFILES[name] for name in ("tight-limits", "members", "overload")])
     assert (combined.peers, combined.conditions.spares) == (PROFILES["members"].peers, 2)
     assert combined.conditions.pending_ops == PROFILES["tight-limits"].conditions.pending_ops

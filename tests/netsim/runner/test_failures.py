@@ -42,7 +42,7 @@ def test_minimized_file_reproduces_failure(tmp_path: Path) -> None:
 
 
 def test_minimized_scenario_stays_valid(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Shrinking must keep the region that a task requires.
+    """Minimizing a failing scenario must not remove a region in which one of its tasks is required to run.
 
     Without that region the task could never run, and this new failure would be mistaken for the original one.
     """

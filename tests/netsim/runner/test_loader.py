@@ -55,7 +55,7 @@ def test_scenario_round_trips_through_yaml(scenario: Scenario) -> None:
 
 
 @pytest.mark.parametrize("profile", sorted(PROFILES))
-def test_generated_scenarios_are_valid_files(profile: str) -> None:
+def test_randomly_generated_scenarios_pass_scenario_file_validation(profile: str) -> None:
     for seed in range(5):
         scenario = generate_scenario(seed, PROFILES[profile])
         assert parse_scenario(dump_scenario(scenario)) == scenario

@@ -60,7 +60,7 @@ def test_trace_hash_is_the_same_whether_or_not_events_are_stored() -> None:
     assert all(event.at <= other.at for event, other in pairwise(trace.events))
 
 
-def test_expanding_workload_into_explicit_operations_gives_same_simulation() -> None:
+def test_replacing_random_workload_with_the_requests_it_generates_does_not_change_the_run() -> None:
     scenario = generate_scenario(4, SHORT)
     assert expand_load(scenario) == expand_load(scenario)
     assert expand_load(expand_load(scenario)) == expand_load(scenario)
@@ -75,7 +75,7 @@ def test_seeds_generate_different_fault_mixes() -> None:
 
 
 def test_removing_one_fault_does_not_change_others() -> None:
-    """Each fault has its own random number generator, so shrinking can remove one without changing the others."""
+    """Each fault has its own random number generator, so removing one from a scenario does not affect the others."""
     jump = Fault(at=1.0, do="clock_jump", on=("a",))
     other = Fault(at=1.0, do="clock_jump", on=("b",))
 
@@ -88,7 +88,7 @@ def test_removing_one_fault_does_not_change_others() -> None:
     assert offset(jump, other) == offset(other) != 0
 
 
-def test_violation_raised_by_observer_stops_simulation_and_is_returned() -> None:
+def test_simulation_stops_with_the_invariant_violation_that_an_observer_callback_raises() -> None:
 
     def observe(world: World) -> None:
         def watch(host: SimHost) -> None:
@@ -104,7 +104,7 @@ def test_violation_raised_by_observer_stops_simulation_and_is_returned() -> None
     assert outcome.report.virtual_s < 2.0
 
 
-def test_peer_exception_becomes_violation_with_traceback() -> None:
+def test_exception_in_peer_is_reported_as_invariant_violation_with_traceback() -> None:
     def observe(world: World) -> None:
         def break_peer() -> None:
             peer = world.running("a")

@@ -1,4 +1,4 @@
-"""Tests of the code revision to which soak results are attributed."""
+"""Tests of identifying the source code revision, which is recorded with the results of soak tests."""
 
 import shutil
 import subprocess

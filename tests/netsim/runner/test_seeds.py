@@ -1,4 +1,4 @@
-"""Runs fixed seeds of every profile with all checkers enabled."""
+"""Run every simulation profile (a mix of faults and workloads) with fixed seeds and all invariant checkers."""
 
 from collections import Counter
 from functools import cache
@@ -25,7 +25,7 @@ ESSENTIAL = {
     "slow-disks",
     "versions",
 }
-"""Profiles that each target a distinct failure mode. The others are variations and run fewer seeds."""
+"""The simulation profiles that run the most seeds, because each targets a distinct failure mode."""
 SEEDS = {profile: 20 if profile in ESSENTIAL else 5 for profile in sorted(PROFILES)}
 
 
@@ -51,7 +51,7 @@ def test_seed_passes_all_checkers(profile: str, seed: int) -> None:
 
 
 @pytest.mark.parametrize("profile", [profile_param(profile) for profile in SEEDS])
-def test_profile_injects_its_required_faults(profile: str) -> None:
+def test_each_simulation_profile_injects_the_faults_that_it_is_meant_to_test(profile: str) -> None:
     injected: Counter[str] = Counter()
     for seed in range(SEEDS[profile]):
         injected.update(run_seed(profile, seed).faults)

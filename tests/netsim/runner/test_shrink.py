@@ -111,12 +111,12 @@ def test_shrink_stops_when_should_continue_callback_returns_false() -> None:
     assert shrink(LARGE, always, should_continue=lambda: False).scenario == LARGE
 
 
-def test_unconditional_failure_shrinks_to_empty_scenario() -> None:
+def test_shrink_returns_empty_scenario_when_every_scenario_fails() -> None:
     small = shrink(LARGE, always).scenario
     assert (small.faults, small.operations, small.load, small.conditions) == ((), (), None, Conditions(peers=1))
 
 
-def test_minimal_scenario_is_unchanged() -> None:
+def test_shrink_does_not_change_scenario_that_is_already_minimal() -> None:
     only: Callable[[Scenario], bool] = lambda scenario: scenario == LARGE  # noqa: E731
     assert shrink(LARGE, only, runs=3_000).scenario == LARGE
 

@@ -86,7 +86,7 @@ def open_journal(disk: SimDisk, failpoint: Failpoint) -> Any:
 
 
 class SimSerializer:
-    """Replaces PySyncObj's `Serializer`, modelling the child process as a delay."""
+    """Replaces PySyncObj's `Serializer`. It simulates the child process that writes snapshots with a delay."""
 
     def __init__(
         self, disk: SimDisk, failpoint: Failpoint, after: Callable[..., None], batch: int, alive: Callable[[], bool]
@@ -154,7 +154,7 @@ class SimSerializer:
 
 
 def _no_failpoint() -> None:
-    """Do nothing, because killing the parent does not kill the snapshot process."""
+    """Inject no crash. The child process that writes a snapshot keeps running when its peer is killed."""
 
 
 def fake_os(disk: SimDisk) -> SimpleNamespace:

@@ -21,7 +21,7 @@ class RaftInvariants:
         self._applied: dict[int, int] = {}
         self._seen: dict[tuple[str, int], int] = {}
         self._logs: dict[str, Any] = {}
-        """The latest journal of each host. After a kill, it still reflects the contents of the file."""
+        """Each host's most recent PySyncObj journal (Raft log) object. It still matches the file after a kill."""
         self.violations: dict[str, str] = {}
         world.watchers.append(self.step)
 

@@ -36,7 +36,11 @@ BASE = SyncObjConf(
     leaderFallbackTimeout=1.2,
     logCompactionMinTime=10**9,
 )
-"""PySyncObj's defaults, with Quorate's election timeouts and the shortest documented leader timeout."""
+"""PySyncObj's default settings, except for the timeouts.
+
+The election timeouts match Quorate's. A leader without a quorum steps down after the shortest time that PySyncObj
+documents.
+"""
 
 Put = Callable[[int, Callable[[Any, int], None]], None]
 
@@ -120,7 +124,7 @@ class StockPeer:
     # --- injected dependencies
 
     def _monotonic(self) -> float:
-        """Advance the clock slightly on each call, because PySyncObj's loops end on a time limit."""
+        """Return the simulated time, advanced a little per call so that PySyncObj's time-limited loops terminate."""
         self._calls += 1
         return self._host.clock.monotonic() + 2e-5 * self._calls
 
@@ -129,7 +133,10 @@ class StockPeer:
         return self.journal
 
     def _failpoint(self) -> None:
-        """Mark a file or network operation as a possible crash point. A pending kill fires at one of the next few."""
+        """Mark a file or network operation as a point at which the peer can crash.
+
+        Once the simulator has requested a crash, the peer is killed at one of the next 12 such points, chosen randomly.
+        """
         host = self._host
         if host.armed is None or host.boot_id != self._incarnation:
             return
@@ -208,7 +215,7 @@ class StockPeer:
 
     @property
     def config(self) -> RaftConfig:
-        """An empty configuration, because membership is fixed."""
+        """An empty Raft membership configuration, because members never change in these simulations."""
         return RaftConfig(0, {})
 
     def is_voter(self, _peer: str) -> bool:

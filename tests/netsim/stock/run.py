@@ -115,7 +115,7 @@ class Load:
         return number
 
     def unanswered_count(self) -> int:
-        """Count the unanswered commands whose peer has not restarted."""
+        """Count the commands that got no response, ignoring those sent to a peer that has since restarted."""
         return sum(self._world.hosts[peer].boot_id == incarnation for peer, incarnation in self.open.values())
 
 
@@ -162,9 +162,10 @@ def _settle(world: StockWorld, load: Load) -> None:
 
 
 class Comparison(NamedTuple):
-    """The comparison for one profile.
+    """The results of running PySyncObj and Quorate on the same seeds of one simulation profile.
 
-    `first` is the lowest seed on which PySyncObj failed, and `violations` counts its failing seeds per invariant.
+    `first` is the lowest seed on which PySyncObj failed. `violations` gives, for each invariant, the number of seeds on
+    which PySyncObj violated it.
     """
 
     profile: str

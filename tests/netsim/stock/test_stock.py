@@ -23,11 +23,11 @@ def test_stock_pysyncobj_fails_on_seed_that_quorate_passes(profile: str, known: 
     pytest.fail(f"PySyncObj passed all {SEARCHED} seeds of {profile}; expected at least one violation")
 
 
-def test_stock_run_is_deterministic() -> None:
+def test_simulation_of_unmodified_pysyncobj_is_deterministic() -> None:
     assert run_stock(1, "compaction") == run_stock(1, "compaction")
 
 
-def test_comparison_counts_failing_seeds_of_both_systems() -> None:
+def test_comparison_counts_failing_seeds_of_pysyncobj_and_quorate() -> None:
     row = compare("compaction", range(1, 2))
     assert (row.profile, row.seeds, row.quorate_failures) == ("compaction", 1, 0)
     assert row.first in (1, None)

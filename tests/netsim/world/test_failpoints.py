@@ -61,7 +61,7 @@ def test_every_disk_operation_is_a_failpoint(op: Create | Write | Sync | Rename 
 
 @pytest.mark.slow
 def test_scenario_files_reach_every_failpoint() -> None:
-    """Some failpoints need expired tombstones or 1,000 entries, which random runs are too short to reach."""
+    """Random simulations are too short to reach some failpoints, such as those that need 1,000 log entries."""
     reached: Counter[str] = Counter()
     for job in soak.scenario_jobs(0):
         outcome = play(job.build_scenario())

@@ -68,7 +68,7 @@ def test_healing_everything_also_ends_faults_that_have_no_time_limit() -> None:
     assert not any(link.blocked or link.stalled or link.added_s for link in links)
 
 
-def test_partial_partition_blocks_only_one_pair() -> None:
+def test_partial_network_partition_blocks_only_one_pair_of_peers() -> None:
     world = cluster()
     with world.partial("a", "b"):
         assert {pair for pair, link in world.network.links.items() if link.blocked} == {("a", "b"), ("b", "a")}
@@ -163,8 +163,8 @@ def test_peer_detects_bit_rot_and_rejoins_with_empty_disk() -> None:
     assert refused >= 6
 
 
-def test_wipe_is_skipped_unless_all_other_voters_are_running() -> None:
-    """Wiping a disk while another voter is down could lose a majority of the copies, which no cluster survives."""
+def test_simulator_wipes_a_disk_only_when_all_other_voters_are_running() -> None:
+    """Wiping a disk while another voter is down could lose a majority of the replicas, which Raft cannot tolerate."""
     world = cluster()
     with world.down("a"):
         assert world.inject(Fault(at=0.0, do="wipe", on=("b",))) is None
@@ -189,7 +189,7 @@ def test_cluster_survives_lost_duplicated_and_reordered_frames() -> None:
     assert outcome.report.accepted > 0
 
 
-def test_delayed_event_loop_handles_input_in_fewer_iterations() -> None:
+def test_delaying_each_event_loop_iteration_makes_peers_handle_more_input_per_iteration() -> None:
     def steps(step_delay_s: float) -> int:
         scenario = Scenario(seed=3, seconds=4.0, load=Load(rate=30.0), conditions=Conditions(step_delay_s=step_delay_s))
         worlds: list[World] = []

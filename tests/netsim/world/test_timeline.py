@@ -34,7 +34,7 @@ def test_run_executes_callbacks_scheduled_exactly_at_its_end_time() -> None:
     assert (timeline.now, timeline.happened) == (1.0, [(1.0, "at the last moment")])
 
 
-def test_timeout_of_finished_run_until_call_does_not_stop_the_next_call() -> None:
+def test_event_loop_is_not_stopped_by_leftover_timeout_of_an_earlier_wait() -> None:
     timeline = _RecordingTimeline()
     timeline.at(0.5, timeline.note, "first")
     timeline.at(3.0, timeline.note, "second")
@@ -46,7 +46,7 @@ def test_timeout_of_finished_run_until_call_does_not_stop_the_next_call() -> Non
     assert timeline.now == 4.0
 
 
-def test_kill_at_failpoint_does_not_stop_loop() -> None:
+def test_simulator_event_loop_continues_after_peer_is_killed_at_failpoint() -> None:
     def die() -> None:
         raise Killed("b", "wal.append")
 
