@@ -33,7 +33,10 @@ from quorate.scheduling.model import hlc
 from quorate.scheduling.model.task import TERMINAL_STATES, AttemptOutcome, NewTask, Task, TaskId
 
 MAX_ROUNDS = 4
-"""The maximum number of Raft steps per peer step. Applying one entry can produce the proposals for the next."""
+"""The maximum number of times that one `Peer.step` call runs Raft.
+
+Raft runs more than once because applying a log entry can produce new proposals, which should be sent immediately.
+"""
 
 
 class Peer:
@@ -231,9 +234,10 @@ class Peer:
         return status_of(self.replica, self.execution, self.leadership, self.admin, self.islands)
 
     def wall_ms(self) -> int:
-        """Return the Unix time to use in commands.
+        """Return the Unix time in milliseconds to use in commands.
 
-        It is corrected if the local clock is too far ahead, and it is never earlier than the last applied log entry.
+        The time is corrected if the local clock is too far ahead of the other voters' clocks. It is never earlier than
+        the timestamp of the last applied log entry.
         """
         return max(self.leadership.leader.wall_ms(), hlc.wall_ms_of(self.machine.stamp))
 
@@ -330,5 +334,8 @@ class Peer:
             enforce_drain_deadline(replica, self.execution.attempts)
 
     def can_apply(self) -> bool:
-        """Return False while the cluster's feature level is unsupported or the history writer is too far behind."""
+        """Return whether this peer can apply more log entries now.
+
+        It cannot if it does not support the cluster's feature level, or if its writes to the task history lag too far.
+        """
         return self.admin.upgrades.supports_cluster_level and self.replica.backfill.can_apply()

@@ -23,7 +23,7 @@ class MemberStatus(msgspec.Struct, frozen=True):
     id: str
     connected: bool
     voter: bool
-    """Whether the member is a voter with the disk that it last reported."""
+    """Whether the member is a voter and still has the data directory with which it became one."""
     role: str
     """The configured role: `voter`, `learner` or `nonvoter`. Empty before bootstrap."""
     session: str
@@ -77,9 +77,9 @@ class PeerStatus(msgspec.Struct, frozen=True):
 
 
 STALE_READY_S = 3.0
-"""A peer is not ready after this long without contact with a leader."""
+"""The seconds without contact with a leader after which a peer fails its readiness check."""
 LAG_READY = 10_000
-"""A peer is not ready with this many committed entries left to apply."""
+"""The number of committed but unapplied log entries at which a peer fails its readiness check."""
 
 
 def status_of(
@@ -121,7 +121,7 @@ def status_of(
             member=replica.settings.me in config or not raft.bootstrapped,
             abandoned_by=raft.abandoned_by,
         ),
-        "applied": ReadinessCheck(lag < LAG_READY, f"{lag} committed entries to apply"),
+        "applied": ReadinessCheck(lag < LAG_READY, f"{lag} committed log entries are not applied yet"),
         "session": ReadinessCheck(session_ok, "trusted" if session_ok else "this peer has no valid session"),
         "version": ReadinessCheck(admin.upgrades.supports_cluster_level, admin.upgrades.describe()),
         "state": ReadinessCheck(

@@ -52,7 +52,7 @@ def verify_backup(file: backup_format.Readable) -> BackupContents:
                 end_seqs += [row.end_seq for row in part.rows]
         snapshot, machine = parser.finish(), restore.finish()
     except (InvalidSnapshotError, CorruptStateError) as error:
-        raise backup_format.InvalidBackupError(f"the embedded snapshot is invalid: {error}") from error
+        raise backup_format.InvalidBackupError(f"the snapshot inside the backup is invalid: {error}") from error
     if header is None:
         raise backup_format.InvalidBackupError("the backup has no header")
     return BackupContents(header, snapshot, machine, sum(end <= machine.end_seq for end in end_seqs))
@@ -76,7 +76,7 @@ class BackupStream:
         self._close = close
 
     def close(self) -> None:
-        """Allow compaction to delete the underlying snapshot."""
+        """Release the snapshot file that this backup reads, so that log compaction may delete it."""
         self._close()
 
     def chunks(self) -> Iterator[bytes]:
@@ -106,7 +106,7 @@ class BackupService:
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
         self._pending: list[tuple[int, float, BackupCallback]] = []
-        """The minimum snapshot index, deadline and callback of each pending request."""
+        """The backup requests that wait for a snapshot: (log index that it must include, deadline, callback)."""
         self._open = 0
 
     def request(self, deadline: float, reply: BackupCallback) -> None:

@@ -34,7 +34,7 @@ class RemovedPeerCleanup:
         self._replica = replica
         self._last_config = replica.raft.config
         self.removed: frozenset[PeerId] = frozenset()
-        """Removed peers that may still have a pause record."""
+        """The peers that were removed from the cluster but may still be marked as paused in the replicated state."""
 
     def step(self) -> None:
         raft = self._replica.raft
@@ -53,9 +53,9 @@ class RemovedPeerCleanup:
 
 
 def _ignore(_outcome: Outcome, _index: int) -> None:
-    """Ignore the outcome of the cleanup proposal.
+    """Ignore the outcome of a proposal to clear a removed peer's paused status.
 
-    If it failed, the next leader or an operator deletes the removed peer's pause record.
+    If the proposal failed, the next leader or an operator clears the status.
     """
 
 
@@ -68,8 +68,8 @@ class VoterReplacer:
     Each step is an ordinary configuration change. The replacement is promoted before the offline voter is demoted, so
     fault tolerance never decreases. With an even number of voters, the offline voter is simply demoted.
 
-    The next step depends only on the configuration, so a new leader can continue. It restarts the offline timers
-    instead of trusting its predecessor.
+    The next step depends only on the configuration, so a new leader can continue. The new leader measures from zero how
+    long each voter has been offline.
     """
 
     def __init__(self, replica: Replica, upgrades: UpgradeManager) -> None:
@@ -79,7 +79,7 @@ class VoterReplacer:
         self.enabled = bool(self._after_s)
         self._check_at = float("-inf")
         self._offline_since: dict[PeerId, float] = {}
-        """The time since which this leader has seen each voter without a session."""
+        """For each offline voter, the time at which this leader first noticed that the voter had no session."""
 
     def step(self, now: float) -> None:
         """Check for offline voters. Call this only on the leader."""
@@ -95,7 +95,7 @@ class VoterReplacer:
                 return
 
     def reset(self) -> None:
-        """Clear the offline timers when this peer is not the leader."""
+        """Forget how long each voter has been offline. This is called when this peer is not the leader."""
         self._offline_since.clear()
 
     def _replace(self, offline_voter: PeerId) -> None:
@@ -144,10 +144,14 @@ class MembershipManager:
         self._number = replica.proposer.incarnation << 16
         """The number of the last membership request that this peer sent.
 
-        It includes the peer's incarnation, so a reply to a request from before a restart cannot match a new request.
+        The number is derived from the peer's restart counter, so a late reply to a request from before a restart cannot
+        match a new request.
         """
         self._awaiting_commit: dict[tuple[PeerId, int], int] = {}
-        """On the leader, the log index that each (peer, request number) is waiting for."""
+        """On the leader, the log index that must commit before each membership request can be answered.
+
+        The keys are (requesting peer, request number).
+        """
         self._contacts_version = 0
         self._replacer = VoterReplacer(replica, upgrades)
         self._cleanup = RemovedPeerCleanup(replica)
@@ -235,7 +239,7 @@ class MembershipManager:
     def _reply_to_committed(self) -> None:
         raft = self._replica.raft
         if not raft.leading:
-            self._awaiting_commit.clear()  # The requesters retry with the next leader.
+            self._awaiting_commit.clear()  # The requesting peers resend their changes to the next leader.
             return
         for (sender, number), index in list(self._awaiting_commit.items()):
             if index <= raft.commit_index:

@@ -56,7 +56,8 @@ def force_new_cluster(disk: Disk, identity: DiskIdentity, nonce: str) -> Iterato
     members = _single_voter_members(me, identity.disk, known, known)
     bootstrap_id = f"{RECOVERED}-{nonce}"
     disks = {peer: member.disk for peer, member in members.items()}
-    # Change the bootstrap ID first. This shuts out the old peers while this one still cannot commit alone.
+    # Change the bootstrap ID first, so that peers of the old cluster are rejected before this peer becomes the only
+    # voter and can commit entries alone.
     yield write_identity(replace(identity, bootstrap_id=bootstrap_id, disks=disks, role="voter", config_index=0))
     term = max(log.term, log.last_term) + 1
     log.save_hard_state(term, None)

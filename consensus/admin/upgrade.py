@@ -4,8 +4,8 @@ Invariants:
 
 - The level rises only when every voter is connected and supports it. Until then, any peer can be downgraded. A peer
   that does not support the level is not promoted to voter.
-- A peer that does not support the cluster's level is rejected at the handshake. If its own log raises the level too
-  far, it stops applying entries at that point.
+- A peer that does not support the cluster's level is rejected at the handshake. If a peer applies a log entry that
+  raises the level beyond what it supports, it applies no further entries.
 """
 
 from msgspec import structs
@@ -40,7 +40,7 @@ class UpgradeManager:
         return self._replica.machine.level <= self._newest
 
     def describe(self) -> str:
-        """Describe this version's compatibility for the readiness check."""
+        """Return the readiness check message that says whether this peer supports the cluster's feature level."""
         settings = self._replica.settings
         return (
             _incompatibility(settings.me, settings.levels, self._replica.machine.level)

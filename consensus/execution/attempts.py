@@ -104,7 +104,10 @@ def build_attempt(machine: StateMachine, task: Task, fence: int) -> Attempt:
 
 
 def _failure_handled_by(task: Task) -> TaskError | None:
-    """Return the error to pass to the failure handler, or None if the task's own handler runs."""
+    """Return the error to pass to the task's failure handler, which runs after the task has used up its retries.
+
+    Return None if this attempt runs the task's normal handler.
+    """
     return task.error if task.runtime is not None and task.runtime.failing else None
 
 
@@ -121,7 +124,7 @@ ProposeFunction = Callable[[Command, float, Reply], None]
 
 
 def requested_priority_offset(task: NewTask) -> int:
-    """Return the priority offset of a submitted task, in milliseconds."""
+    """Return how many milliseconds of extra waiting time a new task is credited with because of its priority."""
     offset_ms = task.options.priority_offset_ms if task.options is not None else None
     return task.priority * PRIORITY_STEP_MS if offset_ms is None else offset_ms
 
@@ -148,7 +151,10 @@ class IslandHooks(Protocol):
     def is_continued(self, task: TaskId, fence: int, /) -> bool: ...
 
     def on_work_done(self, task: TaskId, fence: int, result: AttemptOutcome, /) -> bool:
-        """Return True if the code for minority partitions will report this outcome, so that the caller must not."""
+        """Offer an attempt's outcome to the component that handles network partitions.
+
+        Return True if that component takes over reporting the outcome. Otherwise, the caller must report it.
+        """
 
 
 class AttemptManager:
@@ -160,7 +166,7 @@ class AttemptManager:
     def __init__(self, replica: Replica, proctor: Proctor, meter: LoadMeter, annotator: TaskAnnotator) -> None:
         settings, ports = replica.settings, replica.ports
         self.slots = 0
-        """The number of attempts that this peer is willing to hold."""
+        """The maximum number of tasks that this peer may have claimed at once, whether running or prefetched."""
         self._settings = settings
         self._ports = ports
         self._hit = ports.failpoints.hit
@@ -171,14 +177,14 @@ class AttemptManager:
         self.planner = Planner(settings.me, settings.steal_delay_s, settings.placement, ports.work.slots_for)
         self._urgent = UrgentQueue()
         self._claim_in_flight = False
-        """Whether a claim chosen by the planner is awaiting its outcome."""
+        """Whether this peer is still waiting for the outcome of its last claim for ready tasks."""
         self._recovery_planner = RecoveryPlanner(settings.recoveries)
         self._held: dict[TaskId, int] = {}
         """The fencing token of each task that the workers have started and not yet finished."""
         self._finishing: set[tuple[TaskId, int]] = set()
         """Attempts that have finished locally and whose outcome is not yet committed."""
         self.busy = True
-        """Whether the next step has work to do even if no task is ready."""
+        """Whether `step` must be called even if no task is ready, for example to resend a `Finish` command."""
         self._finish_retries: list[Callable[[], None]] = []
         """`Finish` proposals to retry, because they timed out or need task history that is still being fetched."""
 
@@ -211,8 +217,8 @@ class AttemptManager:
             self.busy = bool(self._finish_retries or self._urgent)
             return
         self.busy = True
-        # Keep one claim in flight. This makes claims larger, and a newly ready task waits for at most one outdated
-        # claim per peer.
+        # Send only one claim command at a time. Each command then covers more tasks, and a task that becomes ready
+        # waits behind at most one earlier command from this peer.
         free = 0 if self._claim_in_flight else self.free_slots()
         offline = self.island.tasks()
         chosen = self.planner.choose(
@@ -234,10 +240,10 @@ class AttemptManager:
         self.busy = True
 
     def claim_with_submission(self, tasks: Sequence[NewTask]) -> None:
-        """Claim just-submitted tasks in the same batch as their submission, if no ready task is ahead of them.
+        """Claim newly submitted tasks in the same batch as their submission, if no ready task is ahead of them.
 
-        A task then needs only two commits from request to result. If the submission is rejected, the claim is rejected
-        too. A rejected claim does not affect the submission.
+        Such a task needs only two Raft commits: one to submit and claim it, and one for its result. If the submission
+        is rejected, the claim is rejected too. A rejected claim does not affect the submission.
         """
         machine = self._replica.machine
         session = machine.sessions.get(self._settings.me)
@@ -281,7 +287,8 @@ class AttemptManager:
         """Propose a `Claim` command.
 
         A claim for a task that was just submitted uses the same proposal queue as the submission, so that it cannot
-        overtake the submission. Other claims use the priority queue, which submissions cannot fill.
+        overtake the submission. Other claims use reserved queue space, so that a flood of submissions cannot block
+        them.
         """
         self._hit("claim.propose")
         for task, _ in claims:
@@ -353,7 +360,8 @@ class AttemptManager:
             return
         lookup = look_up_submission(self._replica, result.staged)
         if isinstance(lookup, Refused) or lookup.missing or lookup.duplicates:
-            # This replica may be stale (a key may have been purged), so repeat the lookup after a linearizable read.
+            # The rejection may be based on outdated data, such as the idempotency key of a purged task. Catch up with a
+            # linearizable read, then repeat the lookup.
             self._finishing.add((task, fence))
             current = partial(self._finish_after_read, task, fence, result)
             self._replica.read(self._replica.now() + FINISH_DEADLINE_S, current)
@@ -379,7 +387,7 @@ class AttemptManager:
             elif isinstance(outcome, Refused) and outcome.reason == "too_large":
                 self._fail_staged(task, fence, outcome)
 
-        # `apply` reports missing dependencies.
+        # Missing dependencies need no check here, because the state machine rejects them.
         stage = StageTasks(lookup.new_tasks, self._replica.machine.index, lookup.found)
         self._finish(task, fence, (stage, *self._operations(task, result)), on_outcome)
 
@@ -435,7 +443,7 @@ class AttemptManager:
         self._finish(task, fence, (Requeue("the attempt did not finish during the partition"),))
 
     def on_reconciled(self, task: TaskId, fence: int) -> None:
-        """Stop tracking an attempt whose offline result has been committed."""
+        """Stop tracking an attempt that finished during a network partition, now that its result is committed."""
         self._finishing.discard((task, fence))
 
     def resync(self, machine: StateMachine) -> None:
@@ -457,5 +465,5 @@ class AttemptManager:
                 self._start(task, task.fence)
 
     def wake_at(self) -> float:
-        """Request no wake-up. The only relevant timer belongs to the planner, and `Peer.wake_at` reads it directly."""
+        """Request no wake-up, because this class has no timers of its own."""
         return float("inf")

@@ -1,7 +1,8 @@
 """Measure the load that a peer reports with each session renewal.
 
-Invariant: the figures decay exponentially with a one-minute time constant, so nothing is stored per attempt. They only
-guide placement and never decide a state transition.
+The statistics are exponential moving averages over about one minute, so nothing is stored per attempt.
+
+Invariant: load only influences which peer is preferred for a task. It never decides a task's state.
 """
 
 import math

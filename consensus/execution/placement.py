@@ -1,7 +1,7 @@
-"""Rank the peers for a task, and explain the ranking.
+"""Rank the peers that could run a task, and explain that ranking to users.
 
-Invariant: the ranking and the explanation are read-only functions of the replicated state. The explanation uses the
-planner's ranking and the state machine's own eligibility checks.
+Invariant: these functions only read the replicated state. The explanation is computed by the same code that chooses and
+validates claims, so it matches what the peers actually do.
 """
 
 from collections.abc import Mapping
@@ -55,7 +55,7 @@ def rank_peers(
         sessions: The session of each peer.
         held: The resources in use on each peer.
         free_slots: The free slots of each peer.
-        policy: The available strategies. Tasks without options are ranked by affinity under the default policy.
+        policy: The installed placement strategies and the name of the default one.
     """
     options = task.options
     if options is None and policy.default == SPREAD:
@@ -69,7 +69,7 @@ def rank_peers(
 
 
 def candidate_of(session: PeerSession, held: Mapping[str, int], free_slots: int) -> Candidate:
-    """Describe a peer to a placement strategy."""
+    """Build the summary of a peer that a placement strategy uses to rank it."""
     info = session.info
     return Candidate(
         peer=session.peer,
@@ -105,7 +105,7 @@ UNSUITABLE = frozenset({"no_handler", "no_suitable_peer"})
 
 
 class PlacementState(Protocol):
-    """The state machine queries that a placement explanation needs."""
+    """The state machine queries that are needed to explain which peers can run a task."""
 
     @property
     def sessions(self) -> Mapping[str, PeerSession]: ...
@@ -123,7 +123,7 @@ class PlacementState(Protocol):
 
 
 class RecommendedPeer(msgspec.Struct, frozen=True):
-    """A peer that can run the task. `blocking_reason` says why it cannot start now, or is empty."""
+    """A peer that is suitable for a task. `blocking_reason` says why the task cannot start there now, if it cannot."""
 
     peer: str
     region: str
@@ -138,7 +138,7 @@ class PlacementAdvice(msgspec.Struct, frozen=True):
     recommended: tuple[RecommendedPeer, ...]
     """The suitable peers, best first."""
     unsuitable: tuple[PeerEligibility, ...]
-    """The other peers, each with its unmet requirements."""
+    """The peers that cannot run the task, each with the task's requirements that it does not meet."""
     run_ms: int
     """The typical run time of the handler, or 0 if it is unknown."""
     ahead: int | None

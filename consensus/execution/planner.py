@@ -42,9 +42,10 @@ class UrgentQueue:
         return bool(self._tasks)
 
     def add(self, urgent: Iterable[NewTask], machine: StateMachine, session: PeerSession, now_ms: int) -> None:
-        """Add the tasks that sort ahead of the first ready task and belong to the same task queue.
+        """Remember the new tasks whose priority puts them ahead of the ready task that this peer would claim next.
 
-        Tasks of other queues are ignored, because fair sharing rather than priority decides the order between queues.
+        Only tasks in the same queue as that ready task qualify, because the order between different queues is decided
+        by fair sharing and not by priority.
         """
         head = next(iter(machine.assignment_candidates(session, 1)), None)
         if head is None:
@@ -73,11 +74,11 @@ class UrgentQueue:
 NEVER = float("inf")
 NO_RESOURCES: Mapping[str, int] = {}
 LOOK_AHEAD = 64
-"""The number of extra ready tasks to inspect, so that tasks assigned to other peers do not hide claimable ones."""
+"""How many more ready tasks a peer inspects than it has free slots, since some will be left to other peers."""
 
 
 class ObservedTask(NamedTuple):
-    """A ready task that is assigned to another peer."""
+    """A ready task that this peer does not claim yet, because a better-ranked peer is expected to claim it."""
 
     since: float
     """The time at which this peer first saw the task."""
@@ -121,9 +122,10 @@ class CapacityLedger:
         return [peer for peer in eligible if self._has_free(peer, requires)] if requires else eligible
 
     def reserve(self, peer: PeerId, requires: Mapping[str, int]) -> list[PeerId]:
-        """Reserve the resources that a starved task lacks on `peer`, unless that peer already has a reservation.
+        """Set aside resources on `peer` for a task that has waited too long, so that smaller tasks do not take them.
 
-        Always return an empty list of eligible peers, because the task cannot start yet.
+        A peer reserves resources for only one task at a time. The return value is the list of peers that can start the
+        task now, which is always empty.
         """
         if peer and peer not in self._reserved:
             self._reserved[peer] = frozenset([name for name in requires if self._lacks(peer, name, requires[name])])
@@ -154,15 +156,15 @@ class Planner:
         self._slots_for = slots_for
         self._seen: dict[TaskId, ObservedTask] = {}
         self._infos: dict[PeerId, PeerDescriptor] = {}
-        """The peer descriptors on which the cached rankings are based."""
+        """The handlers and capacity that each peer advertised when the cached peer rankings were computed."""
         self._rollouts: dict[str, int] = {}
-        """The rollout revisions on which the cached rankings are based."""
+        """The revision of each rollout at the time when the cached peer rankings were computed."""
         self._pending_resources: dict[TaskId, Mapping[str, int]] = {}
         """The resources of chosen tasks whose claims are not yet applied."""
         self._claiming: set[TaskId] = set()
         self._handler_cache: dict[PeerId, tuple[PeerDescriptor, frozenset[str]]] = {}
         self.due = NEVER
-        """The earliest time at which this peer may claim a task assigned to another peer."""
+        """The earliest time at which this peer may claim a task that a better-ranked peer has left unclaimed."""
         self._last_empty_plan: tuple[int, int, int] | None = None
         """The inputs of the last planning pass that found nothing to claim.
 
@@ -198,7 +200,9 @@ class Planner:
             self._seen.clear()
             return []
         if free <= 0:
-            return []  # Keep the observations, so that steal delays elapse while this peer is busy.
+            # Remember when each task was first seen, so that the wait before this peer may claim another peer's task
+            # keeps running while this peer is busy.
+            return []
         infos = self._refresh_peers(machine)
         handlers = {peer: self._handlers_of(peer, info) for peer, info in infos.items()}
         me = self._me
@@ -245,7 +249,10 @@ class Planner:
         return ObservedTask(now, rank_peers(task, machine.with_version(task), ledger.held, ledger.free_slots, policy))
 
     def _refresh_peers(self, machine: StateMachine) -> dict[PeerId, PeerDescriptor]:
-        """Return the peer descriptors, and drop the cached rankings if a descriptor or rollout has changed."""
+        """Return the handlers and capacity that each peer advertises.
+
+        If these or any rollout have changed since the last call, also discard the cached peer rankings.
+        """
         infos = {peer: session.info for peer, session in machine.sessions.items()}
         rollouts = {name: rollout.steps for name, rollout in machine.rollouts.items()}
         if infos != self._infos or rollouts != self._rollouts:

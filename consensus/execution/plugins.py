@@ -3,8 +3,8 @@
 Invariants:
 
 - Applying a log entry never calls a plugin, so peers with different plugins still have equal states.
-- A plugin cannot stop the peer. If it raises or returns an invalid decision, the built-in rule applies, and a recovery
-  plan records that fallback.
+- A plugin cannot stop the peer. If it raises or returns an invalid decision, the built-in rule applies, and for a
+  recovery plugin this fallback is recorded with the task.
 """
 
 from collections.abc import Mapping, Sequence
@@ -75,7 +75,10 @@ class RecoveryPlanner:
 def call_strategy(
     strategy: RecoveryStrategy, context: FailureContext, actions: Sequence[RecoveryAction] = ACTIONS
 ) -> tuple[RecoveryDecision | None, str]:
-    """Return a strategy's decision and name, or None and a label that explains the fallback to the built-in rule."""
+    """Ask a recovery strategy how to handle a failure, and return (decision, strategy name).
+
+    If the strategy gives no usable decision, return None and a label that says why the built-in rule applies.
+    """
     try:
         name = str(getattr(strategy, "name", type(strategy).__name__))[:STRATEGY_NAME_CHARS]
         decision = strategy.decide(context)
@@ -116,20 +119,24 @@ class RecoveryPrecomputer:
     """Precomputes recovery decisions when a task is submitted.
 
     The state machine itself detects lost peers, failed dependencies and total timeouts, and it cannot call plugins. The
-    accepting peer therefore calls them in advance and stores the decisions in the task's options.
+    peer that receives the submission therefore asks the plugins about these failures in advance and stores the
+    decisions in the task's options.
     """
 
     def __init__(self, strategies: Mapping[str, RecoveryStrategy]) -> None:
         self._strategies = {failure: strategies[failure] for failure in PRECOMPUTED_ACTIONS if failure in strategies}
 
     def annotate(self, tasks: Sequence[NewTask], machine: StateMachine) -> tuple[NewTask, ...]:
-        """Return the tasks with their precomputed recovery decisions."""
+        """Return the tasks with the recovery plugins' decisions for possible future failures added to their options."""
         if not self._strategies:
             return tuple(tasks)
         return tuple([self._annotate_task(task, machine) for task in tasks])
 
     def annotate_command(self, command: Command, machine: StateMachine) -> Command:
-        """Annotate the task template of a `SetSchedule` command. Return other commands unchanged."""
+        """Add the recovery plugins' decisions to the task template of a `SetSchedule` command.
+
+        Any other command is returned unchanged.
+        """
         if not self._strategies or not isinstance(command, SetSchedule):
             return command
         return replace(command, spec=replace(command.spec, task=self._annotate_task(command.spec.task, machine)))
@@ -198,7 +205,7 @@ class PriorityOffsets:
         self._policies = policies
 
     def annotate(self, tasks: Sequence[NewTask], machine: StateMachine, now_ms: int) -> tuple[NewTask, ...]:
-        """Return the tasks with their priority offsets."""
+        """Return the tasks with the priority plugin's decision on how far each one moves forward in its queue."""
         if self._policy is None and not machine.rollouts:
             return tuple(tasks)
         return tuple([self._annotate_task(task, machine, now_ms) for task in tasks])

@@ -70,7 +70,9 @@ class Proctor:
         The previous proposal omitted any fields that the old feature level did not support.
         """
         if self._info is not None and (self._info.declared or self._info.versions):
-            self._info = replace(self._info)  # The copy makes a proposal in flight count as outdated.
+            # Copy the descriptor, so that `_on_outcome` sees a different object and sends it again even if a proposal
+            # is already in flight.
+            self._info = replace(self._info)
             self._open = False
             self._next_at = float("-inf")
 
@@ -90,7 +92,10 @@ class Proctor:
         return self._slots
 
     def resize(self, slots: int, now: float) -> None:
-        """Set the slot count. An increase is proposed immediately, and a decrease with the next renewal."""
+        """Set how many tasks this peer can hold at once.
+
+        The cluster is informed of an increase immediately, and of a decrease with the next session renewal.
+        """
         if slots > self._slots:
             self._next_at = min(self._next_at, now)
             self._replica.ticker.request_tick()
@@ -138,7 +143,7 @@ class Proctor:
         self._replica.ticker.request_tick_at(self.wake_at())
 
     def close(self, deadline: float, reply: Reply) -> None:
-        """Close the session gracefully, which requeues its attempts without counting a peer failure."""
+        """Close this peer's session gracefully. The cluster requeues its tasks and does not record a peer failure."""
         self._closing = True
         self._propose(CloseSession(self._settings.me, self._replica.proposer.incarnation), deadline, reply)
 
@@ -150,9 +155,10 @@ class Proctor:
 
 
 JUMP_BITS = 16
-"""The number of random bits in the amount by which an outdated incarnation number is raised.
+"""The size, in bits, of the random amount that is added to a peer's restart counter if it is too low.
 
-A large random increase avoids numbers that this peer used with another disk but that the cluster has not recorded.
+The peer may have used counter values before its disk was replaced that the cluster has not seen yet. A large random
+jump makes it unlikely that one of them is reused.
 """
 
 
@@ -162,8 +168,8 @@ class IncarnationAdvancer:
     A new data directory derives its first incarnation from the wall clock. If that clock is or was wrong, the number
     can be lower than an earlier one, and the state machine rejects the peer as an outdated process.
 
-    The number is raised only if this process has never had a session, so a process that really was replaced stays
-    rejected. The new number is written to disk before it is used.
+    The number is raised only if this process has never had a session, so an old process cannot use this mechanism to
+    displace a newer process of the same peer. The new number is written to disk before it is used.
     """
 
     def __init__(self, replica: Replica) -> None:

@@ -21,7 +21,7 @@ from quorate.scheduling.model.group import NewGroup, attach_group_key, first_tas
 from quorate.scheduling.model.task import NewTask, TaskId
 
 MAX_RETRIES_PER_COMMAND = 10_000
-"""The maximum number of members that one request retries. Repeat the request to retry more."""
+"""The maximum number of a group's tasks that one request retries. Repeat the request to retry more."""
 
 
 class GroupSubmitter:

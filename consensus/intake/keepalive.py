@@ -33,9 +33,9 @@ class KeepaliveBatcher:
         self._hit = replica.ports.failpoints.hit
         self._numbers = count()
         self._waiting: dict[int, PendingKeepalive] = {}
-        """The keepalives for the next operation, in arrival order."""
+        """The keepalives that will be sent in the next renewal command, in arrival order."""
         self._in_flight: dict[int, PendingKeepalive] = {}
-        """The keepalives in the operation in flight. Empty only if there is no such operation."""
+        """The keepalives whose renewal command has been proposed and has no outcome yet."""
         self._in_flight_deadline = 0.0
         self._deadlines: list[tuple[float, int]] = []
 
@@ -51,7 +51,10 @@ class KeepaliveBatcher:
             self._send()
 
     def step(self, now: float) -> None:
-        """Time out keepalives. An unsent one is rejected, and one that is in flight has an unknown outcome."""
+        """Answer the keepalives whose deadline has passed.
+
+        A keepalive that was never proposed is rejected. One that was proposed is reported as having an unknown outcome.
+        """
         while self.wake_at() <= now:
             deadline, number = heappop(self._deadlines)
             if number in self._waiting:

@@ -73,7 +73,8 @@ class TaskSubmitter:
     def _look_up_and_submit(self, tasks: tuple[NewTask, ...], deadline: float, reply: Reply) -> None:
         lookup = look_up_submission(self._replica, tasks)
         if isinstance(lookup, Refused) or lookup.missing or lookup.duplicates:
-            # This replica may be stale (a key may have been purged), so repeat the lookup after a linearizable read.
+            # The rejection may be based on outdated data, such as the idempotency key of a purged task. Catch up with a
+            # linearizable read, then repeat the lookup.
             self._after_read(deadline, reply, lambda: self._submit_looked_up(tasks, deadline, reply))
         else:
             self._submit_looked_up(tasks, deadline, reply)

@@ -2,8 +2,9 @@
 
 The peer that acts as the leader of the minority partition runs this code.
 
-Invariant: a reachable leader assigns each idempotency key to one peer at a time. This is best effort: a leader change
-or lost message can cause a duplicate run, so only tasks that tolerate duplicates may run without a quorum.
+Invariant: among tasks that share an idempotency key, this leader assigns only one, and to one peer at a time. This is
+best effort: a leader change or lost message can cause a duplicate run, so only tasks that tolerate duplicates may run
+without a quorum.
 """
 
 from collections.abc import Collection, Sequence
@@ -14,7 +15,7 @@ from quorate.consensus.protocol.ports import PeerId
 from quorate.scheduling.model.task import TaskId
 
 MAX_KEYS = 50_000
-"""The number of idempotency keys remembered. Older keys can be assigned again."""
+"""The number of idempotency keys remembered to detect duplicate tasks. The oldest keys are forgotten first."""
 DUPLICATE: PeerId = ""
 """Returned instead of a peer ID if a task with the same idempotency key is already assigned."""
 

@@ -6,7 +6,8 @@ Invariants:
 
 - An outbox entry stays on the peer that accepted it. The runner returns a result or reports that it did not finish.
 - A task is reassigned if its runner goes silent, restarts or stops listing the task in its heartbeats.
-- Tasks with dependencies, start times, resource requests, placement constraints or throttles wait for the cluster.
+- Tasks with dependencies, start times, resource requests, placement constraints or throttles do not run until the
+  quorum returns.
 """
 
 from collections import deque
@@ -23,19 +24,20 @@ from quorate.scheduling.model.task import NewTask, TaskId
 MAX_REQUESTED = 128
 """The maximum number of tasks in one assignment request."""
 DUPLICATE_HOLD_S = 10.0
-"""How long a task that was skipped as a duplicate waits for delivery after a network partition heals.
+"""How long a duplicate task stays in the outbox after a network partition heals.
 
-This lets the peer whose task with the same idempotency key did run deliver its result first.
+If two peers accepted tasks with the same idempotency key, only one of the tasks was run. Delaying the other one lets
+the result reach the cluster first, so that the cluster does not run the task again.
 """
 DELIVERY_TIMEOUT_S = 1.0
-"""The time after which an assigned task must appear in its runner's heartbeats."""
+"""How long a peer has to confirm a task assignment in its heartbeats before the task is reassigned."""
 
 
 class IslandAssignment(NamedTuple):
     task: NewTask
     runner: PeerId
     incarnation: int
-    """The runner's incarnation when the task was assigned."""
+    """The restart counter of the peer that runs the task, as of the assignment. A change reveals a restart."""
     at: float
 
 
@@ -46,20 +48,20 @@ class OutboxAssignments:
         self._unassigned: dict[TaskId, NewTask] = {}
         self.active: dict[TaskId, IslandAssignment] = {}
         self._duplicates: dict[TaskId, float] = {}
-        """The time until which each duplicate task is held back."""
+        """For each task that was skipped as a duplicate, the earliest time to deliver it to the cluster."""
 
     def enqueue(self, tasks: Iterable[NewTask]) -> None:
         self._queue.extend([task for task in tasks if can_run_offline(task)])
 
     def begin(self, tasks: Iterable[NewTask]) -> None:
-        """Queue the outbox's tasks at the start of a network partition."""
+        """Queue the tasks in the outbox for assignment to reachable peers when a network partition starts."""
         self._queue.clear()
         self._unassigned.clear()
         self._duplicates.clear()
         self.enqueue([task for task in tasks if task.id not in self.active])
 
     def end(self, now: float) -> None:
-        """Drop unassigned tasks at the end of a network partition."""
+        """Stop looking for peers to run tasks when a network partition ends. The tasks stay in the outbox."""
         self._queue.clear()
         self._unassigned.clear()
         self._duplicates = dict.fromkeys(self._duplicates, now + DUPLICATE_HOLD_S)
@@ -85,7 +87,10 @@ class OutboxAssignments:
     def assign(
         self, runners: Mapping[TaskId, PeerId], incarnations: Mapping[PeerId, int], now: float
     ) -> list[IslandAssignment]:
-        """Record the leader's choices and return the new assignments. `incarnations` lists the reachable peers."""
+        """Record which peers the minority partition's leader chose to run tasks, and return the new assignments.
+
+        `incarnations` maps each reachable peer to its restart counter.
+        """
         created = []
         for task_id, runner in runners.items():
             task = self._unassigned.get(task_id)
@@ -100,7 +105,7 @@ class OutboxAssignments:
         return created
 
     def adopt(self, task: NewTask, runner: PeerId, incarnation: int, now: float) -> None:
-        """Record an assignment that a runner reported in its heartbeat."""
+        """Record that another peer is running a task from this peer's outbox, as reported in its heartbeat."""
         self.active.setdefault(task.id, IslandAssignment(task, runner, incarnation, now))
 
     def complete(self, task: TaskId) -> None:
@@ -114,7 +119,7 @@ class OutboxAssignments:
             self._queue.append(assignment.task)
 
     def requeue_lost(self, latest: Mapping[PeerId, LastHeartbeat], now: float) -> None:
-        """Requeue tasks whose runner has gone silent, restarted or never received them."""
+        """Requeue each task whose assigned peer has stopped responding, has restarted or never received the task."""
         for assignment in list(self.active.values()):
             if assignment.runner != self._me and _is_lost(assignment, latest.get(assignment.runner), now):
                 del self.active[assignment.task.id]

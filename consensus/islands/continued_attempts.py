@@ -25,7 +25,7 @@ AttemptKey = tuple[TaskId, int]
 
 
 class ContinuationHost(Protocol):
-    """The interface to the peer's minority partition mode (`Island`) for attempts that outlive their lease."""
+    """The services that an attempt needs from its peer to keep running after the peer has lost the quorum."""
 
     @property
     def active(self) -> bool: ...

@@ -56,7 +56,7 @@ class ExchangeHost(Protocol):
 
 
 class UnackedResult(NamedTuple):
-    """A result that was sent to another peer's outbox and awaits acknowledgement."""
+    """A task result that was sent to the peer that accepted the task, and that has not been acknowledged yet."""
 
     owner: PeerId
     result: OfflineResult

@@ -66,7 +66,7 @@ class Island:
 
     @property
     def has_pending_work(self) -> bool:
-        """Whether any work that could produce a result from a minority partition is unfinished."""
+        """Whether any task that was started or assigned during a network partition may still produce a result."""
         return bool(self._runner.jobs or self.continued.running or self.exchange.has_pending_work)
 
     def tasks(self) -> AbstractSet[TaskId]:
@@ -75,12 +75,15 @@ class Island:
         return results.keys() | jobs.keys() if results or jobs else NO_TASKS
 
     def holds_back(self, tasks: Iterable[TaskId]) -> bool:
-        """Return whether the outbox must delay these tasks, because one is running offline or has a pending result."""
+        """Return whether the outbox must wait before it submits these tasks to the cluster.
+
+        It must wait if one of them is running without a quorum or has a result that is not uploaded yet.
+        """
         now, results = self._replica.now(), self.offline_log.results
         return any(task in results or self.exchange.assignments.holds_back(task, now) for task in tasks)
 
     def on_accepted(self, tasks: Iterable[NewTask]) -> None:
-        """Queue tasks that the outbox has just stored for offline execution."""
+        """Queue tasks that were just added to the outbox, so that they can run during a network partition."""
         if self.active:
             self.exchange.assignments.enqueue(tasks)
 
@@ -140,7 +143,10 @@ class Island:
             self._check_at = min(self._check_at, now + after_s - without_quorum_s)
 
     def _can_elect(self, now: float) -> bool:
-        """Return True if the reachable peers form a quorum, or if this peer is not a cluster member."""
+        """Return whether this peer should keep operating normally instead of running tasks without a quorum.
+
+        It should if the reachable peers are enough to elect a leader, or if it is not a cluster member at all.
+        """
         raft = self._replica.raft
         if not raft.bootstrapped or raft.removed or not raft.voters:
             return True
@@ -187,7 +193,7 @@ class Island:
         return () if info is None else info.handlers
 
     def free_slots(self) -> int:
-        """Return the number of slots available for offline attempts."""
+        """Return the number of worker slots that are available for running tasks without a quorum."""
         if not self._replica.serving:
             return 0
         return max(0, min(self._attempts.slots - self._attempts.held, self.offline_log.capacity))

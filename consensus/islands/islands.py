@@ -9,7 +9,7 @@ from quorate.consensus.replica.replica import Replica
 
 
 class Islands:
-    """Stores submissions and runs tasks without a quorum, and uploads both when the network partition heals."""
+    """Accepts and runs tasks without a quorum, and uploads the tasks and results when the network partition heals."""
 
     def __init__(self, replica: Replica, execution: Execution, intake: Intake) -> None:
         self.outbox = Outbox(replica, intake.submitter)

@@ -5,8 +5,8 @@ An episode is one period that this peer spent without a quorum.
 Invariants:
 
 - A result is durable before it is reported. It is deleted once the cluster has committed its whole episode.
-- An episode has one file of checksummed records per incarnation. Records after a corrupt one are ignored, and their
-  tasks run again.
+- An episode is stored in files of checksummed records, and each restart of the peer begins a new file. Records after a
+  corrupt one are ignored, and their tasks run again.
 - The log is bounded. Callers check `capacity` before they start a task.
 """
 
@@ -68,7 +68,7 @@ class EpisodeLog:
 
 
 class DurableWriter(Protocol):
-    """Writes to disk in the same flush sequence as the Raft log."""
+    """Writes files to disk as part of the Raft log's next flush."""
 
     def write_durably(self, ops: Sequence[DiskOp], done: Callable[[], None]) -> None: ...
 
@@ -125,7 +125,8 @@ class OfflineLog:
         """Start the log of a new network partition, or continue one that had not healed when the peer restarted."""
         current = self.current
         if current is None or current.healed_ms:
-            # The start time identifies the episode, so it must increase even if the wall clock goes backwards.
+            # The start time serves as the ID of the network partition, so it must increase even if the wall clock goes
+            # backwards.
             started_ms = max(started_ms, next(reversed(self.episodes), 0) + 1, self._last_uploaded_ms() + 1)
             current = self.episodes[started_ms] = EpisodeLog(started_ms)
         return current
@@ -154,7 +155,7 @@ class OfflineLog:
         self._recorded.add((result.task, result.peer, result.ended_stamp))
 
     def record_members(self, peers: Collection[PeerId]) -> None:
-        """Record the peers that share this partition."""
+        """Record which peers are on this peer's side of the network partition."""
         current = self.current
         if current is not None and not current.seen.issuperset(peers):
             self._write_metadata(current, OfflineRecord(seen=tuple(sorted(peers))))
@@ -187,7 +188,7 @@ class OfflineLog:
         data = len(payload).to_bytes(4, "little") + crc32(payload).to_bytes(4, "little") + payload
         ops: list[DiskOp] = []
         if episode.position is None:
-            # Do not append to the file of an earlier incarnation, whose last record may be torn.
+            # Do not append to a file from before the last restart, because its last record may be incomplete.
             episode.position = WritePosition(f"{PREFIX}{episode.started_ms:015}-{len(episode.files):05}", 0)
             episode.files.append(episode.position.name)
             ops.append(Create(episode.position.name, 0))

@@ -5,7 +5,7 @@ Invariants:
 - An accepted entry is durable on this disk only, which the HTTP status 202 indicates.
 - Entries are delivered in order with idempotency keys, so resending creates no duplicates. A rejected entry is retained
   with its reason until an operator deletes it.
-- A task that ran during the network partition is held back until its result has been uploaded.
+- A task that ran during the network partition is not submitted to the cluster until its result has been uploaded.
 - A full outbox rejects submissions. Entry numbers are never reused.
 """
 
@@ -25,20 +25,20 @@ from quorate.scheduling.model.task import NewTask, TaskId
 
 PREFIX = "outbox-"
 LAST = "outbox.last"
-"""The file that preserves the highest entry number after that entry is deleted."""
+"""The file that stores the highest outbox entry number, so that the numbers of deleted entries are not reused."""
 MAGIC = b"QRTOUTB1"
 MAX_WAITING = 10_000
-"""The maximum number of undelivered entries."""
+"""The maximum number of submissions that can wait in the outbox for delivery to the cluster."""
 MAX_BYTES = 64 << 20
 MAX_DELIVERED = 10_000
-"""The maximum number of delivered entries retained for lookup."""
+"""The maximum number of delivered submissions that the outbox keeps, so that clients can check their status."""
 MAX_DELIVERED_BYTES = MAX_BYTES // 4
 SAVE_BATCH = 16
 SEND_TIMEOUT_S = 10.0
 PAUSE_S = 0.5
 """The delay before retrying when nothing could be delivered."""
 MAX_LEADER_SILENCE_S = 1.0
-"""Entries are sent only if a leader or quorum was heard from within this time."""
+"""The outbox delivers submissions only if this peer heard from a leader or quorum within this many seconds."""
 TRANSIENT_REJECTIONS = frozenset(
     {
         "disk_full",
@@ -57,7 +57,7 @@ TRANSIENT_REJECTIONS = frozenset(
 """Rejection codes for temporary conditions, which are common after a long partition. Delivery is retried."""
 
 QUOTA_REJECTIONS = frozenset({"quota", "quota_rate"})
-"""Rejection codes that delay only the entries of the affected namespace."""
+"""Rejection codes for an exceeded namespace quota. Submissions to other namespaces are still delivered."""
 
 OutboxState = Literal["waiting", "delivered", "refused", "unreadable"]
 
@@ -67,11 +67,14 @@ class OutboxEntry(msgspec.Struct, array_like=True):
 
     number: int
     accepted_ms: int
-    """The time of acceptance. Like `settled_ms`, it uses this peer's wall clock."""
+    """The time at which the submission was stored in the outbox, according to this peer's wall clock."""
     tasks: tuple[NewTask, ...]
     """The submitted tasks. Cleared once the entry is delivered or rejected."""
     ids: tuple[TaskId, ...]
-    """The provisional task IDs. They are final unless an idempotency key was also used elsewhere."""
+    """The task IDs that were returned to the client when the submission was stored.
+
+    If the cluster already has a task with the same idempotency key, that task's ID is used instead on delivery.
+    """
     state: OutboxState = "waiting"
     settled_ms: int = 0
     task_ids: tuple[TaskId, ...] = ()
@@ -102,13 +105,13 @@ class Outbox:
         self._sizes: dict[int, int] = {}
         self._waiting: list[int] = []
         self._tasks: dict[TaskId, NewTask] = {}
-        """The tasks of the undelivered entries."""
+        """The tasks that are still waiting in the outbox, by ID."""
         self._reconciled: set[TaskId] = set()
-        """Undelivered tasks that the cluster already has, because their offline results were uploaded."""
+        """The outbox tasks that the cluster already knows, because their results were uploaded after a partition."""
         self._sending = 0
-        """The number of the entry being delivered, or 0."""
+        """The number of the outbox entry that is being submitted to the cluster, or 0 if there is none."""
         self._unsaved: deque[int] = deque()
-        """Entries whose final state has not been written to disk yet."""
+        """The outbox entries that were delivered or rejected but are still marked as waiting on disk."""
         self._saving = False
         self._pause_until = 0.0
         self._full_until: dict[str, float] = {}
@@ -124,7 +127,7 @@ class Outbox:
         data = disk.read(name)
         number = int(name.removeprefix(PREFIX))
         entry = _decode_entry(data) or OutboxEntry(
-            number, 0, (), (), "unreadable", reason="the entry's file is corrupt"
+            number, 0, (), (), "unreadable", reason="the file of this outbox entry is corrupt"
         )
         self.entries[number], self._sizes[number] = entry, len(data)
         self._last = max(self._last, number)
@@ -186,7 +189,11 @@ class Outbox:
         self._replica.raft.write_durably(_write_entry(entry.number, data), on_durable)
 
     def _find_duplicate(self, tasks: Sequence[NewTask]) -> int | None:
-        """Return the number of a waiting entry with the same idempotency keys and contents."""
+        """Check whether `tasks` repeats a submission that is still waiting in the outbox.
+
+        Two submissions match if their tasks have equal idempotency keys and contents. Return the outbox entry number of
+        the earlier submission, or None.
+        """
         if not all(task.key for task in tasks):
             return None
         fingerprint = [(task.namespace, task.key, task.digest) for task in tasks]
@@ -265,9 +272,10 @@ class Outbox:
         self._save()
 
     def _save(self) -> None:
-        """Persist final entry states in small batches, so that they do not delay the Raft log on the same disk.
+        """Record on disk which outbox entries were delivered or rejected.
 
-        If the peer crashes first, it resends the entry and gets the same outcome.
+        The writes use small batches, so that they do not delay the Raft log on the same disk. If the peer crashes
+        before a write, it submits that entry again, which its idempotency keys make safe.
         """
         if self._saving or not self._unsaved:
             return
@@ -295,7 +303,10 @@ class Outbox:
         return ops
 
     def delete(self, number: int) -> bool:
-        """Delete an entry. Return False if it does not exist or is being stored, delivered or run."""
+        """Delete a submission from the outbox.
+
+        Return False if it does not exist, is being written to disk or delivered, or has a task that is running.
+        """
         entry = self.entries.get(number)
         if entry is None or self._sending == number:
             return False

@@ -34,14 +34,18 @@ PREFETCH = 32
 
 
 class OfflineJob(msgspec.Struct):
-    """A task to run without a quorum. `owner` is the peer whose outbox holds it, or this peer for a claimed task."""
+    """A task to run without a quorum.
+
+    `owner` is the peer that stores the result. It is the peer whose outbox holds the task, or this peer if it claimed
+    the task before the network partition.
+    """
 
     owner: PeerId
     attempt: Attempt
     """The template for each attempt. Only the attempt number changes."""
     retry: Retry | None
     new: NewTask | None
-    """The outbox task, or None if the task is already in the Raft log."""
+    """The task as it was submitted to an outbox, or None if the cluster knew it before the network partition."""
     fence: int = NO_FENCE
     """The fencing token of the attempt that was claimed before the network partition."""
     attempts: int = 0
@@ -66,7 +70,7 @@ class RunnerHost(Protocol):
     def now(self) -> float: ...
 
     def free_slots(self) -> int:
-        """Return the number of slots that are not used by claimed attempts."""
+        """Return the number of worker slots that are not occupied by tasks claimed before the network partition."""
 
     def stamp(self) -> HlcTimestamp: ...
 

@@ -102,7 +102,8 @@ class ResultUploader:
     ) -> None:
         if not isinstance(outcome, Done):
             if isinstance(outcome, Refused) and outcome.reason == "gap":
-                episode.uploaded = 0  # The cluster has discarded this episode's upload position.
+                # The cluster no longer remembers this upload, so start again from the first result.
+                episode.uploaded = 0
             self.last_rejection = f"{outcome.reason}: {outcome.detail}" if isinstance(outcome, Refused) else ""
             self._pause_until = self._replica.now() + PAUSE_S
             return
@@ -118,13 +119,14 @@ class ResultUploader:
             self._island.offline_log.delete(episode)
 
     def _batch(self, results: Sequence[OfflineResult]) -> tuple[OfflineResult, ...]:
-        """Prepare as many leading results as fit in one command, but at least one."""
+        """Return the next batch to upload: as many of the first `results` as fit in one command, but at least one."""
         batch: list[OfflineResult] = []
         size = 0
         for result in results[:BATCH_RESULTS]:
             prepared = self._attach_history(result)
             result_bytes = len(msgspec.msgpack.encode(prepared))
-            if result_bytes > MAX_RESULT_BYTES:  # Staged effects must fit in one command, as they must online.
+            # As in normal operation, a result and its staged side effects must fit in one command.
+            if result_bytes > MAX_RESULT_BYTES:
                 prepared = msgspec.structs.replace(
                     prepared, ops=(_staging_error("too_large", f"the result is too large ({result_bytes:,} bytes)"),)
                 )
@@ -135,7 +137,7 @@ class ResultUploader:
         return tuple(batch)
 
     def _attach_history(self, result: OfflineResult) -> OfflineResult:
-        """Return the result with the history records that the state machine needs to reconcile it."""
+        """Add local task history to a result from a network partition, so that the cluster can detect conflicts."""
         record = find_finished(self._replica, result.task, result.new)
         packed = b"" if record is None else msgspec.msgpack.encode(record)
         return msgspec.structs.replace(result, ops=self._resolve_staged(result.ops), record=packed)

@@ -32,9 +32,10 @@ class IslandView:
         return sorted([peer for peer, latest in self.latest.items() if now - latest.at <= HEARTBEAT_TIMEOUT_S])
 
     def members(self, now: float) -> list[PeerId]:
-        """Return this peer and the mutually reachable peers without a quorum, sorted.
+        """Return the sorted members of this peer's minority partition, including this peer.
 
-        The first peer in the list acts as the leader of the minority partition.
+        Another peer is a member if it also has no quorum and both peers receive each other's heartbeats. The first
+        member acts as the leader of the minority partition.
         """
         seen = [peer for peer in self.recent_peers(now) if self._is_mutual(self.latest[peer].heartbeat)]
         return sorted([self._me, *seen])

@@ -55,7 +55,7 @@ class SkewTracker:
         self._origins[peer] = (now, origin_ms(wall_ms, now))
 
     def recent_origins(self, now: float) -> list[int]:
-        """Return the clock offsets of the voters that reported recently."""
+        """Return, for each voter that reported recently, its wall clock minus this peer's monotonic clock."""
         return [origin for at, origin in self._origins.values() if now - at < SAMPLE_TTL_S]
 
     def is_known(self, now: float, voters: int) -> bool:
@@ -63,9 +63,10 @@ class SkewTracker:
         return 1 + len(self.recent_origins(now)) > voters // 2
 
     def own_from_median_ms(self, wall_ms: int, now: float, voters: int) -> int:
-        """Return how far this peer's wall clock is ahead of the median, or 0 without samples from a majority.
+        """Return how far this peer's wall clock is ahead of the median of the voters' clocks.
 
-        For an even count the lower median is used, because a timestamp in the future cannot be undone.
+        Return 0 if fewer than a majority have reported their time. With an even number of clocks, the earlier of the
+        two middle values is used. Log timestamps never decrease, so one that lies in the future could not be corrected.
         """
         own = origin_ms(wall_ms, now)
         origins = sorted([own, *self.recent_origins(now)])

@@ -49,7 +49,7 @@ class CronScheduler:
         self._in_flight: set[Address] = set()
         """The schedules that have an unanswered proposal."""
         self._backoffs: dict[Address, tuple[float, float]] = {}
-        """The end and duration of the backoff of each schedule whose last proposal was rejected."""
+        """For each schedule whose last proposal was rejected, the time of the next retry and the current delay."""
         self._poll_at = 0.0
         self._retry_stalled_at = 0.0
         self._now = 0.0

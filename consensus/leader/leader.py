@@ -37,7 +37,10 @@ class Leader:
         self.term = -1
         """The term in which `leader_id` was last observed."""
         self.due = NEVER
-        """The time at which an empty entry must be appended to fire a state machine timer."""
+        """The time of the next state machine timer.
+
+        Timers fire only when a log entry is applied, so an idle leader appends an empty entry at this time.
+        """
         self._clock: LeaderClock | None = None
         """The clock of this term, or None unless this peer is a confirmed leader."""
         self._skew = SkewTracker()
@@ -45,7 +48,7 @@ class Leader:
         """This peer's wall clock minus the voters' median, as measured by the leader."""
         self._limits_term = 0
         self._limits: Limits | None = None
-        """The replicated limits that were last compared with the cluster file."""
+        """The cluster-wide limits as they were when this leader last compared them with its configuration file."""
         self._replication_lag: dict[PeerId, int] = {}
         self.transfer_policy = TransferPolicy(replica, self._is_clock_in_sync)
 
@@ -79,7 +82,7 @@ class Leader:
         raft, machine = self._replica.raft, self._replica.machine
         if not raft.ready_to_serve or raft.applied_index < raft.last_index or not self._can_stamp(now):
             return
-        # All earlier entries are applied, so the state has the times of the last entry in the log.
+        # All earlier log entries are applied, so the state machine holds the latest timestamps in the log.
         clock = LeaderClock(self._replica.ports.clock, machine.elapsed, machine.stamp, now)
         self._hit("lead.stamp")
         if raft.propose(codec.encode_entry(clock.elapsed(now), clock.stamp(self._ahead_ms), True, [])):
@@ -152,9 +155,9 @@ class Leader:
     # --- appending entries
 
     def append_batch(self, now: float) -> bool:
-        """Append an entry if operations or timers are waiting, and return whether one was appended.
+        """Append a log entry if operations are queued or a timer is due, and return whether one was appended.
 
-        This waits for the previous entry to be flushed, but not for snapshot writes.
+        Nothing is appended until the previous entry is flushed to disk. Writing a snapshot does not prevent appending.
         """
         clock, raft = self._clock, self._replica.raft
         self.due = NEVER  # A pending flush or leadership transfer triggers a step when it completes.

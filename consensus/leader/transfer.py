@@ -5,10 +5,10 @@ Invariants:
 - A stopping or draining leader transfers immediately. A leader that is slow or in a less preferred region first serves
   for `min_tenure_s`, which prevents flapping.
 - A leader counts as slow only after several seconds of bad reports, and transfers only to a much healthier peer. If all
-  peers are slow, it stays.
+  peers are slow, the leader does not change.
 - A manual transfer succeeds when the requesting peer sees the new leader. The leader rejects a target that cannot take
   over quickly.
-- A manual transfer is sent to each leader once, because every attempt blocks writes.
+- An operator's transfer request is not resent to the same leader, because every transfer attempt blocks writes.
 """
 
 from collections.abc import Callable, Iterable
@@ -24,7 +24,7 @@ from quorate.consensus.replica.replica import Replica
 
 CHECK_INTERVAL_S = 1.0
 LEAVING_RETRY_S = 3.0
-"""The interval between transfer attempts of a departing leader. Each attempt blocks writes."""
+"""How often a stopping or draining leader tries to transfer leadership. Each attempt briefly blocks writes."""
 STABLE_S = 4.0
 """How long a peer must stay healthy or slow before that affects a transfer."""
 REPORT_TTL_S = 3.0
@@ -36,7 +36,10 @@ MAX_SUCCESSOR_LAG = 1_000
 
 class HealthSample(NamedTuple):
     slowness: float
-    """The worse of disk latency and event-loop lag, relative to its threshold. 1 or more is slow."""
+    """The larger of two ratios: disk latency to its threshold, and event-loop lag to its threshold.
+
+    A peer counts as slow if this value is 1 or more.
+    """
     since: float
     """The time since which the peer has been continuously healthy or continuously slow."""
     at: float
@@ -54,7 +57,7 @@ class TransferPolicy:
         self._check_at = float("-inf")
         self._was_leaving = False
         self.last_transfer = ""
-        """The target and reason of this peer's last transfer."""
+        """The target and the reason of the last leadership transfer that this peer started."""
 
     @property
     def leaving(self) -> bool:
@@ -70,7 +73,7 @@ class TransferPolicy:
         self._samples[peer] = HealthSample(slowness, before.since if before is not None and unchanged else now, now)
 
     def reset(self) -> None:
-        """Reset the tenure timer when this peer is not the leader."""
+        """Reset the timer that measures how long this peer has led. This is called when it is not the leader."""
         self._leads_since = None
         self._check_at = float("-inf")
 
@@ -246,7 +249,7 @@ class ManualTransfers:
         if not raft.accepting:
             return "a leadership transfer is already in progress"
         if not to:
-            return "" if self._policy.transfer(now, "requested by an operator") else "no other voter can take over"
+            return "" if self._policy.transfer(now, "requested by an operator") else "no other voter can become leader"
         if to in self._policy.candidates() and raft.transfer(to):
             return ""
         if to not in raft.connected_peers():

@@ -10,9 +10,9 @@ from quorate.scheduling.model.task import State, Task, TaskId
 
 
 class TaskEvent(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A task changed. `kind` is a timeline event kind.
+    """An event for a change to a task. `kind` names the change as it appears in the task's timeline.
 
-    `record` is the state machine's mutable record, so do not retain it unless the task has ended.
+    The state machine keeps modifying `record` until the task ends, so do not store the record of an unfinished task.
     """
 
     kind: str
@@ -31,7 +31,11 @@ class TaskEvent(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class SessionEvent(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A peer's session was `opened`, `renewed` with a new descriptor, `closed`, `expired`, or `replaced`."""
+    """An event for a change to a peer's session.
+
+    `kind` is `opened`, `renewed` (the peer updated what it advertises), `closed`, `expired` or `replaced` (the peer
+    restarted).
+    """
 
     kind: str
     peer: str
@@ -40,10 +44,10 @@ class SessionEvent(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class PeerFailureEvent(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The peer failure record `number` changed.
+    """An event that reports progress in recovering from a peer failure. `number` identifies the failure.
 
-    `kind` is `assessed`, `recovered` (all affected tasks have restarted or ended) or `returned` (the peer has a new
-    session).
+    `kind` is `assessed` (the affected tasks are known), `recovered` (all of them have restarted or ended) or `returned`
+    (the peer has a new session).
     """
 
     kind: str
@@ -75,9 +79,10 @@ class BreakerEvent(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class RolloutEvent(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A rollout was `started`, `changed`, `promoted`, `rolled_back` or `deleted`.
+    """An event for a rollout that was `started`, `changed`, `promoted`, `rolled_back` or `deleted`.
 
-    `rollout` is the rollout's kind. `principal` is empty for automatic and unauthenticated changes.
+    The `rollout` field says what is being rolled out, such as a handler version. `principal` is the user who made the
+    change, or empty if the change was automatic or unauthenticated.
     """
 
     kind: str
@@ -90,10 +95,11 @@ class RolloutEvent(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class OccurrenceEvent(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Occurrences of a schedule created no task.
+    """An event for one or more scheduled runs that did not take place.
 
-    `kind` is `skipped` (because of overlap or a rejected submission) or `missed` (not fired in time and not caught up).
-    The occurrence time is that of the first affected occurrence, or 0 for a manual trigger.
+    `kind` is `skipped` if an earlier run was unfinished or the new task was rejected. It is `missed` if the scheduled
+    time passed and the run was not made up later. The event carries the scheduled time of the first affected run, or 0
+    if the run was triggered manually.
     """
 
     kind: str

@@ -10,7 +10,7 @@ from typing import Protocol
 
 class Failpoints(Protocol):
     def hit(self, point: str) -> None:
-        """Pass a failpoint. In the simulator, the peer may crash here."""
+        """Report that execution has reached a failpoint. The simulator may crash the peer here."""
 
 
 class NoFailpoints:

@@ -39,10 +39,10 @@ class ValueReply(msgspec.Struct, frozen=True, array_like=True, tag="found"):
 
 
 class AwaitGrant(msgspec.Struct, frozen=True, array_like=True, tag="await_grant"):
-    """Long-poll for a lock request.
+    """A handler's request to wait until the locks that it has queued for are granted.
 
-    The result is the fencing tokens once all locks are granted, or empty after `GRANT_POLL_S`. A rejection says why the
-    request ended.
+    The reply contains the fencing tokens, or is empty if the handler is still queued after `GRANT_POLL_S`. If the locks
+    can no longer be granted, the reply is a rejection with the reason.
     """
 
     request: Count

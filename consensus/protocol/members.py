@@ -26,7 +26,7 @@ MAX_VOTERS = 9
 
 class RaftMember(msgspec.Struct, frozen=True, array_like=True):
     disk: str
-    """The ID of the disk whose votes and acknowledgements count, or "" if the peer has never been a voter."""
+    """The ID of the data directory with which the peer is allowed to vote, or "" if it has never been a voter."""
     role: Role = "voter"
     address: str = ""
     """The Raft address as `host:port`, or "" to use the cluster file."""
@@ -44,7 +44,7 @@ class RaftConfig(msgspec.Struct, frozen=True, array_like=True, dict=True):
         return {peer: member.disk for peer, member in self.members.items() if member.role == "voter"}
 
     def is_voter(self, peer: PeerId, disk: str | None) -> bool:
-        """Return whether the peer is a voter with this disk."""
+        """Return whether the configuration lists `peer` as a voter and records `disk` as its data directory ID."""
         member = self.members.get(peer)
         return member is not None and member.role == "voter" and member.disk == disk
 

@@ -42,9 +42,9 @@ class PreVote(msgspec.Struct, frozen=True, array_like=True, tag="pv"):
     last_index: int
     last_term: int
     disk: str = ""
-    """The recipient's disk ID in the candidate's configuration.
+    """The ID of the data directory with which the candidate's configuration lists the recipient as a voter.
 
-    It lets a voter answer before it learns of its promotion.
+    If the ID is its own, the recipient may vote even before it receives the log entry that made it a voter.
     """
 
 
@@ -70,7 +70,8 @@ class RequestVoteReply(msgspec.Struct, frozen=True, array_like=True, tag="v"):
 class AppendEntries(msgspec.Struct, frozen=True, array_like=True, tag="a"):
     """Replicate the entries after `prev_index`, or send a heartbeat if there are none.
 
-    The follower echoes `epoch` (see `FollowerProgress`) and `probe` (the latest ReadIndex round).
+    The follower copies two counters into its reply: `epoch`, by which the leader recognizes outdated replies, and
+    `probe`, by which it confirms its leadership for linearizable reads.
     """
 
     term: int
@@ -115,14 +116,17 @@ class SnapshotReply(msgspec.Struct, frozen=True, array_like=True, tag="sr"):
     term: int
     index: int
     received: int
-    """The next offset that the follower needs, or -1 if it has everything up to `index` on disk."""
+    """The next byte of the snapshot file that the follower needs, or -1 if it needs no more of this snapshot."""
     voter: bool
     epoch: int
     probe: int
 
 
 class BootstrapStatus(msgspec.Struct, frozen=True, array_like=True, tag="h"):
-    """The disk IDs that the sender has discovered during bootstrap, or the ones it bootstrapped with."""
+    """The data directory ID of each initial peer, as far as the sender knows.
+
+    Peers must agree on these to bootstrap.
+    """
 
     bootstrap_id: str
     """The bootstrap ID, or "" before the sender has bootstrapped."""
@@ -171,8 +175,9 @@ class HistoryRequest(msgspec.Struct, frozen=True, array_like=True, tag="ah"):
 class HistoryReply(msgspec.Struct, frozen=True, array_like=True, tag="hr"):
     """A page of finished tasks, encoded as msgpack, for a peer whose task history has gaps.
 
-    It contains every requested task up to the completion sequence number `upto_end`, except those past retention. An
-    `upto_end` of 0 means that the sender's own history is incomplete.
+    Tasks are numbered in the order in which they finished. The page contains every requested task up to number
+    `upto_end`, except those whose retention period has ended. If the sender cannot help because its own history is
+    incomplete, `upto_end` is 0.
     """
 
     rows: list[bytes]
@@ -237,11 +242,15 @@ class HashVerdict(msgspec.Struct, frozen=True, array_like=True, tag="hv"):
 
 # --- islands (minority partitions)
 class IslandHeartbeat(msgspec.Struct, frozen=True, array_like=True, tag="il"):
-    """Sent to all peers twice per second by a peer that has lost its quorum or still has offline work."""
+    """A heartbeat by which peers without a quorum find each other. It is sent to all peers twice per second.
+
+    After the network partition heals, a peer keeps sending it until the tasks that it started during the partition are
+    done.
+    """
 
     incarnation: int
     without_quorum: bool
-    """Whether the sender has no quorum. If false, the heartbeat only reports `holds`."""
+    """Whether the sender has no quorum. If it has one again, the heartbeat only reports its unfinished tasks."""
     sees: tuple[str, ...]
     free_slots: int
     """The number of additional tasks that the sender can accept."""
@@ -266,7 +275,7 @@ class AssignmentRequest(msgspec.Struct, frozen=True, array_like=True, tag="iap")
 
 
 class AssignmentReply(msgspec.Struct, frozen=True, array_like=True, tag="ipl"):
-    """The peer chosen for each task, or "" if another outbox already runs a task with the same idempotency key."""
+    """The peer chosen to run each task, or "" if a task with that idempotency key has already been assigned."""
 
     runners: dict[TaskId, str]
 

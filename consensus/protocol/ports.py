@@ -121,7 +121,10 @@ class WorkerPort(Protocol):
         """Signal `ctx.cancelled` to a running handler. Its result will be rejected."""
 
     def slots_for(self, handler: str) -> int:
-        """Return how many running and prefetched attempts this peer should hold, given its next task's handler."""
+        """Return how many tasks this peer should have claimed at once, counting running and prefetched tasks.
+
+        The number depends on the handler of the next ready task.
+        """
 
     def notify_lease_lost(self) -> None:
         """Signal `ctx.lost` to every running handler."""
@@ -134,10 +137,10 @@ class HistoryPort(Protocol):
         """Add the tasks that ended at log index `index`. They are readable immediately and become durable later."""
 
     def readable_index(self) -> int:
-        """Return the log index up to which all rows are durable."""
+        """Return the log index up to which all finished tasks are durably stored in the history."""
 
     def backlog(self) -> int:
-        """Return the number of rows that are not yet durable."""
+        """Return the number of finished tasks that are still waiting to be written to disk."""
 
     def find(self, task: TaskId) -> Task | None:
         """Look up a task by ID."""
@@ -146,10 +149,14 @@ class HistoryPort(Protocol):
         """Look up the newest task with an idempotency key."""
 
     def advance(self, index: int) -> None:
-        """Declare that all rows up to log index `index` have been appended, so that `readable_index` can advance."""
+        """Record that every task that finished up to log index `index` has been passed to `append`."""
 
     def rows_between(self, after_end: int, upto_end: int, limit_bytes: int) -> list[Task]:
-        """Return rows with `after_end < end_seq <= upto_end` in order, up to about `limit_bytes` but at least one."""
+        """Return the finished tasks whose completion sequence number is above `after_end` and at most `upto_end`.
+
+        The tasks are in order of completion. The list is cut off at about `limit_bytes`, but never before the first
+        task.
+        """
 
     def last_end(self) -> int:
         """Return the highest completion sequence number (`end_seq`) up to which no task is missing, or 0."""
@@ -158,9 +165,10 @@ class HistoryPort(Protocol):
         """Insert finished tasks that were missing from the local history. This is idempotent."""
 
     def purge(self, spans: Sequence[tuple[int, int]]) -> None:
-        """Hide the rows in these inclusive `end_seq` ranges immediately, and delete them in the background.
+        """Delete the finished tasks whose completion sequence numbers are in these inclusive ranges.
 
-        Purged rows do not count as missing. The call is idempotent and must be repeated after a crash.
+        The tasks disappear from reads immediately and are not treated as gaps in the history. They are removed from
+        disk in the background, so the caller must repeat this idempotent call after a crash.
         """
 
 

@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from typing import Final
 
 MESSAGES: Final[Mapping[str, str]] = {
-    "acknowledged": "the proposer has already acknowledged the result of this operation",
+    "acknowledged": "this operation is a late duplicate; the peer that proposed it no longer awaits its result",
     "already_ended.checkpoint": "cannot restore a checkpoint of task {task}, which has already succeeded",
     "already_ended.group": "group {group} has already ended with outcome {outcome}",
     "already_ended.task": "task {task} has already ended with state {state}",
@@ -21,7 +21,7 @@ MESSAGES: Final[Mapping[str, str]] = {
     "arrival_superseded": (
         "party {party!r} has arrived again since this request; concurrent parties need distinct names"
     ),
-    "arrived_twice": "an attempt can arrive at {kind} {name!r} only once",
+    "arrived_twice": "a running task attempt can arrive at {kind} {name!r} only once",
     "cannot_upgrade": (
         "cannot upgrade the shared lock {name!r} to exclusive, because that could deadlock; release it first"
     ),
@@ -35,7 +35,7 @@ MESSAGES: Final[Mapping[str, str]] = {
     "duplicate_id.group": "group {group} already exists",
     "duplicate_id.task": "task {task} already exists",
     "exists": "a different vote named {name!r} already exists (state: {state}); use another name",
-    "gap": "the upload starts at result {first}, but only {received} earlier results were received",
+    "gap": "cannot resume uploading task results at position {first}: the cluster has only the first {received}",
     "group_cancelling": "group {group} is being cancelled; retry it after it has ended",
     "group_closed": "group {group} is closed; to add tasks later, create a group with `open: true`",
     "group_closed.items": "group {group} is closed and accepts no more items",
@@ -46,14 +46,18 @@ MESSAGES: Final[Mapping[str, str]] = {
     "group_purged.member": "cannot retry task {task} because its group {group} is being purged; submit a new task",
     "held": "{kind} {name!r} is held by {holders}",
     "held.delayed": "{kind} {name!r} is not available yet because of a lock delay or earlier waiters",
-    "impossible.key_reused": "cannot use the offline result because its idempotency key belongs to a different task",
-    "impossible.merge": "merging requires a successful result on both sides",
-    "impossible.no_compensation": (
-        "the task has no compensation; reverse its effects manually and resolve with `cluster`"
+    "impossible.key_reused": (
+        "cannot use the minority partition's result because its idempotency key belongs to a different task"
     ),
-    "impossible.no_merge_handler": "the task has no merge handler; resolve with `cluster` or `island`",
-    "impossible.purged": "cannot use the offline result because the task was purged",
-    "impossible.replace": "the offline result cannot replace the cluster's result: {cause}",
+    "impossible.merge": "cannot merge the results unless the task succeeded on both sides of the network partition",
+    "impossible.no_compensation": (
+        "the task has no compensation handler; undo its duplicate run manually, then choose the resolution `cluster`"
+    ),
+    "impossible.no_merge_handler": (
+        "the task has no merge handler; keep the majority's result (`cluster`) or the minority partition's (`island`)"
+    ),
+    "impossible.purged": "cannot use the minority partition's result because the task was purged",
+    "impossible.replace": "the minority partition's result cannot replace the cluster's result: {cause}",
     "in_progress": "task {task} is already resolving this conflict; cancel it to choose another resolution",
     "in_saga.group": "a saga cannot be retried; submit a new one",
     "in_saga.task": "task {task} belongs to saga {group} and cannot be retried individually",
@@ -77,9 +81,9 @@ MESSAGES: Final[Mapping[str, str]] = {
     "malformed.drain": "only a peer can be drained",
     "malformed.duplicate_names": "each lock name may appear only once",
     "malformed.duplicate_voters": "each voter may appear only once",
-    "malformed.effects_without_result": "staged effects can be committed only with a successful result",
+    "malformed.effects_without_result": "a handler's staged side effects can be committed only if its attempt succeeds",
     "malformed.group_digest": (
-        "the first task of a group with an idempotency key must have the group's digest and namespace"
+        "if a group has an idempotency key, its first task must have the group's request hash and namespace"
     ),
     "malformed.group_id": "a group ID must be a ULID",
     "malformed.group_items": "only a worker_pool group can have work items",
@@ -90,13 +94,17 @@ MESSAGES: Final[Mapping[str, str]] = {
     "malformed.history_record": "the supplied history record is not a valid record of task {task}",
     "malformed.hold_limit": "a lock with a hold time limit cannot be acquired together with other locks",
     "malformed.namespace_name": "the namespace name must not be empty",
-    "malformed.occurrence_order": "expected due_ms <= fires_ms < next_ms",
+    "malformed.occurrence_order": "the times of a scheduled run must satisfy due_ms <= fires_ms < next_ms",
     "malformed.offline_outcome": (
-        "an offline result must contain either one error, or one result with its staged effects"
+        "a task outcome from a minority partition must be either one error or one result with its side effects"
     ),
-    "malformed.offline_task": "an offline result must have the same ID as the task that it includes",
+    "malformed.offline_task": (
+        "the task ID of a result from a minority partition does not match the task that was uploaded with it"
+    ),
     "malformed.outcome_count": "an attempt must have exactly one outcome, got {count}",
-    "malformed.pause_name": "a pause requires a name, except for a cluster pause, which must not have one",
+    "malformed.pause_name": (
+        "name the namespace, queue, handler or peer to pause; omit the name only when pausing the whole cluster"
+    ),
     "malformed.quorum": "the quorum of {quorum} exceeds the total of {total} votes",
     "malformed.rollout_peers": (
         "a {kind} rollout cannot be limited to peers, because it applies before a task has a peer"
@@ -104,7 +112,7 @@ MESSAGES: Final[Mapping[str, str]] = {
     "malformed.same_variants": "the old and new variants must differ, but both are {variant!r}",
     "namespace_closed": "namespace {namespace!r} is closed and accepts no submissions",
     "no_session.client": "session {session} does not exist or has expired; open a new session",
-    "no_session.peer": "peer {peer} has no live session for incarnation {incarnation}",
+    "no_session.peer": "peer {peer} has no open session for its process with restart counter {incarnation}",
     "no_work_queue.group": "group {group} has mode {mode}; only a worker_pool group has a work queue",
     "no_work_queue.task": "task {task} has no work queue because it is not a member of a worker pool",
     "not_a_number": "cannot increment {key!r} because its value is not an integer",
@@ -123,7 +131,7 @@ MESSAGES: Final[Mapping[str, str]] = {
     "not_held.fence": "{kind} {name!r} is not held with fencing token {fence}",
     "not_held.lock": "{kind} {name!r} is not held",
     "not_held.owner": "{kind} {name!r} is not held by this owner with fencing token {fence}",
-    "not_held.task": "cannot release task {task}: it is {state}, not held",
+    "not_held.task": "cannot release task {task} because it is not on hold; its state is {state}",
     "not_inside": (
         "party {party!r} has not entered barrier {name!r}; only a barrier with style `double` can be left after it "
         "passes"
@@ -156,13 +164,13 @@ MESSAGES: Final[Mapping[str, str]] = {
     "stale_config": "config {name!r} changed during the request; retry the request",
     "stale_fence": "fencing token {fence} is stale: it does not belong to a running attempt of task {task}",
     "stale_lookup": "task history changed during the request; retry the request",
-    "superseded": "incarnation {incarnation} of peer {peer} has been replaced by incarnation {current}",
+    "superseded": "peer {peer} has restarted since it sent this request (restart counter {incarnation}, now {current})",
     "too_early": "the occurrence at {fires_ms} is not due yet; the time is {now_ms} (Unix ms)",
     "too_large.item": "a work item exceeds the limit of {limit} bytes; store large data externally",
     "too_many_arrivals": "the limit of {limit} barrier arrivals is reached; retry later",
     "too_many_barriers": "the limit of {limit} barriers and latches is reached; retry later",
     "too_many_bytes": (
-        "the request would exceed the cluster's limit of {limit} bytes of live data; retry later or raise "
+        "the request would exceed the cluster's limit of {limit} bytes of task data; retry later or raise "
         "limits.live_bytes"
     ),
     "too_many_bytes.checkpoints": (
@@ -175,7 +183,9 @@ MESSAGES: Final[Mapping[str, str]] = {
     "too_many_conflicts": (
         "conflict storage is full (at most {limit} open conflicts); resolve some to continue the upload"
     ),
-    "too_many_episodes": "the limit of {limit} unfinished reconciliations is reached; resolve their open conflicts",
+    "too_many_episodes": (
+        "results from {limit} network partitions are still being reconciled, which is the limit; resolve open conflicts"
+    ),
     "too_many_groups": (
         "the limit of {limit} unfinished groups is reached; close open groups and resolve sagas that need intervention"
     ),
@@ -191,13 +201,15 @@ MESSAGES: Final[Mapping[str, str]] = {
     "too_many_locks": "the limit of {locks} locks or {tickets} holders and waiters is reached; retry later",
     "too_many_members": "a group can have at most {limit} members",
     "too_many_namespaces": "the limit of {limit} configured namespaces is reached; reset unused ones to their defaults",
-    "too_many_pauses": "the limit of {limit} pauses is reached; resume some first",
+    "too_many_pauses": (
+        "at most {limit} namespaces, queues, handlers and peers can be paused at once; resume some first"
+    ),
     "too_many_permits.limiter": (
-        "cannot acquire {count} permits with a burst of {burst}; request fewer or increase the burst"
+        "{count} permits exceed the rate limiter's burst size of {burst}; request fewer or increase the burst"
     ),
     "too_many_permits.semaphore": "cannot acquire {count} permits when the limit is {limit}",
-    "too_many_proposers": "the limit of {limit} proposing peers is reached",
-    "too_many_queues": "got weights for {count} queues, but the limit is {limit}",
+    "too_many_proposers": "the cluster already tracks proposals from {limit} peers and cannot accept them from another",
+    "too_many_queues": "a namespace can set weights for at most {limit} queues, but {count} were given",
     "too_many_rollouts": "the limit of {limit} rollouts is reached; delete finished rollouts",
     "too_many_schedules": "the limit of {limit} schedules is reached; delete unused schedules",
     "too_many_sessions.client": "the limit of {limit} client sessions is reached; close unused sessions",
@@ -245,9 +257,10 @@ def format_rejection(code: str, arguments: Mapping[str, str]) -> str:
 
 
 def expand_summary(summary: str) -> str:
-    """Convert a rejection stored by `quotes.summarize` to `reason: message`, for display.
+    """Turn a rejection that is stored as a code and arguments into readable text of the form `reason: message`.
 
-    Any other text, including a truncated summary or an unknown code, is returned unchanged.
+    The input is normally the output of `quotes.summarize`. If it is truncated, has an unknown code or is some other
+    text, it is returned unchanged.
     """
     match = _SUMMARY.fullmatch(summary)
     if match is None:
@@ -258,7 +271,7 @@ def expand_summary(summary: str) -> str:
 
 
 def expand_message(text: str) -> str:
-    """Expand the rejection summary, if any, at the end of a stored error message, reason or conflict detail."""
+    """If a stored message ends with a rejection code and its arguments, replace them with readable text."""
     prefix = _SUMMARY_PREFIX.search(text)
     return text if prefix is None else text[: prefix.end()] + expand_summary(text[prefix.end() :])
 

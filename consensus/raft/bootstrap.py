@@ -2,9 +2,11 @@
 
 Invariants:
 
-- A peer bootstraps only when every listed peer reports an empty data directory and the same map of disk IDs. A
-  bootstrapped peer never reports another map, so two maps cannot both succeed.
-- A peer joins an existing cluster as a voter if the map names its disk, and otherwise as a learner.
+- Each data directory has a random disk ID. A peer bootstraps only when all peers in the cluster file have empty data
+  directories and agree on each other's disk IDs. After that it never reports different IDs, so the peers cannot form
+  two clusters.
+- A peer joins an existing cluster as a voter if its disk ID is one of those agreed at bootstrap, and otherwise as a
+  learner.
 - A forced bootstrap proceeds with a majority of the listed peers after a short wait.
 - A peer that is not listed in its own cluster file never bootstraps. It waits to be added.
 """

@@ -18,9 +18,16 @@ from quorate.consensus.storage.snapshot import SnapshotHeader, SnapshotWriter, s
 from quorate.consensus.storage.wal import WriteAheadLog
 
 PAUSE_FACTOR = 4
-"""The pause after a chunk, as a multiple of its duration. A snapshot thus uses a fifth of the peer's time."""
+"""How long to pause after encoding a snapshot chunk, as a multiple of the time that the encoding took.
+
+With a factor of 4, taking a snapshot uses a fifth of the peer's time.
+"""
 MAX_PAUSE_S = 0.1
-"""The longest pause, so that a snapshot still finishes if the process was descheduled during a chunk."""
+"""The longest pause between two snapshot chunks.
+
+The pause is proportional to the time that the last chunk took, so without a limit one process stall would delay the
+snapshot for much longer.
+"""
 CHUNKS_PER_WRITE = 4
 """The number of chunks per disk write. Log flushes wait for these writes, so they must be few and small."""
 NEVER = float("inf")
@@ -106,7 +113,7 @@ class Compaction:
         return release
 
     def request_snapshot(self) -> None:
-        """Start a snapshot in the next step, regardless of the thresholds."""
+        """Start a snapshot in the next step, even if the log has not grown enough to trigger one."""
         self._requested = True
         self._plan()
 

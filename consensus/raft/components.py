@@ -93,7 +93,7 @@ class RaftComponents(msgspec.Struct, frozen=True):
         return snapshots or self.transfer.in_progress or bool(self.core.contacts.leaving)
 
     def wake_at(self) -> float:
-        """Return when the next multi-step operation needs to continue."""
+        """Return the earliest time at which a long-running Raft operation, such as a snapshot, has more work to do."""
         installing = self.core.clock.monotonic() if self.snapshot_receiver.ready else float("inf")
         return min(self.bootstrap.wake_at(), self.transfer.wake_at(), installing, self.compaction.wake_at())
 

@@ -36,7 +36,10 @@ class ConfChanger:
         self._replication = replication
         self._transfer = transfer
         self._goal = self._next_goal = 0
-        """The log index that a learner must reach to be promoted, and the index that replaces it at `_goal_until`."""
+        """The log index that a learner must reach to be promoted to voter.
+
+        The target moves forward periodically: at the time `_goal_until`, `_next_goal` becomes the new `_goal`.
+        """
         self._goal_until = float("-inf")
         self._began_at = 0.0
 
@@ -69,7 +72,10 @@ class ConfChanger:
                     return
 
     def may_change(self, commit_index: int) -> bool:
-        """Return whether the previous change and an entry of this term are committed."""
+        """Return whether the leader may propose a membership change.
+
+        The previous membership change and at least one log entry of the current term must be committed first.
+        """
         return self._roster.config.index <= commit_index and commit_index >= self._state.first_of_term
 
     def _has_caught_up(self, progress: FollowerProgress) -> bool:
@@ -113,7 +119,7 @@ class ConfChanger:
         return self._roster.config.index
 
     def _member_at(self, address: str, excluded: PeerId) -> PeerId | None:
-        """Return the member that uses an address, according to its handshake or else the configuration."""
+        """Return the member that uses an address. An address from a handshake overrides the configured one."""
         for peer, member in self._roster.config.members.items():
             if peer != excluded and address == (self._voters.addresses.get(peer) or member.address):
                 return peer

@@ -18,7 +18,7 @@ from quorate.consensus.raft.core.context import RaftContext
 from quorate.consensus.raft.election import ElectionManager
 
 KEEPALIVE_AFTER_HEARTBEATS = 2
-"""After this many unanswered heartbeats, a follower responds even if its flush has not finished."""
+"""How many heartbeats a follower leaves unanswered during a disk flush before it replies to show that it is alive."""
 
 
 class RaftFollower:
@@ -47,7 +47,7 @@ class RaftFollower:
         self.ack_pending = False
         """Whether the leader is owed an acknowledgement."""
         self._keepalive_due = False
-        """Whether a response is due even without progress, so that check-quorum passes."""
+        """Whether to reply even with nothing new to acknowledge, so that the leader knows this follower is alive."""
 
     def accept_leader(self, sender: PeerId, term: int) -> bool:
         """Return whether `sender` is the valid leader of `term`, and reset the election timer if so."""

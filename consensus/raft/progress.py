@@ -48,7 +48,7 @@ class FollowerProgress:
         self.probe_echoed = 0
         self.applied = 0
         self.identity: tuple[str, int] | None = None
-        """The disk ID and incarnation that this progress refers to."""
+        """The follower's disk ID and restart counter, which reveal whether it has restarted or lost its data."""
         self.transfer: SnapshotTransfer | None = None
 
     def new_epoch(self, next_index: int) -> None:

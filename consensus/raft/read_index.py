@@ -161,7 +161,7 @@ class ReadIndexTracker:
         return wake
 
     def _can_send(self) -> bool:
-        """Return whether the next step can start a round for the waiting reads."""
+        """Return whether the next step can ask for confirmation of leadership on behalf of the waiting reads."""
         if self._state.leading:
             return self._state.commit_index >= self._state.first_of_term
         return self._request is None

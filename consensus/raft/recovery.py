@@ -54,7 +54,8 @@ class DataDirContents(msgspec.Struct):
     snapshot_bytes: int
     config: RaftConfig
     reset: bool
-    """Whether the log conflicts with the snapshot or ends before it, and must restart from it."""
+    """Whether the log must be discarded, because it conflicts with the snapshot or ends before the snapshot's index.
+    """
     cleanup: list[DiskOp]
     warning: str
 

@@ -6,7 +6,8 @@ Invariants:
   have flushed them.
 - The messages and bytes in flight to each follower are bounded. Once a follower's next index has been corrected,
   rejections of earlier messages are ignored.
-- A reply counts only for the current term, connection, disk and incarnation.
+- A reply is ignored if it is from an earlier term or connection, or if the follower has since restarted or replaced its
+  disk.
 
 The last two rules correct PySyncObj's defects L1 and S14, which `consensus/DESIGN.md` describes.
 """
@@ -47,7 +48,10 @@ class Replication:
         self.learners = False
         """Whether a learner or nonvoter has replied in this term."""
         self._last_broadcast: tuple[int, int, int] | None = None
-        """The (last index, commit index, probe) sent to all connected followers, or None if any is missing it."""
+        """The last log index, commit index and ReadIndex round that were sent to every connected follower.
+
+        It is None if some follower has not been sent all three yet.
+        """
         self._sync_contacts()
         core.contacts.when_changed(self._sync_contacts)
 
@@ -247,7 +251,7 @@ class Replication:
         return self._quorum_value([*echoes, self.probe if self._roster.is_voter else 0])
 
     def majority_heard_at(self, now: float) -> float:
-        """Return the latest time since which a majority of voters has responded."""
+        """Return when this leader last had contact with a quorum: a majority has responded at or after this time."""
         never = float("-inf")
         response_times = [
             self._engine.last_response_at(peer) if self.counts(peer) else never for peer in self._roster.others

@@ -9,7 +9,7 @@ from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.raft.core.roster import Roster
 
 MAX_INDEXES = 8
-"""The number of indexes retained, because followers report at different speeds."""
+"""The number of log indexes for which state hashes are kept, so that reports from slower followers still count."""
 
 StateHash = Callable[[], tuple[int, bytes]]
 

@@ -20,7 +20,7 @@ class RaftView(RaftState):
         self._led_until = float("-inf")
         """The time of the last contact with a quorum during this peer's previous leadership."""
         self._campaigned_at = float("-inf")
-        """The start of the last campaign. Winning it proves contact with a quorum since then."""
+        """The time at which this peer last started an election. If it won, it had contact with a quorum after that."""
 
     def __getattr__(self, name: str) -> NoReturn:
         """Raise a clear error if the node is used before `open()`."""
@@ -112,7 +112,7 @@ class RaftView(RaftState):
         return self._components.bootstrap.done
 
     def is_voter(self, peer: PeerId) -> bool:
-        """Return whether a peer is a voter with the disk that it last reported."""
+        """Return whether a peer is a voter and still has the data directory with which it became one."""
         return self._core.voters.voter if peer == self.me else peer in self._core.voters.eligible
 
     def match_index(self, peer: PeerId) -> int:

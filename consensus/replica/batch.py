@@ -53,8 +53,8 @@ class OpBatch:
     def add_reserved(self, op: QueuedOp) -> bool:
         """Queue a session renewal, task completion or lock release in the space reserved for them.
 
-        Return False if that space is full. It is sized for the most such operations that the peers can have pending, so
-        only a misbehaving peer can fill it.
+        Return False if that space is full. This should not happen, because each peer limits its pending operations and
+        the space is large enough for all peers together.
         """
         if op.data in self.waiting:
             return True

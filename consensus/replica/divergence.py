@@ -32,13 +32,16 @@ class DivergenceDetector:
         self._raft = raft
         self._send = send
         self.latest: tuple[int, bytes] = (0, b"")
-        """The last multiple of `COMPARE_INTERVAL` that was reached, and the schema and state hash at that point."""
+        """The log index at which the state was last hashed for comparison with other peers, and that hash.
+
+        The index is a multiple of `COMPARE_INTERVAL`. The hash also identifies the record schema.
+        """
         self.quarantined = ""
         self._compared = 0
         self._schema = schema_hash()
 
     def on_applied(self, before: int, index: int, machine: StateMachine) -> None:
-        """Record the state hash if a comparison point lies between the previous index `before` and `index`."""
+        """Record the state hash if the applied index passed a multiple of `COMPARE_INTERVAL` since `before`."""
         mark = index - index % COMPARE_INTERVAL
         if before < mark:
             self.latest = (mark, self._schema + machine.state_hash)

@@ -11,7 +11,7 @@ from quorate.consensus.protocol.ports import Clock, Disk, DiskOp
 
 
 class LeaderHealth(msgspec.Struct, frozen=True):
-    """The fastest recent flush (or the age of an unfinished one) and the event-loop lag, in milliseconds."""
+    """A peer's disk latency and event-loop lag in milliseconds, which show whether it is fast enough to lead."""
 
     flush_ms: int = 0
     loop_lag_ms: int = 0
@@ -50,7 +50,10 @@ class TimedDisk:
                 self._fastest_s = took_s
 
     def take_flush_ms(self, now: float) -> int:
-        """Return the fastest flush since the previous call, or the age of the current flush if none has completed."""
+        """Return the duration of the fastest disk flush since the previous call, in milliseconds.
+
+        If no flush has completed, return how long the current one has been running, or 0 if the disk is idle.
+        """
         fastest_s, self._fastest_s = self._fastest_s, None
         if fastest_s is None:
             fastest_s = 0.0 if self._since is None else now - self._since

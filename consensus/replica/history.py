@@ -28,7 +28,7 @@ from quorate.scheduling.model.task import TERMINAL_STATES, Task, TaskId
 
 PAGE_BYTES = 1024 * 1024
 MAX_UNWRITTEN_MS = TOMBSTONE_MS // 2
-"""How long, in cluster time, a row may stay unwritten before this peer stops applying entries."""
+"""How long a finished task may wait to be written to the history before this peer stops applying log entries."""
 REQUEST_RETRY_S = 1.0
 INCOMPLETE_TTL_S = 30.0
 """How long a peer's report of an incomplete history stays valid."""
@@ -38,7 +38,7 @@ _encoder = msgspec.msgpack.Encoder()
 
 
 def find_task(machine: StateMachine, history: HistoryPort, task: TaskId) -> Task | None:
-    """Look up a task in the live table, the tombstones and the retained history, in that order."""
+    """Look for a task among the unfinished tasks, then the recently finished ones, then in the history database."""
     live = machine.tasks.get(task)
     if live is not None:
         return live
@@ -76,14 +76,14 @@ class HistoryBackfill:
         self.complete = False
         """Whether the local history has no missing rows."""
         self._complete_to = 0
-        """The completion sequence number up to which all rows are present."""
+        """The position, in order of task completion, up to which the local history contains every finished task."""
         self._target = 0
         self._request_at = -inf
         self._last_source: PeerId | None = None
         self._incomplete_peers: dict[PeerId, float] = {}
         """The time at which each peer last reported that its own history is incomplete."""
         self._unwritten: deque[tuple[int, int]] = deque()
-        """The (log index, cluster time) of each entry whose rows are not yet durable, oldest first."""
+        """The index and timestamp of each log entry whose finished tasks are not on disk yet, oldest first."""
         self.refresh()
 
     def refresh(self) -> None:
@@ -102,7 +102,8 @@ class HistoryBackfill:
         self._complete_to = history.last_end()
         rows: list[Task] = []
         for tombstone in tombstones:
-            # Take only consecutive rows. A tombstone retained for its dependents can be followed by missing rows.
+            # Do not skip over a gap. An old task can stay in the replicated state because others depend on it, while
+            # tasks that finished after it have already left that state.
             if tombstone.end_seq == self._complete_to + 1 and (record := tombstone.record) is not None:
                 rows.append(record)
                 self._complete_to = tombstone.end_seq
@@ -159,7 +160,10 @@ class HistoryBackfill:
         self._send(self._last_source, HistoryRequest(self._complete_to, self._target))
 
     def on_request(self, peer: PeerId, message: HistoryRequest) -> None:
-        """Send one page of rows, provided that the local history is complete and covers part of the range."""
+        """Answer another peer's request for missing task history with one page of finished tasks.
+
+        Tasks are sent only if this peer's own history is complete and overlaps the requested range.
+        """
         if not self.complete:
             self._send(peer, HistoryReply([], 0))
             return

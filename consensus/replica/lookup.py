@@ -1,7 +1,7 @@
-"""Look up the idempotency keys and finished dependencies of a submission in the history.
+"""Look up the idempotency keys and finished dependencies of a submission in the task history.
 
-Invariant: `apply` never reads the history. The accepting peer does the lookup, and the command carries the results and
-the log index at which they were valid.
+Invariant: the state machine never reads the history database. The peer that receives a submission does the lookup
+instead. It adds the results to the proposed command, together with the log index at which they were valid.
 """
 
 from collections.abc import Sequence
@@ -45,7 +45,7 @@ def look_up_submission(replica: Replica, tasks: Sequence[NewTask]) -> Submission
 
 
 def look_up_ended(replica: Replica, dependencies: Sequence[TaskId]) -> tuple[tuple[FinishedDependency, ...], str]:
-    """Return the finished dependencies, and the ID of the first unknown one or ""."""
+    """Look up dependencies. Return those that have finished, and the ID of the first one not found ("" if none)."""
     found: dict[TaskId, FinishedDependency] = {}
     missing = ""
     for dependency in dependencies:
@@ -67,15 +67,15 @@ def find_finished(replica: Replica, task: TaskId, new: NewTask | None) -> Task |
 
 
 def find_group_by_key(replica: Replica, group: NewGroup) -> Task | None:
-    """Return the first task of an earlier group with the same idempotency key, if that task has finished."""
+    """Find an earlier group that used this group's idempotency key, and return its first task if that has finished."""
     return _find_by_key(replica, NewTask(group.id, "", b"", group.namespace, key=first_task_key(group.key)))
 
 
 def _find_by_key(replica: Replica, task: NewTask) -> Task | None:
-    """Return the finished task with the same idempotency key. The state machine checks unfinished tasks itself.
+    """Return the finished task that already used a new task's idempotency key, if there is one.
 
-    Recently finished tasks that are still in the replicated state are returned too, because they may have left that
-    state by the time the command is applied.
+    Unfinished tasks are not searched, because the state machine checks those itself. Recently finished tasks are
+    searched, because the state machine may have dropped them by the time it applies the submission.
     """
     if not task.key:
         return None

@@ -1,7 +1,7 @@
 """Number this peer's proposals, send them to the leader, retry them and report their outcomes.
 
-The (peer, incarnation, number) of an operation is its asynchronous completion token: it travels through the log and
-selects the callback to invoke when the operation is applied.
+An operation is identified by (peer ID, restart counter, sequence number). This ID is its asynchronous completion token:
+it travels through the log and selects the callback to invoke when the operation is applied.
 
 Invariants:
 
@@ -24,14 +24,14 @@ from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.replica.batch import ENTRY_BYTES
 
 Reply = Callable[[Outcome, int], None]
-"""A callback that receives the outcome and the log index that it reflects, or 0."""
+"""A callback that receives a proposal's outcome and the log index at which it was observed (0 if there is none)."""
 
 RESEND_S = 1.0
 """The time after which an unanswered operation is resent, because a dropped connection can lose it silently."""
 BACKOFF_S = 0.02
 """The pause after the leader rejects operations or cannot be reached."""
 RESERVED_EXTRA = 4_096
-"""The capacity for completions, renewals and releases in addition to `pending_ops`."""
+"""How many task completions, session renewals and lock releases may be pending beyond the normal limit."""
 MAX_OP_BYTES = ENTRY_BYTES
 """The maximum size of an operation, including the dependency results that are added after request validation."""
 NOW = float("-inf")
@@ -65,7 +65,7 @@ class Proposer:
 
     Args:
         me: This peer's ID.
-        incarnation: This peer's incarnation, which scopes the operation numbers.
+        incarnation: This peer's restart counter, which keeps operation IDs unique across restarts.
         limit: The maximum number of unanswered operations.
         level: Returns the cluster's feature level.
     """
@@ -83,7 +83,7 @@ class Proposer:
         ones.
         """
         self.due = NOW
-        """The time at which the pending operations next need attention."""
+        """The earliest time at which a pending operation may have to be sent, resent or timed out."""
         self._unsent: dict[int, PendingOp] = {}
         self._deadlines: list[tuple[float, int]] = []
         self._overflow: deque[tuple[Command, float, Reply]] = deque()
@@ -238,7 +238,7 @@ class Proposer:
             self._abandon(number)
 
     def change_incarnation(self, incarnation: int) -> None:
-        """Switch to a new incarnation and fail the operations of the old one."""
+        """Start using a new value of this peer's restart counter, and fail the operations proposed with the old one."""
         self.incarnation = incarnation
         for number in self.numbers():
             self._abandon(number)

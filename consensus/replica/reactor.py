@@ -4,7 +4,8 @@ Invariants:
 
 - An event has the same position (log index, ordinal) on every peer.
 - A waiter is called exactly once, whichever peer it waits on.
-- The event buffer is bounded. A subscriber that resumes from before the buffer is notified of the gap.
+- The event buffer is bounded. A subscriber that asks for events that are no longer buffered is notified that it has
+  missed some.
 """
 
 from bisect import bisect_right
@@ -46,7 +47,7 @@ class Subscription:
         self.gap = gap
         self.sink = sink
         self.after = after
-        """Events up to this position are skipped, because the subscriber received them from another peer."""
+        """The position of the last event that the subscriber has already seen, possibly on another peer."""
         self._reactor = reactor
 
     def deliver(self, indexed: list[IndexedEvent]) -> None:

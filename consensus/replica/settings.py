@@ -21,7 +21,7 @@ class LeadershipSettings(msgspec.Struct, frozen=True, kw_only=True):
     """The preferred regions for the leader, best first."""
     slow_flush_ms: int = 100
     loop_lag_ms: int = 200
-    """The event-loop lag at which a peer counts as slow. `slow_flush_ms` is the same threshold for its disk."""
+    """The event-loop lag at which a peer counts as too slow to be the leader."""
     min_tenure_s: float = 30.0
     """The minimum time that a leader serves before an automatic transfer."""
 
@@ -48,7 +48,10 @@ class PeerSettings(msgspec.Struct, frozen=True, kw_only=True):
     session_ttl_s: float = 5.0
     session_renew_s: float = 1.0
     clock_rate_bound: float = 0.05
-    """The maximum relative drift between two clocks. A lease is treated as lost this fraction of its TTL early."""
+    """The maximum rate at which two peers' clocks drift apart.
+
+    With 0.05, a peer treats its lease as lost after 95% of the TTL.
+    """
     steal_delay_s: float = 0.05
     """How long each peer defers to the next better-ranked peer before it claims a task.
 
@@ -58,7 +61,7 @@ class PeerSettings(msgspec.Struct, frozen=True, kw_only=True):
     """The strategies that rank the peers for a task."""
     policy: PriorityPolicy | None = None
     policies: Mapping[str, PriorityPolicy] = MappingProxyType({})
-    """The installed priority policies by name, for rollouts. `policy` is the default, or None for the built-in one."""
+    """The installed priority plugins by name. A rollout can select one of them instead of the default, `policy`."""
     max_skew_ms: int = 2_000
     """A leader whose wall clock differs from the voters' median by more than this transfers leadership."""
     leadership: LeadershipSettings = LeadershipSettings()

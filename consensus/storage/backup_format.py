@@ -50,7 +50,7 @@ class BackupState(msgspec.Struct, frozen=True):
 
 
 class BackupRows(msgspec.Struct, frozen=True):
-    """Finished tasks in ascending `end_seq` order."""
+    """A page of finished tasks in a backup, in the order in which they finished."""
 
     rows: list[Task]
 
@@ -101,7 +101,7 @@ def read(file: Readable) -> Iterator[BackupPart]:
         if kind == _END:
             break
         if (kind == _HEADER) == has_header:
-            raise InvalidBackupError(f"unexpected frame at offset {offset}")
+            raise InvalidBackupError(f"the backup is corrupt: it has an unexpected frame at offset {offset}")
         has_header = True
         digest.update(frame)
         digest.update(payload)
@@ -117,7 +117,7 @@ def _next_frame(file: Readable, offset: int) -> tuple[int, bytes, bytes]:
         raise InvalidBackupError(f"the backup is truncated at offset {offset}")
     length, check, kind = _FRAME.unpack(frame)
     if length > MAX_PAYLOAD:
-        raise InvalidBackupError(f"invalid frame length at offset {offset}")
+        raise InvalidBackupError(f"the backup is corrupt: it has an invalid frame length at offset {offset}")
     payload = file.read(length)
     if len(payload) < length or crc32(payload, kind) != check:
         raise InvalidBackupError(f"the frame at offset {offset} is truncated or fails its checksum")

@@ -107,7 +107,7 @@ class SnapshotParser:
         while len(self._buffer) >= _FRAME.size:
             length, check, kind = _FRAME.unpack_from(self._buffer)
             if length > MAX_FRAME_PAYLOAD or self.complete:
-                raise InvalidSnapshotError(f"invalid frame at offset {self._offset}")
+                raise InvalidSnapshotError(f"the snapshot has an invalid frame at offset {self._offset}")
             if len(self._buffer) < _FRAME.size + length:
                 break
             payload = bytes(self._buffer[_FRAME.size : _FRAME.size + length])

@@ -50,7 +50,7 @@ def segment_number(name: str) -> int | None:
 class Segment(msgspec.Struct, frozen=True):
     number: int
     last_index: int
-    """The last log index when the segment was created. Later log entries do not depend on older segments."""
+    """The index of the last log entry when this segment was created. Older segments hold no valid entry after it."""
 
 
 class WalTail(msgspec.Struct, frozen=True):
@@ -67,7 +67,7 @@ class WalTail(msgspec.Struct, frozen=True):
     mark: Position
     """The position up to which the previous process is known to have flushed."""
     rewrites: tuple[Write, ...]
-    """Data that was read back but may exist only in the page cache. It is written again."""
+    """Writes that repeat data found at startup, because it may be only in the page cache and not on disk."""
     stale: tuple[str, ...]
     """Files left over from a torn write or an interrupted deletion."""
 
@@ -176,7 +176,10 @@ class WriteAheadLog:
     # --- flushing
 
     def take_now(self) -> list[DiskOp]:
-        """Return the pending disk operations without ending the batch, so that other writes can follow them."""
+        """Return the pending disk operations early, so that the caller can queue its own writes after them.
+
+        Unlike `take()`, this does not mark the end of a batch to flush.
+        """
         self._close_buffer()
         self.pending = False
         ops, self._ops = self._ops, []
@@ -194,7 +197,7 @@ class WriteAheadLog:
 
     @property
     def taken(self) -> Position:
-        """The position at which the last batch ends."""
+        """The position in the write-ahead log up to which `take()` has handed out records for writing."""
         return self._taken
 
     def preallocate(self) -> list[DiskOp]:

@@ -17,7 +17,7 @@ from quorate.scheduling.model.barrier import (
 )
 
 OptionalLeaseId = Annotated[str, msgspec.Meta(max_length=64)]
-"""A `LeaseId`, or "" for an arrival that stays valid even if its sender fails."""
+"""The lease that a barrier arrival is tied to, or "" if the arrival should count even after its client dies."""
 
 
 class Arrive(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="arrive"):
@@ -43,9 +43,10 @@ class Arrive(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields
 
 
 class Depart(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="depart"):
-    """Record that `party` is ready to leave a double barrier. `key` and the result are as in `Arrive`.
+    """Record that the participant `party` is ready to leave a double barrier, which synchronizes entry and exit.
 
-    A party that departs while it is still waiting to enter is treated as failed.
+    A participant that departs while it is still waiting to enter is treated as failed. `key` is an idempotency key.
+    Result: the number, state and detail message of the barrier's current round.
     """
 
     namespace: Text
@@ -69,7 +70,7 @@ class CreateLatch(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_f
 class ResolveBarrier(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="resolve_barrier"):
     """Force a barrier or latch to release its waiters, either successfully or with an error.
 
-    A one-shot barrier that has already released them is reset for reuse.
+    If a single-use barrier has already released its waiters, this command instead resets it for reuse.
     """
 
     kind: BarrierKind

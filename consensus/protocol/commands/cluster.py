@@ -21,25 +21,28 @@ class Limits(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields
 
     live_tasks: Limit = 1_000_000
     live_bytes: Limit = 1 << 30
-    """The total size of the arguments and results held by unfinished tasks and tombstones."""
+    """The maximum total size of the task arguments and results in the replicated state.
+
+    This covers unfinished tasks and tasks that finished recently.
+    """
     poison_limit: Annotated[int, msgspec.Meta(ge=1, le=1_000_000)] = 5
     history_rows: Limit = 1_000_000
     history_ms: Limit = 7 * 24 * 3600 * 1000
     attempt_grace_ms: Limit = 5_000
-    """How long after its timeout an attempt is revoked if its peer has not ended it."""
+    """How long the cluster waits for a peer to end a timed-out attempt before it revokes the attempt itself."""
     kv_value_bytes: Limit = 256 * 1024
     """The maximum size of one value in the key-value store."""
     kv_keys: Limit = 100_000
     """The maximum number of keys per namespace."""
     kv_total_bytes: Limit = 256 << 20
-    """The total size of all keys and values."""
+    """The maximum total size of all keys and values in the key-value store."""
     checkpoint_bytes: Limit = 256 * 1024
     checkpoints_per_task: Annotated[int, msgspec.Meta(ge=1, le=100)] = 3
     """The number of checkpoints retained per task."""
     checkpoint_total_bytes: Limit = 256 << 20
-    """The total size of all checkpoints."""
+    """The maximum total size of all task checkpoints."""
     handler_breaker: BreakerRule | None = None
-    """The breaker rule for handlers that declare none. None disables their breakers."""
+    """The circuit breaker settings for handlers that do not declare their own, or None for no default breaker."""
     peer_breaker: BreakerRule | None = DEFAULT_PEER_RULE
 
 

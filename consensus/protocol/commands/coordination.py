@@ -17,7 +17,11 @@ MEMBERS_MAX = 1_000
 """The maximum size of a membership group. Watchers receive the whole member list."""
 SessionId = Annotated[str, msgspec.Meta(pattern=r"^[A-Za-z0-9_-]{1,64}$")]
 LeaseId = Annotated[str, msgspec.Meta(min_length=1, max_length=64)]
-"""The lease that owns a lock: a session ID, or `<task>.<fence>` for an attempt. Session IDs contain no dot."""
+"""The ID of the lease that a lock is tied to.
+
+It is either a client session ID or, for a running task, `<task ID>.<fencing token>`. Session IDs contain no dot, so the
+two forms cannot be confused.
+"""
 Name = Annotated[str, msgspec.Meta(min_length=1, max_length=256)]
 Owner = Annotated[str, msgspec.Meta(max_length=128)]
 Key = Annotated[str, msgspec.Meta(min_length=1, max_length=256)]
@@ -43,7 +47,7 @@ class RenewClientSessions(msgspec.Struct, frozen=True, array_like=True, forbid_u
 
 
 class CloseClientSession(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="close_client"):
-    """Close a session gracefully and release what it owns. With `only_idle`, close it only if it owns nothing."""
+    """Close a client session and release its locks. With `only_idle`, do so only if the session is not in use."""
 
     id: SessionId
     only_idle: bool = False
@@ -66,10 +70,10 @@ class Acquire(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_field
     key: Key
     share: Share = EXCLUSIVE
     limit: Annotated[int, msgspec.Meta(ge=1, le=UNLIMITED)] = UNLIMITED
-    """The maximum number of permits held at once. The first request sets it."""
+    """The total number of permits of the semaphore. The first request for the semaphore sets it."""
     priority: Priority = 0
     wait_ms: Ms = 0
-    """The maximum wait in cluster monotonic time. 0 fails immediately."""
+    """How many milliseconds to wait for the lock. With 0, the request fails immediately if the lock is taken."""
     delay_ms: Annotated[int, msgspec.Meta(ge=0, le=3600 * 1000)] = 0
     """The lock delay: how long the lock stays unavailable after its holder's lease expires."""
     data: Data = b""
@@ -79,7 +83,11 @@ class Acquire(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_field
 
 
 class Release(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="release"):
-    """Release a lock, given its fencing token. A non-empty `key` releases only that reentrant acquisition."""
+    """Release a lock, given its fencing token.
+
+    If the owner acquired the lock several times, `key` selects one acquisition by its idempotency key. An empty `key`
+    releases all of them.
+    """
 
     kind: PrimitiveKind
     namespace: Text
@@ -91,10 +99,10 @@ class Release(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_field
 
 
 class Withdraw(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="withdraw"):
-    """Cancel the acquire request `key`, whether it is queued or already granted.
+    """Cancel the lock request whose idempotency key is `key`, and release the lock if it was already granted.
 
-    An empty `key` cancels all of the owner's requests for these names. A missing request is not an error. Result: the
-    numbers of the removed holders and waiters.
+    An empty `key` cancels all of the owner's requests for the locks in `names`. A missing request is not an error.
+    Result: the IDs of the removed holder and waiter records.
     """
 
     kind: PrimitiveKind
@@ -120,7 +128,8 @@ class Proclaim(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fiel
 class ForceRelease(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="force_release"):
     """Revoke a lock on an operator's request and record the reason.
 
-    A `fence` of 0 revokes up to 100 holders, oldest first. Result: the revoked fencing tokens.
+    `fence` is the fencing token of the holder to revoke. If it is 0, up to 100 holders are revoked, oldest first.
+    Result: the revoked fencing tokens.
     """
 
     kind: PrimitiveKind

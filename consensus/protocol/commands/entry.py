@@ -6,9 +6,10 @@ from quorate.scheduling.model.task import Count, HlcTimestamp, Ms
 
 
 class Op(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """A command with its deduplication ID. `floor` is the proposer's lowest unanswered operation number.
+    """An operation: an encoded command with a unique ID, by which the state machine detects resent duplicates.
 
-    `command` stays encoded until it is applied.
+    `floor` is the lowest operation number for which the proposing peer still awaits an outcome. The state machine can
+    discard the outcomes of that peer's earlier operations.
     """
 
     peer: str

@@ -29,15 +29,15 @@ class CancelGroup(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_f
 
 
 class CloseGroup(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="close_group"):
-    """Stop accepting external additions to a group. The group ends once all members have ended."""
+    """Stop clients from adding work to a task group. The group ends once all of its tasks have ended."""
 
     group: TaskId
 
 
 class RetryGroup(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="retry_group"):
-    """Retry failed or cancelled members independently, in the given order.
+    """Retry the failed or cancelled tasks of a group in the given order. One rejection does not affect the others.
 
-    Result: per member, "" on success or a rejection code.
+    Result: for each task, "" if it was retried and otherwise a rejection code.
     """
 
     group: TaskId

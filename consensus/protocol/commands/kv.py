@@ -22,7 +22,7 @@ class SaveCheckpoint(msgspec.Struct, frozen=True, array_like=True, forbid_unknow
 
 
 class RejectCheckpoint(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="reject"):
-    """Mark a checkpoint as unusable. `reason` is `checksum` or the message of a failed validation."""
+    """Mark a checkpoint as unusable. `reason` is "checksum" for corrupt data, or else a validation error message."""
 
     task: TaskId
     fence: Count

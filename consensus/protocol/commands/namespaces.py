@@ -28,7 +28,7 @@ class SetNamespace(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_
     rate: Rate = 0
     """The maximum sustained rate of submissions per second."""
     burst: Rate = 0
-    """The maximum burst of submissions. 0 uses `rate`."""
+    """The maximum number of tasks that can be submitted in one burst. If it is 0, the value of `rate` is used."""
     closed: bool = False
     """Whether new submissions are rejected. Existing tasks still run."""
     queues: dict[str, Weight] = {}
@@ -38,10 +38,11 @@ class SetNamespace(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_
 
 
 class Pause(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="pause"):
-    """Stop starting attempts in the given scope. Running attempts continue.
+    """Stop starting tasks in the whole cluster or for one namespace, queue, handler or peer.
 
-    `name` is empty for the cluster and `namespace/queue` for a queue. For a peer, `drain_ms` also requeues the attempts
-    that are still running after that time.
+    Running attempts continue. `name` identifies what is paused: it is empty for the cluster and has the form
+    `namespace/queue` for a queue. If a peer is paused with `drain_ms`, the attempts that it is still running after that
+    many milliseconds are requeued.
     """
 
     kind: PauseKind
@@ -59,7 +60,9 @@ class Resume(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields
 class SetPriority(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="priority"):
     """Change the priority of an unfinished task.
 
-    The optional offset comes from the accepting peer's priority policy. None selects the built-in policy.
+    If the peer that received the request uses a priority plugin, `priority_offset_ms` holds the plugin's decision: the
+    task is queued as if it had already waited that much longer. Otherwise the field is None, and the state machine
+    derives the queue position from `priority`.
     """
 
     task: TaskId

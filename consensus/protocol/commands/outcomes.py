@@ -14,18 +14,18 @@ class Done(msgspec.Struct, frozen=True, array_like=True, tag="done"):
 class Refused(msgspec.Struct, frozen=True, array_like=True, tag="refused"):
     """The command was definitely not applied.
 
-    The state machine builds rejections with `reject`, because they become replicated state. A rejection that a peer
-    produces locally is never stored, so it carries its message in `text`.
+    A rejection by the state machine is replicated, so it holds only a message code and arguments (see `reject`). A
+    rejection by the proposing peer, for example because of overload, is never stored and holds its message in `text`.
     """
 
     reason: str
     """A stable identifier, such as `not_found` or `key_reused`."""
     text: str = ""
-    """The message of a local rejection. Read `detail` to get the message of any rejection."""
+    """The error message, if a peer and not the state machine rejected the command. `detail` covers both cases."""
     field: str = ""
     """The request field that caused the rejection, if any."""
     code: str = ""
-    """The key of the message in `rejections.MESSAGES`, or "" for a local rejection."""
+    """The key of the message in `rejections.MESSAGES`, or "" if the rejection is not from the state machine."""
     arguments: dict[str, str] = {}
 
     @property

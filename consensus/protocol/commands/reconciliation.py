@@ -12,7 +12,7 @@ from quorate.scheduling.model.types import Count, HlcTimestamp, Ms, TaskId
 RESULTS_MAX = 1_000
 """The maximum number of offline results per command."""
 ATTEMPTS_MAX = 10_000_000
-"""The maximum attempt count of one result. It is added to the task's count, which must not overflow."""
+"""The maximum number of attempts that an uploaded result can report, so that the task's total cannot overflow."""
 
 
 class PartitionEpisode(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
@@ -34,7 +34,7 @@ class OfflineResult(msgspec.Struct, frozen=True, array_like=True, forbid_unknown
 
     task: TaskId
     new: NewTask | None
-    """The task as accepted by an outbox, or None if the attempt was claimed before the network partition."""
+    """The task, if it was submitted without a quorum, or None if it was claimed before the network partition."""
     fence: Count
     """The fencing token of the claimed attempt, or 0 if the task started without a quorum."""
     peer: str
@@ -44,9 +44,12 @@ class OfflineResult(msgspec.Struct, frozen=True, array_like=True, forbid_unknown
     started_stamp: HlcTimestamp
     ended_stamp: HlcTimestamp
     ops: tuple[FinishOp, ...]
-    """A result with its staged side effects, or an error, as in `Finish`."""
+    """The outcome of the task: either its return value and the side effects to commit with it, or an error."""
     record: bytes = b""
-    """The msgpack history record of a finished task with the same ID or key, needed once its tombstone has expired."""
+    """The msgpack history record of a finished task that has this task's ID or idempotency key, if there is one.
+
+    The state machine needs the record to detect a conflict, because it keeps finished tasks only briefly.
+    """
 
 
 class Reconcile(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="reconcile"):
@@ -68,7 +71,10 @@ class Reconcile(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fie
 
 
 class ResolveConflict(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="resolve"):
-    """Resolve an open conflict manually. Result: the conflict's phase and outcome."""
+    """Apply an operator's decision to a task that has conflicting results from two sides of a network partition.
+
+    Result: the conflict's new phase and its outcome.
+    """
 
     conflict: Count
     resolution: ConflictResolution

@@ -15,9 +15,10 @@ ScopeNames = Annotated[tuple[ShortText, ...], msgspec.Meta(max_length=MAX_ROLLOU
 
 
 class SetRollout(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="rollout"):
-    """Start a rollout, or change the share of tasks that it covers if `old` and `new` are unchanged.
+    """Start or update a rollout, which moves a share of tasks from the variant `old` to the variant `new`.
 
-    For a handler version rollout, `name` is the handler. The rollout is rolled back automatically if the new variant
+    If a rollout with this name and these two variants already exists, the command updates its share. When the variants
+    are handler versions, `name` is the handler's name. The rollout is rolled back automatically if the new variant
     exceeds the failure thresholds in `rule` and fails more often than the old one.
     """
 
@@ -33,7 +34,7 @@ class SetRollout(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fi
 
 
 class FinishRollout(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="finish_rollout"):
-    """Promote or roll back a rollout, sending all tasks to the new or the old variant."""
+    """End a rollout by promoting it (all tasks use the new variant) or rolling it back (all use the old one)."""
 
     name: str
     state: Literal["promoted", "rolled_back"]
@@ -42,7 +43,7 @@ class FinishRollout(msgspec.Struct, frozen=True, array_like=True, forbid_unknown
 
 
 class DeleteRollout(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="drop_rollout"):
-    """Delete a rollout, so that it no longer selects a variant."""
+    """Delete a rollout, so that it no longer affects which handler version, strategy or flag tasks use."""
 
     name: str
     principal: str = ""

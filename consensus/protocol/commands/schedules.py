@@ -17,8 +17,8 @@ Key = Annotated[str, msgspec.Meta(max_length=200)]
 class SetSchedule(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="schedule_set"):
     """Create or update a schedule.
 
-    `next_ms` is the next occurrence as computed by the accepting peer. It is ignored if the rule and the time zone are
-    unchanged.
+    `next_ms` is the time of the next run, computed by the peer that received the request. An update that changes
+    neither the schedule's timing rule nor its time zone ignores `next_ms` and keeps the stored time.
     """
 
     namespace: NamePart
@@ -40,9 +40,10 @@ class PauseSchedule(msgspec.Struct, frozen=True, array_like=True, forbid_unknown
 
 
 class ResumeSchedule(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="schedule_resume"):
-    """Resume a paused schedule at `next_ms`, which was computed for the schedule's `generation`.
+    """Resume a paused schedule, with its next run at `next_ms`.
 
-    Occurrences during the pause do not count as missed.
+    `generation` is the version of the schedule from which that time was computed. Runs that would have been due during
+    the pause do not count as missed.
     """
 
     namespace: NamePart
@@ -52,11 +53,11 @@ class ResumeSchedule(msgspec.Struct, frozen=True, array_like=True, forbid_unknow
 
 
 class FireSchedule(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="fire"):
-    """Process a due occurrence of a schedule.
+    """Create the task for a schedule that is due, and advance the schedule to its next run.
 
-    The command is accepted only if `generation` and `due_ms` match the schedule, so each occurrence is processed once.
-    `fires_ms` is the occurrence that creates `task`, or 0 for none. `next_ms` is the next occurrence, or 0 with an
-    explanation in `problem`.
+    The command is accepted only if the schedule still has the version `generation` and the due time `due_ms`, so no run
+    is processed twice. `fires_ms` is the scheduled time of the new task, or 0 if no task is to be created. `next_ms` is
+    the time of the next run. If that cannot be computed, it is 0 and `problem` says why.
     """
 
     namespace: NamePart
@@ -70,7 +71,7 @@ class FireSchedule(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_
     missed: Count = 0
     problem: Problem = ""
     priority_offset_ms: PriorityOffset | None = None
-    """The offset from the leader's priority policy, or None for the built-in policy."""
+    """How far a priority plugin moves the new task forward in its queue, or None if no plugin is used."""
 
 
 class TriggerSchedule(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="trigger"):
@@ -85,4 +86,4 @@ class TriggerSchedule(msgspec.Struct, frozen=True, array_like=True, forbid_unkno
     forced: bool = False
     key: Key = ""
     priority_offset_ms: PriorityOffset | None = None
-    """The offset from the accepting peer's priority policy, or None for the built-in policy."""
+    """How far a priority plugin moves the new task forward in its queue, or None if no plugin is used."""

@@ -40,9 +40,9 @@ class PeerDescriptor(msgspec.Struct, frozen=True, array_like=True, forbid_unknow
     capabilities: tuple[str, ...] = ()
     version: str = ""
     declared: Annotated[tuple[Declaration, ...], msgspec.Meta(max_length=10_000)] = ()
-    """The options declared on the handlers. They are stored per handler and outlive the session."""
+    """The default task options that the peer's handlers declare. The cluster keeps them after the session ends."""
     resources: Annotated[dict[Name, Amount], msgspec.Meta(max_length=MAX_RESOURCES)] = {}
-    """The peer's resource capacities, in thousandths of a unit (for memory, of a byte)."""
+    """The peer's capacity for each resource, multiplied by 1,000. For example, two CPUs are stored as 2000."""
     labels: Annotated[dict[Name, LabelText], msgspec.Meta(max_length=MAX_LABELS)] = {}
     cost: Amount = 0
     """The relative cost of running a task on this peer, in thousandths."""
@@ -53,7 +53,10 @@ class PeerDescriptor(msgspec.Struct, frozen=True, array_like=True, forbid_unknow
 
 
 class OpenSession(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="open"):
-    """Open a peer's session or update its descriptor. Attempts of the peer's older incarnations are requeued."""
+    """Open a peer's session, or update the handlers and capacity that it advertises.
+
+    If the peer has restarted, the tasks that it was running before the restart are requeued.
+    """
 
     peer: str
     incarnation: Count

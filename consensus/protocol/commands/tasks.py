@@ -9,13 +9,14 @@ from quorate.scheduling.model.task import Count, Ms, NewTask, State, TaskError, 
 from quorate.scheduling.policy.recovery import FailureType, RecoveryAction
 
 MAX_PURGE = 1_000
-"""The maximum number of tasks per purge command. It equals the limit on housekeeping steps per log entry."""
+"""The maximum number of tasks per purge command, which keeps the work of applying one log entry small."""
 
 
 class PurgeTasks(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="purge"):
     """Delete finished tasks from the history and free their idempotency keys.
 
-    Each (task ID, `end_seq`) pair is processed independently and idempotently. See `Submit` for `lookup_index`.
+    Each task is given as (task ID, completion sequence number) and is processed independently and idempotently. See
+    `Submit` for `lookup_index`.
 
     Result: per task, "" on success, `not_ended`, `needed` (an unfinished task depends on it), `changed` (it was retried
     since) or `not_found`.
@@ -26,7 +27,7 @@ class PurgeTasks(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fi
 
 
 class FinishedDependency(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """A dependency that had already finished when the accepting peer looked it up."""
+    """A dependency of a new task that had already finished when the new task was submitted."""
 
     id: TaskId
     state: State
@@ -36,8 +37,9 @@ class FinishedDependency(msgspec.Struct, frozen=True, array_like=True, forbid_un
 class Submit(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="submit"):
     """Submit tasks atomically.
 
-    `apply` cannot read the history database, so the accepting peer looks up idempotency keys and finished dependencies
-    (`found`) beforehand. `lookup_index` is the log index at that time, or 0 if no lookup was needed.
+    `apply` cannot read the history database, so the peer that receives the submission looks up idempotency keys and
+    finished dependencies (`found`) beforehand. `lookup_index` is the log index at that time, or 0 if no lookup was
+    needed.
 
     Result: the task IDs in order. A repeated idempotency key yields the ID of the original task.
     """
@@ -64,7 +66,7 @@ class SetResult(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fie
 
 
 class PlannedRecovery(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """The decision of a recovery strategy. The state machine adds the time and the number of dependent tasks."""
+    """A recovery strategy's decision on how to handle a failed attempt, for example by retrying after a delay."""
 
     failure: FailureType
     action: RecoveryAction
@@ -81,7 +83,8 @@ class PlannedRecovery(msgspec.Struct, frozen=True, array_like=True, forbid_unkno
 class SetError(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="error"):
     """End an attempt with an error.
 
-    `retry_ms` is the delay before the next attempt, or None for no retry. A `plan` takes precedence over it.
+    `retry_ms` is the delay before the next attempt, or None for no retry. If `plan` holds the decision of a recovery
+    strategy, that decision is used instead of `retry_ms`.
     """
 
     error: TaskError
@@ -103,7 +106,10 @@ class Requeue(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_field
 
 
 class StageTasks(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="stage"):
-    """Tasks that a handler submitted through its context. Valid only with `SetResult`. See `Submit` for the fields."""
+    """Create the tasks that a running handler submitted, atomically with the handler's result.
+
+    This operation must be accompanied by `SetResult`. Its fields have the same meaning as those of `Submit`.
+    """
 
     tasks: tuple[NewTask, ...]
     lookup_index: Count = 0
@@ -121,7 +127,7 @@ class Finish(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields
     history lookup must be repeated. If an operation is rejected for any other reason, none is applied and the attempt
     fails with the error `StagedRefused`.
 
-    Result: empty, or `["staged_refused", code]`.
+    Result: empty on success, or `["staged_refused", code]` if one of the operations was rejected.
     """
 
     task: TaskId
@@ -130,7 +136,7 @@ class Finish(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields
 
 
 class MakeReady(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="ready"):
-    """Release a held task, optionally changing its earliest start time (Unix milliseconds)."""
+    """Allow a task that was submitted on hold to run, optionally with a new earliest start time (Unix ms)."""
 
     task: TaskId
     not_before_ms: Ms | None = None
@@ -144,8 +150,8 @@ class Cancel(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields
 class RetryTask(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="retry"):
     """Manually retry a failed task with a fresh retry budget.
 
-    `record` is the task's msgpack history record if its tombstone has expired. See `Submit` for `lookup_index` and
-    `found`.
+    The state machine keeps finished tasks only briefly. For an older task, `record` supplies the task from the history
+    database, encoded as msgpack. See `Submit` for `lookup_index` and `found`.
     """
 
     task: TaskId

@@ -19,7 +19,10 @@ class Voter(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=
 
 
 class OpenVote(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="open_vote"):
-    """Open a vote on a value. An identical repeat returns the same vote. Result: its number, state and detail."""
+    """Open a vote on a proposed value. Repeating the command returns the existing vote.
+
+    Result: the vote's ID number, its state and a detail message.
+    """
 
     namespace: Text
     name: Name
@@ -28,7 +31,7 @@ class OpenVote(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fiel
     voters: Annotated[tuple[Voter, ...], msgspec.Meta(min_length=1, max_length=MAX_VOTERS)]
     rule: VoteRule
     quorum: Annotated[int, msgspec.Meta(ge=0, le=MAX_VOTERS * MAX_VOTER_WEIGHT)]
-    """The minimum weight that must be cast, including abstentions. 0 uses the rule's default."""
+    """The total voter weight that must take part, including abstentions. 0 selects the voting rule's default."""
     timeout_ms: BarrierTimeoutMs
     """The time after which the vote is decided by the ballots cast so far."""
     retention_ms: RetentionMs = DEFAULT_RETENTION_MS

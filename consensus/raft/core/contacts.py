@@ -30,7 +30,7 @@ class Contacts:
         self._listed = frozenset(listed)
         self._linger_s = linger_s
         self._guests: dict[PeerId, int] = {}
-        """The configuration index reported by each accepted peer that is not a known member."""
+        """The non-members that may connect because they know a newer Raft configuration, with its log index."""
         self.leaving: dict[PeerId, float] = {}
         """The time until which each removed member stays connected."""
         self._removed: deque[PeerId] = deque(maxlen=MAX_REMOVED)

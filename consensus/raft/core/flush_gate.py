@@ -30,10 +30,10 @@ class FlushGate:
         first: Sequence[DiskOp],
         record_flush: Callable[[Position], Sequence[DiskOp]],
     ) -> None:
-        """Create the queue of disk writes and held messages.
+        """Create the queue of disk writes and of the messages that must wait for those writes.
 
-        The operations in `first` are written before anything else. `record_flush` returns the operations, if any, that
-        record in a separate file how far the write-ahead log has been flushed.
+        `first` lists disk operations to perform before any others. `record_flush` is called for each flush with the new
+        end position of the write-ahead log, and may return extra disk operations that save this position.
         """
         self._disk = disk
         self._hit = failpoints.hit
@@ -45,9 +45,9 @@ class FlushGate:
         self._ticket = 0
         self._in_flight: tuple[int, int] | None = None
         self._preallocated = False
-        """Whether the WAL has had a chance to preallocate since the last write."""
+        """Whether the write-ahead log was already asked to preallocate its next segment since the last flush."""
         self._staged = 0
-        """The number of the batch being collected."""
+        """The sequence number of the next batch of disk writes, to which new writes are added."""
         self._waiting: deque[tuple[int, Callback]] = deque()
 
     @property
@@ -106,9 +106,9 @@ class FlushGate:
         self._disk.submit(self._ticket, ops)
 
     def flushed(self, ticket: int) -> bool:
-        """Run the callbacks that waited for a batch of writes.
+        """Run the callbacks that were waiting for a batch of writes to reach the disk.
 
-        Return False if `ticket` identifies no pending batch.
+        `ticket` is the batch's sequence number. Return False if that batch is not the one being flushed.
         """
         if self._in_flight is None or self._in_flight[0] != ticket:
             return False

@@ -3,7 +3,7 @@
 Invariants:
 
 - A Raft identity consists of a peer ID and a disk ID. The disk ID is generated with the directory and never changes.
-- The incarnation increases at every start and is durable before any message is sent.
+- The incarnation (the peer's restart counter) increases at every start and is durable before any message is sent.
 - A directory is never mistaken for that of another peer or cluster, or for an empty one.
 """
 
@@ -21,7 +21,7 @@ MAGIC = b"QRTIDNT1"
 
 
 DiskRole = Role | Literal["", "removed"]
-"""The role of this disk in the cluster."""
+"""The Raft role of the peer that uses this data directory, or "" if it has never been a member."""
 
 
 class DiskIdentity(msgspec.Struct, frozen=True, array_like=True):
@@ -32,7 +32,7 @@ class DiskIdentity(msgspec.Struct, frozen=True, array_like=True):
     bootstrap_id: str
     """The cluster's bootstrap ID, or "" before this peer has joined one."""
     disks: dict[PeerId, str]
-    """The disk IDs of the bootstrap configuration, with "" for absent peers."""
+    """The data directory ID of each initial member, or "" for a member that was offline during bootstrap."""
     role: DiskRole
     """The role in the latest configuration known to be committed, or "" if this peer was never a member."""
     config_index: int

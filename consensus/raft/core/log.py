@@ -70,16 +70,19 @@ class RaftLog:
         return self._entries[-1][2]
 
     def has(self, index: int) -> bool:
-        """Return whether the term at `index` is known, as it is for retained entries and the last compacted one."""
+        """Return whether the log knows the term of entry `index`.
+
+        It knows the terms of all entries that it still holds, and of the last entry that compaction removed.
+        """
         return self._entries[0][1] <= index <= self._entries[-1][1]
 
     def term_at(self, index: int) -> int:
         return self._entries[index - self._entries[0][1]][2]
 
     def matches(self, index: int, term: int) -> bool:
-        """Return whether the entry at `index` has this term or is compacted.
+        """Return whether the log entry at `index` has the given term.
 
-        `index` must not exceed the last index.
+        Compacted entries always count as matching, because they are committed. `index` must not exceed the last index.
         """
         at = index - self._entries[0][1]
         return at < 0 or self._entries[at][2] == term

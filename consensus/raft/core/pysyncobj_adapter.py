@@ -231,7 +231,7 @@ class Engine:
         self.random_timeout: Callable[[], float] = self._sync._SyncObj__generateRaftTimeout
         """Returns a randomized election timeout in seconds."""
         self._counted: tuple[EngineNode, ...] = ()
-        """The voters that PySyncObj counts in addition to this peer."""
+        """The other voters, as they are currently registered with PySyncObj for computing majorities."""
         self.quorum_valid_until = float("-inf")
         """The time until which check-quorum passes even without further responses."""
         self._sync_voters()
@@ -315,7 +315,7 @@ class Engine:
         return float(self._sync._SyncObj__lastResponseTime[self._nodes[peer]])
 
     def call_election(self) -> None:
-        """Expire the election timer."""
+        """Make the election timer expire now, so that this peer starts an election."""
         self._state.election_at = float("-inf")
 
     def step_down(self) -> None:

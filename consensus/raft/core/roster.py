@@ -37,6 +37,6 @@ class Roster:
         self._listeners.append(listener)
 
     def is_nonvoter(self, peer: PeerId) -> bool:
-        """Return whether a peer is excluded from automatic promotion."""
+        """Return whether a peer is a permanent nonvoter, as opposed to a voter or a learner awaiting promotion."""
         member = self.config.members.get(peer)
         return member is None or member.role == "nonvoter"

@@ -21,7 +21,7 @@ class RaftSettings(msgspec.Struct, frozen=True, kw_only=True):
     """The log growth that triggers a snapshot. The threshold is at least the size of the previous snapshot."""
     keep_entries: int = 10_000
     keep_bytes: int = 16 * MIB
-    """The bytes of log retained after compaction for lagging followers. `keep_entries` also limits this log."""
+    """The maximum bytes of log that compaction keeps for lagging followers. `keep_entries` limits the entry count."""
     snapshot_step_bytes: int = 64 * 1024
     """The amount of snapshot data encoded per step, which takes less than a millisecond."""
 

@@ -3,8 +3,9 @@
 Invariants:
 
 - A peer counts in commits, elections and check-quorum only with the disk named in the latest configuration.
-- This peer may campaign if it is a voter in the latest or the last committed configuration. It may be the only peer
-  that has the newest entries (Raft thesis, section 4.2.2).
+- This peer may campaign if it is a voter in the latest or the last committed configuration. A peer whose removal is not
+  yet committed must be able to campaign, because it may be the only one with the newest entries (Raft thesis, section
+  4.2.2).
 - A peer with a replacement disk counts as a new voter, because it has forgotten its earlier votes. It can vote only
   after the removal of the old disk is committed, so it cannot help to elect two leaders in one term.
 - This peer's role in the last committed configuration is stored in the identity file.
@@ -29,7 +30,7 @@ class VoterEligibility:
     ) -> None:
         self.identity = identity
         self.startup_incarnation = identity.incarnation
-        """The incarnation sent in handshakes. It does not change if the stored incarnation advances."""
+        """This peer's restart counter at startup. Handshakes send this value even if the counter is raised later."""
         self._log = log
         self._roster = roster
         self._save = save
@@ -61,9 +62,11 @@ class VoterEligibility:
         return self._roster.is_voter
 
     def should_answer(self, disk: str, sender: PeerId) -> bool:
-        """Return whether this peer may vote for a candidate.
+        """Return whether this peer may answer a candidate's vote request.
 
-        It is enough that either side's configuration names this disk as a voter, because either one may be outdated.
+        It may if the candidate's configuration lists this peer, with its current data directory, as a voter. It also
+        may if its own configuration lists both peers as voters. Either is enough, because one of the two configurations
+        can be outdated.
         """
         return disk == self.identity.disk or (self.voter and sender in self.eligible)
 
@@ -80,7 +83,7 @@ class VoterEligibility:
         """
         known = self._identities.get(hello.peer)
         if known is not None and known[0] == hello.disk and hello.incarnation < known[1]:
-            return f"{hello.peer} connected with stale incarnation {hello.incarnation}; the latest is {known[1]}"
+            return f"{hello.peer} connected from an old process (restart counter {hello.incarnation} < {known[1]})"
         self._identities[hello.peer] = (hello.disk, hello.incarnation)
         self._recompute()
         return None
@@ -120,7 +123,7 @@ class VoterEligibility:
 
 
 def role_in(config: RaftConfig, identity: DiskIdentity) -> DiskRole:
-    """Return this disk's role in a configuration, or "removed" if it is a former member."""
+    """Return this peer's role in a Raft configuration, or "removed" if it used to be a member and no longer is."""
     member = config.members.get(identity.peer)
     if member is None:
         return "removed" if identity.role else ""

@@ -364,7 +364,7 @@ class FakePeer:
             state_hash=self.machine.state_hash.hex(),
             live_tasks=len(self.machine.tasks),
             level=self.machine.level,
-            checks={"quorum": quorum, "applied": ReadinessCheck(True, "0 committed entries to apply")},
+            checks={"quorum": quorum, "applied": ReadinessCheck(True, "0 committed log entries are not applied yet")},
         )
 
     async def list_history(
