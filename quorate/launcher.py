@@ -59,7 +59,7 @@ class ChildProcess(Protocol):
 
 
 class ProcessLauncher(Mapping[str, ChildProcess]):
-    """Child processes by name. Leaving the `with` block, or calling `close`, stops all of them.
+    """Starts child processes and tracks them by name. Leaving the `with` block, or calling `close`, stops them all.
 
     Args:
         log_dir: Directory for each process's `NAME.log`, which is appended to across restarts. If None, both output
@@ -97,7 +97,7 @@ class ProcessLauncher(Mapping[str, ChildProcess]):
         cwd: Path | None = None,
         interactive: bool = False,
     ) -> subprocess.Popen[bytes]:
-        """Start a process in its own session, so that Ctrl-C reaches only the parent.
+        """Start a child process in its own Unix session, so that Ctrl-C in the terminal does not reach it.
 
         Args:
             name: Name of the process. It can be reused after the process has exited.
@@ -125,7 +125,10 @@ class ProcessLauncher(Mapping[str, ChildProcess]):
         return child
 
     def adopt(self, name: str, child: ChildProcess) -> None:
-        """Manage a process that was started elsewhere. It is stopped on close, but not if the parent is killed."""
+        """Take over a process that this launcher did not start, so that `close` stops it too.
+
+        Unlike the launcher's own children, it keeps running if the launcher's process is killed.
+        """
         if name in self:
             self.exit_code(name)  # Unregisters the previous process if it has exited.
         self._children[name] = child
@@ -215,7 +218,7 @@ class _OrphanReaper:
         self._send(b"+%d\n" % group)
 
     def unwatch(self, group: int) -> None:
-        """Stop watching a process group whose main process has exited, because another process may reuse its ID."""
+        """Remove an exited process's group from the list to kill, because an unrelated process may reuse its ID."""
         self._send(b"-%d\n" % group)
 
     def close(self) -> None:

@@ -128,7 +128,10 @@ def parse(text: str, example: str) -> tuple[dict[str, YamlValue], dict[str, int]
 
 
 def find_line(lines: Mapping[str, int], key: str) -> int:
-    """Return the line of a key path or of its nearest ancestor, or 0 if neither is known."""
+    """Return the line number of a YAML key such as `peers[1].raft`.
+
+    If the key is not in the document, return the line of its nearest parent key, or 0 if there is none.
+    """
     while key:
         if line := lines.get(key):
             return line

@@ -51,7 +51,7 @@ class ConfiguredTask(Generic[P]):
         )
 
     def template(self) -> dict[str, Any]:
-        """Return a task request without arguments, for groups that supply one item to each task."""
+        """Return a task request without arguments. A pipeline or map-reduce group adds an input item to it."""
         return _declared_fields(self._handler) | dict(self._options)
 
 
@@ -90,7 +90,7 @@ class TaskFunction(HandlerDefinition, Generic[P, R_co]):
         return ConfiguredTask[P](self.handler, {}).request(*args, **kwargs)
 
     def template(self) -> dict[str, Any]:
-        """Return a task request without arguments, for groups that supply one item to each task."""
+        """Return a task request without arguments. A pipeline or map-reduce group adds an input item to it."""
         return ConfiguredTask[P](self.handler, {}).template()
 
     def options(self, **options: Unpack[TaskOptions]) -> ConfiguredTask[P]:
@@ -205,7 +205,7 @@ def _require_type(field: str, value: object, kind: type, expected: str) -> None:
 
 
 def _freeze_retry(retry: Retry | None) -> Retry | None:
-    """Copy lists into tuples, so that the policy cannot change after it is declared."""
+    """Return a copy of a retry policy with tuples instead of lists, so that the caller cannot modify it later."""
     if retry is None:
         return None
     _require_type("retry", retry, Retry, "a policy such as quorate.Retry(max=3)")
@@ -233,7 +233,10 @@ def _declared_fields(handler: Handler) -> dict[str, Any]:
 
 
 def _args_field(handler: Handler, args: tuple[Any, ...], kwargs: dict[str, Any]) -> dict[str, Any] | list[Any]:
-    """Bind arguments by name where possible, so that queued tasks survive a reordering of the parameters."""
+    """Convert a call's positional arguments to keyword arguments where possible.
+
+    Tasks that are already queued then still work if a new version of the handler reorders its parameters.
+    """
     try:
         bound = handler.signature.bind(*args, **kwargs)
     except TypeError as error:

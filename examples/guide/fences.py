@@ -50,7 +50,7 @@ def is_accepted(write: Callable[..., object], *arguments: object) -> bool:
 
 
 def run(client: quorate.Client, directory: Path) -> dict[str, Any]:
-    """Write to each resource with the current token, a stale token and no token."""
+    """Try to write to a database, a file and an HTTP service with current, stale and missing fencing tokens."""
     with client.lock("ledger") as grant:
         old = grant.fence
     with client.lock("ledger") as grant:

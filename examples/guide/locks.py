@@ -93,7 +93,7 @@ def exceed_permits(client: quorate.Client) -> str:
 
 
 def elect_leader(client: quorate.Client) -> Any:
-    """Win an election and return the value that other clients see."""
+    """Win a leader election, and return the value that the winner publishes to other clients."""
     with client.election("head", "10.0.0.7:80"):
         leader = client.election("head").leader()
         return leader.value if leader else None

@@ -23,7 +23,7 @@ HANDLERS = (write_note,)
 
 
 def run(shop: quorate.Client, reader: quorate.Client) -> list[str]:
-    """Return the responses for a namespace-scoped principal (`shop`) and a read-only one (`reader`)."""
+    """Send requests with a token limited to one namespace and with a read-only token, and return the outcomes."""
     scoped = shop.options(namespace="shop")
     results = [scoped.submit(write_note, namespace).result(timeout=30) for namespace in ("shop", "default")]
     for request in (

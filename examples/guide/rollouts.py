@@ -29,7 +29,7 @@ HANDLERS = (price, price_2, price_3)
 
 
 def prices(client: quorate.Client, count: int = 40) -> dict[str, int]:
-    """Run `count` tasks and count each distinct outcome."""
+    """Run `count` pricing tasks and tally their outcomes, which show the handler version that each task used."""
     handles = [client.submit(price, "a pear") for _ in range(count)]
     return dict(Counter("failed" if handle.exception(timeout=30) else handle.result()[8:] for handle in handles))
 

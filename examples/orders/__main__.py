@@ -50,7 +50,7 @@ MIN_ORDERS = 300
     "source",
     type=click.Path(path_type=Path, exists=True, dir_okay=False),
     envvar="INPUT",
-    help="Read orders from an NDJSON file or from the UCI Online Retail CSV file instead.",
+    help="Read orders from an NDJSON file or from the UCI Online Retail CSV file instead of generating them.",
 )
 @click.option(
     "--seed",
@@ -60,7 +60,11 @@ MIN_ORDERS = 300
     envvar="SEED",
     help="Seed for the orders and the gateway's faults.",
 )
-@click.option("--no-key-check", is_flag=True, help="Ignore idempotency keys in the gateway, which fails the audit.")
+@click.option(
+    "--no-key-check",
+    is_flag=True,
+    help="Make the payment gateway ignore idempotency keys, to show that the audit detects double charges.",
+)
 @click.option(
     "--data-dir",
     type=click.Path(path_type=Path, file_okay=False),
@@ -138,7 +142,7 @@ def _run_demo(console: Console, submissions: list[Order], directory: Path, seed:
 
 
 def _first_error(group: BaseExceptionGroup[BaseException]) -> BaseException:
-    """Return the first error in an exception group, which caused the other tasks to be cancelled."""
+    """Return the first error in an exception group. That error made asyncio cancel the demo's other coroutines."""
     error: BaseException = group
     while isinstance(error, BaseExceptionGroup):
         error = error.exceptions[0]

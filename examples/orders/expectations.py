@@ -1,7 +1,8 @@
 """Predict which steps of an order succeed, which one fails, and which are compensated.
 
-Some sales meet an obstacle, such as sold-out goods, that is derived from the seed and the order number. The warehouse,
-the carrier and the audit know the obstacles. The submitted tasks do not.
+Some sales are planned to fail because of an "obstacle", such as sold-out goods. The seed and the order number determine
+which ones. The simulated warehouse and carrier are configured with these failures in advance, and the audit expects
+them. The handlers discover them only when they run.
 """
 
 from collections.abc import Iterable
@@ -45,7 +46,7 @@ class Expectation(NamedTuple):
 
     @property
     def effects(self) -> tuple[Step, ...]:
-        """The steps that leave an external record."""
+        """The steps that should leave a receipt, a stock movement or a parcel in an external service."""
         return self.done + self.compensations
 
     @property
@@ -56,12 +57,12 @@ class Expectation(NamedTuple):
 
     @property
     def attempted(self) -> int:
-        """The number of tasks that run."""
+        """The number of this order's tasks that are expected to run, whether or not they succeed."""
         return len(self.effects) + (self.fails is not None)
 
 
 def obstacle_of(seed: int, order: Order) -> Obstacle:
-    """Return the obstacle that makes an order fail. Only sales can have one."""
+    """Return the planned reason why an order fails, such as sold-out goods, or None. Only sales are made to fail."""
     if order.kind is not Kind.SALE:
         return Obstacle.NONE
     sample = int.from_bytes(blake2b(f"{seed}:{order.number}:obstacle".encode(), digest_size=8).digest()) / 2**64
@@ -74,7 +75,7 @@ def obstacle_of(seed: int, order: Order) -> Obstacle:
 
 
 def obstacles(seed: int, orders: Iterable[Order]) -> dict[str, Obstacle]:
-    """Map the number of each failing order to its obstacle."""
+    """Return the planned failure, such as sold-out goods, of each order that will fail, by order number."""
     found = ((order.number, obstacle_of(seed, order)) for order in orders)
     return {number: obstacle for number, obstacle in found if obstacle is not Obstacle.NONE}
 
@@ -91,8 +92,8 @@ def expectation_of(order: Order, obstacle: Obstacle) -> Expectation:
 def allowed_states(expectation: Expectation) -> dict[Step, frozenset[str]]:
     """Return the valid final task states for each step of an order.
 
-    The compensation of the step that fails is optional. The cluster runs it if an attempt of that step was lost in a
-    peer failure, because that attempt may already have changed an external service.
+    The step that fails normally needs no compensation. However, if a peer failure interrupted one of its attempts, that
+    attempt may have changed an external service, so the cluster compensates the step. Both cases are valid.
     """
     states = dict.fromkeys(chain(expectation.done, expectation.compensations), SUCCEEDED)
     states |= dict.fromkeys(expectation.skipped, NEVER_STARTED)
@@ -104,6 +105,6 @@ def allowed_states(expectation: Expectation) -> dict[Step, frozenset[str]]:
 
 
 def goods_moved(order: Order, expectation: Expectation) -> dict[Step, int]:
-    """Return the stock change of each step, in units."""
+    """Return the number of units that each step of an order should add to or remove from the stock."""
     signs = {Step.RESERVE: 1, Step.RESTOCK: 1, Step.WRITE_OFF: 1, Step.PUT_BACK: -1}
     return {step: signs[step] * stock_change(order) for step in expectation.effects if step in signs}

@@ -41,9 +41,9 @@ CANCELLATIONS = 0.15
 WRITE_OFFS = 0.05
 FREE_OF_CHARGE = 0.03
 WITHOUT_ACCOUNT = 0.09
-"""The fraction of orders placed by guests.
+"""The fraction of orders placed by guests, who have no customer ID.
 
-Write-offs have no customer either, and together they match the 14% of orders without a customer in the real data set.
+In the real data set, 14% of orders have no customer ID. This value is lower because write-offs account for the rest.
 """
 REPEATS = 0.03
 REPEATED_WITHIN = 400

@@ -37,7 +37,7 @@ def pay(order: str, cents: int) -> dict[str, str]:
 
 @quorate.task("orders.void", breaker=REFUNDS)
 def void(order: str, cents: int, previous_id: str | None) -> dict[str, str]:
-    """Compensate `pay`: refund any charge and block later ones."""
+    """Undo the `pay` step: refund the order's charge, if any, and make the gateway reject later charges for it."""
     with _attempt(Step.VOID, order):
         return {"record_id": request_payment(open_shop().gateway, "/voids", order, cents, previous_id or "")}
 
@@ -50,7 +50,7 @@ def reserve(order: str, warehouse: str, quantity: int, previous_id: str) -> dict
 
 @quorate.task("orders.put_back")
 def put_back(order: str, warehouse: str, quantity: int, previous_id: str | None) -> dict[str, str]:
-    """Compensate `reserve` by returning the goods to stock. The warehouse's concurrency limit does not apply."""
+    """Undo the `reserve` step by returning the goods to stock. Unlike `reserve`, this task is not throttled."""
     with _attempt(Step.PUT_BACK, order) as fence:
         record_id = open_shop().inventory.undo(
             Step.PUT_BACK, Step.RESERVE, order, warehouse, quantity, previous_id or "", fence

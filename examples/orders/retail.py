@@ -113,7 +113,9 @@ class _Invoice:
 
 
 def read_retail(path: Path) -> tuple[list[Order], Anomalies]:
-    """Return the submissions in file order, including duplicates, and the anomalies found.
+    """Read the CSV file, and return its orders together with counts of the irregularities in the data.
+
+    The orders are in file order and include duplicates.
 
     Raises:
         ValueError: Required columns are missing.
@@ -153,7 +155,7 @@ def _reason(error: Exception) -> str:
 def _row(record: dict[str, Any], anomalies: Anomalies) -> _Row:
     # A short row has None in its last columns, which would raise AttributeError below.
     if any(record[name] is None for name in REQUIRED_COLUMNS):
-        raise ValueError("fewer columns than the heading")
+        raise ValueError("the row has fewer columns than the header")
     text = {name: record[name].strip() for name in REQUIRED_COLUMNS}
     invoice = text["InvoiceNo"].upper()
     if not NUMBER_PATTERN.fullmatch(invoice):
@@ -180,7 +182,7 @@ def _row(record: dict[str, Any], anomalies: Anomalies) -> _Row:
 
 
 def _date(text: str) -> tuple[datetime, bool]:
-    """Parse a time, and return whether it was in month/day/year format."""
+    """Parse an invoice date, and return it with a flag that is true if it was written as month/day/year."""
     if "/" not in text:
         return datetime.fromisoformat(text), False
     # strptime accepts both 12/1/2010 8:26 and 12/01/2010 08:26.
@@ -239,7 +241,7 @@ def _submissions(invoices: list[_Invoice], anomalies: Anomalies) -> Iterator[Ord
 
 
 def _kind(invoice: _Invoice, anomalies: Anomalies) -> Kind | None:
-    """Classify an invoice. If it must be skipped, count the reason and return None."""
+    """Classify an invoice as a sale, cancellation or write-off. If it is none of these, record why and return None."""
     first = invoice.first.invoice[0]
     if first == "A":
         anomalies.bookkeeping += 1

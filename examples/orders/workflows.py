@@ -24,7 +24,10 @@ TIMEOUT_S = 60
 
 
 def task_key(number: str, step: Step) -> str:
-    """Return the idempotency key of an order's step. Other tasks in the request also use it to refer to that step."""
+    """Return the idempotency key of the task for one step of an order.
+
+    The key is also the name by which other tasks in the same submission declare a dependency on this task.
+    """
     return f"{number}:{step}"
 
 

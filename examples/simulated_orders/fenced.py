@@ -31,7 +31,7 @@ def ship(order: str) -> None:
 
 @quorate.task("fenced.place")
 def place(order: str, cents: int) -> None:
-    """Submit the three steps atomically with this task's result."""
+    """Submit the order's charge, reservation and shipping tasks. They are created only if this task succeeds."""
     charged = charge.submit(order, cents)
     reserved = quorate.current().submit(reserve.options(after=[charged]), order)
     quorate.current().submit(ship.options(after=[reserved]), order)

@@ -74,7 +74,10 @@ def racy_restock(order: str) -> None:
 
 
 def steps(order: str, number: int, cents: int, variant: str) -> list[Mapping[str, Any]]:
-    """Return the saga's steps with `safe` or `racy` compensations. The last step needs no compensation."""
+    """Return the steps of an order's saga, with either the correct (`safe`) or the buggy (`racy`) compensations.
+
+    The last step has no compensation, because no later step can fail.
+    """
     return [
         quorate.step(charge.request(order, cents), compensate={"handler": f"{variant}.refund", "args": [order]}),
         quorate.step(reserve.request(order, number), compensate={"handler": f"{variant}.restock", "args": [order]}),

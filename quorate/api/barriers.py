@@ -43,7 +43,7 @@ class BarrierArriveRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=Tr
             without it.
         style: `cyclic` resets after each use, `once` lets later arrivals pass immediately, and `double` also makes the
             parties wait for each other when they leave.
-        retention: Seconds for which repeated requests still get the outcome.
+        retention: Seconds for which the outcome is stored, so that a party that retries its request still receives it.
     """
 
     party: Owner
@@ -75,7 +75,7 @@ class LatchRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_o
     Attributes:
         count: Number of countdowns that open the latch. All users must specify the same count.
         ttl: Seconds after which the latch times out if it has not opened.
-        retention: Seconds for which the latch stays open.
+        retention: Seconds for which the latch keeps letting waiters through after its count has reached zero.
     """
 
     count: Parties
@@ -119,11 +119,11 @@ class BarrierReleaseRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=T
 
 
 class GenerationInfo(msgspec.Struct):
-    """The status of one use (a generation) of a barrier or latch.
+    """The response to a request to wait at a barrier or latch, or to count a latch down.
 
     Attributes:
         name: Name of the barrier or latch.
-        generation: Number that distinguishes this use of the name from earlier ones. The numbers increase but are not
+        generation: Number of this round, since the same name can be used repeatedly. The numbers increase but are not
             consecutive.
         state: `passed`, or `open` while parties are missing. To keep waiting, repeat the request on any peer with the
             same idempotency key.
@@ -189,7 +189,7 @@ class BarrierInfo(msgspec.Struct):
 
 
 class BarrierListInfo(msgspec.Struct):
-    """A page of the barriers or latches in use, sorted by name. Their `arrivals` lists are empty.
+    """A page of the barriers or latches in use, sorted by name. The `arrivals` lists are not filled in.
 
     Attributes:
         items: The barriers or latches on this page.
@@ -201,10 +201,10 @@ class BarrierListInfo(msgspec.Struct):
 
 
 class BarrierReleaseInfo(msgspec.Struct):
-    """Identifies the use of a barrier or latch that an operator ended.
+    """The response after an operator has forced a barrier or latch to release its waiters.
 
     Attributes:
-        generation: Number that distinguishes this use of the name from earlier ones. The numbers increase but are not
+        generation: Number of this round, since the same name can be used repeatedly. The numbers increase but are not
             consecutive.
     """
 

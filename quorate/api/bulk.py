@@ -27,13 +27,13 @@ class TaskFilterRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True,
         labels: Labels that the task must have.
         group: Group ID.
         schedule: Schedule that created the task, as `namespace/name`.
-        reason: The task's `reason`, such as `quota`.
+        reason: Why the task is in its current state, such as `quota`.
         error: Type of the latest error.
-        submitted_before: Only tasks submitted before this time.
-        submitted_after: Only tasks submitted after this time.
-        ended_before: Only tasks that finished before this time.
-        ended_after: Only tasks that finished after this time.
-        ids: Only tasks with these IDs.
+        submitted_before: Selects only tasks submitted before this time.
+        submitted_after: Selects only tasks submitted after this time.
+        ended_before: Selects only tasks that finished before this time.
+        ended_after: Selects only tasks that finished after this time.
+        ids: Selects only tasks with these IDs.
     """
 
     namespace: Identifier | None = None

@@ -71,7 +71,7 @@ class MemberInfo(msgspec.Struct):
         role: `voter`, `learner` or `nonvoter`.
         voter: Whether the peer counts toward the quorum.
         connected: Whether the responding peer can reach it.
-        session: Whether it has a live session.
+        session: Whether it holds the lease that a peer needs to run tasks.
         incarnation: Number that increases each time the peer restarts.
         http: Address for clients.
         region: Region name.
@@ -81,7 +81,7 @@ class MemberInfo(msgspec.Struct):
         raft: Address for peer traffic.
         lag: Replication lag, in log entries.
         state: `serving`, `paused`, `draining`, `drained` or `offline`.
-        levels: Lowest and highest feature level that it supports.
+        levels: Lowest and highest feature level (cluster-wide compatibility version) that its software supports.
     """
 
     id: str
@@ -320,7 +320,7 @@ DRAIN: Final = Endpoint(
     "POST",
     "/v1/peers/{id}/drain",
     "peer_drain",
-    "Move tasks and leadership off a peer until it is resumed",
+    "Drain a peer: move its tasks and leadership to other peers, and give it no new tasks",
     DrainInfo,
     permission="operate",
     retry=RetrySafety.IDEMPOTENT,

@@ -28,11 +28,12 @@ class ConfigRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_
 
     Attributes:
         strategy: Placement strategy.
-        mode: Required group mode. Groups with another mode are rejected.
+        mode: Execution mode, such as `parallel`, that task groups with this config must have. Groups with another mode
+            are rejected.
         max_parallel: Concurrency limit for each group, or for all standalone tasks that use the config.
         timeout: Timeout of each attempt, in seconds.
         retries: Maximum number of retries.
-        failure_tolerance: Percentage of group members that may fail.
+        failure_tolerance: Percentage of a group's tasks that may fail.
         checkpoint_interval: Seconds between checkpoints.
         active: If false, submissions that use the config are rejected.
     """
@@ -54,11 +55,12 @@ class ConfigInfo(msgspec.Struct):
         name: Config name.
         version: Increases with every change, even if the config is deleted and created again.
         strategy: Placement strategy.
-        mode: Required group mode. Groups with another mode are rejected.
+        mode: Execution mode, such as `parallel`, that task groups with this config must have. Groups with another mode
+            are rejected.
         max_parallel: Concurrency limit for each group, or for all standalone tasks that use the config.
         timeout: Timeout of each attempt, in seconds.
         retries: Maximum number of retries.
-        failure_tolerance: Percentage of group members that may fail.
+        failure_tolerance: Percentage of a group's tasks that may fail.
         checkpoint_interval: Seconds between checkpoints.
         active: If false, submissions that use the config are rejected.
         changed_at: Time of the last change.

@@ -27,9 +27,9 @@ class RetrySafety(Enum):
     READ_ONLY = "read_only"
     """The request changes nothing."""
     IDEMPOTENT = "idempotent"
-    """A repeat has no further effect, provided that it has the same idempotency key if the endpoint takes one."""
+    """Repeating the request has no further effect. If it has an idempotency key, the same key must be sent again."""
     NOT_IDEMPOTENT = "not_idempotent"
-    """A repeat may take effect again, or may be rejected because the first request succeeded."""
+    """A repeated request may take effect twice, or may be rejected because the first request succeeded."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,7 +95,7 @@ class Endpoint(Generic[ResponseT]):
         return self.decode_as(body, self.response)
 
     def decode_as(self, body: bytes, response: type[T]) -> T:
-        """Like `decode`, but for another type that this endpoint can return."""
+        """Decode a response body as the given type, for an endpoint that has more than one response type."""
         try:
             return msgspec.json.decode(body, type=response)
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:

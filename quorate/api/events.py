@@ -45,7 +45,7 @@ class TaskEventInfo(msgspec.Struct, omit_defaults=True):
 
 
 class PeerSessionEventInfo(msgspec.Struct):
-    """A `session` event: the session of a peer opened, changed or ended.
+    """A `session` event: a peer's session, the lease that allows it to run tasks, opened, changed or ended.
 
     Attributes:
         kind: `opened`, `renewed` (the peer advertised new details), `closed`, `expired` or `replaced`.
@@ -61,7 +61,7 @@ class PeerSessionEventInfo(msgspec.Struct):
 
 
 class PeerFailureEventInfo(msgspec.Struct):
-    """A `failure` event: a peer failed, its tasks recovered, or it returned.
+    """A `failure` event: a peer failed, the tasks that it was running were recovered, or the peer came back.
 
     Attributes:
         kind: `assessed` when the failure is recorded, `recovered` when all affected tasks have restarted or finished,
@@ -211,7 +211,7 @@ class BarrierEventInfo(msgspec.Struct):
         primitive: `barrier`, `latch` or `vote`.
         namespace: Namespace name.
         name: Name of the barrier, latch or vote.
-        generation: Number that distinguishes this use of the name from earlier ones. The numbers increase but are not
+        generation: Number of this round, since the same name can be used repeatedly. The numbers increase but are not
             consecutive.
         present: Number of parties that arrived or voted.
         parties: Number of parties.

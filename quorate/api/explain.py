@@ -134,7 +134,7 @@ class PeerEligibilityInfo(msgspec.Struct):
 
 
 class BlockerInfo(msgspec.Struct, omit_defaults=True):
-    """The condition that blocks a task on every peer. Only the fields relevant to `reason` are present.
+    """The reason why no peer can start a task at the moment. Only the fields relevant to `reason` are present.
 
     Attributes:
         reason: `paused`, `quota`, `throttled`, `circuit_open`, `no_suitable_peer` or `no_free_peer`.
@@ -177,7 +177,7 @@ class ExplanationInfo(msgspec.Struct):
         blocked_by: Condition that blocks the task on every peer.
         run: The running attempt.
         retry: Failures and retries so far.
-        plan: The latest recovery decision.
+        plan: What the cluster decided to do about the latest failure, such as retrying.
         group: The task's group.
     """
 

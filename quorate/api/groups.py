@@ -32,8 +32,8 @@ class GroupRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_o
             with 422.
         namespace: Namespace name.
         config: Name of a task config that supplies defaults.
-        max_parallel: Maximum number of members that run concurrently.
-        failure_tolerance: Percentage of members that may fail before the rest are cancelled. Defaults to 0.
+        max_parallel: Maximum number of the group's tasks that run concurrently.
+        failure_tolerance: Percentage of the group's tasks that may fail before the rest are cancelled. Defaults to 0.
         open: Whether more tasks can be added until the group is closed.
         labels: User-defined labels for filtering.
         steps: Tasks that run in order (`sequential`, `saga`).
@@ -72,7 +72,7 @@ class GroupRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_o
 
 
 class AddTasksRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Tasks to add atomically to an open group.
+    """Tasks to add atomically to a group that was created with `open: true` and has not been closed.
 
     Attributes:
         tasks: The tasks to submit.
@@ -115,12 +115,12 @@ OPTIONAL_FIELDS: Final[Mapping[str, frozenset[str]]] = {
 
 
 class GroupPeerInfo(msgspec.Struct):
-    """The number of group members on one peer, by state.
+    """The number of a group's tasks that one peer is running or has finished.
 
     Attributes:
-        running: Number of running members.
-        succeeded: Number of successful members.
-        failed: Number of failed members.
+        running: Number of running tasks.
+        succeeded: Number of successful tasks.
+        failed: Number of failed tasks.
     """
 
     running: int = 0
@@ -141,7 +141,7 @@ class SagaStepInfo(msgspec.Struct):
 
 
 class InterventionInfo(msgspec.Struct):
-    """A failed compensation that an operator must retry or resolve.
+    """A saga's failed compensation (undo task), which an operator must retry or mark as done manually.
 
     Attributes:
         step: The step that could not be compensated.
@@ -196,15 +196,15 @@ class GroupInfo(msgspec.Struct):
         phase: `running`, `cancelling`, `compensating`, `parked` (waiting for an operator) or `ended`.
         outcome: `done`, `failed`, `cancelled` or `compensated`. Null until the outcome is known.
         cause: Why the group failed or was cancelled.
-        progress: Percentage of members that have finished. For a worker pool, percentage of items.
+        progress: Percentage of the group's tasks that have finished. For a worker pool, percentage of items.
         members: Number of member tasks.
         counts: Number of members in each state.
         peers: Member counts by peer.
         failovers: Number of attempts that were interrupted by a peer failure.
         mean_run_s: Mean run time of successful members, in seconds.
         estimated_end_at: Estimated completion time.
-        max_parallel: Maximum number of members that run concurrently.
-        failure_tolerance: Percentage of members that may fail before the rest are cancelled.
+        max_parallel: Maximum number of the group's tasks that run concurrently.
+        failure_tolerance: Percentage of the group's tasks that may fail before the rest are cancelled.
         open: Whether the group accepts more tasks or items.
         config: The task config that was applied.
         labels: User-defined labels for filtering.
@@ -392,7 +392,7 @@ MEMBERS: Final = Endpoint(
     "GET",
     "/v1/groups/{id}/tasks",
     "group_members",
-    "List the members of a group",
+    "List the tasks of a group",
     GroupMemberListInfo,
     permission="read",
     retry=RetrySafety.READ_ONLY,
@@ -403,7 +403,7 @@ ADD_TASKS: Final = Endpoint(
     "POST",
     "/v1/groups/{id}/tasks",
     "group_add",
-    "Add tasks to an open group",
+    "Add tasks to a group that is still open for new tasks",
     GroupInfo,
     permission="submit",
     retry=RetrySafety.IDEMPOTENT,
@@ -463,7 +463,7 @@ RETRY: Final = Endpoint(
     "POST",
     "/v1/groups/{id}/retry",
     "group_retry",
-    "Retry failed and cancelled members, or the failed compensation of a saga",
+    "Retry a group's failed and cancelled tasks, or the failed compensation of a saga",
     GroupInfo,
     permission="operate",
     retry=RetrySafety.NOT_IDEMPOTENT,

@@ -85,7 +85,7 @@ class SemaphoreRequest(AcquireRequest, frozen=True, forbid_unknown_fields=True, 
 
 
 class CampaignRequest(AcquireRequest, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """A request to campaign in an election or to join a membership.
+    """A request to become a candidate in a leader election, or to join a membership group.
 
     Attributes:
         value: JSON value to publish, such as an address.
@@ -133,7 +133,7 @@ class ReleaseRequest(OwnerRequest, frozen=True, forbid_unknown_fields=True, kw_o
 
 
 class ProclaimRequest(OwnerRequest, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """A request to update the value that a leader or member publishes.
+    """A request to update the value, such as an address, that an elected leader or a group member publishes.
 
     Attributes:
         fence: Fencing token that the caller received when it became the leader or a member.
@@ -255,7 +255,9 @@ class PrimitiveInfo(msgspec.Struct):
 
 
 class PrimitiveListInfo(msgspec.Struct):
-    """A page of the primitives in use, sorted by name. Their `waiters` lists are empty.
+    """A page of the locks, semaphores or similar primitives in use, sorted by name.
+
+    To keep the response small, the `waiters` list of each item is left empty.
 
     Attributes:
         items: The primitives on this page.
@@ -286,10 +288,14 @@ class _KindSpec(NamedTuple):
 
 _KINDS: Final[Mapping[PrimitiveKind, _KindSpec]] = {
     "lock": _KindSpec("acquire", "release", LockRequest, "Acquire a lock", "Release a lock"),
-    "semaphore": _KindSpec("acquire", "release", SemaphoreRequest, "Acquire permits", "Release permits"),
+    "semaphore": _KindSpec(
+        "acquire", "release", SemaphoreRequest, "Acquire permits from a semaphore", "Release the permits of a semaphore"
+    ),
     "election": _KindSpec("campaign", "resign", CampaignRequest, "Campaign in an election", "Resign as leader"),
-    "membership": _KindSpec("join", "leave", CampaignRequest, "Join a membership", "Leave a membership"),
-    "ring": _KindSpec("take", "pass", RingRequest, "Take the token of a ring", "Pass the token on"),
+    "membership": _KindSpec("join", "leave", CampaignRequest, "Join a membership group", "Leave a membership group"),
+    "ring": _KindSpec(
+        "take", "pass", RingRequest, "Wait for a turn in a token ring", "Pass a ring's token to the next waiter"
+    ),
 }
 LIST: Final[Mapping[PrimitiveKind, Endpoint[PrimitiveListInfo]]] = {
     kind: Endpoint(

@@ -41,7 +41,7 @@ class OutboxEntryInfo(msgspec.Struct):
         ids: Task IDs that the peer assigned.
         committed_ids: Task IDs in the cluster. They differ from `ids` if an idempotency key matched an existing task.
         reason: Why the cluster rejected the entry.
-        offline_results: Results of tasks that already ran in the minority partition.
+        offline_results: Results of tasks that already ran while the peer was cut off from the majority.
     """
 
     number: int

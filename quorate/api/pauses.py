@@ -13,7 +13,7 @@ PauseScope = Literal["cluster", "namespace", "queue", "handler", "peer"]
 
 
 class PauseRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The target of a pause.
+    """A request to stop starting tasks in the cluster, a namespace or a queue, or for a handler or peer.
 
     Attributes:
         kind: Type of the target.
@@ -37,7 +37,7 @@ class PeerPauseRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class PauseInfo(msgspec.Struct):
-    """An active pause.
+    """A pause that is in effect. No new task attempts start for its target until the target is resumed.
 
     Attributes:
         kind: Type of the target.

@@ -13,13 +13,13 @@ class FailureAssessmentInfo(msgspec.Struct):
     """The impact of a peer failure.
 
     Attributes:
-        kind: `silent` if the peer crashed, hung or was partitioned, or `restarted` if it came back without its
-            attempts.
+        kind: `silent` if the peer crashed, hung or was partitioned, or `restarted` if it restarted before its failure
+            was detected.
         correlated: Whether another peer failed at about the same time.
-        running: Number of attempts that were lost.
+        running: Number of running task attempts that the failure interrupted.
         quarantined: Number of those tasks that are held because they may have crashed the peer.
-        dependents: Number of tasks that depend on the lost attempts.
-        unavailable_handlers: Handlers of the lost attempts that no other peer provides.
+        dependents: Number of tasks that depend on the interrupted tasks.
+        unavailable_handlers: Handlers of the interrupted tasks that no other peer provides.
     """
 
     kind: str

@@ -24,7 +24,9 @@ class ResolveRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class ReconciliationDurationsInfo(msgspec.Struct):
-    """The duration of each reconciliation step in seconds, or null if it has not finished.
+    """How long each stage of merging a peer's task results after a network partition took.
+
+    Each value is in seconds, or null if the stage has not finished.
 
     Attributes:
         partition: Time without quorum.
@@ -51,7 +53,7 @@ class ReconciliationInfo(msgspec.Struct):
         partitioned_at: When the peer lost quorum.
         healed_at: When it regained quorum.
         island_peers: Peers that it could reach during the partition, including itself.
-        results: Number of offline results uploaded.
+        results: Number of task results from the network partition uploaded.
         imported: Number of results for tasks that were new to the cluster.
         adopted: Number of results applied to existing tasks that were not running elsewhere.
         duplicates: Number of results that the cluster already had.
@@ -80,10 +82,13 @@ class ReconciliationInfo(msgspec.Struct):
 class ReconciliationListInfo(msgspec.Struct):
     """A page of reconciliations, newest first.
 
+    A reconciliation is one peer's upload of the task results that it produced during a network partition.
+
     Attributes:
         reconciliations: The reconciliations on this page.
         cursor: Cursor of the next page. Null on the last page.
-        pending_uploads: Number of offline results that the responding peer has not uploaded yet.
+        pending_uploads: Number of task results from the network partition that the responding peer has not uploaded
+            yet.
         upload_error: Why the cluster is rejecting those uploads, if it is.
     """
 
@@ -159,7 +164,7 @@ class ConflictInfo(msgspec.Struct):
 
 
 class ConflictListInfo(msgspec.Struct):
-    """A page of conflicts, newest first.
+    """A page of conflicts over tasks that both sides of a network partition handled, newest first.
 
     Attributes:
         conflicts: The conflicts on this page.
@@ -174,7 +179,7 @@ LIST: Final = Endpoint(
     "GET",
     "/v1/reconciliations",
     "reconciliations",
-    "List reconciliations, newest first",
+    "List the uploads of task results that peers produced during network partitions, newest first",
     ReconciliationListInfo,
     permission="read",
     retry=RetrySafety.READ_ONLY,
@@ -184,7 +189,7 @@ GET: Final = Endpoint(
     "GET",
     "/v1/reconciliations/{number}",
     "reconciliation",
-    "Get a reconciliation",
+    "Get one peer's upload of the task results that it produced during a network partition",
     ReconciliationInfo,
     permission="read",
     retry=RetrySafety.READ_ONLY,
@@ -194,7 +199,7 @@ LIST_CONFLICTS: Final = Endpoint(
     "GET",
     "/v1/conflicts",
     "conflicts",
-    "List conflicts, newest first",
+    "List conflicts over tasks that both sides of a network partition handled, newest first",
     ConflictListInfo,
     permission="read",
     retry=RetrySafety.READ_ONLY,
@@ -205,7 +210,7 @@ GET_CONFLICT: Final = Endpoint(
     "GET",
     "/v1/conflicts/{number}",
     "conflict",
-    "Get both sides of a conflict, its policy and its outcome",
+    "Get what each side of a network partition did with a task, and how the conflict is resolved",
     ConflictInfo,
     permission="read",
     retry=RetrySafety.READ_ONLY,
@@ -216,7 +221,7 @@ RESOLVE_CONFLICT: Final = Endpoint(
     "POST",
     "/v1/conflicts/{number}/resolve",
     "conflict_resolve",
-    "Resolve an open conflict",
+    "Choose the outcome of a task that both sides of a network partition handled",
     ConflictInfo,
     permission="operate",
     retry=RetrySafety.IDEMPOTENT,

@@ -36,7 +36,9 @@ class RollbackRuleRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=Tru
 
 
 class RolloutRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A request to start a rollout, or to update the existing rollout if it has the same `new` value.
+    """A request to start a canary rollout, or to change the settings of one that is in progress.
+
+    The request updates the existing rollout if `new` names the version that is already being rolled out.
 
     Attributes:
         kind: What is being rolled out.
@@ -77,7 +79,7 @@ class VariantInfo(msgspec.Struct):
         succeeded: Number of successful attempts.
         failed: Number of failed attempts.
         lost: Number of attempts that were interrupted by a peer failure.
-        failed_percent: Percentage of attempts that failed or were lost. Null if none has finished.
+        failed_percent: Percentage of attempts that failed or were interrupted. Null if none has finished.
         mean_run: Mean run time of successful attempts, in seconds.
     """
 
@@ -126,7 +128,7 @@ class RolloutInfo(msgspec.Struct):
         name: Rollout name.
         kind: What is being rolled out.
         state: `in_progress`, `promoted` or `rolled_back`.
-        old: The version or value that the remaining tasks use.
+        old: The version or value being replaced.
         new: The version or value being rolled out.
         percent: Percentage of tasks that get the new variant.
         namespaces: Namespaces that take part in the rollout. If empty, all do.
@@ -216,7 +218,7 @@ DELETE: Final = Endpoint(
     "DELETE",
     "/v1/rollouts/{name}",
     "rollout_delete",
-    "Delete a rollout, so that each peer uses its local default",
+    "Delete a rollout, so that each peer uses its own default version of the handler, plugin or flag",
     bytes,
     permission="operate",
     retry=RetrySafety.NOT_IDEMPOTENT,

@@ -60,7 +60,7 @@ class TriggerRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class ScheduleInfo(msgspec.Struct):
-    """A schedule and its lifetime counters.
+    """A schedule, with counts of the runs that it has started, skipped and missed since it was created.
 
     Attributes:
         namespace: Namespace name.

@@ -94,7 +94,7 @@ class AcquisitionInfo(msgspec.Struct):
         name: Name of the lock or other primitive.
         owner: Name of the holder or waiter.
         fence: Fencing token. Null while waiting.
-        keys: Idempotency keys of the requests that hold it.
+        keys: Idempotency keys of the requests with which the owner acquired it.
     """
 
     kind: str

@@ -117,7 +117,7 @@ class FailureHandlerRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=T
 
 
 class CompensationRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """The handler that undoes a saga step or a task that ran in a minority partition.
+    """The handler that undoes a saga step, or a task that ran on the minority side of a network partition.
 
     Attributes:
         handler: Name of the registered handler.
@@ -185,8 +185,9 @@ class TaskRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_on
             with the majority's.
         on_partition: What happens to a running attempt when its peer loses quorum. This field, `island`, `on_conflict`
             and `merge` default to the handler's settings, then to the queue's.
-        island: Whether a peer that accepted the task in a minority partition (an island) may run it there.
-        on_conflict: How to resolve a conflict between an island's result and the majority's.
+        island: Whether the task may run without a quorum if it is submitted to a peer that is cut off from the
+            majority.
+        on_conflict: Which result to keep if both sides of a network partition handled the task.
         merge: Handler that combines the two results when `on_conflict` is `merge`.
         requires: Resources that each attempt reserves on its peer. Peers are never overcommitted.
         where: Placement constraints. The task runs only on peers that satisfy all of them.
@@ -252,7 +253,7 @@ class WaitRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class ReadyRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Options for releasing a held task.
+    """Options for allowing a task that was submitted on hold (`held: true`) to run.
 
     Attributes:
         not_before: Earliest start time.
@@ -326,7 +327,7 @@ class HandlerCallInfo(msgspec.Struct):
 
 
 class ThrottleInfo(msgspec.Struct, omit_defaults=True):
-    """The throttle of a task.
+    """The concurrency and rate limits that a task shares with all tasks that have the same throttle key.
 
     Attributes:
         key: Name of the throttle.
@@ -415,8 +416,9 @@ class TaskInfo(msgspec.Struct):
         compensate: Handler that undoes the task if its saga fails, or if its run during a network partition conflicts
             with the majority's.
         on_partition: What happens to a running attempt when its peer loses quorum.
-        island: Whether a peer that accepted the task in a minority partition (an island) may run it there.
-        on_conflict: How to resolve a conflict between an island's result and the majority's.
+        island: Whether the task may run without a quorum if it is submitted to a peer that is cut off from the
+            majority.
+        on_conflict: Which result to keep if both sides of a network partition handled the task.
         merge: Handler that combines the two results when `on_conflict` is `merge`.
         config: The task config that was applied, as `name@version`.
         version: Handler version that a rollout selected for the latest attempt.
@@ -709,7 +711,7 @@ READY: Final = Endpoint(
     "POST",
     "/v1/tasks/{id}/ready",
     "ready",
-    "Release a held task",
+    "Allow a task that was submitted on hold to run",
     TaskInfo,
     permission="operate",
     retry=RetrySafety.IDEMPOTENT,

@@ -57,7 +57,7 @@ class VoteInfo(msgspec.Struct):
     Attributes:
         namespace: Namespace name.
         name: Vote name.
-        generation: Number that distinguishes this use of the name from earlier ones. The numbers increase but are not
+        generation: Number of this round, since the same name can be used repeatedly. The numbers increase but are not
             consecutive.
         state: `open`, `accepted`, `rejected`, or `undecided` if the quorum was not reached.
         detail: Human-readable details.
@@ -67,7 +67,7 @@ class VoteInfo(msgspec.Struct):
         voters: Weight of each voter.
         veto: Voters whose "no" rejects the proposal.
         ballots: Choice of each voter that has voted.
-        ends_in: Seconds until the vote times out or its retention ends.
+        ends_in: Seconds until the vote times out or, once it is decided, until its result is deleted.
         principal: Principal that made the proposal.
     """
 

@@ -112,8 +112,8 @@ class AsyncSubmitter:
             The results, in input order.
 
         Raises:
-            TaskFailedError: The next task failed.
-            TaskCancelledError: The next task was cancelled.
+            TaskFailedError: The task whose result is due next failed.
+            TaskCancelledError: The task whose result is due next was cancelled.
         """
         handles = await self._client.submit_stream(
             build_task_request(handler, (item,), {}, self._options) for item in items
@@ -176,9 +176,10 @@ class AsyncClient(
 
     @property
     def island(self) -> tuple[str, ...]:
-        """The peers on the minority side of a network partition, if the latest response came from one of them.
+        """The IDs of the peers that are cut off from the majority, according to the latest response.
 
-        It is empty if the responding peer had a quorum.
+        If the responding peer had no quorum, this lists the peers on its side of the network partition. Otherwise it is
+        empty.
         """
         return self._transport.island
 
@@ -222,7 +223,7 @@ class AsyncClient(
         return make_batch_handles(self._core, ids, prepared.keys)
 
     async def submit_stream(self, tasks: Iterable[Mapping[str, Any]]) -> list[AsyncHandle[Any]]:
-        """Submit any number of tasks, each of which is accepted independently.
+        """Submit any number of tasks. Unlike `submit_many`, this is not atomic.
 
         Args:
             tasks: Task requests, such as `charge.request("o-1", 999)`.
@@ -265,7 +266,7 @@ class AsyncClient(
         return AsyncHandle(self._core, task, "")
 
     def handle(self, token: str) -> AsyncHandle[Any]:
-        """Recreate a task handle from its completion token, without contacting the cluster.
+        """Recreate a task handle from the string in its `token` attribute, without contacting the cluster.
 
         Args:
             token: The `token` of a handle, which may come from another process.
@@ -279,7 +280,10 @@ class AsyncClient(
         return AsyncHandle(self._core, *completion_token.decode(token))
 
     async def close(self) -> None:
-        """Release this client's locks, fail its pending waits and close its connections. Tasks keep running."""
+        """Release this client's locks and close its connections.
+
+        Calls that are still waiting for a result or a lock raise an error. Submitted tasks keep running in the cluster.
+        """
         await self._core.close()
 
     async def __aenter__(self) -> Self:

@@ -136,7 +136,10 @@ class AsyncHandle(Generic[R]):
 
 
 def make_batch_handles(core: ClientCore, tasks: Iterable[str], keys: Iterable[str]) -> list[AsyncHandle[Any]]:
-    """Create handles that share a long poll, because a caller usually waits for the whole batch."""
+    """Create the handles for a batch of submitted tasks.
+
+    Waiting on one handle polls for all of them in one request, because a caller usually needs all the results.
+    """
     handles = [AsyncHandle[Any](core, task, key) for task, key in zip(tasks, keys, strict=True)]
     batch = [weakref.ref(handle) for handle in handles]
     for handle in handles:
@@ -154,7 +157,7 @@ def watch_all(handles: Iterable[AsyncHandle[Any]]) -> None:
 
 
 def _needs_watch(handle: AsyncHandle[Any]) -> bool:
-    """Return whether polling for the task's completion must be started, because it never was or because it failed."""
+    """Return whether to start polling for a task's result: either no poll has started, or the last one failed."""
     future = handle._future
     return future is None or (future.done() and (future.cancelled() or future.exception() is not None))
 

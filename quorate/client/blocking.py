@@ -128,7 +128,7 @@ class GroupHandle(BlockingWrapper[AsyncGroupHandle]):
         return self._call(lambda target: target.graph())
 
     def cancel(self, reason: str = "") -> GroupInfo:
-        """Cancel the unfinished members. A saga also compensates its completed steps.
+        """Cancel the group's unfinished tasks. A saga also compensates its completed steps.
 
         Args:
             reason: Explanation to record with the group.
@@ -139,7 +139,7 @@ class GroupHandle(BlockingWrapper[AsyncGroupHandle]):
         return self._call(lambda target: target.cancel(reason))
 
     def add(self, tasks: Iterable[TaskObject]) -> GroupInfo:
-        """Add tasks atomically to an open group.
+        """Add tasks atomically to a group that was created with `open=True` and has not been closed.
 
         Args:
             tasks: Task requests, such as `charge.request("o-1", 999)`.
@@ -153,7 +153,7 @@ class GroupHandle(BlockingWrapper[AsyncGroupHandle]):
         return self._call(lambda target: target.add(tasks))
 
     def add_items(self, items: Iterable[Any]) -> GroupInfo:
-        """Add items atomically to the work queue of an open worker pool.
+        """Add work items atomically to a worker-pool group that was created with `open=True` and is not yet closed.
 
         Args:
             items: JSON values for the workers.
@@ -168,7 +168,7 @@ class GroupHandle(BlockingWrapper[AsyncGroupHandle]):
         return self._call(lambda target: target.add_items(items))
 
     def close(self) -> GroupInfo:
-        """Stop accepting tasks and items, so that the group ends once its remaining tasks have finished.
+        """Close the group to new tasks and work items, so that it ends once its remaining tasks have finished.
 
         Returns:
             The updated group.
@@ -176,7 +176,7 @@ class GroupHandle(BlockingWrapper[AsyncGroupHandle]):
         return self._call(lambda target: target.close())
 
     def retry(self) -> GroupInfo:
-        """Retry the failed and cancelled members, or the failed compensation of a saga.
+        """Retry the group's failed and cancelled tasks. If a saga is stuck at a failed compensation, retry that.
 
         Returns:
             The updated group.
@@ -184,7 +184,9 @@ class GroupHandle(BlockingWrapper[AsyncGroupHandle]):
         return self._call(lambda target: target.retry())
 
     def resolve(self) -> GroupInfo:
-        """Mark the failed compensation of a saga as manually resolved, so that the saga continues.
+        """Report that an operator has manually undone the saga step whose compensation failed.
+
+        The saga then continues to undo its remaining steps.
 
         Returns:
             The updated group.
@@ -196,7 +198,7 @@ class RateLimiter(BlockingWrapper[AsyncRateLimiter]):
     """A rate limiter shared by all clients, created by `client.limiter`."""
 
     def acquire(self, count: int = 1, *, wait: float = 300.0) -> None:
-        """Wait for permits.
+        """Wait until the rate limit allows `count` more operations.
 
         Args:
             count: Number of permits to acquire.
@@ -271,7 +273,7 @@ class VoteHandle(BlockingWrapper[AsyncVoteHandle]):
 
         Raises:
             TimeoutError: The vote is still open.
-            NotFoundError: The vote does not exist, or its retention has ended.
+            NotFoundError: The vote does not exist, or its result has expired.
         """
         return self._call(lambda target: target.result(timeout))
 
@@ -556,7 +558,7 @@ class KeyValues(BlockingWrapper[AsyncKeyValues]):
     def get(
         self, key: str, *, namespace: str = DEFAULT_NAMESPACE, consistency: Consistency = "linearizable"
     ) -> KeyValueInfo:
-        """Get an entry.
+        """Read a key from the key-value store.
 
         Args:
             key: Key of the entry.
@@ -582,7 +584,9 @@ class KeyValues(BlockingWrapper[AsyncKeyValues]):
         keep_versions: int = 0,
         namespace: str = DEFAULT_NAMESPACE,
     ) -> int:
-        """Store a value. Each call replaces the entry's `ttl`, `session` and `keep_versions` settings.
+        """Store a value under a key.
+
+        The `ttl`, `session` and `keep_versions` settings of an earlier write are not kept, so pass them every time.
 
         Args:
             key: Key of the entry.
@@ -874,9 +878,9 @@ class Reconciliations(BlockingWrapper[AsyncReconciliations]):
         return self._call(lambda target: target.list(peer=peer, phase=phase, limit=limit, consistency=consistency))
 
     def pending_upload(self) -> UploadStatus:
-        """Return how many task results from a network partition the responding peer has yet to upload.
+        """Return how many task results a peer produced while cut off from the majority and has not uploaded yet.
 
-        This works without quorum. Use a client with a single endpoint to select the peer.
+        The count is for whichever peer responds, so use a client with a single endpoint. This works without quorum.
         """
         return self._call(lambda target: target.pending_upload())
 
@@ -941,7 +945,7 @@ class Rollouts(BlockingWrapper[AsyncRollouts]):
     """Canary rollouts, available as `client.rollouts`."""
 
     def start(self, name: str, new: str | None = None, **fields: Unpack[RolloutFields]) -> RolloutInfo:
-        """Start a canary rollout. If it already exists for the same `new` version, replace its settings.
+        """Start a canary rollout of the version `new`, or replace the settings if that version is already rolling out.
 
         Args:
             name: Rollout name. For a handler rollout, this is the handler's name.
@@ -954,7 +958,7 @@ class Rollouts(BlockingWrapper[AsyncRollouts]):
         return self._call(lambda target: target.start(name, new, **fields))
 
     def promote(self, name: str, reason: str = "") -> RolloutInfo:
-        """Switch all tasks to the new variant.
+        """Complete a rollout by switching all tasks to the new version.
 
         Args:
             name: Rollout name.
@@ -969,7 +973,7 @@ class Rollouts(BlockingWrapper[AsyncRollouts]):
         return self._call(lambda target: target.promote(name, reason))
 
     def rollback(self, name: str, reason: str = "") -> RolloutInfo:
-        """Switch all tasks back to the old variant, starting with their next attempt.
+        """Roll back a rollout, so that every task uses the old version from its next attempt on.
 
         Args:
             name: Rollout name.
@@ -1097,7 +1101,7 @@ class Schedules(BlockingWrapper[AsyncSchedules]):
         return self._call(lambda target: target.pause(name, namespace=namespace))
 
     def resume(self, name: str, *, namespace: str = DEFAULT_NAMESPACE) -> ScheduleInfo:
-        """Resume a schedule from its next occurrence. Occurrences during the pause are not caught up.
+        """Resume a paused schedule. Runs that were due during the pause are skipped.
 
         Args:
             name: Schedule name.
@@ -1400,7 +1404,7 @@ class Resources(BlockingWrapper[AsyncResources]):
         return self._call(lambda target: target.pause(kind, name, reason=reason))
 
     def resume(self, kind: PauseScope, name: str = "") -> None:
-        """End a pause or a drain. This succeeds even if the target is not paused.
+        """Let tasks start again after a pause or a drain. This succeeds even if the target is not paused.
 
         Args:
             kind: "cluster", "namespace", "queue", "handler" or "peer".

@@ -34,7 +34,7 @@ AnyFuture = Future[TaskInfo] | asyncio.Future[TaskInfo]
 
 
 class PreparedTasks:
-    """Task requests with idempotency keys, encoded as JSON in the caller's thread."""
+    """Task requests that are ready to send: each has an idempotency key and is already encoded as JSON."""
 
     __slots__ = ("bodies", "tasks")
 
@@ -48,7 +48,7 @@ class PreparedTasks:
 
 
 class ClientCore:
-    """Owns a client's transport, task waiter and sessions. Not thread-safe."""
+    """Holds a client's HTTP transport, its polls for task results and its lock sessions. Not thread-safe."""
 
     def __init__(self, settings: ConnectionSettings, timeout_s: float, connect_s: float) -> None:
         self.transport = HttpTransport(settings, timeout_s, connect_s)
@@ -72,7 +72,10 @@ class ClientCore:
         return [task.id for task in tasks_api.SUBMIT.decode_as(response.body, TaskBatchInfo).tasks]
 
     async def submit_stream(self, prepared: PreparedTasks) -> list[str]:
-        """Submit any number of tasks in batches. The first rejection is raised; earlier tasks stay accepted."""
+        """Submit any number of tasks in batches.
+
+        If the cluster rejects a task, raise that error. The tasks before it remain submitted.
+        """
         ids: list[str] = []
         ids_by_ref: dict[str, str] = {}
         for offset in range(0, len(prepared.tasks), STREAM_BATCH_SIZE):
@@ -101,7 +104,10 @@ class ClientCore:
             is_last_try = time.monotonic() + pause_s > deadline
             if rejected is None or rejected.status in UNKNOWN_STATUSES:
                 if is_last_try:
-                    raise OutcomeUnknownError("some streamed tasks got no response; resubmit them with the same keys")
+                    raise OutcomeUnknownError(
+                        "the cluster did not confirm some of the submitted tasks; resubmit them with the "
+                        "same idempotency keys"
+                    )
             elif is_last_try or rejected.status not in TRANSIENT_STATUSES:
                 raise line_error(rejected, offset)
             # Resend every line, because a line may refer to an earlier one. The keys prevent duplicates.
@@ -119,7 +125,7 @@ class ClientCore:
         return task
 
     def watch(self, futures: Sequence[tuple[str, AnyFuture]]) -> None:
-        """Resolve each future with its finished task, or with the error that ended the wait."""
+        """Start polling for the given tasks, and resolve each task's future when it finishes or when polling fails."""
         for task, future in futures:
             self.waiter.watch(task, _FutureListener(future))
 
@@ -133,7 +139,10 @@ class AsyncResource:
 
 
 class _FutureListener:
-    """Resolves a future through a weak reference, so that the client stops polling for abandoned futures."""
+    """Passes a finished task to the future that is waiting for it.
+
+    The future is weakly referenced, so the client can stop polling for the task once the caller discards the future.
+    """
 
     __slots__ = ("_future",)
 

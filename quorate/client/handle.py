@@ -138,7 +138,10 @@ class Handle(Generic[R]):
 
 
 def make_batch_handles(runner: BlockingRunner, tasks: Iterable[str], keys: Iterable[str]) -> list[Handle[Any]]:
-    """Create handles that share a long poll, because a caller usually waits for the whole batch."""
+    """Create the handles for a batch of submitted tasks.
+
+    Waiting on one handle polls for all of them in one request, because a caller usually needs all the results.
+    """
     handles = [Handle[Any](runner, task, key) for task, key in zip(tasks, keys, strict=True)]
     batch = [weakref.ref(handle) for handle in handles]
     for handle in handles:
@@ -158,7 +161,7 @@ def watch_all(handles: Iterable[Handle[Any]]) -> None:
 
 
 def _needs_watch(handle: Handle[Any]) -> bool:
-    """Return whether polling for the task's completion must be started, because it never was or because it failed."""
+    """Return whether to start polling for a task's result: either no poll has started, or the last one failed."""
     future = handle._future
     return future is None or (future.done() and future.exception() is not None)
 

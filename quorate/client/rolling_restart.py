@@ -1,4 +1,4 @@
-"""Rolling restart: drain, restart and await one peer at a time.
+"""Restart a cluster one peer at a time: drain the peer, restart it, and wait until it is ready again.
 
 At most one peer is down at any time. The next restart begins only when every peer is ready and has caught up. The first
 failure stops the procedure and leaves the affected peer drained.

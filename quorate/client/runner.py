@@ -36,7 +36,10 @@ class BlockingRunner:
         return None if self._runtime is None else self._runtime.core.transport
 
     def run(self, operation: Callable[[ClientCore], Coroutine[Any, Any, T]]) -> T:
-        """Call `operation` in the caller's thread, and run the resulting coroutine on the loop."""
+        """Run an async operation on the background event loop, and block until it returns.
+
+        `operation` is called in the caller's thread to create the coroutine.
+        """
         runtime = self._start()
         return runtime.thread.run(operation(runtime.core))
 
@@ -90,8 +93,8 @@ class _Runtime:
 class BlockingWrapper(Generic[TargetT_co]):
     """The base class of blocking objects that delegate each method call to an async object.
 
-    `bind` creates the async object anew for each call, in the caller's thread. A forked child therefore uses its own
-    event loop and connections instead of the parent's.
+    The async object is not cached: `bind` creates a new one for each call. After a fork, the child process therefore
+    uses its own event loop and connections instead of the parent's.
     """
 
     def __init__(self, runner: BlockingRunner, bind: Callable[[ClientCore], TargetT_co]) -> None:

@@ -49,7 +49,7 @@ class LeadershipLostError(LeaseLostError):
 def retry_during_outage(
     campaign: Callable[[], T], report: Callable[[str], object], pause_s: float = RETRY_DELAY_S
 ) -> T:
-    """Call `campaign` until it does not fail with a transient error, and return its result."""
+    """Call `campaign` to wait for the leadership, and retry for as long as the cluster is unavailable."""
     while True:
         try:
             return campaign()
@@ -77,7 +77,10 @@ class Standby:
         """The active context manager of each thread or asyncio task."""
 
     def __enter__(self) -> Leadership:
-        """Block until this instance is active. Raise `QuorateError` if the cluster is unreachable at the start."""
+        """Block until this process is elected as the active instance.
+
+        Raise `QuorateError` if the first request cannot reach the cluster. Later outages only prolong the wait.
+        """
         owner = self._check_not_entered(thread_owner())
         entered = self._activate()
         leadership = entered.__enter__()
@@ -109,7 +112,10 @@ class Standby:
             yield election
 
     async def __aenter__(self) -> AsyncLeadership:
-        """Wait until this instance is active. Raise `QuorateError` if the cluster is unreachable at the start."""
+        """Wait until this process is elected as the active instance.
+
+        Raise `QuorateError` if the first request cannot reach the cluster. Later outages only prolong the wait.
+        """
         owner = self._check_not_entered(task_owner())
         entered = self._activate_async()
         leadership = await entered.__aenter__()
@@ -144,7 +150,9 @@ class Standby:
 
     def _check_not_entered(self, owner: str) -> str:
         if owner in self._entered:
-            raise RuntimeError(f"{owner} has already entered this standby block, which cannot be nested")
+            raise RuntimeError(
+                f"{owner} has already entered this `with quorate.standby(...)` block, which cannot be nested"
+            )
         return owner
 
     @overload
@@ -230,12 +238,12 @@ class _CancelBeforeExpiry:
         policy = settings.stop_policy()
         self._leadership = leadership
         self._cleanup_s = policy.grace_s + policy.margin_s
-        """Time reserved for cleanup between the cancellation and the lease deadline."""
+        """How many seconds before the lease expires the asyncio task is cancelled, so that it has time to clean up."""
         self._has_cancelled = False
 
     def __enter__(self) -> None:
         body = asyncio.current_task()
-        assert body is not None, "must be called from an asyncio task"
+        assert body is not None, "`async with quorate.standby(...)` must be used from inside an asyncio task"
         self._body = body
         self._cancelling = body.cancelling()
         self._watcher = asyncio.get_running_loop().create_task(self._watch())

@@ -163,9 +163,10 @@ class Client(
 
     @property
     def island(self) -> tuple[str, ...]:
-        """The peers on the minority side of a network partition, if the latest response came from one of them.
+        """The IDs of the peers that are cut off from the majority, according to the latest response.
 
-        It is empty if the responding peer had a quorum.
+        If the responding peer had no quorum, this lists the peers on its side of the network partition. Otherwise it is
+        empty.
         """
         transport = self._runner.transport
         return () if transport is None else transport.island
@@ -210,7 +211,7 @@ class Client(
         return make_batch_handles(self._runner, ids, prepared.keys)
 
     def submit_stream(self, tasks: Iterable[Mapping[str, Any]]) -> list[Handle[Any]]:
-        """Submit any number of tasks, each of which is accepted independently.
+        """Submit any number of tasks. Unlike `submit_many`, this is not atomic.
 
         Args:
             tasks: Task requests, such as `charge.request("o-1", 999)`.
@@ -253,7 +254,7 @@ class Client(
         return Handle(self._runner, task, "")
 
     def handle(self, token: str) -> Handle[Any]:
-        """Recreate a task handle from its completion token, without contacting the cluster.
+        """Recreate a task handle from the string in its `token` attribute, without contacting the cluster.
 
         Args:
             token: The `token` of a handle, which may come from another process.
@@ -267,7 +268,10 @@ class Client(
         return Handle(self._runner, *completion_token.decode(token))
 
     def close(self) -> None:
-        """Release this client's locks, fail its pending waits and close its connections. Tasks keep running."""
+        """Release this client's locks and close its connections.
+
+        Calls that are still waiting for a result or a lock raise an error. Submitted tasks keep running in the cluster.
+        """
         self._runner.close()
 
     def __enter__(self) -> Self:

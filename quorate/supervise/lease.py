@@ -24,10 +24,13 @@ class HeldLease(Protocol):
         """Return the lease deadline in CLOCK_BOOTTIME seconds. It is in the past once the lease has been revoked."""
 
     def is_lost(self) -> bool:
-        """Return whether the lease is permanently lost, in which case the command must stop now."""
+        """Return whether the lease is permanently lost, in which case the supervised command must stop now."""
 
     def release(self) -> None:
-        """Release the lease after the command has exited. This must not raise, even if the lease is lost."""
+        """Release the lease after the supervised command has exited.
+
+        This must not raise, even if the lease is lost.
+        """
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,7 +45,7 @@ class StopPolicy:
 
     @classmethod
     def for_session(cls, ttl_s: float, renew_interval_s: float, grace_s: float | None = None) -> "StopPolicy":
-        """Derive a policy from a session's TTL and renewal interval.
+        """Compute when to send SIGTERM and SIGKILL to a supervised command, given the lease's TTL and renewal interval.
 
         When a renewal is due, the lease has about `ttl_s - renew_interval_s` seconds left. Up to half of that time is
         reserved for stopping the command. The rest allows the renewal to be late without the command being stopped.

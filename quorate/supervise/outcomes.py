@@ -16,7 +16,7 @@ SIGNAL_BASE = 128
 
 @dataclass(frozen=True, slots=True)
 class CommandExited:
-    """The command exited on its own, with this wait(2) status."""
+    """The supervised command exited on its own. `status` is its wait(2) status."""
 
     status: int
 
@@ -28,7 +28,7 @@ class CommandExited:
 
 @dataclass(frozen=True, slots=True)
 class CommandStopped:
-    """The command was stopped because the lease was lost or the watchdog failed."""
+    """The supervised command was stopped, because its lease was lost or the process that enforces the lease failed."""
 
     reason: str
 

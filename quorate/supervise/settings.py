@@ -16,7 +16,10 @@ MAX_INTERVAL_S = 86_400.0
 MAX_NAME_LENGTH = 127
 """The maximum length of a group or task name, chosen so that `GROUP/TASK` is a valid election name."""
 HEARTBEAT_FRACTION = 1 / 5
-"""The default heartbeat is at most this fraction of the liveness interval, which leaves time for four retries."""
+"""The upper limit of the default heartbeat interval, as a fraction of `liveness_check_interval`.
+
+Several heartbeats in a row can thus fail before another instance takes over.
+"""
 ELECTION_ALLOWANCE_S = 0.5
 """Seconds by which the session TTL is shorter than `liveness_check_interval`.
 
@@ -33,7 +36,7 @@ class StandbySettings:
     """The settings of a standby candidate. Times are in seconds, and the field names match the settings file."""
 
     task_id: str
-    """Name of the job, which one candidate runs at a time."""
+    """Name of the job. Only one of the instances with this job name and group is active at a time."""
     group_id: str
     """Name of the standby group."""
     heartbeat_frequency: float = HEARTBEAT_S
@@ -48,15 +51,19 @@ class StandbySettings:
 
     @property
     def ttl_s(self) -> float:
-        """The session TTL, which is slightly shorter than `liveness_check_interval`.
+        """The TTL of the active instance's lease, which is slightly shorter than `liveness_check_interval`.
 
-        If the failed host also ran the Raft leader, the next leader restarts all session timers, which delays the
-        takeover by about a second. The shorter TTL makes up for part of that delay.
+        The active instance and the Raft leader may fail together if they share a host. The new Raft leader then
+        restarts all lease timers, so a standby takes over about a second late. The shorter TTL offsets part of that
+        delay.
         """
         return self.liveness_check_interval - ELECTION_ALLOWANCE_S
 
     def stop_policy(self, grace_s: float | None = None) -> StopPolicy:
-        """Return the stop policy for these settings, or raise `ValueError` if `grace_s` is too long."""
+        """Return the SIGTERM and SIGKILL timing for the supervised command.
+
+        Raise `ValueError` if the grace period `grace_s` would let the command outlive its lease.
+        """
         return StopPolicy.for_session(self.ttl_s, self.heartbeat_frequency, grace_s)
 
 

@@ -1,7 +1,7 @@
-"""Forward the supervisor's signals to its command.
+"""Forward the signals that the supervisor receives to the command that it runs.
 
-While a command runs, it receives the signals, and the supervisor stays alive to report its outcome. At other times, a
-termination signal interrupts the wait for the lease.
+While the command is running, the supervisor passes signals on and stays alive to report how the command ended. While
+the supervisor is still waiting to acquire the lease, a termination signal ends that wait.
 """
 
 import signal
@@ -25,7 +25,10 @@ class Interrupted(BaseException):
 
 
 class SignalForwarder:
-    """A context manager that installs handlers in the main thread. Ignored signals (`nohup`) stay ignored."""
+    """A context manager that installs signal handlers, which forward signals to the supervised command.
+
+    Use it in the main thread. A signal that is already ignored, such as SIGHUP under `nohup`, stays ignored.
+    """
 
     def __init__(self) -> None:
         self.termination_requested = False
@@ -46,7 +49,7 @@ class SignalForwarder:
             signal.signal(number, previous)
 
     def forward_to(self, target: Callable[[int], None] | None) -> None:
-        """Set the function that receives signals, or None while no command is running."""
+        """Set the function that passes signals on to the supervised command. Pass None when no command is running."""
         self._target = target
 
     def _handle(self, number: int, _: FrameType | None) -> None:

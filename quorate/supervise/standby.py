@@ -1,6 +1,6 @@
-"""Acquire a lease and run a command under it, once or repeatedly.
+"""Acquire a lease and run a command while holding it, once or repeatedly.
 
-Invariant: a candidate is either waiting, with no process of its command alive, or running the command under one lease.
+Invariant: all processes of the command have exited before this instance waits for the lease again.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -11,7 +11,7 @@ from quorate.supervise.signals import SignalForwarder
 from quorate.supervise.supervisor import ReportCallback, run
 
 Campaign = Callable[[], HeldLease]
-"""Blocks until the lease is held. If `Interrupted` is raised inside it, it must leave the wait queue."""
+"""A function that blocks until it has acquired the lease. If a signal interrupts it, it must withdraw its request."""
 
 
 def run_once(

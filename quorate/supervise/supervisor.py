@@ -29,9 +29,9 @@ POLL_INTERVAL_S = 0.1
 """Maximum delay before the watchdog learns of a renewal or a lost lease."""
 MIN_KILL_INTERVAL_S = 0.005
 MAX_KILL_INTERVAL_S = 1.0
-"""The pause between kill attempts grows to this limit.
+"""The longest pause, in seconds, between attempts to kill the remaining processes of the supervised command.
 
-A process that survives many attempts belongs to another user or is stuck in the kernel.
+Retrying faster would not help: a process that survives SIGKILL belongs to another user or is stuck in the kernel.
 """
 
 ReportCallback = Callable[[str], None]
@@ -76,7 +76,7 @@ class _Supervision:
         self._watchdog: subprocess.Popen[bytes] | None = None
         self._watchdog_started = False
         self._all_exited = False
-        """Whether the watchdog has reported that no process is left."""
+        """Whether the watchdog has reported that all processes of the supervised command have exited."""
         incoming, self._watchdog_outgoing = os.pipe()
         self._watchdog_incoming, outgoing = os.pipe()
         self._channel = PipeChannel(incoming, outgoing)
@@ -111,8 +111,8 @@ class _Supervision:
         while True:
             self._send_deadline()
             poll.poll(POLL_INTERVAL_S * 1000)
-            # Read the clock first. If this process freezes here, it still sees the watchdog's messages before judging
-            # it.
+            # Read the clock before the messages. Otherwise, if this process were frozen between the two reads, it would
+            # compare a new time with old messages and wrongly conclude that the watchdog had missed its deadline.
             now = boottime_ns()
             messages = self._channel.receive()
             if messages is None and not self._watchdog_started:

@@ -77,7 +77,10 @@ def descendants(root: int, exclude: "frozenset[int]" = frozenset()) -> dict[int,
 
 
 class PipeChannel:
-    """A line-based channel that never blocks, because the other process may be frozen."""
+    """Exchanges lines of text between the supervisor and the watchdog.
+
+    It never blocks, because either may be frozen.
+    """
 
     def __init__(self, incoming: int, outgoing: int) -> None:
         self.incoming = incoming
@@ -113,7 +116,10 @@ class PipeChannel:
 
 
 class Terminal:
-    """The controlling terminal, if any. The command's process group owns it while the job is in the foreground."""
+    """The controlling terminal, if any.
+
+    While the supervisor runs as the shell's foreground job, the terminal is handed to the supervised command.
+    """
 
     def __init__(self, supervisor_group: int) -> None:
         self._supervisor_group = supervisor_group
@@ -151,7 +157,7 @@ class Terminal:
 
 
 class Watchdog:
-    """Starts a command and stops it before the deadline. Times are CLOCK_BOOTTIME nanoseconds."""
+    """Starts the supervised command and stops it before its lease expires. Times are CLOCK_BOOTTIME nanoseconds."""
 
     def __init__(
         self, channel: PipeChannel, terminal: Terminal, supervisor: int, deadline: int, grace: int, margin: int
@@ -264,7 +270,7 @@ class Watchdog:
         return max(0, min(due - now, POLL_INTERVAL_NS))
 
     def _signal_all(self, number: int) -> None:
-        """Signal the command's process group atomically, then every descendant that has left the group."""
+        """Send a signal to the supervised command's process group, and then to each descendant outside that group."""
         self._signal_group(number)
         for pid, group in descendants(os.getpid()).items():
             if group == self._command and number != signal.SIGKILL:
@@ -310,7 +316,7 @@ class Watchdog:
             self._resume()
 
     def _on_suspended(self, signal_number: int) -> None:
-        """Propagate a job-control stop (Ctrl-Z or background terminal access) to the supervisor's shell."""
+        """Report that the supervised command was suspended (Ctrl-Z), so that the shell sees a stopped job."""
         if not self._terminal.exists or signal_number not in (signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU):
             return
         if signal_number == signal.SIGTSTP:

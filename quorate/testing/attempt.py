@@ -1,7 +1,7 @@
 """A task attempt in a simulated cluster: its handler context and its thread.
 
-The context is the production class, with its clock, waits and signals replaced by virtual-time versions. Every context
-call that can block or observe a change is a yield point, at which the simulation may advance.
+The handler gets the same context class as in production, but its clock, waits and cancellation signal use virtual time.
+Whenever the handler waits or checks for a change through that context, it pauses and lets the simulation run.
 """
 
 from collections.abc import Callable
@@ -28,7 +28,10 @@ class HandlerScheduler(Protocol):
     def clock(self) -> Clock: ...
 
     def check_may_act(self) -> None:
-        """Raise `WrongThreadError` outside the handler's thread, or `PeerDied` if its peer was killed."""
+        """Check that the handler may continue.
+
+        Raise `WrongThreadError` if called from another thread, or `PeerDied` if the handler's peer was killed.
+        """
 
     def pause(self, seconds: float | None) -> None:
         """Suspend the handler's thread until `seconds` of virtual time have passed or `wake` is called."""
@@ -36,15 +39,18 @@ class HandlerScheduler(Protocol):
     def pause_loop(self, seconds: float | None) -> None:
         """Suspend an async handler's event loop in virtual time.
 
-        After the peer is killed, a pause of zero seconds still succeeds, so that the loop can clean up its asyncio
-        tasks.
+        If the handler's peer has been killed, pausing raises `PeerDied`. Zero-second pauses are exempt, because the
+        event loop needs them to clean up its asyncio tasks.
         """
 
     def wake(self) -> None:
         """Resume the handler so that it checks its wait condition again."""
 
     def send_request(self, request: RpcRequest, reply: Callable[[RpcResponse], None]) -> None:
-        """Deliver a handler's request to its peer in the next simulation step. The simulation thread calls `reply`."""
+        """Deliver a handler's request to its peer in the next simulation step.
+
+        The peer's response is passed to the `reply` callback, which runs on the simulation's thread.
+        """
 
 
 class VirtualChannel:
@@ -126,7 +132,10 @@ class VirtualContext(Context):
         return self._scheduler.peer
 
     def check_may_act(self) -> None:
-        """Raise `WrongThreadError` outside the handler's thread, or `PeerDied` if its peer was killed."""
+        """Check that the handler may continue.
+
+        Raise `WrongThreadError` if called from another thread, or `PeerDied` if the handler's peer was killed.
+        """
         self._scheduler.check_may_act()
 
     def wake(self) -> None:
@@ -183,7 +192,7 @@ class VirtualAttempt:
         )
         self.has_started = False
         self.outcome: AttemptOutcome | None = None
-        """Set by the handler's thread when the handler ends."""
+        """The attempt's outcome, which is None until the handler has returned or raised."""
         self.is_reported = False
         """Whether an outcome, such as a timeout, has been reported. Any later outcome is discarded."""
         self.pause_count = 0

@@ -28,7 +28,7 @@ DEFAULT_KINDS = (
 COMMON_KINDS = frozenset({"kill", "freeze", "partition"})
 """The kinds of fault that are enabled most often, because they affect running handlers directly."""
 COMMON_PROBABILITY, RARE_PROBABILITY = 0.6, 0.25
-"""The probability that a seed enables a common or a rare kind of fault."""
+"""The probability that a run enables a given kind of fault: one value for `COMMON_KINDS`, and one for the others."""
 PAUSE_S = (0.1, 1.5)
 """Range of the time between faults."""
 SHORT_S, LONG_S = (0.2, 3.0), (6.0, 15.0)
@@ -51,7 +51,7 @@ It is low because a stalled cluster reveals few bugs.
 
 
 class ChaosInjector:
-    """Injects faults from its creation until `seconds` have passed or `stop` is called."""
+    """Injects random faults into a simulated cluster for `seconds` of virtual time, or until `stop` is called."""
 
     def __init__(self, world: World, external: ExternalSystems, seconds: float, kinds: Sequence[str]) -> None:
         self._world = world

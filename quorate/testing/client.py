@@ -105,7 +105,7 @@ class FixtureClient:
         return tasks_api.GET.decode(encode(render_task(found[0], found[1].machine)))
 
     def group(self, group: TaskId) -> GroupRecord:
-        """Return a group's record, or raise `NotFoundError`."""
+        """Return the replicated state of a task group, or raise `NotFoundError`."""
         found = self.latest_state().groups.get(group)
         if found is None:
             raise NotFoundError(404, {"detail": f"group {group} not found on any running peer"})
@@ -172,7 +172,10 @@ class FixtureClient:
         return outcomes[0] if outcomes else _NO_RESPONSE
 
     def check_handlers(self, requests: Sequence[TaskRequest], prefixes: Sequence[str]) -> None:
-        """Reject tasks with unregistered handlers. `prefixes` holds each task's field path for the error message."""
+        """Reject tasks whose handlers are not registered.
+
+        `prefixes` gives each task's location in the request, so that the error can name the offending field.
+        """
         for task, prefix in zip(requests, prefixes, strict=True):
             if not task.allow_unknown_handler and self._registry.get(task.handler) is None:
                 raise invalid_field(
@@ -182,7 +185,7 @@ class FixtureClient:
 
 
 def submission_context(peer: Peer) -> SubmissionContext:
-    """Return the principal, limits and handler defaults for a submission through this peer."""
+    """Return what a peer needs to validate a submission: the caller's identity, the limits and handler defaults."""
     handlers = peer.machine.handlers
     return SubmissionContext(
         PRINCIPAL,

@@ -44,7 +44,7 @@ R = TypeVar("R")
 STARTUP_TIMEOUT_S = 15.0
 CRASH_KINDS = frozenset({"kill", "power"})
 RUN_MAX_S = 100_000.0
-"""The most virtual seconds that one `run` call accepts. A larger value probably means that the unit is wrong."""
+"""The most virtual seconds that one `run` call accepts. A larger value was probably meant as milliseconds."""
 
 
 class Cluster(Submitter):
@@ -385,7 +385,7 @@ class Cluster(Submitter):
         self._external.require_test_thread(kind)
         self._ensure_started()
         self._check_peers(peers)
-        # Use one rule per crashed peer, so that each can be restarted separately.
+        # Inject a separate fault for each crashed peer, so that each peer can be restarted separately.
         groups = [(peer,) for peer in peers] if kind in CRASH_KINDS else [tuple(peers)]
         rules: list[ActiveFault] = []
         for group in groups:
@@ -482,7 +482,9 @@ class Cluster(Submitter):
         return self._external.unmet()
 
     def check_actions(self) -> None:
-        """Check that every side effect named in a `when` call has occurred. The fixture calls this after each test.
+        """Check that every action registered with `when` had its triggering side effect occur.
+
+        The `cluster` fixture calls this method after each test.
 
         A missing effect causes a `MissingEffectWarning`.
 
@@ -493,7 +495,10 @@ class Cluster(Submitter):
 
     @property
     def latency(self) -> tuple[float, float]:
-        """The minimum and maximum one-way latency of external calls, in virtual seconds. It can be assigned."""
+        """The minimum and maximum one-way latency of calls to fake external services, in virtual seconds.
+
+        Set this property to simulate slower or faster services.
+        """
         return self._external.latency_s
 
     @latency.setter
@@ -534,7 +539,7 @@ class Cluster(Submitter):
         return self._trace.digest
 
     def transcript(self) -> str:
-        """Return a readable log of the submissions, attempts, effects and faults so far."""
+        """Return a readable log of the submissions, task attempts, recorded side effects and faults so far."""
         return format_transcript(self._trace.events)
 
     def __enter__(self) -> "Cluster":

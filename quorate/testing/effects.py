@@ -108,7 +108,7 @@ class ExternalSystems:
         return result.result()
 
     def effect(self, name: str, data: Mapping[str, Any]) -> None:
-        """Record a side effect of the calling handler or test, and run the actions that `when` registered for it."""
+        """Record a side effect, such as a payment, and run the callbacks that `cluster.when` registered for it."""
         if len(self.effects) >= EFFECTS_MAX:
             raise TooManyEffectsError(
                 f"cannot record {name!r}: more than {EFFECTS_MAX:,} effects; check for a looping handler"
@@ -126,7 +126,7 @@ class ExternalSystems:
         self._actions.setdefault(name, []).append(action)
 
     def unmet(self) -> list[str]:
-        """Return the names of the side effects that `when` is waiting for and that have never been recorded."""
+        """Return the side effect names that the test passed to `cluster.when` but that were never recorded."""
         waiting = {name for name in self._actions if name is not None}
         return sorted(waiting - {effect.name for effect in self.effects})
 

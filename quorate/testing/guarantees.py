@@ -1,6 +1,6 @@
 """Check the cluster's guarantees during and after a test.
 
-All of the simulator's checkers run, except the one that requires every task to finish.
+All of the simulator's invariant checks apply, except that a test may leave tasks unfinished.
 """
 
 from quorate.netsim.checkers import ClientRecord, InvariantMonitor, checkers_for_partial_run
@@ -33,5 +33,5 @@ class GuaranteeChecker:
         return self.all_peers_ready() and not self._watch.outstanding()
 
     def check(self) -> None:
-        """Run the final checks on a converged cluster."""
+        """Check the cluster's guarantees at the end of a test, once all replicas have the same state."""
         self._watch.end()

@@ -32,8 +32,8 @@ class LedgerFenceError(LeaseLostError):
 class Ledger:
     """A fake append-only store, created by `cluster.ledger(name)`.
 
-    Its calls take virtual time in handlers, and are recorded as the side effects `<name>.read`, `<name>.add` and
-    `<name>.refused`.
+    A call from a handler has simulated network latency. Each call appears in `cluster.effects()` as `<name>.read` or
+    `<name>.add`, or as `<name>.refused` if its fencing token was stale.
     """
 
     def __init__(self, name: str, external: ExternalSystems) -> None:

@@ -36,14 +36,14 @@ class WrongThreadError(QuorateError, RuntimeError):
 
 
 class LockstepThread:
-    """Runs `body` in a thread that starts at the first `resume`."""
+    """A handler thread that takes turns with the simulation's thread. The first `resume` call starts it."""
 
     def __init__(self, name: str, body: Callable[[], None]) -> None:
         self.ended = False
         self.is_dead = False
         """Whether the handler's peer was killed."""
         self.is_abandoned = False
-        """Whether the thread is blocked in a real call and could not be stopped."""
+        """Whether the thread could not be stopped because it is blocked outside the simulation, as in `time.sleep`."""
         self._body = body
         self._timeout_s = STUCK_TIMEOUT_S
         self._resumed = threading.Semaphore(0)
@@ -96,7 +96,7 @@ class LockstepThread:
             raise PeerDied
 
     def check_thread(self) -> None:
-        """Raise `WrongThreadError` unless called from this thread."""
+        """Raise `WrongThreadError` unless the caller is running on the handler's own thread."""
         if threading.get_ident() != self._thread.ident:
             raise WrongThreadError(
                 f"thread {threading.current_thread().name} used the context of {self._thread.name}; in a "

@@ -8,7 +8,7 @@ from quorate.netsim.scenario.trace import TraceEvent
 LINES_MAX = 400
 """The maximum number of lines in a transcript. If there are more, the oldest are omitted."""
 ID_SUFFIX_LENGTH = 4
-"""The number of task ID characters that the transcript shows for a task without a user-supplied idempotency key."""
+"""How many trailing characters of a task's ID name it in the transcript, if the test gave it no idempotency key."""
 GENERATED_KEY_PREFIX = "auto-"
 
 TASK_EVENTS = frozenset({"attempt", "attempt_over", "effect", "submit"})
@@ -46,7 +46,7 @@ def format_transcript(events: Sequence[TraceEvent]) -> str:
 
 
 def _task_names(events: Sequence[TraceEvent]) -> dict[str, str]:
-    """Map each task ID to a display name made of its handler and key."""
+    """Map each task ID to a display name made of its handler name and idempotency key."""
     keys = {event.fields["task"]: str(event.fields["key"]) for event in events if event.kind == "submit"}
     names: dict[str, str] = {}
     for event in events:
@@ -59,9 +59,9 @@ def _task_names(events: Sequence[TraceEvent]) -> dict[str, str]:
 
 
 def _describe(event: TraceEvent, names: Mapping[str, str], fences: Mapping[str, int]) -> str:
-    """Describe a task event.
+    """Describe a task event in one line of the transcript.
 
-    `fences` holds each task's highest fencing token so far, which identifies stale results.
+    `fences` holds each task's highest fencing token so far. A result with a lower token is described as rejected.
     """
     fields = event.fields
     task = names.get(str(fields["task"]), "")

@@ -177,7 +177,7 @@ class LockstepWorkers:
 
 
 def _describe_outcome(outcome: AttemptOutcome) -> str:
-    """Summarize an outcome for the transcript."""
+    """Summarize how a task attempt ended, for the transcript of the simulated test."""
     if isinstance(outcome, Failed):
         return f"failed: {outcome.error.type}: {outcome.error.message}"
     return f"requeued: {outcome.reason}" if isinstance(outcome, Returned) else "succeeded"

@@ -69,14 +69,17 @@ class Interruption(msgspec.Struct, frozen=True):
 
 
 class Books(msgspec.Struct, frozen=True, dict=True):
-    """All records from one run of the demo."""
+    """Everything that the final audit examines: the orders, the cluster's tasks and the external services' records."""
 
     orders: tuple[Order, ...]
     """The orders, without duplicate submissions."""
     obstacles: Mapping[str, Obstacle]
     """The planned failure of each order that cannot be completed, by order number."""
     acknowledged: tuple[tuple[str, str, str], ...]
-    """A (step or "saga", order number, ID) tuple for each acknowledged submission, including duplicates."""
+    """One (kind, order number, assigned ID) tuple for each submission that the cluster acknowledged.
+
+    The kind is the name of the step for a single task, or "saga" for a whole saga. Duplicate submissions are included.
+    """
     ledger: tuple[LedgerLine, ...]
     opening_stock: Mapping[str, int]
     closing_stock: Mapping[str, int]
@@ -93,7 +96,7 @@ class Books(msgspec.Struct, frozen=True, dict=True):
     reports: tuple[Report, ...]
     report_every_ms: int
     sales: Sales | None
-    """The result of the map-reduce, or None if it did not succeed."""
+    """The sales totals that the map-reduce job computed, or None if that job did not succeed."""
 
     @property
     def tasks(self) -> tuple[TaskRecord, ...]:

@@ -48,7 +48,7 @@ def money_moved_once(books: Books) -> CheckResult:
 
 
 def goods_moved_once(books: Books) -> CheckResult:
-    """Check that each order changed the stock exactly once, and that a compensated order reversed that change once."""
+    """Check that no order moved stock twice, and that each undone order returned its goods exactly once."""
     expected = [
         (order.number, order.country, step, change)
         for order in books.orders
@@ -95,7 +95,10 @@ def parcels_sent_once(books: Books) -> CheckResult:
 
 
 def sales_are_atomic(books: Books) -> CheckResult:
-    """Check that every sale was fully completed or fully compensated, and that both cases occurred."""
+    """Check that no sale was left half done: each was either completed or undone entirely.
+
+    The run must contain at least one completed sale and one undone sale.
+    """
     balance: dict[str, Counter[str]] = defaultdict(Counter)
     for line in books.ledger:
         if line.outcome is LedgerOutcome.MOVED:
@@ -136,7 +139,7 @@ def sagas_ended(books: Books) -> CheckResult:
 
 
 def steps_in_order(books: Books) -> CheckResult:
-    """Check that each step ran after its predecessor and received its result.
+    """Check that each step of an order ran after the previous step and received that step's result.
 
     Compensations must run in reverse order and receive the result of the step that they undo.
     """

@@ -1,4 +1,4 @@
-"""Find the external record that proves each step ran."""
+"""Find the receipt, stock movement or parcel that proves that a step of an order really ran."""
 
 from typing import NamedTuple
 

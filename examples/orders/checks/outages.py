@@ -29,7 +29,10 @@ def breaker_worked(books: Books) -> CheckResult:
 
 
 def gateway_protected(books: Books) -> CheckResult:
-    """Check that, from two seconds into an outage, the gateway received only the circuit breakers' probe requests."""
+    """Check that the circuit breakers stopped traffic to the payment gateway during its outage.
+
+    The breakers have two seconds to open. After that, the gateway may receive only their periodic probe requests.
+    """
     problems = [] if books.outages else ["the gateway was never down"]
     before = probes = 0
     for outage in books.outages:

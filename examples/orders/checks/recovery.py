@@ -16,7 +16,11 @@ _TIME = re.compile(r"[-0-9]{10}[ T][:.,0-9]{8,}Z? *")
 
 
 def check_recovery(incidents: Sequence[Incident], attempt_starts: Sequence[AttemptStart]) -> list[CheckResult]:
-    """Check that killing and freezing a peer each interrupted tasks, that failover was fast, and that both rejoined."""
+    """Check the cluster's recovery from the killed leader and from the frozen peer.
+
+    Each fault must have interrupted running tasks, a new leader must have taken over quickly, and both peers must have
+    rejoined the cluster.
+    """
     return [
         _check_interrupted_work(incidents, "killed", "kill interrupted work"),
         _check_interrupted_work(incidents, "frozen", "freeze interrupted work"),
@@ -64,7 +68,7 @@ def _check_failover(incidents: Sequence[Incident]) -> CheckResult:
 
 
 def _check_rejoined(incidents: Sequence[Incident], attempt_starts: Sequence[AttemptStart], kind: str) -> CheckResult:
-    """Check that the peer became ready and then actually ran tasks."""
+    """Check that the killed or frozen peer became ready again and then ran tasks."""
     name = f"{kind} peer rejoined"
     of_kind = [incident for incident in incidents if incident.kind == kind]
     if not of_kind:

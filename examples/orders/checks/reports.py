@@ -1,4 +1,4 @@
-"""Check the scheduled report."""
+"""Check that the shop's periodic report was written exactly once for each scheduled time."""
 
 from collections import Counter
 

@@ -10,12 +10,12 @@ from examples.orders.workflows import ROBOT_STEPS, ROBOTS
 def throttle_respected(books: Books) -> CheckResult:
     """Check that no warehouse ran more than `ROBOTS` tasks at a time, and that at least one reached that limit.
 
-    The cluster reassigns the tasks of a killed or frozen process, so an attempt counts as running only until its
-    process is interrupted.
+    When the demo kills or freezes a peer, the cluster gives that peer's tasks to other peers. An attempt therefore
+    counts as running only until its peer is killed or frozen.
 
-    An attempt can also start between the recorded time of an interruption and the arrival of the signal. The check
-    therefore ignores an attempt that started after its process was interrupted and that a later attempt replaced. These
-    tasks are not retried after errors, so a replacement means that the earlier attempt was lost.
+    The demo records the time of such a fault just before it sends the signal, so the peer can still start an attempt
+    after the recorded time. To avoid counting that attempt, the check skips any attempt that started after a fault on
+    its peer and whose task was later run again.
     """
     warehouses = {order.number: order.country for order in books.orders}
     ends = {(record.step, record.number, record.fence): record.at_ns for record in books.ended}

@@ -14,7 +14,7 @@ from examples.orders.workflows import is_saga
 
 
 def accepted_once(books: Books) -> CheckResult:
-    """Check that every submission was accepted and that duplicates received the original ID."""
+    """Check that the cluster accepted every order, and that a resubmission returned the original task or saga ID."""
     ids: dict[tuple[str, str], set[str]] = defaultdict(set)
     for kind, number, accepted_id in books.acknowledged:
         ids[kind, number].add(accepted_id)
@@ -118,7 +118,7 @@ def fences_increase(books: Books) -> CheckResult:
 
 
 def results_match_records(books: Books) -> CheckResult:
-    """Check that each committed result comes from the task's last attempt and matches the external record."""
+    """Check that each task's result comes from its last attempt and names the right receipt, movement or parcel."""
     last: dict[tuple[Step, str], tuple[int, int]] = {}
     for start in books.attempt_starts:
         name = (start.step, start.number)

@@ -11,7 +11,7 @@ MAX_VIP_WAIT_RATIO = 0.25
 
 
 def vips_ahead(books: Books) -> CheckResult:
-    """Check that the median wait of VIP orders is at most a quarter of that of other orders."""
+    """Check that the median time in the queue for VIP orders is at most a quarter of the median for other orders."""
     vip_orders = {order.number for order in books.orders if order.vip}
     waits: dict[bool, list[int]] = {True: [], False: []}
     for number, wait_ms in _waits(books):

@@ -43,7 +43,7 @@ class ClusterApi:
         await self._session.close()
 
     async def submit(self, tasks: list[dict[str, Any]], first: str) -> list[str]:
-        """Submit tasks as NDJSON, starting with the peer `first`, and return their IDs in order.
+        """Submit tasks as NDJSON and return their IDs in order. `first` is the peer to try first.
 
         Raises:
             DemoError: A task was rejected, or no peer accepted the batch in time.
@@ -69,7 +69,7 @@ class ClusterApi:
         raise DemoError(f"no peer accepted a batch of {len(tasks)} tasks within {GIVE_UP_AFTER_S:g} s")
 
     async def submit_group(self, group: dict[str, Any], first: str) -> str:
-        """Submit a group, starting with the peer `first`, and return its ID."""
+        """Submit a task group and return the group's ID. `first` is the peer to try first."""
         data = await self.request("POST", "/v1/groups", group, first, timeout_s=BATCH_TIMEOUT_S)
         return str(data["id"])
 
@@ -108,7 +108,7 @@ class ClusterApi:
         return states.get(handler, "closed")
 
     async def write_once(self, peer: str, key: str, timeout_s: float) -> bool:
-        """Return whether the peer acknowledged a no-op task in time."""
+        """Submit a no-op task to test whether the cluster accepts writes, and return whether it did so in time."""
         body = {"handler": "builtin.noop", "key": key, "labels": {"probe": "yes"}}
         headers = {"Quorate-Timeout": f"{timeout_s:g}"}
         timeout = aiohttp.ClientTimeout(total=timeout_s)
@@ -152,7 +152,7 @@ class ClusterApi:
             yield task
 
     async def groups(self, peer: str) -> AsyncIterator[dict[str, Any]]:
-        """Yield all groups that the peer still retains."""
+        """Yield all task groups that the peer still stores."""
         async for group in self._pages(peer, "/v1/groups", "groups", {}):
             yield group
 

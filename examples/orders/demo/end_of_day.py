@@ -52,7 +52,7 @@ async def collect_final_state(peers: ClusterApi) -> FinalState:
 
 
 async def _sum_up(peers: ClusterApi, peer: str) -> Sales | None:
-    """Total the sales with a map-reduce group that combines eight shards at a time."""
+    """Total the day's sales with a map-reduce job, which adds up the partial totals in batches of eight."""
     retry = {"max": 12, "schedule": [0.2], "on": ["GatewayDown"]}
     body = {
         "mode": "map_reduce",
@@ -75,7 +75,9 @@ async def _sum_up(peers: ClusterApi, peer: str) -> Sales | None:
     try:
         return msgspec.convert(task["result"], Sales | None)
     except msgspec.ValidationError as error:
-        raise DemoError(f"the map-reduce gave {task['result']!r}: {error}") from error
+        raise DemoError(
+            f"the map-reduce job returned {task['result']!r}, which is not a valid sales total: {error}"
+        ) from error
 
 
 async def _settled_tasks(peers: ClusterApi, peer: str) -> tuple[TaskRecord, ...]:

@@ -74,9 +74,10 @@ class FaultInjector:
             self._log(f"Only {incident.running} tasks were interrupted, so the fault is repeated.")
 
     async def freeze_another(self, submit_more: Callable[[], None]) -> None:
-        """Freeze a peer that was not killed, preferably a follower.
+        """Freeze a peer other than the one that the demo killed earlier, preferably a follower.
 
-        `submit_more` is called before each try, so that the peer has work to interrupt.
+        The freeze is repeated if it interrupts too few tasks. Before each freeze, `submit_more` is called to submit
+        more orders, so that the peer is busy.
         """
         killed = {incident.peer for incident in self.incidents}
         leader = await self._peers.leader()
@@ -130,7 +131,7 @@ class FaultInjector:
         return Incident("frozen", peer, running, failover_s, rejoin_s, returned_ns, pid, at_ns)
 
     async def _wait_until_busy(self, pid: int) -> None:
-        """Wait up to three seconds until the process runs enough task attempts for a fault to be worth injecting."""
+        """Wait up to three seconds until a peer is busy, so that killing or freezing it will interrupt tasks."""
         for _ in range(300):
             if self._running(pid) >= MIN_INTERRUPTED_ATTEMPTS:
                 return

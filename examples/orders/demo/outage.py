@@ -21,7 +21,10 @@ STATE_MESSAGES = {
 
 
 async def gateway_outage(gateway: str, peers: ClusterApi, log: Callable[[str], None]) -> Outage:
-    """Start an outage, and record the payment breaker's states until it closes or the wait times out."""
+    """Take the payment gateway down temporarily, and record each state that the circuit breaker goes through.
+
+    Recording ends when the breaker has closed again, or after a timeout.
+    """
     async with (
         aiohttp.ClientSession() as session,
         session.post(f"{gateway}/outage", params={"seconds": DURATION_S}) as response,

@@ -19,20 +19,26 @@ class Acknowledgement(NamedTuple):
 
 
 class Probe:
-    """Keeps one write in flight to each peer. Times are from the host's monotonic clock."""
+    """Submits no-op tasks to every peer, one after another, to detect when the cluster accepts writes.
+
+    Times are from the host's monotonic clock.
+    """
 
     def __init__(self, peers: ClusterApi) -> None:
         self._peers = peers
         self.acknowledgements: list[Acknowledgement] = []
 
     async def run(self) -> None:
-        """Write to all peers until cancelled."""
+        """Keep submitting no-op tasks to every peer until this coroutine is cancelled."""
         async with asyncio.TaskGroup() as group:
             for peer in self._peers.base:
                 group.create_task(self._write_loop(peer))
 
     async def measure_failover(self, since_s: float, timeout_s: float) -> float | None:
-        """Return the seconds from `since_s` until a write that started later was acknowledged, or None on timeout."""
+        """Return how many seconds after the time `since_s` the cluster accepted writes again, or None on timeout.
+
+        Only writes that were sent after `since_s` count.
+        """
         while time.monotonic() < since_s + timeout_s:
             ended = [write.ended_s for write in reversed(self.acknowledgements[-100:]) if write.started_s >= since_s]
             if ended:

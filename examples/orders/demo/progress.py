@@ -11,7 +11,7 @@ LINE_EVERY_S = 5.0
 
 class Display(Protocol):
     def log(self, message: str) -> None:
-        """Print an event."""
+        """Print a message about something that happened in the demo."""
 
     def show(self, orders_submitted: int, orders_done: int, steps_done: int) -> None:
         """Update the progress counters. This is called frequently."""

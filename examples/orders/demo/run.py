@@ -33,16 +33,16 @@ from quorate.launcher import ProcessLauncher
 STUCK_AFTER_S = 60.0
 POLL_INTERVAL_S = 0.1
 DOWN_AT, KILL_AT, FREEZE_AT = 1 / 10, 1 / 3, 1 / 2
-# The fractions of the orders that are submitted before the outage and before the kill has been handled. Holding orders
-# back ensures that each fault interrupts work and that a restarted peer finds more. Each fraction is more than one
-# batch ahead of the progress that triggers the next fault.
+# The demo releases orders in stages, so that every fault interrupts work and a restarted peer still finds some. These
+# are the fractions of all orders released before the gateway outage and before the leader is killed. Each must exceed
+# the progress that triggers its fault (`DOWN_AT`, `KILL_AT`) by more than one batch.
 UNTIL_DOWN, UNTIL_KILLED = 1 / 3, 2 / 3
-# The fraction that is submitted just before the freeze. It must exceed one batch.
+# The additional fraction of all orders that is released just before a peer is frozen. It must exceed one batch.
 TO_FREEZE = 0.17
 
 
 class DemoResult(msgspec.Struct, frozen=True):
-    """The check results and throughput of a run."""
+    """The audit results and the throughput of one run of the demo."""
 
     checks: list[CheckResult]
     steps: int
@@ -118,7 +118,7 @@ class _Scenario:
             faults = group.create_task(self._inject_faults())
             await self._submission.run()
             await self._until_done(1.0)
-            # A fault that is repeated near the end can outlast the orders.
+            # Fault injection may still be in progress after the last order has finished.
             await faults
             for task in background:
                 task.cancel()

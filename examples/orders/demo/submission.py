@@ -56,7 +56,7 @@ class Submission:
         return len(self._seen)
 
     def admit(self, share: float) -> None:
-        """Allow this fraction of all orders, from 0 to 1, to be submitted."""
+        """Let submission proceed until the given fraction of all orders, from 0 to 1, has been submitted."""
         self._share = share
 
     def admit_more(self, share: float) -> None:

@@ -66,7 +66,9 @@ class Gateway:
     async def _outage(self, request: web.Request) -> web.Response:
         seconds = request.query.get("seconds", "")
         if not seconds.isdigit() or not 0 < int(seconds) <= OUTAGE_MAX_S:
-            return web.json_response({"detail": f"expected `seconds`, from 1 to {OUTAGE_MAX_S}"}, status=400)
+            return web.json_response(
+                {"detail": f"the `seconds` parameter must be a number from 1 to {OUTAGE_MAX_S}"}, status=400
+            )
         started_ns = time.monotonic_ns()
         self._down_until_ns = started_ns + int(seconds) * 1_000_000_000
         return web.json_response({"started_ns": started_ns, "ends_ns": self._down_until_ns})
@@ -94,7 +96,9 @@ class Gateway:
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
             return web.json_response({"detail": f"invalid payment request: {error}"}, status=400)
         if not key or payment.cents <= 0:
-            return web.json_response({"detail": "expected an Idempotency-Key header and cents above 0"}, status=400)
+            return web.json_response(
+                {"detail": "a payment request needs an Idempotency-Key header and an amount above 0 cents"}, status=400
+            )
         plan = self._plan_fault(key)
         # Decide and record without awaiting, so that two requests with the same key cannot both be treated as new.
         line, status = self._decide(transfer, key, payment, plan, voids=voids)
@@ -163,7 +167,9 @@ class Gateway:
 )
 @click.option("--seed", type=int, default=2011, show_default=True)
 @click.option(
-    "--no-key-check", is_flag=True, help="Charge again on every repeat, as a gateway without idempotency keys would."
+    "--no-key-check",
+    is_flag=True,
+    help="Charge again for every repeated request, as a gateway without idempotency keys would.",
 )
 def main(port: int, path: Path, seed: int, no_key_check: bool) -> None:
     ledger = Ledger(path)

@@ -56,7 +56,7 @@ class AttemptLog:
 
     @contextmanager
     def attempt(self, step: Step, number: str, attempt: int, fence: int) -> Iterator[None]:
-        """Log the start and the end of the enclosed step."""
+        """Log when the body of the `with` statement, which runs one step of an order, starts and ends."""
         self._write(
             AttemptStart(
                 time.monotonic_ns(), time.time_ns() // 1_000_000, self._peer, self._pid, step, number, attempt, fence

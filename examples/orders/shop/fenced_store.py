@@ -81,7 +81,10 @@ class FencedStore:
 
     @contextmanager
     def compensation(self, step: Step, undone: Step, number: str, fence: int) -> Iterator[sqlite3.Connection]:
-        """Open a transaction for a compensation, and reject future attempts of the step that it undoes (`undone`)."""
+        """Open a transaction for undoing the order step `undone`.
+
+        Any attempt of that step that arrives later is rejected, so that it cannot redo the work.
+        """
         with self.step(step, number, fence) as connection:
             connection.execute("INSERT OR REPLACE INTO fences VALUES (?, ?, ?)", (undone, number, MAX_FENCE))
             yield connection

@@ -52,13 +52,15 @@ class Inventory:
         self._store.close()
 
     def initialize(self, stock: Mapping[str, int], sold_out: Iterable[str]) -> None:
-        """Set the opening stock and the numbers of the orders that will fail as sold out."""
+        """Set the initial stock levels, and record which orders must fail because their goods are sold out."""
         with self._store.transaction() as connection:
             connection.executemany("INSERT INTO sold_out VALUES (?)", ((number,) for number in sold_out))
             connection.executemany("INSERT INTO stock VALUES (?, ?)", stock.items())
 
     def move(self, step: Step, number: str, warehouse: str, change: int, previous_id: str, fence: int) -> str:
-        """Move goods and return the movement's ID. A repeated call returns the original ID.
+        """Change the stock for one step of an order, and return the ID of the stock movement.
+
+        Repeating the call for that step changes nothing and returns the same ID.
 
         Raises:
             StaleFenceError: A newer attempt has superseded this one.
@@ -112,7 +114,7 @@ def _move(
         "UPDATE stock SET on_hand = on_hand + ? WHERE warehouse = ?", (change, warehouse)
     ).rowcount
     if found == 0:
-        raise NoSuchWarehouse(f"order {number}: no warehouse {warehouse!r}")
+        raise NoSuchWarehouse(f"order {number}: the warehouse {warehouse!r} does not exist")
     row = connection.execute(
         "INSERT INTO movements (number, step, warehouse, change, previous_id, fence, at_ns)"
         " VALUES (?, ?, ?, ?, ?, ?, ?)",

@@ -30,7 +30,10 @@ class Reports:
         self._store.close()
 
     def file(self, task: str, parcels: int, fence: int) -> None:
-        """Store at most one report per task. A superseded attempt raises `StaleFenceError`."""
+        """Store a task's report, unless that task has already stored one.
+
+        Raise `StaleFenceError` if a newer attempt of the task has already accessed the database.
+        """
         with self._store.step(Step.REPORT, task, fence) as connection:
             row = (task, parcels, fence, time.monotonic_ns())
             connection.execute("INSERT OR IGNORE INTO reports VALUES (?, ?, ?, ?)", row)

@@ -51,7 +51,9 @@ class Shipping:
             connection.executemany("INSERT INTO refusals VALUES (?, ?)", refusals)
 
     def send(self, step: Step, number: str, country: str, previous_id: str, fence: int) -> str:
-        """Record a carrier step and return the parcel ID. A repeated call returns the original ID.
+        """Record a shipment, signature or collection for an order, and return the parcel ID.
+
+        Repeating the call for that step changes nothing and returns the same ID.
 
         Raises:
             StaleFenceError: A newer attempt has superseded this one.
@@ -63,7 +65,7 @@ class Shipping:
                 return existing
             refused = connection.execute("SELECT 1 FROM refusals WHERE number = ? AND step = ?", (number, step))
             if refused.fetchone() is not None:
-                raise Undeliverable(f"order {number}: the carrier cannot {step} it")
+                raise Undeliverable(f"order {number}: the carrier cannot complete the `{step}` step")
             return _send(connection, step, number, country, previous_id, fence)
 
     def undo(self, step: Step, undone: Step, number: str, country: str, previous_id: str, fence: int) -> str:

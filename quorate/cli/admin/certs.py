@@ -60,7 +60,10 @@ def _print_paths(files: list[Path]) -> None:
 
 
 def _tls_section(directory: Path, base: Path) -> str:
-    """Format the `tls` section. Paths are relative where possible, so one cluster file works on every host."""
+    """Format the `tls` section to add to the cluster file.
+
+    Paths are relative where possible, so that one cluster file works on every host.
+    """
     from quorate.node.security.certs import default_paths
 
     path = directory.absolute()

@@ -34,9 +34,11 @@ def reconciliation() -> None:
 
 
 @reconciliation.command("list")
-@click.option("--peer", default="", help="Only reconciliations of this peer.")
+@click.option("--peer", default="", help="List only the result uploads (reconciliations) of this peer.")
 @click.option(
-    "--phase", type=click.Choice(["uploading", "open", "settled"]), help="Only reconciliations in this phase."
+    "--phase",
+    type=click.Choice(["uploading", "open", "settled"]),
+    help="List only the result uploads in this phase. `open` means that conflicts remain unresolved.",
 )
 @LIMIT
 @CONSISTENCY
@@ -86,17 +88,24 @@ def conflict() -> None:
 
 
 @conflict.command("list")
-@click.option("--open", "is_open", is_flag=True, help="Only unresolved conflicts.")
-@click.option("--namespace", default="", help="Only conflicts in this namespace.")
+@click.option("--open", "is_open", is_flag=True, help="List only unresolved conflicts.")
+@click.option("--namespace", default="", help="List only conflicts over tasks in this namespace.")
 @click.option(
-    "--reconciliation", "reconciliation_id", default="", metavar="ID", help="Only conflicts from this reconciliation."
+    "--reconciliation",
+    "reconciliation_id",
+    default="",
+    metavar="ID",
+    help="List only the conflicts found in this upload of results (see `quorate island reconciliation list`).",
 )
 @LIMIT
 @with_connection
 def list_conflicts(
     connection: CliConnection, is_open: bool, namespace: str, reconciliation_id: str, limit: int
 ) -> None:
-    """List conflicts, newest first."""
+    """List conflicts, newest first.
+
+    A conflict arises when both sides of a network partition handled the same task.
+    """
     phase = "open" if is_open else ""
     with connection.client() as client:
         found = client.reconciliations.conflicts(

@@ -31,7 +31,8 @@ def outbox() -> None:
 def put(connection: CliConnection, handler: str, args: tuple[str, ...], **fields: Any) -> None:
     """Submit a task, or store it if there is no quorum.
 
-    With `--island run`, the peers in the minority partition may run the task in the meantime.
+    A peer without a quorum keeps the task in its local outbox and delivers it to the cluster later. With `--island
+    run`, the peers that are cut off from the majority may run the task in the meantime.
     """
     given = {name: value for name, value in fields.items() if value is not None}
     with connection.client() as client:
@@ -42,9 +43,10 @@ def put(connection: CliConnection, handler: str, args: tuple[str, ...], **fields
 @outbox.command("list")
 @with_connection
 def list_entries(connection: CliConnection) -> None:
-    """List pending and delivered outbox entries.
+    """List the submissions in a peer's outbox.
 
-    The table also counts the tasks that ran in a minority partition and whose results have not been uploaded yet.
+    The outbox holds tasks that were submitted while the peer had no quorum. The table also shows how many of them have
+    already run during the network partition and have results that still need to be uploaded.
     """
     with connection.client() as client:
         found = [msgspec.to_builtins(entry) for entry in client.outbox.list()]

@@ -33,11 +33,11 @@ JOIN_TIMEOUT_S = 60.0
 )
 @click.option("--raft", default="", metavar="HOST:PORT", help="With --join: address for connections from other peers.")
 @click.option("--http", default="", metavar="HOST:PORT", help="With --join: address for connections from clients.")
-@click.option("--no-start", is_flag=True, help="With --join: register the peer without starting it.")
+@click.option("--no-start", is_flag=True, help="With --join: add the new peer to the cluster, but do not start it.")
 @click.option(
     "--bootstrap",
     is_flag=True,
-    help="Create a new cluster as soon as a majority of its peers is up, without waiting for all.",
+    help=("On the first start, form the cluster as soon as a majority of its peers is up, instead of all of them."),
 )
 @click.option(
     "--log-format",

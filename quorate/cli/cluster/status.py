@@ -15,7 +15,8 @@ STATUS_FIELDS = (
 def status(connection: CliConnection) -> None:
     """Show the cluster's health, as seen by the responding peer.
 
-    `level` is the active feature level. `unreachable` lists the members that this peer cannot reach.
+    In the output, `level` is the feature level, a version number that determines which features the peers may use.
+    `unreachable` lists the members that this peer cannot reach.
     """
     with connection.client() as client:
         cluster = to_dict(client.cluster())

@@ -31,7 +31,10 @@ _LATEST = datetime.max.replace(tzinfo=UTC)
 
 
 class ClusterSample(msgspec.Struct, frozen=True):
-    """The data for one refresh. `running` is sorted by start time, and the rates are None in the first sample."""
+    """The cluster data shown in one refresh of `quorate top`.
+
+    `running` lists the running tasks by start time. The task rates are None at first, because they need two samples.
+    """
 
     cluster: ClusterInfo
     running: list[TaskInfo]
@@ -101,7 +104,7 @@ def _ticks(interval_s: float, iterations: int | None) -> Iterator[int]:
 
 
 def _watch(sampler: ClusterSampler, ticks: Iterator[int]) -> None:
-    """Display samples. On a terminal, use the full screen and treat Ctrl-C as a normal exit."""
+    """Keep refreshing the cluster view. On a terminal, use the full screen and treat Ctrl-C as a normal exit."""
     from rich.console import Console
     from rich.live import Live
 

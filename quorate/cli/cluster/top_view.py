@@ -19,11 +19,11 @@ if TYPE_CHECKING:
 
 ALERT_STYLE = "bold red"
 HEADER_LINES = 7
-"""Number of lines that are not peer or task rows."""
+"""The number of screen lines used by headings and summaries, which are unavailable for listing peers and tasks."""
 
 
 def render(sample: ClusterSample, height: int | None, last_error: str = "") -> RenderableType:
-    """Render a sample in at most `height` lines, with a count of the tasks that do not fit.
+    """Render the cluster's status in at most `height` lines, with a count of the tasks that do not fit.
 
     `last_error` is set if the latest refresh failed and the sample is stale.
     """

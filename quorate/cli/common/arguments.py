@@ -37,6 +37,6 @@ def _parse_document(text: str) -> dict[str, Any] | list[Any]:
     try:
         document = msgspec.json.decode(text)
     except msgspec.DecodeError as error:
-        raise click.BadParameter(f"not JSON: {error}") from None
+        raise click.BadParameter(f"the task arguments are not JSON: {error}") from None
     assert isinstance(document, dict | list)
     return document

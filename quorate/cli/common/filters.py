@@ -44,35 +44,37 @@ def parse_labels(_context: click.Context, _option: click.Parameter, values: tupl
 
 
 STREAM_FILTERS = (
-    click.option("--namespace", help="Only tasks in this namespace."),
-    click.option("--queue", help="Only tasks in this queue."),
-    click.option("--state", type=STATES, help="Only tasks in this state."),
-    click.option("--handler", help="Only tasks for this handler."),
+    click.option("--namespace", help="Select only tasks in this namespace."),
+    click.option("--queue", help="Select only tasks in this queue."),
+    click.option("--state", type=STATES, help="Select only tasks in this state."),
+    click.option("--handler", help="Select only tasks for this handler."),
     click.option(
         "--label",
         "labels",
         multiple=True,
         metavar="NAME=VALUE",
         callback=parse_labels,
-        help="Only tasks with this label. Repeatable.",
+        help="Select only tasks with this label. Repeatable.",
     ),
-    click.option("--group", metavar="ID", help="Only tasks in this group."),
-    click.option("--schedule", metavar="NAMESPACE/NAME", help="Only tasks created by this schedule."),
+    click.option("--group", metavar="ID", help="Select only tasks in this group."),
+    click.option("--schedule", metavar="NAMESPACE/NAME", help="Select only tasks created by this schedule."),
 )
 FILTERS = (
     *STREAM_FILTERS,
     click.option(
         "--state-reason",
-        help="Only tasks whose state has this reason, such as `quota` for tasks that wait because of a quota.",
+        help="Select only tasks that are in their current state for this reason, such as `quota` or `paused`.",
     ),
-    click.option("--error", metavar="TYPE", help="Only tasks whose last error has this type."),
+    click.option("--error", metavar="TYPE", help="Select only tasks whose last error has this type."),
     click.option(
         "--submitted-before",
         type=TimeOrAge(),
         metavar="TIME",
-        help="Only tasks submitted before TIME (RFC 3339, or an age such as 36h).",
+        help="Select only tasks submitted before TIME (RFC 3339, or an age such as 36h).",
     ),
-    click.option("--submitted-after", type=TimeOrAge(), metavar="TIME", help="Only tasks submitted after TIME."),
-    click.option("--ended-before", type=TimeOrAge(), metavar="TIME", help="Only tasks that finished before TIME."),
-    click.option("--ended-after", type=TimeOrAge(), metavar="TIME", help="Only tasks that finished after TIME."),
+    click.option("--submitted-after", type=TimeOrAge(), metavar="TIME", help="Select only tasks submitted after TIME."),
+    click.option(
+        "--ended-before", type=TimeOrAge(), metavar="TIME", help="Select only tasks that finished before TIME."
+    ),
+    click.option("--ended-after", type=TimeOrAge(), metavar="TIME", help="Select only tasks that finished after TIME."),
 )

@@ -29,7 +29,7 @@ GRACE_PERIOD = click.option(
     default=60.0,
     show_default=True,
     metavar="SECONDS",
-    help="Time for running tasks to finish before they move to other peers.",
+    help="Time that a drained peer's running tasks have to finish before they move to other peers.",
 )
 OUTPUT = click.option(
     "-o", "--output", envvar="QUORATE_OUTPUT", type=click.Choice([TABLE, JSON]), help="Output format (default: table)."
@@ -37,7 +37,7 @@ OUTPUT = click.option(
 
 
 def resolve_output(output_format: str | None) -> Output:
-    """Return the output format from the command's option, or else from the root command's."""
+    """Return the output format. An --output option after the subcommand overrides one before it."""
     root = click.get_current_context().find_root().params
     return Output(output_format or root.get("output") or TABLE)
 

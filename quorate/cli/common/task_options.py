@@ -30,7 +30,8 @@ PARTITION_OPTIONS = (
         "--island",
         type=click.Choice(["wait", "run"]),
         help=(
-            "Whether peers that accept the task while cut off from the majority may run it, or must wait for a quorum."
+            "If the task is submitted to a peer that is cut off from the majority: `run` it anyway, or "
+            "`wait` for a quorum."
         ),
     ),
     click.option(
@@ -38,7 +39,11 @@ PARTITION_OPTIONS = (
         type=click.Choice(["keep_majority", "keep_first", "keep_latest", "merge", "compensate", "ask"]),
         help="Which result to keep if both sides of a network partition handled the task.",
     ),
-    click.option("--merge", metavar="HANDLER", help="Handler that merges two results, for `--on-conflict merge`."),
+    click.option(
+        "--merge",
+        metavar="HANDLER",
+        help=("With `--on-conflict merge`: handler that combines the results from both sides of a network partition."),
+    ),
     click.option(
         "--compensate",
         metavar="HANDLER[=JSON]",
@@ -71,6 +76,9 @@ TASK_OPTIONS = (
         help="What happens at the deadline. `escalate` gives the task the highest priority.",
     ),
     click.option(
-        "--allow-unknown-handler", is_flag=True, default=None, help="Accept a handler that no peer has registered yet."
+        "--allow-unknown-handler",
+        is_flag=True,
+        default=None,
+        help="Accept the task even if no peer has registered its handler yet.",
     ),
 )

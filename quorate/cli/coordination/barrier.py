@@ -17,7 +17,9 @@ ARRIVAL_TIMEOUT = click.option(
     metavar="SECONDS",
     help="Maximum time to wait.",
 )
-BROKEN = click.option("--broken", is_flag=True, help="Make the waiters fail instead of continuing.")
+BROKEN = click.option(
+    "--broken", is_flag=True, help="Make the waiting processes fail with an error instead of letting them continue."
+)
 
 
 @click.group()
@@ -78,6 +80,6 @@ def show_barrier(connection: CliConnection, name: str, namespace: str) -> None:
 @NAMESPACE
 @with_connection
 def release_barrier(connection: CliConnection, name: str, broken: bool, reason: str, namespace: str) -> None:
-    """Release the waiting parties before all have arrived."""
+    """Unblock a barrier before all participants have arrived."""
     with connection.client() as client:
         client.barrier(name, 1, namespace=namespace).release("broken" if broken else "passed", reason)

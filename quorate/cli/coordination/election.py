@@ -29,7 +29,9 @@ election = holder_commands(
 @TTL
 @GRACE
 @NAMESPACE
-@click.option("--value", help="Value to publish while leading, such as an address.")
+@click.option(
+    "--value", help="Value, such as an address, that other clients can read while this process is the leader."
+)
 @with_connection
 def run(
     connection: CliConnection,

@@ -53,8 +53,8 @@ def holder_commands(kind: PrimitiveKind, summary: str, find: Find) -> click.Grou
     def force_release(connection: CliConnection, name: str, fence: int | None, reason: str, namespace: str) -> None:
         """Force the current holder to release NAME.
 
-        The next waiter acquires it immediately. Make sure that the old holder has stopped, or that the resources it
-        writes to check fencing tokens.
+        The next waiter acquires it immediately, although the old holder may still be running. This is safe only if the
+        old holder has stopped, or if the protected resource rejects stale fencing tokens.
         """
         with connection.client() as client:
             fences = find(client, name, namespace).force_release(reason, fence=fence)
@@ -64,7 +64,7 @@ def holder_commands(kind: PrimitiveKind, summary: str, find: Find) -> click.Grou
 
 
 def _row(info: PrimitiveInfo) -> dict[str, Any]:
-    """Build a table row that shows the first holder. The JSON output includes all holders."""
+    """Build the table row for a lock or similar primitive. It shows only the first holder, unlike the JSON output."""
     row: dict[str, Any] = msgspec.to_builtins(info)
     holder = info.holders[0] if info.holders else None
     if holder is not None:

@@ -19,7 +19,12 @@ def latch() -> None:
 @latch.command("count-down", epilog=examples("coord latch count-down startup 2 --party database"))
 @click.argument("name")
 @click.argument("count", type=click.IntRange(1))
-@click.option("--party", default="", metavar="NAME", help="Name of this party. Each name is counted only once.")
+@click.option(
+    "--party",
+    default="",
+    metavar="NAME",
+    help="Name of the caller. Repeated countdowns under the same name count only once.",
+)
 @NAMESPACE
 @with_connection
 def count_down(connection: CliConnection, name: str, count: int, party: str, namespace: str) -> None:
@@ -84,7 +89,7 @@ def show_latch(connection: CliConnection, name: str, namespace: str) -> None:
 def release_latch(connection: CliConnection, name: str, broken: bool, reason: str, namespace: str) -> None:
     """Unblock a latch's waiters before its count reaches zero.
 
-    If the latch is already open, this deletes it so that its name can be reused.
+    If the latch has already let its waiters through, this command deletes the latch so that its name can be reused.
     """
     with connection.client() as client:
         client.latch(name, 1, namespace=namespace).release("broken" if broken else "passed", reason)

@@ -49,7 +49,7 @@ def watch(connection: CliConnection, name: str, namespace: str) -> None:
 @click.argument("name")
 @COMMAND
 @click.option("--member", default="", help="Member name (default: derived from this process).")
-@click.option("--value", help="Metadata to publish with the member.")
+@click.option("--value", help="Metadata about this member, such as its address, that other clients can read.")
 @TTL
 @GRACE
 @NAMESPACE
@@ -64,9 +64,10 @@ def join(
     grace: float | None,
     namespace: str,
 ) -> int:
-    """Stay in a membership group while a command runs.
+    """Register as a group member while COMMAND runs.
 
-    The exit code is that of COMMAND, or 75 if it was stopped because the session expired.
+    The exit code is that of COMMAND. If this process cannot renew its membership in time, it stops COMMAND and exits
+    with code 75.
     """
     policy = stop_policy(ttl, grace)
     try:

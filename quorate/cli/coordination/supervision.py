@@ -37,7 +37,7 @@ class SupervisedGrant:
         return self._grant.has_ended
 
     def release(self) -> None:
-        # If the release fails, the grant expires with its session. A lost grant has already been reported.
+        # Errors are harmless: an unreleased lock expires with its session, and a lost lock was already reported.
         with contextlib.suppress(QuorateError):
             self._grant.release()
 

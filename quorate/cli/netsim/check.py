@@ -32,7 +32,7 @@ _CODES = {"linearizable": ExitCode.SUCCESS, "not linearizable": ExitCode.FAILED,
     default=BUDGET_S,
     show_default=True,
     metavar="SECONDS",
-    help="Time limit for the check, and separately for minimizing a counterexample.",
+    help=("Time limit for the check. If the check fails, minimizing the counterexample may take this long again."),
 )
 @OUTPUT
 def check(file: BinaryIO, model: str, seconds: float, output: str | None) -> int:

@@ -77,7 +77,7 @@ ALLOWED_KEY, AUTO_RESTART_KEY = "drills.allowed", "drills.auto_restart"
 @click.option(
     "--cluster",
     type=EXISTING_FILE,
-    help="Inject faults into the running cluster that this file describes (a drill), instead of starting new peers.",
+    help="Inject faults into the running cluster that this file describes, instead of starting new peers.",
 )
 @OUTPUT
 def live(  # noqa: PLR0917  # Click passes options by name.

@@ -39,7 +39,10 @@ def _open_log() -> int:
 
 @quorate.task("chaos.record")
 def record(seconds: float, failures: int) -> dict[str, str | int]:
-    """Log the attempt, sleep, fail the first `failures` attempts, and return a unique execution ID."""
+    """Run a test task that logs its attempt to a file, sleeps, and returns an ID that is unique to this execution.
+
+    The task's first `failures` attempts raise an error instead of returning.
+    """
     context = quorate.current()
     run = f"{os.getpid()}-{time.monotonic_ns()}-{next(_calls)}"
     effect = {

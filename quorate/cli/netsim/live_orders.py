@@ -37,14 +37,20 @@ def _transaction() -> Iterator[sqlite3.Connection]:
 
 
 def _simulate_work(seconds: float) -> str:
-    """Sleep and return a unique execution ID. Retries are faster, so they can overtake the first attempt."""
+    """Sleep to simulate work, and return an ID that is unique to this execution of the handler.
+
+    A retry sleeps for less time, so that it can finish while the task's first attempt is still running.
+    """
     context = quorate.current()
     context.sleep(seconds if context.attempt == 1 else seconds / 10)
     return f"{os.environ['QUORATE_LIVE_PEER']}-{os.getpid()}-{next(_calls)}"
 
 
 def _write_entry(statement: str, name: str, run: str, order: str, cents: int) -> dict[str, str]:
-    """Write a ledger entry. Return this execution's ID and the ID of the execution whose write the ledger kept.
+    """Write an entry to the external ledger, and return two execution IDs.
+
+    The first identifies this execution of the handler. The second identifies the execution whose entry is now in the
+    ledger, which is an earlier one if this write was ignored as a duplicate.
 
     If the fencing token is stale, record the rejected execution and raise `FenceRejectedError`.
     """
@@ -73,10 +79,10 @@ def charge(order: str, cents: int, seconds: float) -> dict[str, str]:
 
 @quorate.task(PACK)
 def pack(order: str, cents: int, seconds: float) -> dict[str, str]:
-    """Record a parcel in the ledger.
+    """Record in the external ledger that an order was packed.
 
-    Attempts that have a fencing token share one entry per task, so a retry overwrites the earlier attempt's entry. An
-    attempt without a token adds its own entry.
+    Normally each task has one ledger entry, which a retry overwrites. An attempt on the minority side of a network
+    partition has no fencing token and adds a separate entry, which `unpack` can undo later.
     """
     context, run = quorate.current(), _simulate_work(seconds)
     if context.fence is None:

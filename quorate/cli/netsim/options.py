@@ -39,7 +39,7 @@ PROFILE = click.option(
 
 
 def validate_profiles(profiles: tuple[str, ...]) -> tuple[str, ...]:
-    """Return the names unchanged, or raise `click.BadParameter` for an unknown profile."""
+    """Check that each name is a known simulation profile and return the names, or raise `click.BadParameter`."""
     from quorate.netsim.runner.campaign import profile_names
 
     for name in profiles:

@@ -15,7 +15,7 @@ NO_VIOLATIONS = "no violations"
 
 
 def with_progress(results: "Iterable[JobResult]", total: int) -> "Iterator[JobResult]":
-    """Yield the results unchanged while showing progress. Violations are printed immediately."""
+    """Yield each simulation result while showing progress, and print invariant violations as soon as they occur."""
     return (_with_bar if sys.stderr.isatty() else _with_lines)(results, total)
 
 

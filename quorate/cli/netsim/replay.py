@@ -43,7 +43,9 @@ def replay(
 
     scenario, file = _load_scenario(source, profile)
     if write_transcript and file is None:
-        raise click.BadParameter("got a seed, expected a scenario FILE", param_hint="--write-transcript")
+        raise click.BadParameter(
+            "this option requires a scenario FILE, but a seed was given", param_hint="--write-transcript"
+        )
     result = record_run(scenario, messages=messages)
     printer = resolve_output(output)
     if printer.is_json:
@@ -69,7 +71,9 @@ def _load_scenario(source: str, profile: str | None) -> "tuple[Scenario, Path | 
 
     if not source.isdecimal():
         if profile is not None:
-            raise click.BadParameter("got a scenario FILE, which has no profile", param_hint="--profile")
+            raise click.BadParameter(
+                "this option applies only to a seed, but a scenario FILE was given", param_hint="--profile"
+            )
         return loader.load_scenario(Path(source)), Path(source)
     if profile is None:
         names = ", ".join(profile_names())

@@ -30,20 +30,30 @@ MAX_SHRUNK_RUNS = 3
 @click.option(
     "--seeds",
     type=click.IntRange(1, 10_000_000),
-    help=f"Number of runs per profile (default: {SEEDS}) or per scenario (default: 1).",
+    help=(f"Number of seeds to simulate for each workload profile (default: {SEEDS}) or scenario file (default: 1)."),
 )
-@click.option("--from", "first", type=click.IntRange(0), help="First seed (default: 0, or the scenario's seed).")
+@click.option(
+    "--from",
+    "first",
+    type=click.IntRange(0),
+    help="Seed of the first run (default: 0, or the seed in the scenario file).",
+)
 @PROFILE
 @click.option(
     "--scenario",
     "scenarios",
     type=EXISTING_FILE,
     multiple=True,
-    help="Run this scenario file instead of the profiles. Repeatable.",
+    help="Run this scenario file instead of randomly generated scenarios. Repeatable.",
 )
 @JOBS
 @click.option("--seconds", type=click.FloatRange(0.1), help="Start no new runs after this many seconds of real time.")
-@click.option("--all", "everything", is_flag=True, help="Also list the faults and failpoints that never occurred.")
+@click.option(
+    "--all",
+    "everything",
+    is_flag=True,
+    help="Also list the kinds of fault and the crash injection points (failpoints) that no run exercised.",
+)
 @click.option(
     "--html", type=OUT, help="Write an HTML report of the first failing run, or of the first run if none fails."
 )
@@ -150,7 +160,7 @@ def _write_html(path: Path, scenario: "Scenario") -> None:
 
 
 def print_covered(stats: "CampaignStats") -> None:
-    """Print the result tables without the faults and failpoints that never occurred."""
+    """Print the simulation statistics, listing only the faults and failpoints that some run exercised."""
     gaps = len(stats.coverage_gaps())
     _print_tables(stats, lambda counts: {name: count for name, count in counts.items() if count})
     if gaps:
@@ -158,7 +168,7 @@ def print_covered(stats: "CampaignStats") -> None:
 
 
 def print_stats(stats: "CampaignStats") -> None:
-    """Print the result tables, including the faults and failpoints that never occurred."""
+    """Print the simulation statistics, including the faults and failpoints that no run exercised."""
     _print_tables(stats, dict)
 
 

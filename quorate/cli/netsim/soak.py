@@ -36,7 +36,7 @@ COLUMNS = ("commit", "profile", "seeds", "failed", "first_failed", "virtual_s")
     type=click.IntRange(1),
     default=SEEDS,
     show_default=True,
-    help="Target number of seeds per profile for this commit, including earlier soak tests.",
+    help=("Total number of seeds to simulate per workload profile, counting earlier soak tests of this Git commit."),
 )
 @click.option(
     "--table",
@@ -180,7 +180,7 @@ def _require_full_coverage(stats: "CampaignStats", commit: str) -> None:
     if gaps:
         seeds = sum(row.seeds for row in stats.profiles.values())
         raise CommandError(
-            f"Not covered by {seeds} seeds of {commit}: {', '.join(gaps)}.",
+            f"After {seeds} seeds of commit {commit}, no simulation has exercised: {', '.join(gaps)}.",
             "Run more seeds, or add a profile or scenario that covers them.",
             ExitCode.FAILED,
         )

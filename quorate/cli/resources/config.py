@@ -29,10 +29,8 @@ def config() -> None:
 
 @config.command("set", epilog=examples("config set nightly --max-parallel 4 --retries 3"))
 @click.argument("name")
-@click.option("--strategy", help="Placement strategy.")
-@click.option(
-    "--mode", help="Execution mode that task groups with this config must use. Groups with another mode are rejected."
-)
+@click.option("--strategy", help="Strategy for choosing the peer that runs each task.")
+@click.option("--mode", help="Accept only task groups that have this execution mode.")
 @click.option("--max-parallel", type=int, help="Maximum number of tasks that run at a time (1 to 100).")
 @click.option(
     "--attempt-timeout", "timeout_", type=float, metavar="SECONDS", help="Time limit per attempt (at least 60)."

@@ -15,7 +15,7 @@ COLUMNS = ("name", "kind", "state", "percent", "value", "succeeded", "failed", "
 
 
 def _variant_rows(info: RolloutInfo) -> list[dict[str, Any]]:
-    """Return one table row for the old variant and one for the new."""
+    """Return two table rows for a rollout: the statistics of the old version and those of the new version."""
     common = {"name": info.name, "kind": info.kind, "state": info.state, "percent": info.percent}
     return [common | msgspec.to_builtins(variant) for variant in info.variants]
 
@@ -55,7 +55,7 @@ def rollout() -> None:
 @click.option(
     "--percent", type=float, default=5.0, show_default=True, help="Percentage of tasks that get the new version."
 )
-@click.option("--old", help="Version for the remaining tasks (default: the current one).")
+@click.option("--old", help="Version for the tasks that do not get the new version (default: the version now in use).")
 @click.option("--namespace", "namespaces", multiple=True, help="Limit the rollout to this namespace. Repeatable.")
 @click.option("--peer", "peers", multiple=True, help="Limit the rollout to this peer. Repeatable.")
 @click.option(

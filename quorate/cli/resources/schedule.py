@@ -80,7 +80,7 @@ SCHEDULE_FIELDS = ("zone", "jitter", "overlap", "catch_up", "catch_up_window", "
 
 
 @schedule.command("list")
-@click.option("--namespace", help="Only schedules in this namespace.")
+@click.option("--namespace", help="List only schedules in this namespace.")
 @with_connection
 def list_schedules(connection: CliConnection, namespace: str | None) -> None:
     """List schedules."""
@@ -93,7 +93,7 @@ def list_schedules(connection: CliConnection, namespace: str | None) -> None:
 @NAMESPACE
 @with_connection
 def show(connection: CliConnection, name: str, namespace: str) -> None:
-    """Show a schedule and its counters."""
+    """Show a schedule and how often it has run."""
     with connection.client() as client:
         connection.output.record(to_dict(client.schedules.get(name, namespace=namespace)))
 
@@ -141,7 +141,11 @@ def resume(connection: CliConnection, name: str, namespace: str) -> None:
 @schedule.command(epilog=examples("schedule trigger nightly"))
 @click.argument("name")
 @click.option("--force", is_flag=True, help="Run now even if the schedule's previous run has not finished.")
-@click.option("--key", default="", help="Idempotency key. Repeating it returns the same task.")
+@click.option(
+    "--key",
+    default="",
+    help="Idempotency key. Repeating the command with this key prints the first task's ID and starts no new run.",
+)
 @NAMESPACE
 @with_connection
 def trigger(connection: CliConnection, name: str, force: bool, key: str, namespace: str) -> None:

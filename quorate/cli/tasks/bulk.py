@@ -27,9 +27,16 @@ _SELECTION = (
         help="Maximum number of tasks to change.",
     ),
     click.option("--cursor", help="Continue from the cursor that an earlier run printed."),
-    click.option("--dry-run", is_flag=True, help="Print the number of matches and a sample, without changing them."),
     click.option(
-        "--yes", type=click.IntRange(0), metavar="COUNT", help="Skip the confirmation if at most COUNT tasks match."
+        "--dry-run",
+        is_flag=True,
+        help="Print the number of matching tasks and a few examples, without changing any task.",
+    ),
+    click.option(
+        "--yes",
+        type=click.IntRange(0),
+        metavar="COUNT",
+        help="Do not ask for confirmation, but fail if more than COUNT tasks match.",
     ),
 )
 SAMPLE_COLUMNS = ("id", "state", "handler", "namespace", "queue")
@@ -95,7 +102,11 @@ def _confirm(action: BulkAction, matches: BulkPreviewInfo, yes: int | None) -> N
     if matches.matched and click.prompt(
         f"Apply `{action}` to {matches.matched} tasks? Type the number to confirm", err=True
     ) != str(matches.matched):
-        raise CommandError("Not confirmed.", "Nothing was changed.", ExitCode.REJECTED)
+        raise CommandError(
+            "The action was cancelled, because the number that you typed is not the number of matching tasks.",
+            "Nothing was changed.",
+            ExitCode.REJECTED,
+        )
 
 
 def _print_report(connection: CliConnection, report: BulkReport) -> None:
@@ -109,7 +120,9 @@ def _print_report(connection: CliConnection, report: BulkReport) -> None:
             click.echo(f"Stopped early ({report.stopped}). Continue with --cursor {report.cursor}")
     if report.unknown:
         raise CommandError(
-            f"{report.unknown} outcomes are unknown.", "It is safe to repeat the command.", ExitCode.UNKNOWN
+            f"The cluster did not confirm whether {report.unknown} tasks were changed.",
+            "It is safe to repeat the command.",
+            ExitCode.UNKNOWN,
         )
     if report.refused:
         raise CommandError(

@@ -59,7 +59,7 @@ def submit(
 
 
 @group.command("list")
-@click.option("--namespace", default="", help="Only groups in this namespace.")
+@click.option("--namespace", default="", help="List only groups in this namespace.")
 @LIMIT
 @with_connection
 def list_groups(connection: CliConnection, namespace: str, limit: int) -> None:
@@ -71,7 +71,7 @@ def list_groups(connection: CliConnection, namespace: str, limit: int) -> None:
 
 @group.command(epilog=examples("group show 01JD2X5Q8ZK4M7N9P3R6T1V0WB --tasks"))
 @GROUP
-@click.option("--tasks", "with_members", is_flag=True, help="List the group's tasks instead.")
+@click.option("--tasks", "with_members", is_flag=True, help="List the group's tasks instead of showing its summary.")
 @with_connection
 def show(connection: CliConnection, group_id: str, with_members: bool) -> None:
     """Show a group's progress and health."""

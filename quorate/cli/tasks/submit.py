@@ -93,7 +93,7 @@ def _parse_throttle(_ctx: click.Context, _param: click.Parameter, given: str | N
     "--throttle",
     metavar="KEY=N",
     callback=_parse_throttle,
-    help="Run at most N tasks with this throttle key at a time.",
+    help="Run at most N tasks at a time among all tasks that are submitted with the same KEY.",
 )
 @click.option(
     "--strategy", help="Placement strategy: spread, round-robin, load, capability, geographic, cost or a plugin."
@@ -104,7 +104,7 @@ def _parse_throttle(_ctx: click.Context, _param: click.Parameter, given: str | N
     "source",
     type=click.File("rb"),
     metavar="NDJSON",
-    help="Submit one JSON task request per line. Use - for standard input.",
+    help="Submit the tasks in this file, which has one JSON task request per line. Use - for standard input.",
 )
 @with_connection
 def submit(

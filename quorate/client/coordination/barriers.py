@@ -63,7 +63,8 @@ class Barrier(BarrierBase[AsyncBarrier]):
         """Arrive at the barrier and wait for all other parties.
 
         Args:
-            timeout: Seconds to wait. Defaults to the barrier's timeout. The earliest timeout applies to all parties.
+            timeout: Seconds to wait. Defaults to the barrier's timeout. As soon as one party times out, the wait fails
+                for all of them.
 
         Returns:
             The details of the round of the barrier that has just completed.
@@ -75,10 +76,13 @@ class Barrier(BarrierBase[AsyncBarrier]):
         return self._call(lambda barrier: barrier.wait(timeout))
 
     def leave(self, timeout: float | None = None) -> GenerationInfo:
-        """Wait until all participants have finished the work that a barrier with `style="double"` encloses.
+        """Signal that this participant has finished its work, and wait until all the others have finished too.
+
+        This applies to a barrier with `style="double"`, which synchronizes both the start and the end of the work.
 
         Args:
-            timeout: Seconds to wait. Defaults to the barrier's timeout. The earliest timeout applies to all parties.
+            timeout: Seconds to wait. Defaults to the barrier's timeout. As soon as one party times out, the wait fails
+                for all of them.
 
         Returns:
             The details of the round of the barrier that has just completed.

@@ -26,8 +26,8 @@ class GrantBase:
     def fence(self) -> int:
         """The fencing token, which is greater than that of every earlier holder.
 
-        Pass it to the protected resource (see `quorate.guards`). For several locks, this is the token of the first name
-        in sorted order.
+        Pass it to the protected resource (see `quorate.guards`). If several locks were acquired together, this is the
+        token of the lock whose name sorts first.
         """
         return next(iter(self._acquisition.fences.values()))
 

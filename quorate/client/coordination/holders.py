@@ -1,4 +1,4 @@
-"""Track the holders of an election or membership, and assign keys to members."""
+"""Watch the leader of an election or the members of a group, and distribute keys among those members."""
 
 import contextlib
 from collections.abc import AsyncGenerator, Callable, Sequence
@@ -40,9 +40,10 @@ def owner_of(key: str, members: Sequence[HolderInfo]) -> HolderInfo | None:
 async def watch_holders(
     transport: HttpTransport, spec: LockSpec, select: Callable[[Holders], T]
 ) -> AsyncGenerator[list[T], None]:
-    """Watch who holds an election or membership, and yield `select(holders)` now and after every change.
+    """Watch the leader of an election or the members of a group.
 
-    Each value is wrapped in a one-item batch, because `AsyncStream` consumes batches.
+    Apply `select` to the list of current leaders or members, and yield its result at the start and after every change.
+    Each result is wrapped in a one-item batch, because `AsyncStream` consumes batches.
     """
     endpoint, name = locks_api.GET[spec.kind], spec.names[0]
     filters = {"primitive": spec.kind, "name": name, "namespace": spec.namespace}

@@ -1,7 +1,7 @@
 """Cluster-wide rate limiters.
 
-A caller reserves permits and then waits until they are due. The reservation is replicated, so it stays valid if a peer
-fails during the wait.
+A caller reserves permits and then waits until the rate limit allows it to use them. The reservation is replicated, so
+it stays valid if a peer fails during the wait.
 """
 
 from quorate.api import limiters as limiters_api
@@ -19,7 +19,7 @@ class AsyncRateLimiter(AsyncResource):
         self._spec = spec
 
     async def acquire(self, count: int = 1, *, wait: float = 300.0) -> None:
-        """Wait for permits.
+        """Wait until the rate limit allows `count` more operations.
 
         Args:
             count: Number of permits to acquire.

@@ -93,7 +93,7 @@ class AsyncVoteHandle(AsyncResource):
 
         Raises:
             TimeoutError: The vote is still open.
-            NotFoundError: The vote does not exist, or its retention has ended.
+            NotFoundError: The vote does not exist, or its result has expired.
         """
         deadline = math.inf if timeout is None else boottime_s() + timeout
         while True:

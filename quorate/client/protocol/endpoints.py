@@ -8,10 +8,7 @@ Invariants:
 from collections.abc import Iterable
 
 MAX_DISCOVERED = 16
-"""The maximum number of discovered peer addresses that a client keeps.
-
-This is more than the number of voters that can fail without the cluster losing its quorum.
-"""
+"""The maximum number of discovered peer addresses that a client keeps for failover."""
 
 
 class EndpointPool:
@@ -46,7 +43,8 @@ class EndpointPool:
     def update_members(self, members: Iterable[str]) -> None:
         """Replace the discovered endpoints with the addresses of the current cluster members.
 
-        The endpoint in use stays first. Configured endpoints that are not members are kept, but are tried last.
+        The client continues to try its current peer first. Addresses that the user configured are never dropped, but
+        are tried last if they do not belong to a member.
         """
         members = tuple(members)[:MAX_DISCOVERED]
         self._discovered = tuple(member for member in members if member not in self._configured)

@@ -16,7 +16,7 @@ from quorate.client.protocol.messages import ClientRequest, ClientResponse
 from quorate.errors import ConnectError, OutcomeUnknownError, QuorateError
 
 PEER_TIMEOUT_S = 5.0
-"""A peer that is silent for this long, in addition to any long-poll time, is considered frozen."""
+"""Seconds to wait for a peer's response before trying the next peer. A long poll's duration is added to this."""
 MIN_ATTEMPT_S = 0.1
 """The minimum time that must remain before the deadline for a request to be retried.
 
@@ -63,7 +63,7 @@ class Failover:
         self._last_error: QuorateError | None = None
 
     def next_attempt(self, now: float) -> RequestAttempt:
-        """Return the next attempt, or raise the request's final error if no time is left."""
+        """Return which peer to try next and when, or raise an error if there is no time left to retry."""
         order = self._pool.order()
         # A powered-off host consumes a full connection timeout, so try every peer before applying `connect_by`.
         keep_trying = self._reached or any(peer not in self._failures for peer in order)
@@ -99,12 +99,16 @@ class Failover:
         self._deadline += max(0.0, min(now - self._sent_at, self._request.wait_s))
         if self._request.retry is not RetrySafety.READ_ONLY:
             self._in_doubt = f"{endpoint}: {reason}"
-        elif self._last_error is None or isinstance(self._last_error, ConnectError):  # a rejection is more informative
+        # Do not overwrite another peer's error response, which is more informative than a timeout.
+        elif self._last_error is None or isinstance(self._last_error, ConnectError):
             self._last_error = ConnectError(f"no response from {endpoint}: {reason}")
         self._back_off(endpoint, now, 0.0)
 
     def on_response(self, endpoint: str, response: ClientResponse, now: float) -> bool:
-        """Return True for a successful response and False for a retryable one. Raise a permanent rejection."""
+        """Record a peer's response, and return True if the request succeeded or False if it should be retried.
+
+        Raise an exception if the peer rejected the request and a retry would not help.
+        """
         self._reached = True
         if response.status in TRANSIENT_STATUSES:
             self._last_error = response.to_error()

@@ -32,8 +32,8 @@ class GroupOptions(TypedDict, total=False):
         key: Idempotency key. Generated if omitted.
         namespace: Namespace of the group and its tasks.
         config: Name of a task config that supplies defaults.
-        max_parallel: Maximum number of members that run concurrently.
-        failure_tolerance: Percentage of members that may fail before the group fails.
+        max_parallel: Maximum number of the group's tasks that run concurrently.
+        failure_tolerance: Percentage of the group's tasks that may fail before the group fails.
         open: Accept more tasks or items until the group is closed.
         labels: Labels for filtering.
     """
@@ -49,7 +49,7 @@ class GroupOptions(TypedDict, total=False):
 
 
 class GroupFailedError(QuorateError):
-    """The awaited group failed, was cancelled or compensated, or needs intervention.
+    """A task group did not succeed: it failed, was cancelled, was rolled back, or is waiting for an operator.
 
     Attributes:
         group: The group's details.

@@ -37,7 +37,7 @@ class RequestOptions(TypedDict, total=False):
         key: Value of the `Idempotency-Key` header.
         retry: Whether the request is safe to resend, if that differs from the endpoint's default.
         wait_s: Time for which the peer may deliberately delay its response (a long poll).
-        peer_timeout_s: Additional time after which the client tries the next peer. 0 selects the default.
+        peer_timeout_s: Seconds to wait beyond `wait_s` before trying the next peer, or 0 for the default.
     """
 
     body: msgspec.Struct | Mapping[str, Any] | bytes
@@ -70,7 +70,7 @@ def build_request(
 
 
 def format_seconds(seconds: float) -> str | None:
-    """Format a duration as a query parameter that is omitted if it is zero."""
+    """Format a duration for a URL query. Return None for zero, so that the parameter is left out."""
     return f"{seconds:g}" if seconds else None
 
 

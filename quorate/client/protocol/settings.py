@@ -29,7 +29,9 @@ class ConnectionSettings:
         if not self.token.isascii() or not self.token.isprintable():
             raise ValueError("token: expected printable ASCII; check for a trailing newline")
         if bool(self.cert) != bool(self.key):
-            raise ValueError("cert and key: got only one, expected both or neither")
+            raise ValueError(
+                "cert and key: only one was given; pass both the client certificate and its private key, or neither"
+            )
 
     def ssl_context(self) -> ssl.SSLContext | None:
         """Build the TLS context, or return None if no endpoint uses HTTPS. Raise `ValueError` for an unusable file."""

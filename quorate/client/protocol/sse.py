@@ -9,7 +9,11 @@ import msgspec
 
 MAX_EVENT_BYTES = 16 * 1024 * 1024
 LAST_EVENT_OF_ENTRY = 999_999_999
-"""A value for `n` in the event ID `index.n` that sorts after all real events of the Raft log entry `index`."""
+"""An event number that is higher than any real one.
+
+Event IDs have the form `<Raft log index>.<event number>`. Resuming a stream after this number skips all events of that
+log entry.
+"""
 
 
 class Event(msgspec.Struct, frozen=True):
@@ -34,10 +38,13 @@ class EventReader:
         self.last_id = ""
 
     def feed(self, chunk: bytes) -> list[Event]:
-        """Return the events that `chunk` completes. Raise `ValueError` if an event exceeds `MAX_EVENT_BYTES`."""
+        """Parse the next chunk of the stream, and return the events that are now complete.
+
+        Raise `ValueError` if an event exceeds `MAX_EVENT_BYTES`.
+        """
         *blocks, self._buffer = (self._buffer + chunk).replace(b"\r\n", b"\n").split(b"\n\n")
         if len(self._buffer) > MAX_EVENT_BYTES:
-            raise ValueError(f"an event exceeds {MAX_EVENT_BYTES} bytes")
+            raise ValueError(f"an event received from the server exceeds the size limit of {MAX_EVENT_BYTES} bytes")
         return [event for block in blocks if (event := self._parse_event(block)) is not None]
 
     def _parse_event(self, block: bytes) -> Event | None:

@@ -88,7 +88,7 @@ class AsyncClusterMethods(AsyncResource):
         return await self._transport.call(pauses_api.PAUSE, body=PauseRequest(kind, name, reason))
 
     async def resume(self, kind: PauseScope, name: str = "") -> None:
-        """End a pause or a drain. This succeeds even if the target is not paused.
+        """Let tasks start again after a pause or a drain. This succeeds even if the target is not paused.
 
         Args:
             kind: "cluster", "namespace", "queue", "handler" or "peer".

@@ -13,11 +13,11 @@ class ConfigFields(TypedDict, total=False):
 
     Attributes:
         strategy: Placement strategy.
-        mode: Required group mode.
+        mode: Execution mode, such as `parallel`, that task groups with this config must have.
         max_parallel: Concurrency limit for each group, or for all standalone tasks that use the config.
         timeout: Seconds allowed per attempt.
         retries: Maximum number of retries.
-        failure_tolerance: Percentage of group members that may fail.
+        failure_tolerance: Percentage of a group's tasks that may fail.
         checkpoint_interval: Seconds between checkpoints.
         active: If false, submissions that use the config are rejected.
     """

@@ -104,7 +104,7 @@ class AsyncGroupHandle(AsyncResource):
         return response.body.decode(errors="replace")
 
     async def cancel(self, reason: str = "") -> GroupInfo:
-        """Cancel the unfinished members. A saga also compensates its completed steps.
+        """Cancel the group's unfinished tasks. A saga also compensates its completed steps.
 
         Args:
             reason: Explanation to record with the group.
@@ -115,7 +115,7 @@ class AsyncGroupHandle(AsyncResource):
         return await self._transport.call(groups_api.CANCEL, self.id, body=CancelRequest(reason), key=new_key())
 
     async def add(self, tasks: Iterable[TaskObject]) -> GroupInfo:
-        """Add tasks atomically to an open group.
+        """Add tasks atomically to a group that was created with `open=True` and has not been closed.
 
         Args:
             tasks: Task requests, such as `charge.request("o-1", 999)`.
@@ -130,7 +130,7 @@ class AsyncGroupHandle(AsyncResource):
         return await self._transport.call(groups_api.ADD_TASKS, self.id, body=body, key=new_key())
 
     async def add_items(self, items: Iterable[Any]) -> GroupInfo:
-        """Add items atomically to the work queue of an open worker pool.
+        """Add work items atomically to a worker-pool group that was created with `open=True` and is not yet closed.
 
         Args:
             items: JSON values for the workers.
@@ -147,7 +147,7 @@ class AsyncGroupHandle(AsyncResource):
         )
 
     async def close(self) -> GroupInfo:
-        """Stop accepting tasks and items, so that the group ends once its remaining tasks have finished.
+        """Close the group to new tasks and work items, so that it ends once its remaining tasks have finished.
 
         Returns:
             The updated group.
@@ -155,7 +155,7 @@ class AsyncGroupHandle(AsyncResource):
         return await self._transport.call(groups_api.CLOSE, self.id, key=new_key())
 
     async def retry(self) -> GroupInfo:
-        """Retry the failed and cancelled members, or the failed compensation of a saga.
+        """Retry the group's failed and cancelled tasks. If a saga is stuck at a failed compensation, retry that.
 
         Returns:
             The updated group.
@@ -163,7 +163,9 @@ class AsyncGroupHandle(AsyncResource):
         return await self._transport.call(groups_api.RETRY, self.id, key=new_key())
 
     async def resolve(self) -> GroupInfo:
-        """Mark the failed compensation of a saga as manually resolved, so that the saga continues.
+        """Report that an operator has manually undone the saga step whose compensation failed.
+
+        The saga then continues to undo its remaining steps.
 
         Returns:
             The updated group.

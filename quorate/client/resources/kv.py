@@ -20,7 +20,7 @@ class AsyncKeyValues(AsyncResource):
     async def get(
         self, key: str, *, namespace: str = DEFAULT_NAMESPACE, consistency: Consistency = "linearizable"
     ) -> KeyValueInfo:
-        """Get an entry.
+        """Read a key from the key-value store.
 
         Args:
             key: Key of the entry.
@@ -47,7 +47,9 @@ class AsyncKeyValues(AsyncResource):
         keep_versions: int = 0,
         namespace: str = DEFAULT_NAMESPACE,
     ) -> int:
-        """Store a value. Each call replaces the entry's `ttl`, `session` and `keep_versions` settings.
+        """Store a value under a key.
+
+        The `ttl`, `session` and `keep_versions` settings of an earlier write are not kept, so pass them every time.
 
         Args:
             key: Key of the entry.

@@ -15,7 +15,7 @@ from quorate.scheduling.model.limits import ConflictResolution
 
 
 class ConflictFilters(TypedDict, total=False):
-    """Filters for listing conflicts.
+    """Filters for listing conflicts over tasks that both sides of a network partition handled.
 
     Attributes:
         reconciliation: Reconciliation ID.
@@ -70,9 +70,9 @@ class AsyncReconciliations(AsyncResource):
         return await collect(stream, limit)
 
     async def pending_upload(self) -> UploadStatus:
-        """Return how many task results from a network partition the responding peer has yet to upload.
+        """Return how many task results a peer produced while cut off from the majority and has not uploaded yet.
 
-        This works without quorum. Use a client with a single endpoint to select the peer.
+        The count is for whichever peer responds, so use a client with a single endpoint. This works without quorum.
         """
         page = await self._transport.call(reconciliation_api.LIST, query={"limit": 1, "consistency": "stale"})
         return UploadStatus(page.pending_uploads, page.upload_error)

@@ -49,7 +49,7 @@ class AsyncRollouts(AsyncResource):
     """Canary rollouts, available as `client.rollouts`."""
 
     async def start(self, name: str, new: str | None = None, **fields: Unpack[RolloutFields]) -> RolloutInfo:
-        """Start a canary rollout. If it already exists for the same `new` version, replace its settings.
+        """Start a canary rollout of the version `new`, or replace the settings if that version is already rolling out.
 
         Args:
             name: Rollout name. For a handler rollout, this is the handler's name.
@@ -62,7 +62,7 @@ class AsyncRollouts(AsyncResource):
         return await self._transport.call(rollouts_api.PUT, name, body={"new": new, **fields})
 
     async def promote(self, name: str, reason: str = "") -> RolloutInfo:
-        """Switch all tasks to the new variant.
+        """Complete a rollout by switching all tasks to the new version.
 
         Args:
             name: Rollout name.
@@ -77,7 +77,7 @@ class AsyncRollouts(AsyncResource):
         return await self._transport.call(rollouts_api.PROMOTE, name, body=RolloutDecisionRequest(reason))
 
     async def rollback(self, name: str, reason: str = "") -> RolloutInfo:
-        """Switch all tasks back to the old variant, starting with their next attempt.
+        """Roll back a rollout, so that every task uses the old version from its next attempt on.
 
         Args:
             name: Rollout name.

@@ -122,7 +122,7 @@ class AsyncSchedules(AsyncResource):
         return await self._transport.call(schedules_api.PAUSE, name, query={"namespace": namespace})
 
     async def resume(self, name: str, *, namespace: str = DEFAULT_NAMESPACE) -> ScheduleInfo:
-        """Resume a schedule from its next occurrence. Occurrences during the pause are not caught up.
+        """Resume a paused schedule. Runs that were due during the pause are skipped.
 
         Args:
             name: Schedule name.

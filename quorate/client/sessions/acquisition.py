@@ -22,13 +22,13 @@ from quorate.errors import ConflictError, NotFoundError, QuorateError, RequestRe
 from quorate.scheduling.policy.lease import safe_lease_s
 
 POLL_HOLD_FRACTION = 1 / 8
-"""How often a waiter in a token ring polls, as a fraction of the time for which it may hold the token.
+"""How often a client polls while waiting for its turn in a token ring, as a fraction of the length of a turn.
 
-The client cannot know exactly when it received the token, so it counts its time from the last poll at which it was
-still waiting. Frequent polls keep the time lost this way small.
+A turn has a time limit, but the client cannot know exactly when its turn began. To be safe, it assumes that the turn
+began at its last unsuccessful poll. Frequent polls keep this assumption from wasting much of the turn.
 """
 GRACE_S = 1.0
-"""Extra seconds that the client waits past its deadline for the cluster to report the timeout, before giving up."""
+"""Extra seconds to wait after a lock request's timeout, so that the cluster's own response can still arrive."""
 
 
 class Acquisition:
@@ -85,7 +85,8 @@ class Acquisition:
             self.session.mark_held(self)
             if self._hold_s:
                 self.held_until = self._not_held_at + safe_lease_s(self._hold_s)
-            await self.session.ensure_trusted()  # the process may have been frozen since the grant
+            # The lease may have run out if this process was frozen after it got the lock.
+            await self.session.ensure_trusted()
         except BaseException as error:
             self.end()
             self.session.detach(self)
@@ -96,7 +97,10 @@ class Acquisition:
             timer.cancel()
 
     def build_request(self) -> BatchItemRequest:
-        """Build the entry for this lock request in the next batch, with the time left until its deadline."""
+        """Build this lock request for sending in a batch.
+
+        Its wait time is the time left until the caller's deadline.
+        """
         self._sent_at = boottime_s()
         spec = self.spec
         name, *also = spec.names
@@ -117,12 +121,12 @@ class Acquisition:
             self.fail(make_rejection_error(result.status, msgspec.to_builtins(result.problem) or {}))
 
     def fail(self, error: Exception) -> None:
-        """End the wait with an error, unless it has already ended."""
+        """Make the pending `acquire` call raise `error`. Do nothing if that call already has an outcome."""
         if not self._granted.done():
             self._granted.set_exception(error)
 
     def _on_deadline(self) -> None:
-        if self._is_queued:  # otherwise no peer has responded, and the transport reports that
+        if self._is_queued:  # If no peer has responded yet, let the transport raise its own error instead.
             detail = f"timed out waiting for {self.spec}"
             self.fail(ConflictError(409, {"type": "urn:quorate:problem:held", "status": 409, "detail": detail}))
             self.session.run_in_background(self._withdraw)
@@ -131,9 +135,9 @@ class Acquisition:
         await withdraw(self.session, self.spec, self.owner, self.key)
 
     async def release(self) -> bool:
-        """Release the lock, and return whether it was held without interruption.
+        """Release the lock, and return False if it had already been lost, for example because its lease expired.
 
-        This method does not raise. If no peer is reachable, the client releases the lock after a later keepalive, or
+        This method does not raise. If no peer is reachable, the client releases the lock once it has reconnected, or
         the cluster does so when the session expires.
         """
         was_trusted, self.was_released = self.is_trusted, True
@@ -147,7 +151,8 @@ class Acquisition:
     async def _release(self, name: str, fence: int) -> bool:
         spec = self.spec
         body = ReleaseRequest(session=self.session.id, owner=self.owner, fence=fence, key=self.key)
-        # A retry of a successful release is rejected, which must not be mistaken for a lost grant.
+        # If a release succeeds but its response is lost, the retry is rejected. That must not be reported as a lost
+        # lock.
         retry = RetrySafety.NOT_IDEMPOTENT
         try:
             await self.session.transport.call(
@@ -156,14 +161,14 @@ class Acquisition:
         except (ConflictError, NotFoundError):
             return False
         except QuorateError:
-            return True  # there is no evidence that the grant was lost
+            return True  # there is no evidence that the lock was lost
         return True
 
 
 async def acquire(sessions: SessionPool, spec: LockSpec, owner: str, wait_s: float | None) -> Acquisition:
-    """Acquire `spec`, waiting up to `wait_s` or indefinitely if that is None.
+    """Acquire the lock that `spec` describes, waiting up to `wait_s` seconds, or indefinitely if that is None.
 
-    If the session ends during the wait, the request joins the end of the queue with a new session.
+    If the client's session expires during the wait, open a new session and rejoin the lock's wait queue at the back.
     """
     deadline = boottime_s() + (MAX_QUEUE_WAIT_S if wait_s is None else wait_s)
     while True:

@@ -1,9 +1,9 @@
-"""Combine the pending lock acquisitions of one session into a few long-poll HTTP requests.
+"""Combine the pending lock requests of one session into batches, each of which is sent as one HTTP long poll.
 
 Invariants:
-- An acquisition is sent immediately, unless an earlier HTTP request is still awaiting its first response. The
-  acquisitions that arrive in the meantime are sent together in the next request.
-- A waiting acquisition is resent with the same idempotency key until it has a result, so it keeps its position in the
+- A lock request is sent immediately, unless the server has not yet begun to respond to the previous batch. Lock
+  requests that are made in the meantime are sent together in the next batch.
+- A lock request is resent with the same idempotency key until it succeeds or fails, so it keeps its position in the
   lock's wait queue if a peer fails.
 """
 
@@ -19,17 +19,17 @@ from quorate.client.transport.http import LONG_POLL_S, HttpTransport
 from quorate.errors import ConnectError
 
 POLL_TTL_FRACTION = 1 / 2
-"""The fraction of the session TTL that a long poll may last. The peer then has the same time again to respond.
+"""The duration of one long poll for a lock, as a fraction of the session TTL.
 
-A client that waits for a lock therefore switches away from a dead peer within one TTL. If the lock's holder died
-together with that peer, this is about when the lock becomes free.
+The client gives up on a silent peer after twice this duration, which is one TTL. A dead holder's lock also takes about
+one TTL to expire, so a waiter reaches a working peer in time even if the holder and the peer fail together.
 """
 STATUS_HELD = 200
 STATUS_WAITING = 202
 
 
 class PendingAcquire(Protocol):
-    """An acquisition that is waiting for its result."""
+    """A lock request that the cluster has not yet granted or rejected."""
 
     key: str
     poll_interval_s: float
@@ -37,17 +37,17 @@ class PendingAcquire(Protocol):
 
     @property
     def has_ended(self) -> bool:
-        """Whether the caller has abandoned the acquisition."""
+        """Whether the caller has stopped waiting for the lock."""
         ...
 
     def build_request(self) -> BatchItemRequest:
-        """Build this acquisition's item of the next batch request."""
+        """Build this lock request for sending in the next batch."""
         ...
 
     def on_result(self, result: BatchItemInfo) -> None: ...
 
     def fail(self, error: Exception) -> None:
-        """Handle the failure of the batch request."""
+        """Report to the waiting caller that the HTTP request that carried this lock request failed."""
 
 
 class BatcherSession(Protocol):
@@ -57,16 +57,16 @@ class BatcherSession(Protocol):
 
 
 class AcquireBatcher:
-    """Sends and resends the pending acquisitions of a session, indexed by idempotency key. Not thread-safe."""
+    """Sends a session's lock requests in batches, and resends each until it is granted or fails. Not thread-safe."""
 
     def __init__(self, session: BatcherSession) -> None:
         self._session = session
         self._queued: dict[str, PendingAcquire] = {}
-        """Acquisitions for the next request."""
+        """The lock requests to send in the next batch, by idempotency key."""
         self._requests: dict[asyncio.Task[None], dict[str, PendingAcquire]] = {}
-        """In-flight requests and their acquisitions."""
+        """The HTTP requests in flight, each with the lock requests that it carries."""
         self._unanswered: asyncio.Task[None] | None = None
-        """The request that has not received its first response line yet."""
+        """The HTTP request to which the server has not yet begun to respond, if any."""
 
     def add(self, waiter: PendingAcquire) -> None:
         self._queued[waiter.key] = waiter
@@ -86,7 +86,7 @@ class AcquireBatcher:
             self._unanswered = asyncio.get_running_loop().create_task(self._run())
 
     async def _run(self) -> None:
-        """Send one batch and process its response."""
+        """Send one batch of lock requests, and pass each result to the caller that is waiting for it."""
         request = asyncio.current_task()
         assert request is not None
         waiters = self._requests[request] = self._collect_batch()
@@ -112,11 +112,11 @@ class AcquireBatcher:
         self._flush()
 
     def _collect_batch(self) -> dict[str, PendingAcquire]:
-        """Build the next batch from the queued lock acquisitions, and merge smaller open HTTP requests into it.
+        """Build the next batch of lock requests, and merge smaller batches that are still waiting into it.
 
-        Starting with the smallest, each open request that is no larger than the batch is cancelled, and its
-        acquisitions join the batch. The number of open requests thus grows only logarithmically with the number of
-        waiters.
+        Each waiting batch occupies one HTTP connection. Starting with the smallest, every batch that is no larger than
+        the new one is cancelled, and its lock requests move to the new batch. The number of connections thus grows only
+        logarithmically with the number of lock requests.
         """
         batch = dict(islice(self._queued.items(), MAX_BATCH_SIZE))
         for key in batch:

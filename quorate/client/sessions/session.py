@@ -39,7 +39,7 @@ RENEWAL_TTL_FRACTION = 1 / 5
 PEER_TIMEOUT_RANGE_S = 0.1, 2.0
 """Minimum and maximum time to wait for one peer before sending a keepalive to the next."""
 IDLE_TTLS = 2
-"""A session that owns nothing is closed after this many TTLs."""
+"""A session that holds and awaits no locks is closed after it has been idle for this multiple of its TTL."""
 CLOSE_TIMEOUT_S = 1.0
 
 _BOOT_CLOCK = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
@@ -62,16 +62,19 @@ class SessionResource(Protocol):
     def slots(self) -> Iterable[Slot]: ...
 
     def end(self) -> None:
-        """Handle the loss of the resource, because its session ended or it was forcibly released."""
+        """Mark this lock or request as lost, because the session ended or an operator forced its release."""
 
 
 class KeepaliveSession:
-    """A session that sends its own keepalives. Other threads may only check whether its lease is still valid."""
+    """A client session (a lease) that renews itself in the background.
+
+    It must be used from the client's event loop. Other threads may only check whether the lease is still valid.
+    """
 
     def __init__(self, transport: HttpTransport, ttl_s: float, renew_interval_s: float) -> None:
         """Create an unopened session. An infinite `renew_interval_s` disables automatic renewal."""
         self.id = ""
-        """Empty until the session has been opened."""
+        """The session ID, which is empty until the session has been opened."""
         self.ttl_s = ttl_s
         self._renew_interval_s = renew_interval_s
         self.trusted_until = float("-inf")
@@ -82,8 +85,7 @@ class KeepaliveSession:
         self._key = secrets.token_urlsafe(16)
         self._resources: dict[str, SessionResource] = {}
         self._requested: Counter[Slot] = Counter()
-        """The number of local acquisitions for each holder or waiter entry (`Slot`), kept for constant-time lookups.
-        """
+        """How many of this session's lock requests refer to each holder or waiter record (`Slot`) in the cluster."""
         self._held: Counter[Slot] = Counter()
         self._idle_since = boottime_s()
         self._renew_lock = asyncio.Lock()
@@ -128,7 +130,8 @@ class KeepaliveSession:
     def run_in_background(self, operation: Callable[[], Coroutine[Any, Any, None]]) -> None:
         """Run a cleanup request, such as a lock release, in the background and ignore cluster errors.
 
-        If it fails, a later keepalive reveals the leftover lock, and the client releases it then.
+        Ignoring them is safe: after a later keepalive, the client notices any lock that the cluster still lists for
+        this session, and releases it again.
         """
 
         async def run() -> None:
@@ -144,7 +147,8 @@ class KeepaliveSession:
         try:
             await self._send_keepalive(sessions_api.OPEN, body=body, key=self._key)
         except NotFoundError as error:
-            if error.kind == "no_session":  # an earlier, unanswered attempt opened it, and it has ended
+            # An earlier try opened the session, but its response was lost and the session has since ended.
+            if error.kind == "no_session":
                 self.mark_ended()
             raise
         if self._renew_interval_s < math.inf:
@@ -164,7 +168,7 @@ class KeepaliveSession:
         await self._close()
 
     def mark_ended(self) -> None:
-        """Record that the session has ended, and notify its resources."""
+        """Record that the session has ended, and mark its locks and pending lock requests as lost."""
         self.has_ended = True
         resources, self._resources = self._resources, {}
         self._requested.clear()
@@ -187,7 +191,8 @@ class KeepaliveSession:
             if not self._resources and boottime_s() > self._idle_since + self.ttl_s * IDLE_TTLS:
                 await self._close()
                 return
-            # Restart a slow renewal, because the lease is counted from the time it was sent.
+            # Give up on a slow keepalive and send a new one. The lease runs from the send time, so a late reply adds
+            # little.
             with contextlib.suppress(QuorateError, TimeoutError):
                 async with asyncio.timeout(self.ttl_s / 2):
                     await self.renew()

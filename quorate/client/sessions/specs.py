@@ -14,7 +14,7 @@ from quorate.scheduling.model.barrier import BarrierKind
 from quorate.scheduling.model.limits import PrimitiveKind
 
 Slot = tuple[str, ...]
-"""The key of one holder or waiter entry of a lock. Nested acquisitions by the same owner have the same key."""
+"""Identifies the cluster's record of one holder or waiter of a lock. Reentrant acquisitions share one record."""
 
 
 TTL_S = 10.0
@@ -40,9 +40,10 @@ class LockSpec(NamedTuple):
         return f"{self.kind} {', '.join(map(repr, self.names))}"
 
     def slots(self, owner: str, key: str) -> list[Slot]:
-        """Return the keys of the holder or waiter entries that this request occupies in the cluster.
+        """Return the keys under which the cluster records this request as a holder or waiter, one for each lock name.
 
-        Nested requests for a lock share an entry. Semaphores are not reentrant, so each request gets its own.
+        If an owner acquires a lock again while holding it, both requests have the same key. Semaphores are not
+        reentrant, so each semaphore request has its own key.
         """
         discriminator = key if self.kind == "semaphore" else ""
         return [(self.kind, self.namespace, name, owner, discriminator) for name in self.names]
@@ -92,7 +93,7 @@ def thread_owner() -> str:
 def task_owner() -> str:
     """Return a unique owner name for the current asyncio task."""
     task = asyncio.current_task()
-    assert task is not None, "must be called from an asyncio task"
+    assert task is not None, "async locks and barriers must be used from inside an asyncio task"
     if task not in _tasks:
         _tasks[task] = _make_owner(task.get_name())
     return _tasks[task]
@@ -117,7 +118,10 @@ def semaphore_spec(name: str, limit: int, permits: int, namespace: str, ttl: flo
 def election_spec(
     name: str, value: Any, namespace: str, ttl: float, priority: int, region: str, prefer: Sequence[str]
 ) -> LockSpec:
-    """Build the parameters for an election candidate, whose priority is higher the earlier `region` is in `prefer`."""
+    """Build the parameters for a candidate in a leader election.
+
+    `prefer` lists regions, best first. A candidate whose `region` comes earlier in that list gets a higher priority.
+    """
     if region in prefer:
         priority = min(MAX_PRIORITY, priority + len(prefer) - prefer.index(region))
     return LockSpec("election", _sort_names([name]), namespace, ttl, {"value": value, "priority": priority})

@@ -45,13 +45,13 @@ class EndpointDiscovery:
         self._task: asyncio.Task[None] | None = None
 
     def on_members_version(self, version: str) -> None:
-        """Schedule a refresh if the membership version in a response differs from the last one seen."""
+        """Schedule a refresh of the peer addresses if a response shows that the cluster's membership has changed."""
         if version != self._members_version or self._task is None:
             self._members_version = version
             self.request_refresh()
 
     def request_refresh(self) -> None:
-        """Schedule a refresh without waiting for it."""
+        """Schedule a background refresh of the peer addresses."""
         if not self._pool.discovery_enabled:
             return
         self._refresh_requested.set()
@@ -74,7 +74,11 @@ class EndpointDiscovery:
                     await self._refresh_requested.wait()
 
     async def _refresh(self) -> bool:
-        """Fetch the member list and update the known addresses. Return whether every member confirmed its identity."""
+        """Fetch the member list and update the known peer addresses.
+
+        Each new address is contacted first, to verify that the expected peer is there. Return whether all were
+        verified.
+        """
         for endpoint in self._pool.order():
             view = await self._fetch_members(endpoint)
             if view is not None and view.ready and self._cluster in ("", view.cluster):
@@ -86,7 +90,7 @@ class EndpointDiscovery:
         return False
 
     async def _verify_member(self, member: PeerAddressInfo, source: str) -> str:
-        """Return the member's URL if that member really responds there, or an empty string otherwise."""
+        """Contact a member at its announced address. Return the URL if the expected peer responds, or else ""."""
         scheme = source.partition(":")[0]
         try:
             endpoint = parse_endpoint(member.http, scheme)

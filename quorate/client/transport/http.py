@@ -73,10 +73,7 @@ class HttpTransport:
         self._discovery = EndpointDiscovery(self._pool, self._send_to)
         self._token = settings.token
         self.island: tuple[str, ...] = ()
-        """The peers on the minority side of a network partition, if the latest response came from one of them.
-
-        It is empty if the responding peer had a quorum.
-        """
+        """The peers on the responding peer's side of a network partition, or empty if that peer had a quorum."""
         self.timeout_s = timeout_s
         self._connect_s = connect_s
         self._sessions: dict[int, aiohttp.ClientSession] = {}

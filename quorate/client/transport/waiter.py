@@ -1,8 +1,8 @@
-"""Wait for many tasks over a few long polls.
+"""Wait for many tasks to finish, using only a few long-poll HTTP requests.
 
-All tasks watched in the same event-loop iteration share one request. Once `MAX_STREAMS` requests are open, a new
-request also takes over the tasks of the smallest open one, provided that the total stays within `MAX_IDS`. If a peer
-fails, the request is repeated on another peer.
+Waits that begin in the same event-loop iteration share one request. Once `MAX_STREAMS` requests are open, the one with
+the fewest tasks is merged into the next new request, unless that would exceed `MAX_IDS` tasks. If a peer fails, its
+requests are repeated on another peer.
 """
 
 import asyncio
@@ -32,7 +32,7 @@ class CompletionListener(Protocol):
 
     @property
     def is_active(self) -> bool:
-        """Whether the listener still needs the outcome."""
+        """Whether a caller is still waiting for the task to finish."""
         ...
 
     def __call__(self, outcome: WaitOutcome) -> None: ...

@@ -1,6 +1,6 @@
-"""Encode tooz names and capabilities for storage in the cluster.
+"""Encode tooz names and capabilities (the metadata of a group member) for storage in the cluster.
 
-Every value round-trips, and printable text stays readable.
+Decoding always restores the original value, and printable text stays readable when encoded.
 """
 
 import json
@@ -46,7 +46,10 @@ def has_hashed_key(group: str) -> bool:
 
 
 def encode_group_state(group: str, state: str) -> str:
-    """Return the value to store for a tooz group: its state, followed by its name if the key has only a hash of it."""
+    """Encode a tooz group's state for the key-value store.
+
+    A long group name is hashed in the key and cannot be recovered from it, so such a name is appended to the value.
+    """
     return f"{state} {group}" if has_hashed_key(group) else state
 
 
@@ -61,7 +64,7 @@ def decode_group_name(key: str, value: str) -> str:
 
 
 def encode_capabilities(capabilities: dict[str, Any] | None) -> Any:
-    """Encode capabilities as plain JSON if that is lossless, and with tooz's serializer otherwise."""
+    """Encode a member's metadata ("capabilities") as JSON if that is lossless, or else with tooz's serializer."""
     try:
         if json.loads(json.dumps(capabilities)) == capabilities:
             return {"capabilities": capabilities}
@@ -71,7 +74,7 @@ def encode_capabilities(capabilities: dict[str, Any] | None) -> Any:
 
 
 def decode_capabilities(value: Any) -> Any:
-    """Decode capabilities. The value of a member that did not join through tooz is returned unchanged."""
+    """Decode a member's metadata ("capabilities"). A value that a non-tooz client published is returned as it is."""
     if not isinstance(value, dict):
         return value
     if "packed" in value:

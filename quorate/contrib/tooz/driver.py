@@ -41,7 +41,7 @@ class _DriverState(NamedTuple):
     groups: ToozGroups
     thread: ThreadPoolExecutor
     leaderships: dict[str, Leadership]
-    """Leaderships by group name."""
+    """The elections that this member currently leads, by group name."""
 
 
 class QuorateDriver(CoordinationDriverCachedRunWatchers):
@@ -97,7 +97,7 @@ class QuorateDriver(CoordinationDriverCachedRunWatchers):
 
     def _require_started(self) -> _DriverState:
         if self._state is None:
-            raise ToozError("the coordinator is not started")
+            raise ToozError("the coordinator is not started; call start() first")
         if self._state.pid != os.getpid():
             raise ToozError("the coordinator was started before this process was forked; create a new one")
         return self._state
@@ -173,7 +173,10 @@ class QuorateDriver(CoordinationDriverCachedRunWatchers):
         return CoordinatorResult(state.thread.submit(run))
 
     def run_watchers(self, timeout: float | None = None) -> list[Any]:
-        """Run the watch callbacks, and try to become the leader of each group that has a leader election callback."""
+        """Run the callbacks for members that joined or left, and take part in leader elections.
+
+        This member tries to become the leader of each group for which it called `watch_elected_as_leader`.
+        """
         results: list[Any] = super().run_watchers(timeout=timeout)
         self.run_elect_coordinator()
         return results

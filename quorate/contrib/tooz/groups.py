@@ -64,10 +64,7 @@ class ToozGroups:
                 return
 
     def members(self, group: str) -> dict[str, HolderInfo]:
-        """Return the members by name.
-
-        Retry if the group's key-value entry changes meanwhile, as it does on deletion.
-        """
+        """Return a group's members by name. If the group is being deleted or recreated during the read, read again."""
         while True:
             entry = self._get_entry(group)
             holders = self._holders(group)
@@ -91,7 +88,7 @@ class ToozGroups:
         self._joined[group] = grant
 
     def update_value(self, group: str, value: Any) -> None:
-        """Replace the value that this member published when it joined."""
+        """Replace the metadata (tooz "capabilities") that this member publishes to the group."""
         try:
             if group in self._joined:
                 self._joined[group].proclaim(value)
@@ -101,7 +98,7 @@ class ToozGroups:
         self._raise_not_member(group)
 
     def leave(self, group: str) -> None:
-        """Leave a group, even if another process joined it under this member's name."""
+        """Remove this member's ID from a group, even if it was a different process that joined with that ID."""
         grant = self._joined.pop(group, None)
         try:
             if grant is not None:
@@ -123,7 +120,10 @@ class ToozGroups:
             raise GroupNotCreated(group) from None
 
     def _abort_deletion(self, group: str) -> None:
-        """Clear a group's mark for deletion, which forces the deleting process to check for members again."""
+        """Interrupt another process's deletion of a group by clearing the group's "closing" flag.
+
+        That process must then check again that the group is empty before it can delete the group.
+        """
         while decode_group_state((entry := self._get_entry(group)).value) == CLOSING:
             with contextlib.suppress(ConflictError):
                 self._put(group, OPEN, entry.version)

@@ -38,12 +38,15 @@ class HeartbeatClient(Client):
         self._session = self._runner.run(lambda core: self._ensure_session(core, self.ttl_s * RENEW_BELOW_TTL_FRACTION))
 
     def heartbeat(self) -> bool:
-        """Renew the session. Return False if it had expired and was replaced, losing everything it held."""
+        """Renew the session and return True.
+
+        If it has expired and its locks are lost, open a new one and return False.
+        """
         before, self._session = self._session, self._runner.run(lambda core: self._ensure_session(core, math.inf))
         return self._session is before
 
     def acquire(self, spec: LockSpec, owner: str, wait_s: float | None) -> Leadership:
-        """Acquire `spec`, or raise `ConflictError` after `wait_s` (None waits indefinitely)."""
+        """Acquire the lock that `spec` describes, or raise `ConflictError` after `wait_s` seconds (None: no limit)."""
         acquisition = self._runner.run(lambda core: self._acquire(core, spec, owner, wait_s))
         return Leadership(acquisition, self._runner)
 

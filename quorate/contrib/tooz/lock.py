@@ -1,6 +1,7 @@
 """The tooz lock interface.
 
-The lock object is the owner, not the thread. Any thread may release the lock, and an exclusive lock is not reentrant.
+A held lock belongs to the Python object that acquired it, not to a thread. Any thread may therefore release it, and an
+exclusive lock is not reentrant.
 """
 
 import itertools
@@ -20,7 +21,10 @@ _numbers = itertools.count(1)
 
 
 class QuorateLock(locking.Lock):
-    """A tooz lock. The `client` callable raises `ToozError` unless the coordinator is started."""
+    """A tooz lock that is backed by a Quorate lock.
+
+    Acquiring it raises `ToozError` unless the coordinator is started.
+    """
 
     def __init__(self, name: bytes, client: Callable[[], HeartbeatClient], namespace: str, member: str) -> None:
         super().__init__(name)

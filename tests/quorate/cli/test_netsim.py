@@ -190,7 +190,7 @@ def test_html_option_writes_report(workspace: Workspace) -> None:
         (["replay", "7", "--profile", "nothing"], "plain"),
         (["replay", "absent.yaml"], "absent.yaml"),
         (["replay", "wrong.yaml"], "Use one of partition"),
-        (["replay", "wrong.yaml", "--profile", "plain"], "no profile"),
+        (["replay", "wrong.yaml", "--profile", "plain"], "applies only to a seed"),
         (["replay", "7", "--profile", "plain", "--write-transcript"], "FILE"),
         (["run", "--html", "absent/run.html"], "'absent' does not exist"),
         (["replay", "7", "--profile", "plain", "--html", "absent/run.html"], "'absent' does not exist"),
@@ -224,7 +224,7 @@ def test_soak_command_continues_previous_run_and_reports_unused_fault_types(
     assert workspace.run(*SOAK).code == 7
     result = workspace.run(*SOAK, "-o", "json")
     assert result.code == 7
-    assert "Not covered by 2 seeds of abc: fault " in result.error
+    assert "After 2 seeds of commit abc, no simulation has exercised: fault " in result.error
     table = json.loads(result.out)
     assert table == json.loads(Path(".soak/table.json").read_text())
     assert table["next_seed"] == {"single": 2}

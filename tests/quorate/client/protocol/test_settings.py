@@ -49,7 +49,7 @@ def test_token_is_absent_from_repr_and_errors() -> None:
 
 
 def test_invalid_tls_files_are_rejected(tmp_path: Path) -> None:
-    with pytest.raises(ValueError, match="expected both or neither"):
+    with pytest.raises(ValueError, match="cert and key: only one was given"):
         resolve_settings("a:1", cert="only.pem", environment={})
     with pytest.raises(ValueError, match=r"missing\.pem"):
         resolve_settings("a:1", ca=str(tmp_path / "missing.pem"), environment={}).ssl_context()
