@@ -25,9 +25,9 @@ POLL_S = 0.01
 LOG_TAIL_CHARS = 2_000
 
 PLAIN = ("quorate.cli", "peer")
-"""Runs the standard `quorate peer` command."""
+"""The Python module and arguments that start an ordinary peer, as `quorate peer` does."""
 INSTRUMENTED = ("bench.peer",)
-"""Runs a peer that also accepts control commands on standard input."""
+"""The Python module that starts a peer which also accepts benchmark commands on standard input."""
 
 
 class BenchCluster:

@@ -73,7 +73,7 @@ def format_row(measurement: Measurement) -> str:
 
 
 HEADER = f"{'case':15} {'measurement':62} {'result':>8} {'':8}{'target':>11} {'scaled':>8} {'cores':>6} {'fsync':>6}"
-"""The last two columns show the available cores and the median fsync milliseconds during the measurement."""
+"""The header of the results table. It includes the CPU cores and fsync latency available during each measurement."""
 
 
 def to_json(measurement: Measurement) -> dict[str, object]:

@@ -28,7 +28,7 @@ from quorate.scheduling.model.task import TaskId
 PROBE_S = 0.005
 OP_BYTES = 100
 OP_REASON = "x" * 24
-"""Padding that brings an encoded operation to `OP_BYTES`."""
+"""Filler text that pads each benchmark command to an encoded size of `OP_BYTES`."""
 OP_DEADLINE_S = 60.0
 
 

@@ -23,7 +23,10 @@ TICKS_S = os.sysconf("SC_CLK_TCK")
 IDLE_COLUMNS = (3, 4)
 """The idle and iowait columns of the `cpu` line in /proc/stat."""
 CPU_COLUMNS = 8
-"""Number of columns to read from that line. The guest columns after them are already included in user and nice."""
+"""Number of columns to read from the `cpu` line in /proc/stat.
+
+The remaining columns count time spent in virtual machines, which the `user` and `nice` columns already include.
+"""
 
 _SPIN = f"""
 import time
@@ -64,7 +67,7 @@ def round_trip_us() -> float:
 
 
 def call_ns() -> float:
-    """Time an empty Python call (best of five), to distinguish a slower CPU from slower code."""
+    """Return the nanoseconds that an empty Python function call takes, as a measure of this host's CPU speed."""
     return min(timeit.repeat(lambda: None, number=CALLS, repeat=5)) / CALLS * 1e9
 
 
@@ -77,7 +80,7 @@ def idle_cores() -> float:
 
 
 class HostMonitor:
-    """Measures resource use over a period. `host` and `own_cores` are available after `close()`."""
+    """Measures CPU use and disk latency during a benchmark. `close()` stores the results in `host` and `own_cores`."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory

@@ -107,7 +107,10 @@ def _check_open_files(config: ClusterConfig) -> Diagnostic:
 
 
 def _check_module(config: ClusterConfig, name: str) -> Diagnostic:
-    """Check that the module's top-level package exists. Locating a submodule would execute user code."""
+    """Check that a handler module's top-level package exists.
+
+    Submodules are not checked, because locating one imports its package and so runs user code.
+    """
     directory = str(Path(config.source.file).parent)
     package = name.partition(".")[0]
     sys.path.insert(0, directory)
@@ -166,9 +169,9 @@ def _check_disk(config: ClusterConfig, peer: PeerConfig) -> Iterator[Diagnostic]
     subject = f"free space for {peer.data}"
     detail = f"{_format_size(free)} free; new tasks are rejected below {_format_size(minimum)}"
     if free < minimum:
-        yield Diagnostic("problem", subject, detail, "free disk space, or lower `limits.free_disk_bytes`")
+        yield Diagnostic("problem", subject, detail, "free up disk space, or lower `limits.free_disk_bytes`")
     elif free < 10 * minimum:
-        yield Diagnostic("warning", subject, detail, "free disk space")
+        yield Diagnostic("warning", subject, detail, "free up disk space")
     else:
         yield Diagnostic("ok", subject, detail)
     yield _check_flush_latency(peer, directory)
@@ -219,7 +222,10 @@ def _check_http_port(config: ClusterConfig, peer: PeerConfig, credentials: reach
         return Diagnostic("warning", subject, str(failure), failure.fix)
     if clock is None:
         return Diagnostic(
-            "warning", subject, "the response has no timestamp", "check that it is a peer of this cluster"
+            "warning",
+            subject,
+            "the peer's clock cannot be checked, because the response has no timestamp",
+            "check that the address belongs to a peer of this cluster",
         )
     max_skew_ms = config.timeouts.max_skew_s * 1000
     min_skew_ms = max(0.0, abs(clock.ahead_ms) - clock.uncertainty_ms)

@@ -64,7 +64,10 @@ def probe_raft(config: ClusterConfig, peer: PeerConfig, credentials: ProbeCreden
         if config.tls is None:
             return "reachable"
         if credentials.raft is None:
-            raise ProbeError(f"reachable, but not checked: {credentials.error}", "run `quorate certs create FILE`")
+            raise ProbeError(
+                f"the peer is reachable, but its certificate was not checked: {credentials.error}",
+                "run `quorate certs create FILE`",
+            )
         try:
             with credentials.raft.wrap_socket(connection) as secured:
                 identity = verify_peer(secured, config.cluster)
@@ -73,7 +76,7 @@ def probe_raft(config: ClusterConfig, peer: PeerConfig, credentials: ProbeCreden
                 f"the TLS handshake failed: {failure}", "use certificates from the same CA on both peers"
             ) from failure
     if identity != CertificateIdentity("peer", peer.id):
-        message = f"identifies as {identity.role} {identity.id!r}, expected peer {peer.id!r}"
+        message = f"the server at this address identifies as {identity.role} {identity.id!r}, expected peer {peer.id!r}"
         raise ProbeError(message, "check that peer's certificate and its address in the cluster file")
     return "reachable; certificate verified"
 
@@ -85,12 +88,16 @@ def probe_clock(config: ClusterConfig, peer: PeerConfig, credentials: ProbeCrede
         ProbeError: The peer is unreachable.
     """
     if config.tls is not None and credentials.http is None:
-        raise ProbeError(f"not checked: {credentials.error}", "run `quorate certs create FILE`")
+        raise ProbeError(
+            f"the peer's HTTP port was not checked: {credentials.error}", "run `quorate certs create FILE`"
+        )
     sent_at_ms = time.time() * 1000
     try:
         response = send_request(peer.http, credentials.http, "GET", "/v1/cluster", timeout_s=TIMEOUT_S)
     except (OSError, http.client.HTTPException, UntrustedCertificateError) as failure:
-        raise ProbeError(f"request failed: {failure}", "start the peer, or check its address and firewall") from failure
+        raise ProbeError(
+            f"the HTTP request failed: {failure}", "start the peer, or check its address and firewall"
+        ) from failure
     half_rtt_ms = (time.time() * 1000 - sent_at_ms) / 2
     return _parse_offset(response, sent_at_ms + half_rtt_ms, half_rtt_ms)
 

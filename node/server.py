@@ -245,7 +245,7 @@ class Node:
         return None if role == "peer" and members and name not in members else principal
 
     def _readiness_checks(self) -> Mapping[str, ReadinessCheck]:
-        """Return the readiness checks that depend on the runtime instead of on consensus state."""
+        """Return the readiness checks that the consensus layer cannot perform, such as disk space and loop lag."""
         free, floor = self.disk.free_bytes(), self.config.limits.free_disk_bytes
         lag_ms = self._lag.max_recent_ms
         return {
@@ -339,7 +339,14 @@ class Node:
         reason = self.peer.replica.divergence.quarantined
         if reason and not self._quarantine_logged:
             self._quarantine_logged = True
-            log.error("state_diverged", reason=reason, hint="this peer is quarantined; see docs/operations/restarts.md")
+            log.error(
+                "state_diverged",
+                reason=reason,
+                hint=(
+                    "this peer is quarantined because its state differs from the majority's; see "
+                    "docs/operations/restarts.md"
+                ),
+            )
 
     def _update_join_access(self) -> None:
         if self._tls is not None:
@@ -348,7 +355,7 @@ class Node:
     # --- Failure and shutdown ---
 
     def _on_disk_error(self, error: Exception) -> None:
-        log.error("disk_failed", error=str(error), hint="free disk space or replace the disk, then restart the peer")
+        log.error("disk_failed", error=str(error), hint="free up disk space or replace the disk, then restart the peer")
         self._fail(error)
 
     def _on_step_error(self, error: BaseException) -> None:

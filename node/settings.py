@@ -105,7 +105,7 @@ def resolve_placement(config: ClusterConfig, plugins: Mapping[str, Strategy]) ->
     )
     if placement.has_strategy(strategy):
         return placement
-    message = f"got {strategy!r}, expected one of {', '.join(placement.names)}"
+    message = f"unknown placement strategy: got {strategy!r}, expected one of {', '.join(placement.names)}"
     fix = "choose one of these strategies or install the plugin"
     raise ConfigError([config.source.problem("placement.strategy", message, fix)])
 
@@ -174,9 +174,9 @@ def transport_settings(config: ClusterConfig, peer_id: str) -> TransportSettings
 
 
 def staging_settings(config: ClusterConfig) -> StagingSettings:
-    """Build the limits and defaults for the tasks and writes that handlers stage.
+    """Build the limits and defaults for the tasks that handlers submit and the values that they write.
 
-    They match those of HTTP requests.
+    Handlers get the same limits and defaults as HTTP clients.
     """
     return StagingSettings(
         args_max_bytes=config.limits.args_bytes,

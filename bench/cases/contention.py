@@ -82,7 +82,7 @@ def _measure_fairness(options: BenchOptions) -> Iterator[Measurement]:
 def _saturated_cluster(
     options: BenchOptions, backlog: int, task_fields: dict[str, str]
 ) -> Iterator[tuple[BenchCluster, quorate.Client]]:
-    """Start a cluster and fill it with a backlog that outlasts the measurement."""
+    """Start a cluster and submit enough tasks to keep its workers busy until the measurement ends."""
     with (
         BenchCluster(options.directory, modules=HANDLERS) as cluster,
         quorate.Client(cluster.urls, timeout=TIMEOUT_S) as client,
@@ -109,7 +109,10 @@ def _all_peers_busy(cluster: BenchCluster) -> bool:
 
 def _require_backlog(client: quorate.Client, namespace: str) -> None:
     if next(client.tasks(namespace=namespace, state="ready"), None) is None:
-        raise RuntimeError("the backlog ran out before the measurement finished")
+        raise RuntimeError(
+            "the backlog of tasks ran out before the measurement finished, so the result is invalid; use a "
+            "larger backlog"
+        )
 
 
 def _round_robin_connections(cluster: BenchCluster, count: int) -> Iterator[Connection]:

@@ -23,7 +23,9 @@ def http64(options: BenchOptions) -> Iterator[Measurement]:
             stats = msgspec.json.decode(subprocess.run(command, check=True, stdout=subprocess.PIPE).stdout)
         accepted = stats["statuses"].pop("201", 0)
         if stats["statuses"]:
-            raise RuntimeError(f"unexpected response statuses: {stats['statuses']}")
+            raise RuntimeError(
+                f"some task submissions failed; the counts of HTTP response statuses are {stats['statuses']}"
+            )
         host = monitor.host
         yield Measurement(
             "http64",

@@ -27,7 +27,7 @@ def islands(options: BenchOptions) -> Iterator[Measurement]:
         for _ in range(tasks // BATCH_SIZE):
             status, body = cluster.request(isolated, "POST", "/v1/tasks?accept=local", {"tasks": [TASK] * BATCH_SIZE})
             if status != 202:
-                raise RuntimeError(f"outbox submission failed with status {status}: {body!r}")
+                raise RuntimeError(f"submitting tasks to the isolated peer failed with HTTP status {status}: {body!r}")
         wait_until(
             lambda: _read_metric(cluster, isolated, "quorate_island_pending_uploads") >= tasks,
             RUN_TIMEOUT_S,
@@ -68,7 +68,7 @@ def _reconciled_counts(cluster: BenchCluster, name: str) -> list[int]:
 
 
 def _phase_durations(cluster: BenchCluster, name: str) -> dict[str, float]:
-    """Return the seconds that each phase took in the reconciliation that uploaded the most task results."""
+    """Return the seconds spent in each phase of the largest upload of task results after the network partition."""
     _, body = cluster.request(name, "GET", "/v1/reconciliations?phase=settled")
     reconciliations = msgspec.json.decode(body)["reconciliations"]
     return dict(max(reconciliations, key=lambda item: int(item["results"]))["seconds"])

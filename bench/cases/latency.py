@@ -62,7 +62,7 @@ def _time_task_ms(connection: http.client.HTTPConnection) -> float:
     response = connection.getresponse().read()
     duration = (time.perf_counter() - started) * 1000
     if b'"succeeded"' not in response:
-        raise RuntimeError(f"a no-op did not succeed: {response[:300]!r}")
+        raise RuntimeError(f"a no-op task did not succeed; the response was {response[:300]!r}")
     return duration
 
 
@@ -72,7 +72,7 @@ def _time_chain_s(connection: http.client.HTTPConnection, body: bytes) -> float:
     response = connection.getresponse().read()
     duration = time.perf_counter() - started
     if response.count(b'"succeeded"') != CHAIN_LENGTH:
-        raise RuntimeError(f"a chain did not succeed: {response[:300]!r}")
+        raise RuntimeError(f"a chain of dependent tasks did not succeed; the response was {response[:300]!r}")
     return duration
 
 

@@ -32,7 +32,7 @@ def locks(options: BenchOptions) -> Iterator[Measurement]:
 
 
 def _measure_uncontended(options: BenchOptions, cluster: BenchCluster) -> Iterator[Measurement]:
-    """Measure sequential acquires and releases on one connection, relative to a key-value write."""
+    """Time acquiring and releasing a free lock, and compare both with the time of a key-value write."""
     client = JsonClient(cluster.ports[cluster.leader()])
     session = client.request("POST", "/v1/sessions", {"ttl": 600})["id"]
     fence = 0
@@ -90,7 +90,7 @@ def _measure_etcd(options: BenchOptions) -> Iterator[Measurement]:
 
 
 def _measure_keepalive(options: BenchOptions) -> Iterator[Measurement]:
-    """Measure in the state machine whether a keepalive gets slower when a session holds more locks."""
+    """Measure whether the state machine takes longer to renew a session that holds more locks."""
     with monitor_host(options.directory) as monitor:
         few, many = (_make_keepalive_timer(held) for held in (1, 100))
         # Alternate the measurements so that background load affects both equally.

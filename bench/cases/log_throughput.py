@@ -19,7 +19,10 @@ def log_throughput(options: BenchOptions) -> Iterator[Measurement]:
             with monitor_host(options.directory) as monitor:
                 stats = cluster.control(name, "propose", count, IN_FLIGHT)
             if stats["unexpected"]:
-                raise RuntimeError(f"{stats['unexpected']} commands were not committed")
+                raise RuntimeError(
+                    f"the throughput measurement is invalid, because {stats['unexpected']} proposed commands "
+                    "were not committed"
+                )
             yield Measurement(
                 "log-throughput",
                 f"100-byte commands proposed on {role}, {IN_FLIGHT} in flight",

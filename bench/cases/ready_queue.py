@@ -1,6 +1,6 @@
-"""Cost of the ready queue with a million waiting tasks, and of releasing many timers or dependents at once.
+"""Measure scheduling cost with a million ready tasks, and when many delayed or dependent tasks become ready at once.
 
-This case drives the state machine directly, without a log or a disk.
+This benchmark drives the state machine directly, without a Raft log or a disk.
 """
 
 import gc

@@ -83,7 +83,7 @@ def epoch_s(text: str) -> float:
 
 
 def _start_delays_ms(connections: dict[str, http.client.HTTPConnection], body: object, count: int) -> list[float]:
-    """Submit through each peer in turn and return the sorted start delays."""
+    """Submit tasks through each peer in turn and return their sorted delays from ready to running, in milliseconds."""
     waits = []
     for n in range(count):
         connection = connections[IDS[n % len(IDS)]]
@@ -101,12 +101,15 @@ def _ready_at(timeline: dict[str, Any]) -> float:
 
 
 def _run_simultaneous_timers(client: quorate.Client) -> tuple[float, dict[str, float]]:
-    """Run tasks that share a due time. Return that time and each task's start time."""
+    """Run many tasks that are scheduled for one moment. Return that moment and each task's actual start time."""
     due = math.ceil(time.time()) + DUE_IN_S
     task = {**TIMESTAMP_TASK, "not_before": datetime.fromtimestamp(due, UTC).isoformat()}
     handles = client.submit_stream(task for _ in range(TIMERS))
     if time.time() > due:
-        raise RuntimeError(f"{TIMERS:,} timers were not set within {DUE_IN_S} s")
+        raise RuntimeError(
+            f"submitting {TIMERS:,} delayed tasks took more than {DUE_IN_S} s, so their start time has "
+            "already passed; increase DUE_IN_S"
+        )
     return due, {handle.id: handle.result() for handle in handles}
 
 

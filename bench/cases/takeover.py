@@ -28,7 +28,7 @@ TIMEOUT_S = 60.0
 
 
 class Candidates:
-    """One `quorate standby` process per peer, each using that peer as its first endpoint."""
+    """Runs one `quorate standby` process per peer. The processes compete to be the single active instance."""
 
     def __init__(self, cluster: BenchCluster) -> None:
         self._cluster = cluster
@@ -79,7 +79,7 @@ class Candidates:
         self._processes.pop(name).wait()
 
     def wait_for_active(self) -> float:
-        """Wait for a candidate to become active and return the Unix time when its command started."""
+        """Wait for a standby process to become active, and return the Unix time when it started its child process."""
         self.active, started = self._activations.get(timeout=TIMEOUT_S)
         return started
 

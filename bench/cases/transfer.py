@@ -50,7 +50,7 @@ def transfer(options: BenchOptions) -> Iterator[Measurement]:
             to = next(name for name in IDS[number % 3 :] + IDS if name != cluster.leader())
             status, body = cluster.request("a", "POST", "/v1/cluster/leader", {"to": to})
             if status != 200:
-                raise RuntimeError(f"the transfer to {to} failed with status {status}: {body!r}")
+                raise RuntimeError(f"the leadership transfer to peer {to} failed with HTTP status {status}: {body!r}")
             spans.append((started, time.perf_counter()))
         time.sleep(INTERVAL_S)
         for writer in writers:

@@ -37,7 +37,7 @@ WRONG_PORT_HINT: Final = "check that this is the peer's `http` address, not its 
 
 
 class JoinError(Exception):
-    """Joining failed. `hint` suggests a fix, and the command is safe to repeat."""
+    """The peer could not join the cluster. `hint` suggests a fix, and it is safe to try joining again."""
 
     def __init__(self, reason: str, hint: str = "") -> None:
         super().__init__(reason)
@@ -108,7 +108,8 @@ def _join_with_retries(
 def _existing_peer_id(directory: Path) -> str:
     if not (directory / JOIN_STATE_FILE).exists():
         raise JoinError(
-            f"{directory / CLUSTER_FILE} already exists and was not created by a join", "Choose a different --dir."
+            f"{directory / CLUSTER_FILE} already exists and was not created by `quorate peer --join`",
+            "Choose a different --dir.",
         )
     return _read_state(directory / JOIN_STATE_FILE).id
 
@@ -117,7 +118,10 @@ def _read_state(path: Path) -> JoinState:
     try:
         return msgspec.json.decode(path.read_bytes(), type=JoinState)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
-        raise JoinError(f"{path} is corrupt", "Delete the directory and join with a new token.") from error
+        raise JoinError(
+            f"the saved progress of an earlier join in {path} is corrupt",
+            "Delete the directory and join with a new token.",
+        ) from error
 
 
 def _prepare_state(options: JoinOptions) -> JoinState:
@@ -149,7 +153,10 @@ def _request_join(options: JoinOptions, state: JoinState) -> JoinInfo:
 
 
 def _establish_trust(options: JoinOptions) -> ssl.SSLContext | None:
-    """Fetch the cluster's CA, verify it against the token and return a TLS context, or None without TLS."""
+    """Fetch the cluster's CA certificate and verify it against the fingerprint in the join token.
+
+    Return a TLS context that trusts this CA, or None if the cluster does not use TLS.
+    """
     fingerprint = options.token.rpartition(".")[2] if options.token.count(".") == 2 else ""
     if not fingerprint:
         return None
@@ -269,7 +276,8 @@ def _free_port(host: str, first: int) -> int:
                 continue
             return port
     raise JoinError(
-        f"no port from {first} to {first + PORTS_TRIED - 1} is free", "Set the addresses with --raft and --http."
+        f"cannot choose a port for the new peer: no port from {first} to {first + PORTS_TRIED - 1} is free",
+        "Set the addresses with --raft and --http.",
     )
 
 

@@ -56,7 +56,10 @@ class JoinBundleIssuer:
         return self._certs is not None and certs.has_ca_key(self._certs)
 
     def issue(self, peer: str, raft: str, http: str, csr: str, members: Iterable[MemberStatus]) -> JoinBundleInfo:
-        """Build a join bundle. `csr` is a certificate signing request, or "". Raises JoinRejectedError."""
+        """Build the configuration and credentials that a joining peer needs, or raise JoinRejectedError.
+
+        `csr` is the peer's certificate signing request, or "" if it needs no certificate.
+        """
         new_peer = PeerConfig(peer, parse_address(raft), parse_address(http), Path("data") / peer)
         config = replace(
             self._config,
@@ -75,9 +78,10 @@ class JoinBundleIssuer:
         return JoinBundleInfo(dump_config(config), self._issue_certificate(new_peer, csr), tokens)
 
     def _existing_peers(self, members: Iterable[MemberStatus], new_peer: str) -> Iterable[PeerConfig]:
-        """Yield a cluster file entry for each current member.
+        """Yield a `peers` entry for each current member, for use in the joining peer's cluster file.
 
-        Membership may have changed since the file was written.
+        This peer's own cluster file cannot simply be copied, because members may have joined or left since it was
+        written.
         """
         configured = {peer.id: peer for peer in self._config.peers}
         for member in members:

@@ -54,7 +54,10 @@ def recover(config: ClusterConfig, peer_id: str) -> None:
 def _require_identity(directory: OfflineDirectory, config: ClusterConfig, peer_id: str) -> DiskIdentity:
     identity = read_identity(directory, config.cluster, peer_id) if directory.names() else None
     if identity is None or not identity.bootstrap_id:
-        raise RestoreError(f"{config.peer(peer_id).data} contains no cluster data; run recovery on a former member")
+        raise RestoreError(
+            f"{config.peer(peer_id).data} contains no cluster data; run the recovery on a peer that still has "
+            "its data from the old cluster"
+        )
     return identity
 
 

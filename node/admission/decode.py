@@ -26,7 +26,7 @@ MAX_SEARCH_KEYS: Final = 64
 
 
 class _Envelope(msgspec.Struct):
-    """The minimal schema needed to distinguish a batch from a single task."""
+    """A partial request schema, used only to detect whether a body contains a batch of tasks or a single task."""
 
     tasks: msgspec.Raw | msgspec.UnsetType = msgspec.UNSET
 
@@ -146,7 +146,7 @@ def _join_path(path: str, name: str) -> str:
 
 
 def _collect_common_hints() -> dict[str, str]:
-    """Collect the descriptions of valid values that error messages use for nested request fields, by field name."""
+    """Map the names of nested request fields to descriptions of their valid values, for use in error messages."""
     hints: dict[str, str] = {}
     for request_type in (TaskRequest, RetryRequest, WaitRequest, ReadyRequest, CancelRequest):
         hints |= _field_hints(request_type)

@@ -87,7 +87,7 @@ class EffectiveOptions(msgspec.Struct, frozen=True):
     retry: Retry | None
     idempotent: bool
     islands: tuple[IslandRule, ...]
-    """The handler's and then the queue's rules for network partitions. The earlier rule takes precedence."""
+    """The rules for the task's behavior during a network partition. The handler's rule overrides the queue's."""
 
 
 def apply_defaults(request: TaskRequest, defaults: TaskDefaults, attempt_timeout_ms: int) -> EffectiveOptions:
@@ -102,7 +102,11 @@ def apply_defaults(request: TaskRequest, defaults: TaskDefaults, attempt_timeout
         timeout_ms = round(request.timeout * 1000)
     if request.timeout and not timeout_ms:
         raise invalid_field(
-            "timeout", f"got {request.timeout:g}; expected 0 for none, or 0.001 to {MAX_TIMEOUT_S} seconds"
+            "timeout",
+            (
+                f"invalid timeout: got {request.timeout:g}; expected 0 for no timeout, or 0.001 to "
+                f"{MAX_TIMEOUT_S} seconds"
+            ),
         )
     queue = _or_default(request.queue, queue)
     island_rules = (None if declaration is None else declaration.islands, defaults.queues.get(queue))
@@ -137,7 +141,9 @@ def build_retry(request: RetryRequest | None) -> Retry | None:
         return None
     on = split_errors(request.on) if isinstance(request.on, str) else request.on
     if len(on) > MAX_RETRY_ERRORS:
-        raise invalid_field("retry.on", f"got {len(on)} errors, expected at most {MAX_RETRY_ERRORS}")
+        raise invalid_field(
+            "retry.on", f"the retry policy lists {len(on)} error types, expected at most {MAX_RETRY_ERRORS}"
+        )
     if request.max == 0:
         return Retry(schedule=request.schedule, on=on)
     policy = Retry(0 if request.max is UNSET else request.max, request.schedule, on, request.preset)

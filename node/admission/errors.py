@@ -78,7 +78,7 @@ def no_such_task(task: str) -> ProblemError:
 
 
 def no_quorum() -> ProblemError:
-    detail = "no quorum before the timeout; retry the request, or read with ?consistency=stale"
+    detail = "this peer could not reach a quorum before the timeout; retry the request, or read with ?consistency=stale"
     return ProblemError(503, "no_quorum", detail, retry_after_s=1)
 
 

@@ -63,7 +63,7 @@ class GroupLayout(msgspec.Struct, frozen=True):
 
     planned: list[PlannedTask]
     templates: list[tuple[str, TaskRequest]]
-    """Pairs of field path and task template, indexed by `PlannedTask.handler_index`."""
+    """The group's task templates, each with its field path in the request. `PlannedTask.handler_index` selects one."""
     items: list[Any]
 
 
@@ -129,7 +129,9 @@ def _check_fields(request: GroupRequest) -> None:
 
 def _check_template(request: GroupRequest, path: str, template: TaskRequest) -> None:
     if template.key is not None:
-        raise invalid_field(f"{path}.key", "a group member cannot have its own key; set `key` on the group")
+        raise invalid_field(
+            f"{path}.key", "a task in a group cannot have its own idempotency key; set `key` on the group"
+        )
     if template.config is not None:
         raise invalid_field(
             f"{path}.config", "a group member cannot have its own task config; set `config` on the group"
@@ -192,7 +194,10 @@ def encode_items(items: Sequence[Any]) -> tuple[bytes, ...]:
     encoded = tuple(map(msgspec.json.encode, items))
     for n, (item, value) in enumerate(zip(items, encoded, strict=True)):
         if len(value) > MAX_ITEM_BYTES:
-            raise too_large(f"items[{n}]", f"got {len(value):,} bytes, expected at most {MAX_ITEM_BYTES:,}")
+            raise too_large(
+                f"items[{n}]",
+                f"the work item is too large: got {len(value):,} bytes, expected at most {MAX_ITEM_BYTES:,}",
+            )
         check_depth(item, MAX_DEPTH, f"items[{n}]")
     return encoded
 
@@ -206,7 +211,7 @@ class GroupSubmission(msgspec.Struct, frozen=True):
     group: NewGroup
     tasks: list[NewTask]
     items: tuple[bytes, ...]
-    """JSON-encoded items for a worker pool's queue."""
+    """The JSON-encoded work items that the tasks of a `worker_pool` group will process."""
 
 
 async def build_group(
@@ -282,7 +287,10 @@ def build_key(request: GroupRequest, key: str) -> GroupKey:
 def build_child_task(
     group: TaskId, mode: str, request: TaskRequest, context: SubmissionContext, new_id: Callable[[], TaskId]
 ) -> NewTask:
-    """Build a task that a group member submits. It joins the group, and in a saga it may have a compensation."""
+    """Build a task that is submitted by a running task of a group.
+
+    The new task joins that group. If the group is a saga, the new task may have a compensation that undoes it.
+    """
     if request.compensate is not None and mode != "saga":
         raise invalid_field(
             "compensate", f"only members of a saga can have `compensate`, but this group has mode {mode!r}"
@@ -303,7 +311,9 @@ def _assign_refs(layout: GroupLayout) -> list[str]:
         path, template = layout.templates[planned.handler_index]
         ref = template.ref or planned.ref
         if ref in seen:
-            raise invalid_field(f"{path}.ref", f"the ref {ref!r} is used twice in this group; refs must be unique")
+            raise invalid_field(
+                f"{path}.ref", f"two tasks in this group have the `ref` name {ref!r}; refs must be unique"
+            )
         seen[ref] = path
         refs.append(ref)
     return refs
@@ -337,7 +347,7 @@ def _expand_task(
 
 
 def _inject_argument(args: dict[str, Any] | list[Any], name: str, value: Any) -> dict[str, Any] | list[Any]:
-    """Pass `value` as the keyword `name` if `args` has keywords, and otherwise as the first positional argument."""
+    """Add `value` to a task's arguments: as the keyword `name` if they are keywords, or else in first position."""
     if isinstance(args, dict) and args:
         return {**args, name: value}
     return [value, *args]

@@ -34,7 +34,9 @@ def _lock_options(body: LockRequest) -> AcquireOptions:
 
 def _semaphore_options(body: SemaphoreRequest) -> AcquireOptions:
     if body.permits > body.limit:
-        raise invalid_field("permits", f"got {body.permits} permits, but the semaphore's limit is {body.limit}")
+        raise invalid_field(
+            "permits", f"the request asks for {body.permits} permits, but the semaphore's limit is {body.limit}"
+        )
     return AcquireOptions(body.permits, body.limit)
 
 
@@ -65,7 +67,9 @@ def encode_value(value: msgspec.Raw | msgspec.UnsetType) -> bytes:
         return b""
     encoded = msgspec.json.format(bytes(value), indent=-1)
     if len(encoded) > DATA_BYTES_MAX:
-        raise too_large("value", f"got {len(encoded):,} bytes, expected at most {DATA_BYTES_MAX:,}")
+        raise too_large(
+            "value", f"the value is too large: got {len(encoded):,} bytes, expected at most {DATA_BYTES_MAX:,}"
+        )
     try:
         check_depth(msgspec.json.decode(encoded), MAX_DEPTH, "value")
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:

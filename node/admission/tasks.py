@@ -59,7 +59,7 @@ _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 def _collect_options(request: TaskRequest, region: str) -> OptionFields:
-    """Collect the placement, throttle and time options. `region` is that of the accepting peer."""
+    """Collect a task's placement, throttle and time options. `region` is that of the peer handling the request."""
     fields: OptionFields = {}
     for add_options in _OPTION_BUILDERS:
         add_options(request, region, fields)
@@ -84,9 +84,18 @@ def _add_throttle(request: TaskRequest, _region: str, fields: OptionFields) -> N
     if throttle is None:
         return
     if throttle.running is None and throttle.starts is None:
-        raise invalid_field("throttle", "the throttle has no limit; set `running`, or `starts` and `per`")
+        raise invalid_field(
+            "throttle",
+            (
+                "the throttle has no limit; set `running` to limit concurrency, or `starts` and `per` to limit "
+                "the start rate"
+            ),
+        )
     if (throttle.starts is None) != (throttle.per is None):
-        raise invalid_field("throttle.per", "`starts` and `per` must be set together")
+        raise invalid_field(
+            "throttle.per",
+            ("a throttle's `starts` and `per` must be set together to allow `starts` task starts every `per` seconds"),
+        )
     per_ms = round((throttle.per or 0) * 1000)
     fields["throttle"] = Throttle(throttle.key, throttle.running or 0, throttle.starts or 0, per_ms)
 
@@ -95,7 +104,7 @@ def _add_time_limits(request: TaskRequest, _region: str, fields: OptionFields) -
     if request.at_deadline != "nothing":
         if request.deadline is None:
             raise invalid_field(
-                "at_deadline", f"the action {request.at_deadline!r} requires a deadline; set `deadline`"
+                "at_deadline", f"`at_deadline` is {request.at_deadline!r}, but the task has no deadline; set `deadline`"
             )
         fields["at_deadline"] = request.at_deadline
     if request.total_timeout:
@@ -118,7 +127,7 @@ class SubmissionContext(msgspec.Struct, frozen=True):
     args_bytes: int
     permissions: Permissions = UNRESTRICTED
     region: str = ""
-    """Region of the accepting peer."""
+    """Region of the peer that received the request."""
     configs: Mapping[str, TaskConfigRecord] = {}
     """Current task configs, by name."""
     defaults: TaskDefaults = NO_DEFAULTS
@@ -131,10 +140,14 @@ def admit_task(
     refs: Mapping[str, TaskId],
     new_id: Callable[[], TaskId],
 ) -> NewTask:
-    """Validate and build a single task. `refs` holds the IDs of earlier tasks in the same stream."""
+    """Validate and build a single task.
+
+    In a streaming submission, `refs` maps the `ref` names of the earlier tasks to their IDs.
+    """
     if header_key and request.key and request.key != header_key:
         detail = (
-            f"the key {request.key!r} differs from the Idempotency-Key header {header_key!r}; send only one of them"
+            f"the body's key {request.key!r} differs from the Idempotency-Key header {header_key!r}; send "
+            "only one of them"
         )
         raise invalid_field("key", detail)
     if request.ref is not None and request.ref in request.after:
@@ -161,8 +174,8 @@ async def admit_batch(
             derived = f"{header_key}/{n + 1}"
             if key not in ("", derived):
                 detail = (
-                    f"the key {key!r} differs from {derived!r}, which is derived from the Idempotency-Key "
-                    "header; send only one of them"
+                    f"the task's key {key!r} differs from the key {derived!r} that the Idempotency-Key "
+                    "header assigns to it; send either per-task keys or the header"
                 )
                 raise invalid_field(f"tasks[{n}].key", detail)
             key = derived
@@ -195,7 +208,8 @@ def _check_unique_keys(tasks: Sequence[NewTask]) -> None:
         first = seen.setdefault((task.namespace, task.key), task)
         if first is not task:
             raise invalid_field(
-                f"tasks[{n}].key", f"the key {task.key!r} is used twice in this request; keys must be unique"
+                f"tasks[{n}].key",
+                f"the idempotency key {task.key!r} is used twice in this request; keys must be unique",
             )
 
 
@@ -286,8 +300,8 @@ def _build_island_options(
         raise invalid_field(error.field, str(error)) from None
     if compensation is not None and (island is None or not (island.run or island.on_conflict == "compensate")):
         detail = (
-            "the compensation would never run; `compensate` requires a saga (POST /v1/groups), `island: "
-            "run` or `on_conflict: compensate`"
+            "the compensation would never run; use `compensate` only in a saga (POST /v1/groups), or "
+            "with one of the network partition options `island: run` and `on_conflict: compensate`"
         )
         raise invalid_field("compensate", detail)
     return island
@@ -296,7 +310,7 @@ def _build_island_options(
 def _build_options(
     request: TaskRequest, context: SubmissionContext, island: IslandOptions | None
 ) -> TaskOptions | None:
-    """Return the task's advanced options, or None if it has none, which keeps ordinary tasks small."""
+    """Build the task's rarely used options. Return None if the request sets none of them, to save memory."""
     fields = _collect_options(request, context.region)
     if island is not None:
         fields["island"] = island
@@ -334,7 +348,8 @@ def _resolve_dependencies(names: Sequence[str], refs: Mapping[str, TaskId]) -> t
         if task is None:
             if not is_task_id(name):
                 raise invalid_field(
-                    f"after[{n}]", f"the dependency {name!r} is neither a ref in this request nor a task ID"
+                    f"after[{n}]",
+                    (f"the dependency {name!r} is neither a task ID nor the `ref` name of a task in this request"),
                 )
             task = TaskId(name)
         if task in after:
@@ -377,7 +392,7 @@ def _default_results_to_null(value: Any, depth: int) -> Any:
     A saga step that was interrupted has no result, but its compensation must still be able to run.
     """
     if depth == 0:
-        return value  # The depth check in `_encode_args` rejects this.
+        return value  # `_encode_args` will reject this value as too deeply nested.
     if isinstance(value, list):
         return [_default_results_to_null(item, depth - 1) for item in value]
     if not isinstance(value, dict):
@@ -397,8 +412,8 @@ def _encode_args(args: Any, field: str, after: frozenset[str], refs: Mapping[str
         raise too_large(
             field,
             (
-                f"got {len(encoded):,} bytes, expected at most {limit_bytes:,}; store the data elsewhere and "
-                "pass a reference"
+                f"the task's arguments are too large: got {len(encoded):,} bytes, expected at most "
+                f"{limit_bytes:,}; store the data elsewhere and pass a reference"
             ),
         )
     if encoded.count(b"[") + encoded.count(b"{") > MAX_DEPTH:  # The bracket count is an upper bound on the depth.
@@ -408,7 +423,11 @@ def _encode_args(args: Any, field: str, after: frozenset[str], refs: Mapping[str
     resolved = _encode(_resolve_result_refs(args, field, after, refs))
     if len(resolved) > limit_bytes:
         raise too_large(
-            field, f"got {len(resolved):,} bytes after replacing refs with task IDs, expected at most {limit_bytes:,}"
+            field,
+            (
+                f"the task's arguments grow to {len(resolved):,} bytes when `ref` names are replaced with "
+                f"task IDs, expected at most {limit_bytes:,}"
+            ),
         )
     return resolved
 
@@ -423,7 +442,9 @@ def _resolve_result_refs(value: Any, field: str, after: frozenset[str], refs: Ma
         return {name: _resolve_result_refs(item, f"{field}.{name}", after, refs) for name, item in value.items()}
     name = value[RESULT]
     if not isinstance(name, str):
-        raise invalid_field(f"{field}.{RESULT}", "expected a string containing a ref or a task ID")
+        raise invalid_field(
+            f"{field}.{RESULT}", "`$result` must be a string that identifies a task by its ID or its `ref` name"
+        )
     if name not in after:
         raise invalid_field(
             f"{field}.{RESULT}",
@@ -431,7 +452,13 @@ def _resolve_result_refs(value: Any, field: str, after: frozenset[str], refs: Ma
         )
     path = value.get("path", "")
     if not isinstance(path, str) or len(path) > MAX_PATH or ("path" in value and not all(path.split("."))):
-        raise invalid_field(f"{field}.path", f"expected a dotted path such as a.b, of at most {MAX_PATH} characters")
+        raise invalid_field(
+            f"{field}.path",
+            (
+                "`path` selects part of a task's result; expected a dotted path such as a.b, of at most "
+                f"{MAX_PATH} characters"
+            ),
+        )
     extra = value.keys() - {RESULT, "path", "or"}
     if extra:
         raise invalid_field(

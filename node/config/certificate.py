@@ -54,11 +54,12 @@ def parse_role(uris: Sequence[str]) -> str:
 
 
 def _parse_uris(uris: Sequence[str]) -> tuple[CertificateIdentity, str]:
-    """Return the identity and its cluster name."""
+    """Return the role and ID that a certificate's URI names contain, and the name of its cluster."""
     matches = [name for name in uris if name.startswith("quorate://")]
     if len(matches) != 1:
         raise UntrustedCertificateError(
-            f"the certificate has {len(matches)} URIs of the form quorate://cluster/role/id, expected 1"
+            "the certificate must contain exactly one URI of the form quorate://cluster/role/id, but it "
+            f"has {len(matches)}"
         )
     match = re.fullmatch(r"quorate://([a-z0-9-]+)/(peer|client)/([a-z0-9-]+)", matches[0])
     if match is None:

@@ -17,7 +17,7 @@ class ConfigProblem(msgspec.Struct, frozen=True):
     key: str
     """Path of the key, such as `peers[1].raft`. Empty if the problem concerns the whole file."""
     message: str
-    """The actual and the expected value."""
+    """Description of the problem, usually with the actual and the expected value."""
     fix: str
 
     def __str__(self) -> str:

@@ -91,16 +91,25 @@ class RecoveryConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     resources: RecoveryName = ""
     """Plugin for attempts that run out of resources."""
     peer_lost: RecoveryName = ""
-    """Recovery plugin for attempts whose peer fails. It is called at submission, and its decision is stored."""
-    dependency: RecoveryName = ""
-    """Recovery plugin for tasks whose dependency fails. It is called at submission, and its decision is stored."""
-    poison: RecoveryName = ""
-    """Recovery plugin for tasks that are suspected of crashing peers (see `limits.poison_limit`).
+    """Recovery plugin that decides what happens to a task if the peer running it fails.
 
-    It is called at submission, and its decision is stored.
+    The plugin is called in advance, when the task is submitted, and its decision is stored with the task.
+    """
+    dependency: RecoveryName = ""
+    """Recovery plugin that decides what happens to a task if one of its dependencies fails.
+
+    The plugin is called in advance, when the task is submitted, and its decision is stored with the task.
+    """
+    poison: RecoveryName = ""
+    """Recovery plugin that decides what happens to a task suspected of crashing peers (see `limits.poison_limit`).
+
+    The plugin is called in advance, when the task is submitted, and its decision is stored with the task.
     """
     deadline: RecoveryName = ""
-    """Recovery plugin for tasks that miss their deadline. It is called at submission, and its decision is stored."""
+    """Recovery plugin that decides what happens to a task if it misses its deadline.
+
+    The plugin is called in advance, when the task is submitted, and its decision is stored with the task.
+    """
 
 
 class FailuresConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

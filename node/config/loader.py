@@ -59,9 +59,10 @@ def validate(config: ClusterConfig, peer_id: str | None = None) -> ClusterConfig
 
 
 def _check_valid_sections(config: object, converter: "_Converter", source: ConfigSource) -> list[ConfigProblem]:
-    """Run the cross-field checks on the sections that converted successfully.
+    """Run the checks that compare several settings, even though some values in the file are invalid.
 
-    Invalid values were replaced by defaults, so findings about their sections would be misleading and are dropped.
+    Each invalid value has been replaced by its default. Errors in a section that contains such a value are dropped,
+    because they could describe a value that the user never wrote.
     """
     if not isinstance(config, ClusterConfig):
         return []
@@ -110,7 +111,7 @@ class _Converter:
     def __init__(self, source: ConfigSource, directory: Path) -> None:
         self.problems: list[ConfigProblem] = []
         self.valid_peers: list[int] = []
-        """Indexes of the `peers` entries that converted successfully."""
+        """Indexes of the entries in the file's `peers` list that are valid."""
         self._source = source
         self._directory = directory
 

@@ -227,9 +227,12 @@ class LimitsConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     checkpoint_total_bytes: Bytes = 256 * MIB
     """Maximum total size of all checkpoints, in bytes. Those of finished tasks are evicted first."""
     poison_limit: Annotated[int, Meta(ge=1, le=1_000, description="a whole number from 1 to 1,000")] = 5
-    """A task is suspected of crashing peers, and held for an operator, after this many peer failures while it ran."""
+    """Number of peer failures during a task's attempts after which the task is suspected of causing them.
+
+    By default, such a task does not run again until an operator releases it.
+    """
     history_rows: Count = 1_000_000
-    """Maximum number of finished tasks to retain. A task's idempotency key expires with it."""
+    """Maximum number of finished tasks to retain. Once a task is removed, its idempotency key can be reused."""
     history_days: Annotated[float, Meta(gt=0, le=3_650, description="days, more than 0 and at most 3,650")] = 7.0
     """Days for which finished tasks are retained."""
     connections: Annotated[int, Meta(ge=16, le=1_000_000, description="a whole number from 16 to 1,000,000")] = 2_000
@@ -260,7 +263,7 @@ class TimeoutsConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     clock_rate_percent: Annotated[float, Meta(gt=0, le=50, description="percent, more than 0 and at most 50")] = 5.0
     """Maximum drift between the clock rates of two hosts, in percent. Lease safety depends on it."""
     max_skew_s: Seconds = 2.0
-    """Seconds by which a peer's wall clock may differ from the others before it stops leading."""
+    """Maximum seconds by which the leader's wall clock may differ from the other peers' before it steps down."""
     attempt_s: SecondsOrNone = 300.0
     """Default timeout of one task attempt, in seconds. 0 disables it."""
     attempt_grace_s: Seconds = 5.0
@@ -306,9 +309,9 @@ class DrillsConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Fault injection that `quorate netsim live --cluster` may perform on this cluster. Peers ignore this section."""
 
     allowed: bool = False
-    """Allow drills, which submit test tasks and temporarily freeze peers."""
+    """Allow fault-injection tests (drills), which submit test tasks and temporarily freeze peers."""
     auto_restart: bool = False
-    """Declare that a supervisor restarts peers that exit, which allows drills to kill them."""
+    """Set this if a supervisor such as systemd restarts peers that exit. Fault-injection tests may then kill peers."""
 
 
 class ClusterConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
@@ -351,7 +354,10 @@ class ClusterConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_
     http_allow: tuple[UrlPrefix, ...] = ()
     """URL prefixes that the `builtin.http` handler may call."""
     feature_level: Annotated[Literal["automatic", "manual"], Meta(description="`automatic` or `manual`")] = "automatic"
-    """Whether new features activate once all voters are upgraded, or after `quorate cluster level raise`."""
+    """When to enable the features of a new Quorate version after an upgrade.
+
+    `automatic` enables them once all voters are upgraded. `manual` waits for `quorate cluster level raise`.
+    """
     drills: DrillsConfig = DrillsConfig()
     """Fault injection allowed on this cluster."""
     principals: dict[Principal, PrincipalConfig] = {}
@@ -385,7 +391,10 @@ class ClusterConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_
 
     @property
     def replicated_limits(self) -> commands.Limits:
-        """The limits that the state machine enforces. The leader proposes them if the replicated values differ."""
+        """The limits from this file that the replicated state machine enforces.
+
+        If they differ from the limits currently in effect, the leader applies its own through the Raft log.
+        """
         return commands.Limits(
             live_tasks=self.limits.live_tasks,
             live_bytes=self.limits.live_bytes,

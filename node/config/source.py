@@ -36,7 +36,9 @@ def read(path: Path) -> tuple[dict[str, YamlValue], ConfigSource]:
     try:
         data, lines = parse(read_text(path, MAX_FILE_BYTES), example="cluster.example.yaml")
     except OSError as error:
-        problem = ConfigProblem(name, 0, "", f"cannot be read: {error.strerror}", "check the path and its permissions")
+        problem = ConfigProblem(
+            name, 0, "", f"the file cannot be read: {error.strerror}", "check the path and its permissions"
+        )
         raise ConfigError([problem]) from error
     except StrictYamlError as error:
         raise ConfigError([ConfigProblem(name, *problem) for problem in error.problems]) from error

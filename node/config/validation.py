@@ -117,7 +117,9 @@ def _check_weights(config: ClusterConfig) -> Iterator[ConfigProblem]:
     weights = config.placement.weights
     if not (weights.capability or weights.performance or weights.availability):
         yield config.source.problem(
-            "placement.weights", "all weights are 0", "set a positive weight or remove the section"
+            "placement.weights",
+            "all placement weights are 0, so peers cannot be ranked",
+            "set a positive weight or remove the section",
         )
 
 
@@ -126,13 +128,22 @@ def _check_limits(config: ClusterConfig) -> Iterator[ConfigProblem]:
     for name in ("args_bytes", "result_bytes"):
         value = getattr(limits, name)
         if value > limits.request_bytes:
-            message = f"got {value:,}, expected at most request_bytes ({limits.request_bytes:,})"
+            message = (
+                f"this limit exceeds the size limit of a whole request: got {value:,}, expected at most "
+                f"request_bytes ({limits.request_bytes:,})"
+            )
             yield config.source.problem(f"limits.{name}", message, "raise `request_bytes` or lower this limit")
     if limits.request_tasks > limits.live_tasks:
-        message = f"got {limits.request_tasks:,}, expected at most live_tasks ({limits.live_tasks:,})"
+        message = (
+            f"one request could exceed the limit on unfinished tasks: got {limits.request_tasks:,}, expected "
+            f"at most live_tasks ({limits.live_tasks:,})"
+        )
         yield config.source.problem("limits.request_tasks", message, "raise `live_tasks` or lower this limit")
     if limits.connections_per_address > limits.connections:
-        message = f"got {limits.connections_per_address:,}, expected at most connections ({limits.connections:,})"
+        message = (
+            "the per-address connection limit exceeds the total limit: got "
+            f"{limits.connections_per_address:,}, expected at most connections ({limits.connections:,})"
+        )
         yield config.source.problem(
             "limits.connections_per_address", message, "raise `connections` or lower this limit"
         )
@@ -141,17 +152,23 @@ def _check_limits(config: ClusterConfig) -> Iterator[ConfigProblem]:
 def _check_timeouts(config: ClusterConfig) -> Iterator[ConfigProblem]:
     timeouts = config.timeouts
     if timeouts.election_min_ms <= 3 * timeouts.heartbeat_ms:
-        message = f"got {timeouts.election_min_ms}, expected more than three heartbeats ({3 * timeouts.heartbeat_ms})"
+        message = (
+            f"the minimum election timeout is too short: got {timeouts.election_min_ms}, expected more than "
+            f"three heartbeats ({3 * timeouts.heartbeat_ms})"
+        )
         fix = "raise it or lower `heartbeat_ms`; otherwise one late heartbeat starts an election"
         yield config.source.problem("timeouts.election_min_ms", message, fix)
     if timeouts.election_max_ms <= timeouts.election_min_ms:
-        message = f"got {timeouts.election_max_ms}, expected more than election_min_ms ({timeouts.election_min_ms})"
+        message = (
+            f"the maximum election timeout is too short: got {timeouts.election_max_ms}, expected more than "
+            f"election_min_ms ({timeouts.election_min_ms})"
+        )
         fix = f"raise it to {2 * timeouts.election_min_ms} to avoid split votes"
         yield config.source.problem("timeouts.election_max_ms", message, fix)
     if timeouts.session_ttl_s <= 2 * timeouts.session_renew_s:
         message = (
-            f"got {timeouts.session_ttl_s:g}, expected more than twice session_renew_s "
-            f"({2 * timeouts.session_renew_s:g})"
+            f"the session TTL is too short: got {timeouts.session_ttl_s:g}, expected more than twice "
+            f"session_renew_s ({2 * timeouts.session_renew_s:g})"
         )
         fix = "raise it or lower `session_renew_s`; otherwise one lost renewal ends the session"
         yield config.source.problem("timeouts.session_ttl_s", message, fix)
@@ -195,7 +212,7 @@ def _warn_short_session_ttl(config: ClusterConfig) -> Iterator[ConfigProblem]:
     timeouts = config.timeouts
     minimum_s = timeouts.session_renew_s + 2 * timeouts.election_max_ms / 1000
     if timeouts.session_ttl_s <= minimum_s:
-        message = f"a TTL of {timeouts.session_ttl_s:g} s may expire during a leader election"
+        message = f"with a TTL of {timeouts.session_ttl_s:g} s, a peer's session may expire during a leader election"
         fix = f"raise it above {minimum_s:g} s (one renewal and two elections) so that healthy peers keep their tasks"
         yield config.source.problem("timeouts.session_ttl_s", message, fix)
 

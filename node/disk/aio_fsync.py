@@ -91,7 +91,7 @@ class AioFsync:
             return None
 
     def start(self, descriptor: int) -> bool:
-        """Start an fdatasync. Return False if it could not be submitted and the caller must flush instead."""
+        """Start an asynchronous fdatasync. Return False if the kernel rejects it, so that the caller uses a thread."""
         self._request.descriptor = descriptor
         try:
             return self._call(self._calls.submit, self._context, ctypes.c_long(1), self._requests) == 1

@@ -17,7 +17,7 @@ from quorate.node.disk.directory import open_disk
 
 class Storage(Disk, Protocol):
     def close(self) -> None:
-        """Stop invoking callbacks. Batches that were not yet reported may or may not be durable."""
+        """Close the storage and stop its callbacks. Writes that were not yet reported as flushed may be lost."""
 
 
 class StorageFactory(Protocol):

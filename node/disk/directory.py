@@ -187,7 +187,7 @@ class DirectoryDisk:
             self._work.put(self._in_flight)  # No fsync was attempted, so the thread can safely repeat the write.
 
     def _take_mergeable(self, limit_bytes: int) -> list[DiskBatch]:
-        """Dequeue the first pending batch and the following batches that can be merged with it."""
+        """Dequeue the oldest pending batch of writes, and the batches after it that can share its flush."""
         batches = [self._pending.popleft()]
         name = batches[0].appends_to
         size_bytes = batches[0].size_bytes

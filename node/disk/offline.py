@@ -32,7 +32,8 @@ class OfflineDirectory:
 
     def submit(self, ticket: int, ops: Sequence[DiskOp]) -> None:
         raise AssertionError(
-            f"an offline directory requires execute(), not submit() (batch {ticket} with {len(ops)} operations)"
+            "a stopped peer's data directory does not support asynchronous writes; call execute() "
+            f"instead of submit() (batch {ticket} with {len(ops)} operations)"
         )
 
     def free_bytes(self) -> int:

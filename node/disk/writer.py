@@ -101,7 +101,10 @@ class DirectoryWriter:
         return name in self._open and not self._directory_dirty
 
     def write(self, batches: Sequence[DiskBatch]) -> int:
-        """Write batches to their single file without syncing, and return the descriptor to flush."""
+        """Write batches that all target one file, without fsync.
+
+        Return the file descriptor for the caller to flush.
+        """
         name = batches[0].appends_to
         for batch in batches:
             for op in batch.ops:
@@ -160,7 +163,7 @@ class DirectoryWriter:
             while data:
                 written = self._files.pwrite(descriptor, data, offset)
                 if written == 0:
-                    raise OSError(errno.EIO, "no bytes were written")
+                    raise OSError(errno.EIO, "the write system call made no progress: no bytes were written")
                 offset += written
                 data = data[written:]
         except OSError as error:

@@ -25,8 +25,8 @@ def build_barrier_arrival(attempt: Attempt, namespace: str, name: str, fields: M
         raise InvalidEffectError(
             "style",
             (
-                "a double barrier is not supported here: the arrival is committed after the handler returns, "
-                "so the handler could never leave the barrier"
+                "a handler cannot use a double barrier, which each party must enter and later leave, "
+                "because a handler's arrival is committed only after it returns; choose another `style`"
             ),
         )
     timeout_ms, retention_ms = round(request.timeout * 1000), round(request.retention * 1000)
@@ -64,6 +64,8 @@ def _validate(name: str, fields: Mapping[str, Any], request_type: type[RequestT]
         msgspec.convert(name, PrimitiveName)
         return decode(msgspec.json.encode(fields), request_type)
     except msgspec.ValidationError:
-        raise InvalidEffectError("name", f"got {str(name)[:100]!r}, expected 1 to 256 non-control characters") from None
+        raise InvalidEffectError(
+            "name", f"invalid barrier or latch name: got {str(name)[:100]!r}, expected 1 to 256 non-control characters"
+        ) from None
     except ProblemError as problem:
         raise InvalidEffectError(problem.field, problem.detail) from None

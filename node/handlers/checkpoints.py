@@ -24,7 +24,7 @@ class ValidCheckpoint(msgspec.Struct, frozen=True):
 def latest_valid_checkpoint(
     checkpoints: Sequence[SavedCheckpoint], check: CheckpointValidator | None, reject: Callable[[int, str], None]
 ) -> ValidCheckpoint | None:
-    """Return the first valid checkpoint, calling `reject(number, reason)` for each invalid one before it."""
+    """Return the newest valid checkpoint, calling `reject(number, reason)` for each newer one that is invalid."""
     for checkpoint in checkpoints:
         if checksum_of(checkpoint.state) != checkpoint.checksum:
             reject(checkpoint.number, "checksum")

@@ -155,7 +155,7 @@ class Context:
 
     @property
     def failure(self) -> TaskError | None:
-        """The error that failed the task, inside an `on_failure` handler. Otherwise None."""
+        """The error that made the task fail, if this is its `on_failure` handler. In any other handler, None."""
         error = self._attempt.failure
         return None if error is None else msgspec.structs.replace(error, message=expand_message(error.message))
 
@@ -554,7 +554,7 @@ class Context:
 
     @property
     def effects(self) -> tuple[Effect, ...]:
-        """The side effects that commit with the handler's result, such as key-value writes, excluding new tasks."""
+        """The side effects other than new tasks, such as key-value writes, that commit with the handler's result."""
         return () if self._buffer is None else tuple(self._buffer.effects)
 
 

@@ -39,7 +39,7 @@ STAGED_MAX = 10_000
 STAGED_MAX_BYTES = 4 * 1024 * 1024
 """Maximum encoded size of the side effects of one attempt. It matches the default size limit of an HTTP request."""
 EVENTS_MAX = 16
-"""Maximum number of custom events per attempt. This is a quarter of the events that a task's timeline retains."""
+"""Maximum number of custom events that a handler can emit in one attempt. A task's timeline retains 64 events."""
 EVENT_MAX_BYTES = 1_024
 KEY_PATTERN = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.:-]{0,199}", re.ASCII)
 KEY_DESCRIPTION = "1 to 200 letters, digits, `_`, `.`, `:` and `-`, beginning with a letter, digit or `_`"
@@ -74,8 +74,9 @@ class StagedHandle:
             RuntimeError: Always. The task does not exist until the current attempt has finished.
         """
         raise RuntimeError(
-            f"cannot wait for staged task {self.id} (timeout={timeout}), which is created only after this "
-            "handler returns; submit another task that lists it in `after` instead"
+            f"cannot wait for task {self.id} (timeout={timeout}), because a task submitted by a handler "
+            "is created only after this handler returns; submit another task that lists it in `after` "
+            "instead"
         )
 
     def __repr__(self) -> str:
@@ -141,11 +142,11 @@ class EffectBuffer:
         self._sequence = itertools.count()
 
     def add(self, handler: str | TaskRequestBuilder, args: Sequence[Any], kwargs: Mapping[str, Any]) -> TaskId:
-        """Stage a task in the parent's group, if any, and return its ID."""
+        """Buffer a new task and return its ID. If the running task belongs to a group, the new task joins it."""
         return self._add(handler, args, kwargs, self._attempt.group)
 
     def add_detached(self, handler: str | TaskRequestBuilder, args: Sequence[Any], kwargs: Mapping[str, Any]) -> TaskId:
-        """Stage a task outside any group and return its ID."""
+        """Buffer a new task that belongs to no group, and return its ID."""
         return self._add(handler, args, kwargs, "")
 
     def _add(
@@ -189,7 +190,7 @@ class EffectBuffer:
     def event(self, name: str, data: Any) -> None:
         check_identifier("name", name)
         if self._events >= EVENTS_MAX:
-            raise InvalidEffectError("events", f"an attempt can stage at most {EVENTS_MAX} events")
+            raise InvalidEffectError("events", f"a handler can emit at most {EVENTS_MAX} events in one attempt")
         encoded = b"" if data is None else encode_json("data", data, EVENT_MAX_BYTES)
         self._stage(CustomEvent(name, encoded.decode()), "events", len(encoded))
         self._events += 1
@@ -214,11 +215,23 @@ class EffectBuffer:
 
     def _check_count(self, field: str) -> None:
         if len(self.tasks) + len(self.effects) >= STAGED_MAX:
-            raise InvalidEffectError(field, f"an attempt can stage at most {STAGED_MAX:,} effects")
+            raise InvalidEffectError(
+                field,
+                (
+                    f"one attempt can have at most {STAGED_MAX:,} side effects, such as new tasks and key-value "
+                    "writes; split the work into several tasks"
+                ),
+            )
 
     def _reserve_bytes(self, field: str, size: int) -> None:
         if self._size_bytes + size > STAGED_MAX_BYTES:
-            raise InvalidEffectError(field, f"an attempt can stage at most {STAGED_MAX_BYTES:,} bytes in total")
+            raise InvalidEffectError(
+                field,
+                (
+                    "the side effects of one attempt, such as new tasks and key-value writes, can take at most "
+                    f"{STAGED_MAX_BYTES:,} bytes in total"
+                ),
+            )
         self._size_bytes += size
 
     def _build_task(self, body: bytes, group: str) -> NewTask:
@@ -251,7 +264,10 @@ class EffectBuffer:
             if request.ref is not None:
                 raise InvalidEffectError(
                     "ref",
-                    ("this option is not supported for tasks submitted by a handler; refer to them by `handle.id`"),
+                    (
+                        "a task submitted by a handler cannot have a `ref` name; refer to the task by "
+                        "`handle.id` instead"
+                    ),
                 )
             if not group:
                 return admit_task(request, "", submitter, {}, self._next_id)
@@ -263,7 +279,10 @@ class EffectBuffer:
             raise InvalidEffectError(problem.field, problem.detail) from None
 
     def _get_defaults(self, request: GetDefaults) -> DefaultsReply:
-        """Fetch task defaults once per attempt, so that identical tasks receive identical options."""
+        """Return the default options for tasks that this handler submits.
+
+        The reply from the peer is cached, so the defaults do not change during an attempt.
+        """
         if request not in self._defaults_cache:
             response = self._call_peer(request)
             self._defaults_cache[request] = response if isinstance(response, DefaultsReply) else NO_DEFAULTS
@@ -277,20 +296,22 @@ def encode_json(field: str, value: Any, max_bytes: int) -> bytes:
     try:
         encoded = msgspec.json.encode(value)
     except (TypeError, ValueError, OverflowError, RecursionError) as error:
-        raise InvalidEffectError(field, f"not JSON-serializable: {error}") from error
+        raise InvalidEffectError(field, f"the value is not JSON-serializable: {error}") from error
     if len(encoded) > max_bytes:
-        raise InvalidEffectError(field, f"got {len(encoded):,} bytes as JSON, expected at most {max_bytes:,}")
+        raise InvalidEffectError(
+            field, f"the value is too large: got {len(encoded):,} bytes as JSON, expected at most {max_bytes:,}"
+        )
     return encoded
 
 
 def check_key(key: Any) -> None:
     if not isinstance(key, str) or not KEY_PATTERN.fullmatch(key):
-        raise InvalidEffectError("key", f"got {str(key)[:100]!r}, expected {KEY_DESCRIPTION}")
+        raise InvalidEffectError("key", f"invalid key: got {str(key)[:100]!r}, expected {KEY_DESCRIPTION}")
 
 
 def check_identifier(field: str, value: Any) -> None:
     if not isinstance(value, str) or not IDENTIFIER_PATTERN.fullmatch(value):
-        raise InvalidEffectError(field, f"got {str(value)[:100]!r}, expected {IDENTIFIER_DESCRIPTION}")
+        raise InvalidEffectError(field, f"invalid name: got {str(value)[:100]!r}, expected {IDENTIFIER_DESCRIPTION}")
 
 
 def check_version(expect: Any) -> None:
@@ -308,7 +329,7 @@ def _encode_request(request: dict[str, Any], namespace: str) -> bytes:
     try:
         return msgspec.json.encode(body)
     except (TypeError, ValueError, OverflowError, RecursionError) as error:
-        raise InvalidEffectError("args", f"not JSON-serializable: {error}") from error
+        raise InvalidEffectError("args", f"the task is not JSON-serializable: {error}") from error
 
 
 def verify_child_effects(
@@ -322,9 +343,21 @@ def verify_child_effects(
     try:
         for task in tasks:
             if task.principal != attempt.principal:
-                raise InvalidEffectError("principal", f"got {task.principal!r}, expected {attempt.principal!r}")
+                raise InvalidEffectError(
+                    "principal",
+                    (
+                        "a task submitted by a handler must keep the principal of the submitting task: got "
+                        f"{task.principal!r}, expected {attempt.principal!r}"
+                    ),
+                )
             if task.options is not None and task.options.group not in ("", attempt.group):
-                raise InvalidEffectError("group", f"got {task.options.group!r}, expected {attempt.group!r} or none")
+                raise InvalidEffectError(
+                    "group",
+                    (
+                        "a task submitted by a handler can join only the group of the submitting task: got "
+                        f"{task.options.group!r}, expected {attempt.group!r} or none"
+                    ),
+                )
             buffer.check_permission("submit", task.namespace)
         for effect in effects:
             if isinstance(effect, PutValue | DeleteValue | StagedArrival):

@@ -170,7 +170,7 @@ class AttemptLock:
         return HeldLock(self._context, command, dict(zip(command.names, map(int, fences), strict=True)))
 
     def _await_grant(self, command: Acquire, request: int) -> list[str]:
-        """Return the fencing tokens, or an empty list if the request is still waiting."""
+        """Wait for the lock and return its fencing tokens, or an empty list if it has not been granted yet."""
         try:
             return expect_success(self._context.channel.call(AwaitGrant(request)))
         except OperationFailedError as error:
@@ -206,7 +206,10 @@ class AttemptLock:
 def build_attempt_acquire(
     kind: PrimitiveKind, names: tuple[str, ...], namespace: str, attempt: Attempt, options: Mapping[str, Any]
 ) -> Acquire:
-    """Validate lock options like an HTTP request and build the command. Raises InvalidEffectError."""
+    """Build the Raft log command that acquires a lock or semaphore for a running handler.
+
+    The options must satisfy the same rules as in the HTTP API. Otherwise this raises InvalidEffectError.
+    """
     # Imported lazily to keep child process startup fast.
     from quorate.api.types import PrimitiveName
     from quorate.node.admission.errors import ProblemError
@@ -220,7 +223,9 @@ def build_attempt_acquire(
         msgspec.convert(first, PrimitiveName)
         request, parsed = parse_acquire(kind, msgspec.json.encode(fields))
     except msgspec.ValidationError:
-        raise InvalidEffectError("name", f"got {first[:100]!r}, expected 1 to 256 non-control characters") from None
+        raise InvalidEffectError(
+            "name", f"invalid lock or semaphore name: got {first[:100]!r}, expected 1 to 256 non-control characters"
+        ) from None
     except ProblemError as problem:
         raise InvalidEffectError(problem.field, problem.detail) from None
     return build_acquire(

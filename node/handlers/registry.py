@@ -53,7 +53,9 @@ class HandlerRegistry:
         """
         added = handler.handler if isinstance(handler, HandlerDefinition) else handler
         if not isinstance(added, Handler):
-            raise TypeError(f"got {added!r}, expected a function decorated with `@quorate.task(...)`")
+            raise TypeError(
+                f"cannot register the handler: got {added!r}, expected a function decorated with `@quorate.task(...)`"
+            )
         _check_importable(added)
         existing = self._handlers.setdefault(added.name, {}).setdefault(added.version, added)
         if existing is not added:
@@ -72,7 +74,11 @@ class HandlerRegistry:
         found = list(_find_handlers(_import_module(module)))
         if not found:
             raise HandlerModuleError(
-                module, "no handlers found; decorate a function with `@quorate.task(...)` or remove it from `modules`"
+                module,
+                (
+                    "no handlers found; decorate a function with `@quorate.task(...)` or remove the module "
+                    "from `modules` in the cluster file"
+                ),
             )
         for declared in found:
             self.add(declared)

@@ -15,7 +15,7 @@ from quorate.consensus.protocol.handler_rpc import RPC_TIMEOUT_S, RpcRequest, Rp
 from quorate.errors import LeaseLostError, QuorateError
 
 GRACE_S = 2.0
-"""Extra time to wait for a response after the peer's own deadline."""
+"""Seconds that a handler keeps waiting after its request's timeout, so that the peer can report the timeout itself."""
 
 RpcListener = Callable[[RpcRequest, Callable[[RpcResponse], None]], None]
 
@@ -71,9 +71,9 @@ class EventLoopChannel:
             self._loop.call_soon_threadsafe(self.listener, request, response.set_result)
             return response.result(RPC_TIMEOUT_S + GRACE_S)
         except TimeoutError:
-            return Unknown("the peer did not respond in time")
+            return Unknown("the peer did not respond in time to the handler's request, which may still be applied")
         except RuntimeError:
-            return Unknown("the peer has stopped")
+            return Unknown("the handler's request cannot be sent, because the peer has stopped")
 
 
 def expect_value(response: RpcResponse) -> ValueReply:
@@ -100,7 +100,10 @@ def to_error(response: RpcResponse) -> OperationFailedError:
             return OperationFailedError(reason, detail)
         case Unknown(detail):
             return OperationTimeoutError("unknown", detail or "the cluster did not respond in time")
-    return OperationFailedError("malformed", f"unexpected response type {type(response).__name__}")
+    return OperationFailedError(
+        "malformed",
+        f"the peer answered the handler's request with the unexpected response type {type(response).__name__}",
+    )
 
 
 _TRANSIENT_REASONS = frozenset({"no_quorum", "overloaded", "window", "quarantined", "superseded"})

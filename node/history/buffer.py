@@ -49,7 +49,7 @@ class WriteBuffer:
         return self._by_key.get((namespace, key))
 
     def rows(self) -> list[Task]:
-        """Return the newest row of each task."""
+        """Return the buffered tasks. For a task that finished more than once, only the latest record is returned."""
         return list(self._by_id.values())  # The copy is atomic under the GIL.
 
     def _index_if_newer(self, row: Task) -> None:

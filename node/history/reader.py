@@ -88,7 +88,7 @@ class HistoryReader:
 
     def _decode_record(self, crc: int, record: bytes) -> Task:
         if zlib.crc32(record) != crc:
-            raise corruption_error(self._path, "record checksum mismatch")
+            raise corruption_error(self._path, "a stored task does not match its checksum")
         try:
             return _decode(record)
         except msgspec.DecodeError as error:

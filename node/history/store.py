@@ -74,7 +74,7 @@ class SqliteHistory:
         self._pending: deque[_PendingChange] = deque()
         self._pending_rows = 0
         self._pending_purges: deque[Spans] = deque()
-        """Purged ranges that have not been deleted from the database yet, oldest first."""
+        """Sequence number ranges of purged tasks that still have to be deleted from the database, oldest first."""
         self._in_flight: HistoryBatch | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._floor: RetentionFloor | None = None
@@ -299,7 +299,10 @@ class SqliteHistory:
         if stored_id is not None and stored_id != row.id:
             raise corruption_error(
                 self._path,
-                f"it belongs to another log: row {row.end_seq} is task {stored_id}, expected {row.id}",
+                (
+                    f"the task history does not match this peer's Raft log: row {row.end_seq} is task "
+                    f"{stored_id}, expected {row.id}"
+                ),
             )
 
     # --- Background threads ---

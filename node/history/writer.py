@@ -57,7 +57,7 @@ class HistoryBatch(msgspec.Struct):
     purge: list[tuple[int, int]] = []
     """Inclusive `end_seq` ranges to delete."""
     purge_chunks: int = 0
-    """Number of the store's pending purges that this batch completes."""
+    """Number of queued deletions that this batch carries out. The store dequeues that many after the commit."""
     prune: tuple[int, int] | None = None
     pruned: int = 0
     """Number of rows pruned, set by the writer."""

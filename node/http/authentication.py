@@ -77,7 +77,8 @@ class Authenticator:
                 return principal
             if self._settings.requires_auth:
                 raise _unauthenticated(
-                    "the client certificate belongs to another cluster, a removed peer or a role without API access"
+                    "the client certificate is not accepted: it belongs to another cluster, to a removed "
+                    "peer or to a role without API access"
                 )
         if self._settings.requires_auth:
             raise _unauthenticated(

@@ -80,7 +80,7 @@ class HttpConnection(web.RequestHandler):
             self._stall_timer = None
 
     def force_close(self) -> None:
-        """Close the connection, and abort it if buffered data is not read in time."""
+        """Close the connection. If the client does not read the remaining response data in time, discard that data."""
         transport = self.transport
         super().force_close()
         # A lost connection has nothing to send, and querying a lost TLS transport raises an error.
@@ -136,7 +136,10 @@ class HttpConnection(web.RequestHandler):
         return self._responses.problem(problem)
 
     def check_head(self, raw_headers: tuple[tuple[bytes, bytes], ...]) -> None:
-        """Check the exact size of the parsed headers if the raw byte count suggested that they are too large."""
+        """Reject a request whose headers exceed the size limit.
+
+        The exact size is computed only if the number of bytes received suggests that the limit may have been exceeded.
+        """
         if not self.head_too_large:
             return
         self.head_too_large = False
@@ -153,7 +156,7 @@ class HttpConnection(web.RequestHandler):
         return found
 
     def _close_with_problem(self, problem: ProblemError) -> None:
-        """Close the connection, first sending the problem unless a response has already started."""
+        """Send an error response, unless another response has already started, and close the connection."""
         transport = self.transport
         if transport is None:
             return

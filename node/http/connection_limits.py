@@ -19,7 +19,7 @@ CloseCallback = Callable[[ProblemError], None]
 
 
 class ConnectionSlot:
-    """The limiter's handle on one connection. The owner of the transport sets `close`."""
+    """The limiter's record of one connection. `close` is the callback that the limiter uses to disconnect it."""
 
     __slots__ = ("address", "close", "since")
 
@@ -61,7 +61,7 @@ class ConnectionLimiter:
             oldest = next(iter(self._pending), None) or next(iter(self._idle), None)
             if oldest is None:
                 self.rejected += 1
-                # The instance is shared, so its traceback would otherwise grow with every rejection.
+                # This exception object is reused, so its traceback would otherwise grow with every rejection.
                 raise TOO_MANY_CONNECTIONS.with_traceback(None)
             self._evict(oldest, TOO_MANY_CONNECTIONS)
         slot = ConnectionSlot(group, now, _ignore_close)
@@ -73,7 +73,7 @@ class ConnectionLimiter:
         self._remove(slot)
 
     def mark_established(self, slot: ConnectionSlot) -> None:
-        """Record that a new connection has sent a complete request, which lifts the limits on new connections."""
+        """Exempt a connection from the stricter limits on new connections, now that it has sent a complete request."""
         if slot in self._pending:
             self._remove(slot)
             self._busy.add(slot)
@@ -142,7 +142,7 @@ def _find_expired(slots: Iterable[tuple[ConnectionSlot, float]], before: float) 
 
 
 def _ignore_close(_problem: ProblemError) -> None:
-    """Do nothing, because the connection has no transport yet."""
+    """Do nothing. This is the `close` callback of a connection that has not been set up yet."""
 
 
 def address_group(address: str) -> str:

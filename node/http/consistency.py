@@ -18,7 +18,10 @@ async def prepare_read(service: HttpService, request: HttpRequest, consistency: 
     immediately, and the headers report the age of the state. Call it once per request.
     """
     if consistency is not None and consistency not in CONSISTENCIES:
-        raise invalid_field("consistency", f"got {consistency[:40]!r}, expected one of {', '.join(CONSISTENCIES)}")
+        raise invalid_field(
+            "consistency",
+            f"unknown read consistency: got {consistency[:40]!r}, expected one of {', '.join(CONSISTENCIES)}",
+        )
     if consistency == STALE:
         request.timeout_s()
         status = service.peer.status()

@@ -45,7 +45,7 @@ class PeerGateway:
         self._loop = loop
 
     async def submit(self, tasks: Sequence[NewTask], timeout_s: float) -> tuple[list[TaskId], int]:
-        """Submit tasks atomically. Return their IDs in order, and the log index."""
+        """Submit tasks atomically. Return their IDs in order, and the Raft log index of the submission."""
         outcome, index = await self.try_submit(tasks, timeout_s)
         if not isinstance(outcome, Done):
             raise problem_from_outcome(outcome)
@@ -247,7 +247,7 @@ class ShutdownSignal:
 
 
 class WaiterPool:
-    """Waits for tasks and coordination primitives, and limits the total number of waiters."""
+    """Lets HTTP requests wait for tasks, locks, barriers and votes, and limits how many waits are in progress."""
 
     def __init__(self, peer: Peer, limit: int, shutdown: ShutdownSignal, loop: asyncio.AbstractEventLoop) -> None:
         self._peer = peer
@@ -260,7 +260,10 @@ class WaiterPool:
     def reserve(self, count: int) -> Iterator[None]:
         """Reserve capacity for `count` waiters, or raise `ProblemError` (429) if the limit would be exceeded."""
         if self.waiting + count > self._limit:
-            detail = f"too many waiters on this peer ({self.waiting:,} now, limit {self._limit:,}); use another peer"
+            detail = (
+                f"clients of this peer are waiting for too many tasks and locks ({self.waiting:,} now, limit "
+                f"{self._limit:,}); use another peer"
+            )
             raise ProblemError(429, "too_many", detail, retry_after_s=1)
         self.waiting += count
         try:

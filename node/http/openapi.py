@@ -39,32 +39,38 @@ _QUERY: Final[dict[str, dict[str, Any]]] = {
     "label": {"type": "string", "description": "Required labels, as comma-separated name=value pairs."},
     "group": {"type": "string", "description": "Group ID."},
     "schedule": {"type": "string", "description": "Schedule, as namespace/name."},
-    "reason": {"type": "string", "description": "Reason for the task's state, such as quota."},
-    "error": {"type": "string", "description": "Type of the task's latest error."},
+    "reason": {
+        "type": "string",
+        "description": "Match only tasks that are in their current state for this reason, such as `quota`.",
+    },
+    "error": {"type": "string", "description": "Match only tasks whose latest error has this type."},
     "submitted_before": {
         "type": "string",
         "format": "date-time",
-        "description": "Only tasks submitted before this time.",
+        "description": "Match only tasks submitted before this time.",
     },
     "submitted_after": {
         "type": "string",
         "format": "date-time",
-        "description": "Only tasks submitted after this time.",
+        "description": "Match only tasks submitted after this time.",
     },
     "ended_before": {
         "type": "string",
         "format": "date-time",
-        "description": "Only tasks that finished before this time.",
+        "description": "Match only tasks that finished before this time.",
     },
     "ended_after": {
         "type": "string",
         "format": "date-time",
-        "description": "Only tasks that finished after this time.",
+        "description": "Match only tasks that finished after this time.",
     },
     "format": {"type": "string", "enum": ["json", "mermaid"], "default": "json", "description": "Output format."},
-    "n": {"type": "integer", "minimum": 1, "description": "Number of occurrences."},
+    "n": {"type": "integer", "minimum": 1, "description": "Number of upcoming run times of the schedule to return."},
     "kind": {"type": "string", "description": "Target of the pause: cluster, namespace, queue, handler or peer."},
-    "name": {"type": "string", "description": "Name of the target. A queue is written as namespace/queue."},
+    "name": {
+        "type": "string",
+        "description": "Name of the paused or watched object. A queue is written as namespace/queue.",
+    },
     "primitive": {
         "type": "string",
         "description": "Watch this kind of object instead of tasks, such as `lock`, `election` or `value`.",
@@ -77,8 +83,11 @@ _QUERY: Final[dict[str, dict[str, Any]]] = {
     },
     "ttl": {"type": "number", "minimum": 0, "description": "Seconds until the key expires. 0 means never."},
     "session": {"type": "string", "description": "Delete the key when this session ends."},
-    "previous": {"type": "string", "description": "If present, include the retained earlier values."},
-    "keep_versions": {"type": "integer", "minimum": 0, "description": "Number of earlier values to retain."},
+    "previous": {
+        "type": "string",
+        "description": "If present, also return the earlier values that are retained for the key.",
+    },
+    "keep_versions": {"type": "integer", "minimum": 0, "description": "Number of the key's earlier values to retain."},
     "limit": {
         "type": "integer",
         "minimum": 1,
@@ -96,8 +105,8 @@ _QUERY: Final[dict[str, dict[str, Any]]] = {
     },
     "wait": {"type": "number", "minimum": 0, "maximum": MAX_WAIT_S, "description": "Seconds to wait for completion."},
     "after": {"type": "string", "pattern": r"^\d+\.\d+$", "description": "Resume after this event ID."},
-    "verbose": {"type": "string", "description": "If present, list every check."},
-    "exclude": {"type": "string", "description": "Name of a check to ignore."},
+    "verbose": {"type": "string", "description": "If present, list the result of every readiness check."},
+    "exclude": {"type": "string", "description": "Name of a readiness check to ignore."},
 }
 _HEADERS: Final[dict[str, dict[str, Any]]] = {
     "If-Match": {"type": "string", "description": "Apply the change only if the current version has this ETag."},
@@ -109,10 +118,17 @@ _HEADERS: Final[dict[str, dict[str, Any]]] = {
     "Idempotency-Key": {
         "type": "string",
         "maxLength": 200,
-        "description": "Repeating a key returns the first response. Task n of a batch gets the key `<key>/n`.",
+        "description": (
+            "A request that repeats this key gets the original response. Task n of a batch gets the key `<key>/n`."
+        ),
     },
     "Prefer": {"type": "string", "description": "`wait=30` waits up to 30 seconds for completion (RFC 7240)."},
-    "Quorate-Timeout": {"type": "number", "description": "Request timeout in seconds. Defaults to 10 plus any wait."},
+    "Quorate-Timeout": {
+        "type": "number",
+        "description": (
+            "Request timeout in seconds. Defaults to 10 plus the time that the request asks to wait for completion."
+        ),
+    },
     "traceparent": {"type": "string", "description": "W3C trace context."},
     "Last-Event-ID": {"type": "string", "pattern": r"^\d+\.\d+$", "description": "Resume after this event ID."},
 }
@@ -120,7 +136,7 @@ _HEADERS: Final[dict[str, dict[str, Any]]] = {
 _PATH: Final = {
     "id": "ID of the resource.",
     "name": "Name of the resource, percent-encoded.",
-    "key": "Key of the entry.",
+    "key": "Key in the key-value store.",
     "number": "Number of the record, as shown in its listing.",
 }
 _ATTRIBUTE: Final = re.compile(r"^    (\w+): (.*(?:\n        .*)*)", re.MULTILINE)

@@ -11,7 +11,9 @@ def parse_limit(text: str | None) -> int:
     if text is None:
         return DEFAULT_PAGE_SIZE
     if not (text.isascii() and text.isdigit() and len(text) <= 6 and 1 <= int(text) <= MAX_PAGE_SIZE):
-        raise invalid_field("limit", f"got {text[:20]!r}, expected an integer from 1 to {MAX_PAGE_SIZE}")
+        raise invalid_field(
+            "limit", f"invalid page size: got {text[:20]!r}, expected an integer from 1 to {MAX_PAGE_SIZE}"
+        )
     return int(text)
 
 

@@ -147,7 +147,7 @@ class HttpRequest:
         return 0.0
 
     def clamp_wait_s(self, wait_s: float) -> float:
-        """Limit `wait_s` to the time remaining of `Quorate-Timeout`, if the request has that header."""
+        """Shorten `wait_s` so that the wait ends within the `Quorate-Timeout` of the request, if it has one."""
         if "Quorate-Timeout" not in self.raw.headers:
             return wait_s
         spent_s = asyncio.get_running_loop().time() - self._started
@@ -161,7 +161,9 @@ class HttpRequest:
         quoted = _QUOTED.match(text)
         key = re.sub(r"\\(.)", r"\1", quoted[1]) if quoted else text
         if not _KEY.match(key):
-            raise invalid_field("Idempotency-Key", "expected 1 to 200 visible ASCII characters")
+            raise invalid_field(
+                "Idempotency-Key", "invalid idempotency key; expected 1 to 200 visible ASCII characters"
+            )
         return key
 
     def trace(self) -> str:
@@ -198,7 +200,9 @@ class HttpRequest:
         kind = self.content_type()
         if kind != "application/json":
             detail = (
-                f"got {kind[:80]!r}, expected application/json" if kind else "expected `Content-Type: application/json`"
+                f"unsupported content type: got {kind[:80]!r}, expected application/json"
+                if kind
+                else "the request has no content type; expected `Content-Type: application/json`"
             )
             raise ProblemError(415, "content_type", detail, field="Content-Type")
         return await self.body()
@@ -211,7 +215,10 @@ class HttpRequest:
             body = await self.body()
             if body:
                 raise ProblemError(
-                    415, "content_type", "expected `Content-Type: application/json`", field="Content-Type"
+                    415,
+                    "content_type",
+                    "the request body must be JSON; expected `Content-Type: application/json`",
+                    field="Content-Type",
                 )
             return b"{}"
         return await self.json_body() or b"{}"
@@ -253,7 +260,10 @@ class HttpRequest:
             return
         if expected.lower() != "100-continue":
             raise ProblemError(
-                417, "bad_request", f"got {expected[:40]!r}, expected 100-continue or nothing", field="Expect"
+                417,
+                "bad_request",
+                f"unsupported Expect header: got {expected[:40]!r}, expected 100-continue or nothing",
+                field="Expect",
             )
         await self.raw.writer.write(b"HTTP/1.1 100 Continue\r\n\r\n")
         self.raw.writer.output_size = 0  # The interim response must not count as the start of the final one.
@@ -296,7 +306,9 @@ def parse_seconds(text: str, field: str, minimum: float, maximum: float) -> floa
     except ValueError:
         value = math.nan
     if not minimum <= value <= maximum:
-        raise invalid_field(field, f"got {text[:32]!r}, expected seconds from {minimum:g} to {maximum:g}")
+        raise invalid_field(
+            field, f"invalid duration: got {text[:32]!r}, expected seconds from {minimum:g} to {maximum:g}"
+        )
     return value
 
 

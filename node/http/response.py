@@ -15,7 +15,7 @@ TEXT: Final = "text/plain; charset=utf-8"
 ISLAND_HEADER: Final = "Quorate-Island"
 """Response header that lists the peers on this side of a network partition. It is sent only without a quorum."""
 MEMBERS_HEADER: Final = "Quorate-Members"
-"""Carries the membership version. A client refreshes its peer list when the version changes."""
+"""Response header with the version of the member list. A client refreshes its peer addresses when it changes."""
 
 Headers = dict[str, str]
 

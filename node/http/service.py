@@ -75,10 +75,13 @@ class HttpService:
 
     @contextmanager
     def reserve_task_stream(self) -> Iterator[None]:
-        """Count a streaming submission or bulk action, or raise `ProblemError` (429) if too many are open."""
+        """Reserve a slot for a streaming submission or bulk action. Raise `ProblemError` (429) if none is free."""
         limit = self.settings.limits.ndjson_streams
         if self.ndjson_streams >= limit:
-            detail = f"this peer has reached its limit of {limit} task streams; retry shortly"
+            detail = (
+                f"this peer has reached its limit of {limit} concurrent streaming submissions and bulk "
+                "actions; retry shortly"
+            )
             raise ProblemError(429, "too_many", detail, retry_after_s=1)
         self.ndjson_streams += 1
         try:

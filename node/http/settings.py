@@ -25,7 +25,7 @@ class HttpLimits(msgspec.Struct, frozen=True, kw_only=True):
     ndjson_lines: int = 1_000_000
     ndjson_streams: int = 32
     waiters: int = 100_000
-    """Maximum number of tasks and acquisitions awaited by all requests together."""
+    """Maximum total number of tasks, locks and other primitives that open HTTP requests can be waiting for."""
     event_streams: int = 128
     event_buffer_bytes: int = 4 * MIB
     """An event stream is disconnected when its unsent events exceed this size."""
@@ -58,7 +58,7 @@ class HttpSettings(msgspec.Struct, frozen=True, kw_only=True):
     retry: Retry | None = None
     """Retry policy used when the task, its handler and its namespace have none."""
     handlers: Mapping[str, Declaration] = {}
-    """Declarations of this peer's own handlers, which are available before it registers them with the cluster."""
+    """The options and signatures of this peer's handlers, so that it can validate tasks right after startup."""
     queues: Mapping[str, IslandRule] = {}
     """Rules for running tasks without quorum, by queue."""
     host_names: frozenset[str] = frozenset()

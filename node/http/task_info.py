@@ -29,7 +29,7 @@ from quorate.scheduling.placement.constraints import dump_constraints
 from quorate.scheduling.placement.resources import to_units
 
 _OPTIONAL_FIELDS: Final = (OMITTED,) * len(TaskInfo.__struct_fields__[TaskInfo.__struct_fields__.index("phase") :])
-"""Initial values of the fields that the response contains only if they apply to the task."""
+"""Placeholders that leave the optional `TaskInfo` fields out of the response unless they are set later."""
 
 MAX_TIMELINE_EVENTS: Final = 64
 """Number of events that `Task.timeline` retains."""
@@ -155,12 +155,15 @@ def read_timeline(task: Task) -> list[TimelineEvent]:
 
 
 def _decode_timeline(data: bytes, count: int) -> list[TimelineEvent]:
-    """Decode concatenated MessagePack values by prefixing them with an "array 16" header."""
+    """Decode a task's timeline, which is stored as consecutive MessagePack values, by adding an array header."""
     return _timeline_decoder.decode(b"\xdc" + count.to_bytes(2) + data)
 
 
 def split_custom_event(kind: str, detail: str) -> tuple[str, msgspec.Raw | None]:
-    """Split a custom event into its name and JSON payload. Other events keep their detail and have no payload."""
+    """Return the text and the JSON payload of an event in a task's timeline.
+
+    For an event that a handler emitted, the text is the event's name. Built-in events have a message and no payload.
+    """
     if kind != "event":
         return expand_message(detail), None
     name, _, data = detail.partition(" ")
@@ -184,7 +187,7 @@ def render_timeline(task: Task) -> TimelineInfo:
 
 
 def current_reason(task: Task, machine: StateMachine) -> str | None:
-    """Return the task's stored reason, or the condition that currently blocks a ready task."""
+    """Return why the task is in its current state. For a ready task, this can be what prevents it from starting."""
     if task.reason:
         return expand_message(task.reason)
     if task.state is State.READY:

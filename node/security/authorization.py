@@ -30,7 +30,7 @@ class Permissions(msgspec.Struct, frozen=True):
     def denial_reason(self, principal: str, permission: Permission, namespace: str | None = None) -> str:
         """Return an error message if access is denied, or "" if it is allowed.
 
-        A `namespace` of None is not checked.
+        If `namespace` is None, only the permission is checked, and namespace restrictions are ignored.
         """
         if permission not in self.granted:
             return (

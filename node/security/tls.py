@@ -100,9 +100,9 @@ class ReloadableTls:
         self.http_server = listeners.http_server
 
     def allow_join_requests(self, allowed: bool) -> None:
-        """Allow HTTPS connections without a client certificate, for joining peers.
+        """Set whether HTTPS connections may omit the client certificate, which a joining peer does not have yet.
 
-        Requests are still authenticated.
+        Requests on such connections are still subject to authentication, for example by a join token.
         """
         self.http_server.verify_mode = ssl.CERT_OPTIONAL if allowed else self._client_certificate
 

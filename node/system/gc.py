@@ -14,7 +14,7 @@ They reduce garbage collection from 9-13% of a busy peer's CPU time to 4%.
 
 
 def tune_gc() -> None:
-    """Freeze the objects loaded at startup, so that full collections do not stall the event loop."""
+    """Exempt the objects loaded at startup from garbage collection, so that collections do not stall the loop."""
     gc.collect()
     gc.freeze()
     gc.set_threshold(*GC_THRESHOLDS)

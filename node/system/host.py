@@ -13,7 +13,7 @@ import msgspec
 ROOT: Final = Path("/")
 MIB: Final = 1024 * 1024
 THREADS_PER_CPU: Final = 8
-"""Handlers are usually I/O-bound, so several threads share each CPU."""
+"""Default number of worker threads per CPU. It is more than one because handlers are usually I/O-bound."""
 MIN_THREADS: Final = 16
 MEMORY_PER_THREAD: Final = 32 * MIB
 """Estimated memory use of a running handler. It caps the thread count on small hosts."""

@@ -20,7 +20,7 @@ class HandshakeLimiter:
     def __init__(self, is_peer_address: Callable[[str], bool]) -> None:
         self._is_peer_address = is_peer_address
         self._pending: OrderedDict[int, tuple[str, Callable[[], None]]] = OrderedDict()
-        """The address and eviction callback of each slot, oldest first."""
+        """The source address of each pending connection and the callback that closes it, oldest first."""
         self._by_address: dict[str, OrderedDict[int, None]] = {}
         self._next = 0
 

@@ -100,5 +100,7 @@ def _decompress(payload: bytes) -> bytes:
     except zlib.error as error:
         raise WireError("bad_frame", f"cannot decompress frame: {error}") from None
     if not inflater.eof or inflater.unused_data:
-        raise WireError("bad_frame", f"frame is malformed or decompresses to more than {MAX_FRAME_BYTES} bytes")
+        raise WireError(
+            "bad_frame", f"the compressed frame is malformed or decompresses to more than {MAX_FRAME_BYTES} bytes"
+        )
     return frame

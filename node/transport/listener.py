@@ -25,7 +25,7 @@ from quorate.node.transport.settings import PeerTls, TransportCallbacks, Transpo
 from quorate.node.transport.sockets import configure_keepalive
 
 ACCEPTS_PER_ITERATION = 8
-"""Limit per event-loop iteration, so that a connection flood cannot starve other work."""
+"""Maximum connections to accept per event-loop iteration, so that a connection flood cannot starve other work."""
 BACKLOG = 1024
 OUT_OF_FILES_PAUSE_S = 0.2
 
@@ -121,10 +121,11 @@ class PeerListener:
             configure_keepalive(sock, self._settings.ack_timeout_s)
         connection = InboundConnection(self, address)
         slot = self._limiter.acquire(
-            address, lambda: self.reject(connection, "evicted", "too many pending connections")
+            address,
+            lambda: self.reject(connection, "evicted", "too many connections are waiting to complete the handshake"),
         )
         timeout_s = self._settings.handshake_timeout_s
-        detail = f"no handshake within {timeout_s:g} s"
+        detail = f"the remote side sent no handshake within {timeout_s:g} s"
         deadline = self._loop.call_later(timeout_s, self.reject, connection, "handshake_timeout", detail)
         self._pending[connection] = (slot, deadline)
         connection.setup_task = self._loop.create_task(self._open(connection, sock))
@@ -162,7 +163,10 @@ class PeerListener:
         handshake.validate_hello(hello, local, None, certificate)
         older = self._established.get(hello.peer)
         if older is not None and older.hello is not None and _is_outdated(hello, older.hello):
-            raise WireError("outdated", f"a newer incarnation of {hello.peer!r} is already connected")
+            raise WireError(
+                "outdated",
+                (f"this connection is from before a restart of peer {hello.peer!r}, which has already reconnected"),
+            )
         reason = self._callbacks.on_hello(hello)
         if reason is not None:
             connection.send_and_close(handshake.encode_rejection(reason))

@@ -147,7 +147,7 @@ class Transport:
 
 
 async def _run_after(previous: asyncio.Task[None] | None, run: Coroutine[None, None, None]) -> None:
-    """Wait for a peer's previous link to end, so that its disconnect is reported before the new connect."""
+    """Start a new link to a peer after the old link has ended, so that callbacks see the disconnect first."""
     if previous is not None:
         await asyncio.wait([previous])
     await run

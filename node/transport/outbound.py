@@ -223,7 +223,10 @@ class OutboundConnection(asyncio.Protocol):
         return self._chunks_bytes + (0 if self._transport is None else self._transport.get_write_buffer_size())
 
     def _flush(self) -> None:
-        """Write queued frames in chunks until the transport pauses, because a large asyncio buffer is slow."""
+        """Pass queued frames to asyncio in chunks until it signals backpressure.
+
+        The remaining frames stay queued here, because asyncio becomes slow when its write buffer is large.
+        """
         if self._transport is None or self._transport.is_closing():
             return
         index, count = 0, len(self._chunks)
@@ -276,12 +279,14 @@ class OutboundConnection(asyncio.Protocol):
         if ipaddress.ip_address(self.remote_ip.partition("%")[0]).is_loopback:
             self._compress_above_bytes = self._settings.buffer_bytes
         timeout_s = self._settings.handshake_timeout_s
-        self._deadline = self._loop.call_later(timeout_s, self._fail, f"no handshake within {timeout_s:g} s")
+        self._deadline = self._loop.call_later(
+            timeout_s, self._fail, f"the remote peer sent no handshake within {timeout_s:g} s"
+        )
         self._transport.write(handshake.encode_hello(self._callbacks.hello()))
 
     def data_received(self, data: bytes) -> None:
         if self.handshake_done.done():
-            self._fail("unexpected data on a send-only connection")
+            self._fail("the remote peer sent unexpected data on a send-only connection")
             return
         try:
             read = self._reader.feed(data)
@@ -291,7 +296,9 @@ class OutboundConnection(asyncio.Protocol):
             handshake.validate_hello(remote, self._callbacks.hello(), self._peer, self._certificate())
             rejection = self._callbacks.on_hello(remote)
             if rejection is not None or rest:
-                raise WireError("rejected", rejection or "unexpected data on a send-only connection")
+                raise WireError(
+                    "rejected", rejection or "the remote peer sent unexpected data on a send-only connection"
+                )
         except WireError as error:
             self._fail(str(error), error.code)
             return
@@ -301,11 +308,13 @@ class OutboundConnection(asyncio.Protocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._mark_closed(
-            f"{type(exc).__name__}: {exc}" if exc is not None else "closed by the remote peer; check its log"
+            f"{type(exc).__name__}: {exc}"
+            if exc is not None
+            else "the connection was closed by the remote peer; check its log"
         )
 
     def abort(self) -> None:
-        self._mark_closed("aborted locally")
+        self._mark_closed("this peer aborted the connection")
         if self._transport is not None:
             self._transport.abort()
 

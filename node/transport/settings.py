@@ -28,7 +28,7 @@ class TransportSettings(msgspec.Struct, frozen=True):
     buffer_bytes: int = 64 * 1024 * 1024
     """Size of the send queue for each peer. Frames are dropped when it is full."""
     compress_above_bytes: int = 4096
-    """Larger frames are compressed, except on loopback connections."""
+    """Frames larger than this many bytes are compressed, except on loopback connections."""
 
 
 class PeerTls(msgspec.Struct, frozen=True):

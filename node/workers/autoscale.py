@@ -9,7 +9,7 @@ BUSY_LOAD_PER_CORE = 2.0
 BUSY_DELAY_FACTOR = 5
 """Factor by which the pool waits longer before adding threads when the load per core exceeds BUSY_LOAD_PER_CORE."""
 SLOW_HANDLER_MS = 5.0
-"""If handlers take this long on average, the pool grows without delay."""
+"""If handlers take at least this many milliseconds on average, the pool adds threads as soon as jobs wait."""
 STALL_TIMEOUT_S = 1.0
 PROCESS_STALL_TIMEOUT_S = 10.0
 """Prefetched attempts are returned to the cluster after waiting this long for a worker.
@@ -29,7 +29,7 @@ def grow_delay_s(load_1min: float, cores: float) -> float:
 
 
 def threads_to_add(waiting: int, threads: int, threads_max: int) -> int:
-    """Return how many threads to add. The count doubles so that the pool reaches its maximum quickly."""
+    """Return how many threads to add: one per waiting job, but at most doubling the pool, up to `threads_max`."""
     return max(0, min(waiting, max(1, threads), threads_max - threads))
 
 

@@ -64,7 +64,9 @@ class ParentPipe:
         with self._call_lock:
             with self._write_lock:
                 if self._fence != fence:
-                    return Refused("stale_fence", "this attempt has ended")
+                    return Refused(
+                        "stale_fence", "the handler's context can no longer be used, because this attempt has ended"
+                    )
                 _write(self._output_fd, encode_frame(ChildRequest(request)))
             # No timeout is needed: the parent either responds or exits, which also ends this process.
             return self._responses.get()
@@ -74,7 +76,10 @@ class ParentPipe:
             self._responses.put(response)
 
     def end(self, outcome: AttemptOutcome) -> None:
-        """Report the outcome and reject further requests from threads that the handler left running."""
+        """Send the attempt's outcome to the parent process.
+
+        If the handler left threads running, their later RPC requests are rejected.
+        """
         with self._call_lock, self._write_lock:
             self._fence = NO_ATTEMPT
             _write(self._output_fd, encode_frame(AttemptFinished(outcome)))

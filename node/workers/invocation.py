@@ -26,7 +26,10 @@ ENCODER = msgspec.json.Encoder()
 
 
 def invoke_handler(handler: Handler, attempt: Attempt, context: Context, result_max_bytes: int) -> AttemptOutcome:
-    """Run a handler and return the outcome. An exception after a stop request does not count as a failure."""
+    """Run a handler and return the attempt's outcome.
+
+    If the handler raises after it was asked to stop, for example at shutdown, the attempt does not count as failed.
+    """
     context.definition = handler
     token = set_current(context)
     try:

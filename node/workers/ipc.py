@@ -14,7 +14,7 @@ from quorate.node.handlers.effects import StagingSettings
 from quorate.scheduling.model.task import Attempt, AttemptOutcome
 
 FRAME_MAX_BYTES = 256 * 1024 * 1024
-"""Far above the limits on arguments and results, so a longer frame indicates a corrupt stream."""
+"""Maximum size of a message. No valid arguments or result come near it, so a larger size indicates corruption."""
 _HEADER_BYTES = 4
 
 

@@ -66,5 +66,8 @@ class WorkerJob:
         self.outcome = outcome
 
     def timeout_at(self, now: float) -> float:
-        """Return the monotonic time at which the attempt times out, or a lower bound if it has not started yet."""
+        """Return the monotonic time at which the attempt times out.
+
+        Before it starts, return the earliest such time.
+        """
         return (now if self.started_at is None else self.started_at) + self.timeout_s

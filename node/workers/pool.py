@@ -175,7 +175,7 @@ class WorkerPool:
 
     @property
     def prefetch(self) -> int:
-        """The number of attempts to queue in addition to one per thread, based on recent durations."""
+        """How many extra attempts to claim and queue so that threads stay busy, based on recent handler durations."""
         return 0 if self._unavailable_reason() else self._threads.prefetch
 
     @property
@@ -348,8 +348,8 @@ class WorkerPool:
             self._loop.call_later(KILL_AFTER_S, self._kill, job)
 
     def _kill(self, job: WorkerJob) -> None:
-        # Invariant: this sets the flag and then reads `kill`. The worker does the reverse, so one sees the other's
-        # write.
+        # This method sets `kill_requested` and then reads `kill`, while the worker thread sets `kill` and then reads
+        # `kill_requested`. At least one of them therefore sees the other's write and kills the child process.
         job.kill_requested = True
         kill = job.kill
         if kill is not None:

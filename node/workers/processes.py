@@ -63,7 +63,7 @@ class ChildProcess:
             start_new_session=True,
         )
         if self._process.stdin is None or self._process.stdout is None:
-            raise ChildDiedError("the pipes could not be opened")
+            raise ChildDiedError("the pipes to the child process could not be opened")
         self._write_fd, self._read_fd = self._process.stdin.fileno(), self._process.stdout.fileno()
         os.set_blocking(self._write_fd, False)
         try:
@@ -75,10 +75,10 @@ class ChildProcess:
     def _initialize(self, init: InitChild) -> None:
         self._write(encode_frame(init))
         if not _is_ready(self._read_fd, select.POLLIN, START_TIMEOUT_S):
-            raise ChildDiedError(f"startup timed out after {START_TIMEOUT_S:.0f} s")
+            raise ChildDiedError(f"the child process's startup timed out after {START_TIMEOUT_S:.0f} s")
         message = read_frame(self._read_fd, decode_from_child)
         if not isinstance(message, ChildReady):
-            raise ChildDiedError(f"startup failed: {self._describe_exit()}")
+            raise ChildDiedError(f"the child process's startup failed: {self._describe_exit()}")
         if message.problem:
             raise ChildDiedError(message.problem)
 
@@ -121,7 +121,7 @@ class ChildProcess:
         self._forward_signals(job)
 
     def _verify_outcome(self, job: WorkerJob, outcome: AttemptOutcome) -> AttemptOutcome:
-        """Recheck staged effects, because user code in the child could have bypassed validation."""
+        """Recheck the side effects that the child returned, because user code could have bypassed its validation."""
         if not isinstance(outcome, Succeeded):
             return outcome
         denial = verify_child_effects(job.attempt, self._staging, outcome.staged, outcome.effects)
@@ -138,8 +138,8 @@ class ChildProcess:
     def _forward_signals(self, job: WorkerJob) -> None:
         """Send the attempt's cancellation signals to the child without blocking. Any thread may call this.
 
-        The message is smaller than PIPE_BUF, so the write is atomic (POSIX). It fails only if the child has stopped
-        reading and must be killed anyway.
+        The message is smaller than PIPE_BUF, so the write is atomic (POSIX). A failed write is ignored, because it
+        means that the child has stopped reading its pipe and has to be killed anyway.
         """
         context = job.context
         if not (context.cancelled or context.lost) or not self._lock.acquire(blocking=False):

@@ -68,7 +68,7 @@ class ThreadPool:
         self._exiting = 0
         """Number of threads that were asked to exit and have not done so yet."""
         self._done: deque[WorkerJob | None] = deque()
-        """Finished jobs, and None for each exited thread. The job and thread counts bound its length."""
+        """Notifications for the event loop: each finished job, and None for each thread that has exited."""
         self._drain_scheduled = False
         self._progress_at = time.monotonic()
         self._finished_count = 0
@@ -103,7 +103,7 @@ class ThreadPool:
         return self.prefetch_for(self.mean_ms)
 
     def prefetch_for(self, mean_ms: MovingMean) -> int:
-        """Return how many jobs with this mean duration to queue in addition to the running ones."""
+        """Return how many extra jobs to queue so that the threads stay busy, given the jobs' mean duration."""
         stalled_ms = (time.monotonic() - self._progress_at) * 1000 if self.queued else 0.0
         return prefetch_count(max(1, self.healthy), mean_ms.value, stalled_ms)
 
@@ -241,7 +241,7 @@ class ThreadPool:
         self._notify_loop(None)
 
     def _notify_loop(self, done: WorkerJob | None) -> None:
-        """Queue a completion. A burst of completions wakes the event loop only once."""
+        """Tell the event loop that a job or thread has ended. Several calls in quick succession wake it only once."""
         self._done.append(done)
         if self._drain_scheduled:
             return

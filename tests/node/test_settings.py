@@ -101,7 +101,10 @@ def test_placement_config_is_passed_to_task_assignment_planner() -> None:
 
 def test_unknown_placement_strategy_is_rejected() -> None:
     config = structs.replace(CONFIG, placement=PlacementConfig("by-name"))
-    with pytest.raises(ConfigError, match=r"placement.strategy: got 'by-name', expected one of capability, cost"):
+    with pytest.raises(
+        ConfigError,
+        match=r"placement.strategy: unknown placement strategy: got 'by-name', expected one of capability, cost",
+    ):
         resolve_placement(config, {})
 
 

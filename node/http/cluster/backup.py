@@ -22,7 +22,10 @@ BACKUP_TIMEOUT_S = 300.0
 @route(api.BACKUP)
 async def get_snapshot(service: HttpService, request: HttpRequest) -> web.StreamResponse:
     if not service.peer.status().history_complete:
-        detail = "this peer is still backfilling its history; retry later or use another peer"
+        detail = (
+            "cannot create a backup while this peer is still fetching finished tasks from other peers; retry "
+            "later or use another peer"
+        )
         raise ProblemError(503, "history_incomplete", detail, retry_after_s=5)
     await service.gateway.read_index(request.timeout_s())
     backup = await service.gateway.open_backup(BACKUP_TIMEOUT_S)

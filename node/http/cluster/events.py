@@ -99,7 +99,14 @@ async def get_events(service: HttpService, request: HttpRequest) -> web.StreamRe
         stream = _EventStream(service, request, task_filter, target)
         if after is not None and await _is_beyond_log(service, request, after):
             return await stream.run(
-                None, stream.encode_gap(after, "the cluster was restored from a backup that predates this event")
+                None,
+                stream.encode_gap(
+                    after,
+                    (
+                        "the stream cannot resume at the requested event, because the cluster was restored from "
+                        "a backup that predates it"
+                    ),
+                ),
             )
         return await stream.run(after)
     finally:
@@ -123,10 +130,22 @@ def _parse_target(query: Mapping[str, str]) -> WatchTarget | None:
     if kind is None and name is None:
         return None
     if kind is None:
-        raise invalid_field("primitive", "`name` requires `primitive`, for example primitive=lock")
+        raise invalid_field(
+            "primitive",
+            (
+                "the `name` parameter requires the `primitive` parameter, which gives the kind of object to "
+                "watch, for example primitive=lock"
+            ),
+        )
     others = sorted(query.keys() - {"primitive", "name", "namespace", "after"})
     if others:
-        raise invalid_field(others[0], "task filters cannot be combined with `primitive`; remove one of them")
+        raise invalid_field(
+            others[0],
+            (
+                "task filters cannot be combined with `primitive`, which watches locks or similar objects "
+                "instead of tasks; remove one of them"
+            ),
+        )
     return WatchTarget(kind, name)
 
 

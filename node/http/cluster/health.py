@@ -64,7 +64,9 @@ def _health_response(
 ) -> web.StreamResponse:
     excluded = query.get("exclude")
     if excluded is not None and excluded not in checks:
-        raise invalid_field("exclude", f"got {excluded[:40]!r}, expected one of {', '.join(checks)}")
+        raise invalid_field(
+            "exclude", f"unknown readiness check: got {excluded[:40]!r}, expected one of {', '.join(checks)}"
+        )
     included = {name: check for name, check in checks.items() if name != excluded}
     healthy = all(check.ok for check in included.values())
     lines = [

@@ -56,6 +56,6 @@ async def _change(service: HttpService, request: HttpRequest, change: ConfChange
 
 
 def _role(service: HttpService, change: ConfChange) -> str:
-    """Return the member's role, or its initial role if this peer has not applied the change yet."""
+    """Return the role of a newly added member. If this peer does not list it yet, return the role it starts with."""
     found = [member.role for member in service.peer.status().members if member.id == change.peer]
     return found[0] if found else "learner" if change.role == "voter" else "nonvoter"

@@ -95,7 +95,7 @@ class PeerCollector(Collector):
         )
         yield GaugeMetricFamily(
             "quorate_http_waiting",
-            "Tasks and acquisitions that HTTP requests are waiting for",
+            "Tasks, locks and other primitives that open HTTP requests are waiting for",
             value=self._service.waiters.waiting,
         )
         yield GaugeMetricFamily("quorate_http_event_streams", "Open event streams", value=self._service.event_streams)
@@ -103,7 +103,9 @@ class PeerCollector(Collector):
     def _cluster(self) -> Iterator[Metric]:
         status = self._peer.status()
         info = GaugeMetricFamily(
-            "quorate_peer_info", "Identity of this peer in the labels; always 1", labels=["cluster", "peer", "role"]
+            "quorate_peer_info",
+            "Always 1; the labels give this peer's cluster, ID and role",
+            labels=["cluster", "peer", "role"],
         )
         info.add_metric([status.cluster, status.peer, status.role], 1)
         yield info
@@ -131,12 +133,12 @@ class PeerCollector(Collector):
         )
         yield GaugeMetricFamily(
             "quorate_island_pending_uploads",
-            "Results produced without quorum that are not uploaded yet",
+            ("Task results that this peer produced without a quorum and has not yet uploaded to the cluster"),
             value=island.offline_log.pending_upload,
         )
         yield GaugeMetricFamily(
             "quorate_conflicts_open",
-            "Unresolved conflicts between a minority partition and the cluster",
+            "Unresolved conflicts between task results from a network partition and the cluster's state",
             value=self._peer.machine.reconciliation.open_count,
         )
         yield GaugeMetricFamily(
@@ -145,7 +147,9 @@ class PeerCollector(Collector):
             value=self._peer.islands.outbox.waiting,
         )
         yield GaugeMetricFamily(
-            "quorate_clock_skew_seconds", "Wall clock minus the voters' median", value=status.skew_ms / 1000
+            "quorate_clock_skew_seconds",
+            "Offset of this peer's wall clock from the median of the voters' clocks",
+            value=status.skew_ms / 1000,
         )
         yield GaugeMetricFamily("quorate_feature_level", "Feature level of the cluster", value=status.level)
         yield GaugeMetricFamily(
@@ -159,7 +163,9 @@ class PeerCollector(Collector):
             "Whether this peer's state differs from the majority's",
             value=float(bool(status.quarantined)),
         )
-        checks = GaugeMetricFamily("quorate_check", "Readiness checks, 1 for ok", labels=["check"])
+        checks = GaugeMetricFamily(
+            "quorate_check", "Result of each readiness check: 1 if it passes, 0 if it fails", labels=["check"]
+        )
         for name, check in status.checks.items():
             checks.add_metric([name], float(check.ok))
         yield checks
@@ -193,7 +199,10 @@ class PeerCollector(Collector):
         yield tickets
 
     def _breakers(self) -> Metric:
-        """Report only breakers that are not closed, to bound the number of series."""
+        """Report the open and half-open circuit breakers.
+
+        Closed ones are omitted to limit the number of time series.
+        """
         breakers = GaugeMetricFamily(
             "quorate_breaker_open", "Circuit breakers: 1 open, 0.5 half-open", labels=["kind", "name"]
         )

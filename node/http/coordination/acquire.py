@@ -64,7 +64,11 @@ async def _propose_acquire(
     if not owner.has_implicit_session:
         if body.ttl is not None:
             raise invalid_field(
-                "ttl", "`ttl` cannot be combined with `session`; send either `session`, or `owner` and `ttl`"
+                "ttl",
+                (
+                    "`ttl` cannot be combined with `session`, because a session has its own TTL; send either "
+                    "`session`, or `owner` and `ttl`"
+                ),
             )
         if service.peer.machine.coordination.waiting_request(command):
             # A repeated request needs no log entry. The read confirms that this peer still has quorum.
@@ -80,7 +84,7 @@ async def _propose_acquire(
     )
     if not isinstance(opened, Done):
         return opened
-    if isinstance(outcome, Refused) and outcome.reason == "no_session":  # Applied before the session was opened.
+    if isinstance(outcome, Refused) and outcome.reason == "no_session":  # The acquire overtook `open_session`.
         return await service.gateway.try_propose(command, timeout_s)
     return outcome
 
@@ -92,7 +96,7 @@ def _grant_response(
     if session is None:
         raise no_session(owner.session)
     name, fence = next(iter(fences.items()))
-    expires_s = expires_in(service, session, held) if held else 0.0  # No ticket means that the grant has expired.
+    expires_s = expires_in(service, session, held) if held else 0.0  # If nothing is held, the lock has expired.
     info = GrantInfo(name, fence, fences, owner.session, owner.name, expires_s)
     return service.responses.json(encode(info), index=service.peer.machine.index)
 
@@ -100,7 +104,7 @@ def _grant_response(
 def require_fences(
     service: HttpService, request_id: int, result: WaitResult, address: Address, session: str
 ) -> dict[str, int]:
-    """Return the fencing tokens by name, or raise a `ProblemError` that explains why nothing is held."""
+    """Return the fencing token of each acquired lock by name. Raise `ProblemError` if the acquisition failed."""
     if result.kind == "granted":
         tickets = service.peer.machine.coordination.tickets_of(request_id)
         if tickets:
@@ -163,7 +167,7 @@ class _PendingAcquisition:
                 raise
 
     def _waiting_response(self) -> web.Response:
-        """Respond with 202 and the queue position."""
+        """Respond with 202 and the client's position in the lock's wait queue."""
         coordination = self._service.peer.machine.coordination
         tickets = coordination.tickets_of(self._request_id)
         session = coordination.sessions.get(self._owner.session)
@@ -186,11 +190,11 @@ class _PendingAcquisition:
 
 
 _FAILURES: Final = {
-    "abandoned": ("held", "still held by another owner when the wait timed out"),
+    "abandoned": ("held", "it was still held by another owner when the wait timed out"),
     "overdue": ("overdue", "the maximum hold time has expired"),
     "deadlock": ("deadlock", "waiting would cause a deadlock"),
-    "broken": ("broken", "force-released by an operator"),
+    "broken": ("broken", "it was force-released by an operator"),
     "released": ("withdrawn", "the request was withdrawn"),
 }
-"""Problem type and message for each way in which an acquisition can fail."""
+"""The error code and message for each way in which acquiring a lock or other primitive can fail."""
 _FAILURES_WITH_DETAIL: Final = frozenset({"deadlock", "broken"})

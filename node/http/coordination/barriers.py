@@ -182,7 +182,10 @@ async def _propose(service: HttpService, request: HttpRequest, command: Command)
 async def _propose_and_wait(
     service: HttpService, request: HttpRequest, command: Arrive | Depart | CreateLatch, timeout_s: float
 ) -> web.StreamResponse:
-    """Propose the command, then wait until the barrier or latch passes or fails, or `Prefer: wait` expires."""
+    """Commit an operation on a barrier or latch, such as an arrival, and wait for the other parties.
+
+    The wait ends when the barrier or latch releases its waiters or fails, or after the time given in `Prefer: wait`.
+    """
     generation = await _propose(service, request, command)
     parties = 0 if isinstance(command, Depart) else command.parties
     if generation.state == "open":

@@ -32,7 +32,7 @@ from quorate.node.http.service import HttpService
 GRANTED = 200
 WAITING = 202
 BATCH_SIZE = 200
-"""Number of acquisitions to process before yielding to the event loop."""
+"""Number of lock requests to process before yielding to the event loop."""
 PEER_REJECTIONS = frozenset({"overloaded", "window"})
 """Rejections caused by this peer's load.
 
@@ -49,7 +49,9 @@ class _BatchItem(NamedTuple):
 async def acquire_many(service: HttpService, request: HttpRequest) -> web.StreamResponse:
     body = decode(await request.json_body(), BatchAcquireRequest)
     if len({item.key for item in body.requests}) < len(body.requests):
-        raise invalid_field("requests", "the batch contains a duplicate key; give each request a unique key")
+        raise invalid_field(
+            "requests", "the batch contains a duplicate idempotency key; give each request a unique `key`"
+        )
     session = await resolve_session(service, request, request.path_param)
     batch = _BatchAcquisition(service, request, session)
     with service.waiters.reserve(len(body.requests)):
@@ -69,11 +71,11 @@ class _BatchAcquisition:
         self._lines: list[bytes] = []
         self._wakeup = asyncio.Event()
         self._waiting: dict[int, Callable[[], None]] = {}
-        """Unsubscribe functions, by ID of the waiting request."""
+        """For each waiting lock request, by ID, the function that cancels the subscription to its result."""
         self._batch_problem: ProblemError | None = None
 
     async def submit(self, requests: Sequence[BatchItemRequest]) -> None:
-        """Propose the acquisitions and return once each is granted, queued or rejected."""
+        """Propose the batch's lock requests to the cluster, and return once each is granted, queued or rejected."""
         items = [item for entry in requests if (item := self._parse(entry))]
         coordination, timeout_s = self._service.peer.machine.coordination, self._request.timeout_s()
         if any(coordination.waiting_request(item.command) for item in items):

@@ -78,7 +78,11 @@ async def release(kind: PrimitiveKind, service: HttpService, request: HttpReques
         command = Withdraw(kind, namespace, names, owner.session, owner.name, body.key or "")
     elif body.also:
         raise invalid_field(
-            "also", "`also` cannot be combined with `fence`; release each lock separately with its own fencing token"
+            "also",
+            (
+                "`also` (further locks to release) cannot be combined with `fence`; release each lock "
+                "separately with its own fencing token"
+            ),
         )
     else:
         command = Release(kind, namespace, name, owner.session, owner.name, body.fence, body.key or "")
@@ -92,7 +96,9 @@ async def _propose_release(
     if not isinstance(outcome, Done):
         raise problem_from_outcome(outcome)
     if isinstance(command, Withdraw) and not command.key and not outcome.value:
-        detail = f"this owner neither holds nor waits for {command.kind} {command.names[0]!r}"
+        detail = (
+            f"there is nothing to release: this owner neither holds nor waits for {command.kind} {command.names[0]!r}"
+        )
         raise ProblemError(409, "not_held", detail, field="owner")
     index = service.peer.machine.index
     if owner.has_implicit_session and not service.peer.machine.coordination.ticket_count_of(owner.session):

@@ -30,8 +30,8 @@ async def acquire_permits(service: HttpService, request: HttpRequest) -> web.Str
     outcome = await service.gateway.try_propose(make_idempotent(request, command), request.timeout_s())
     if isinstance(outcome, Refused) and outcome.reason == "rate_limited":
         detail = (
-            f"rate limiter {name!r} has no permits available for {int(outcome.arguments['wait_ms']) / 1000:g} "
-            "s; increase `wait` or retry later"
+            f"rate limiter {name!r} cannot grant the permits for another "
+            f"{int(outcome.arguments['wait_ms']) / 1000:g} s; increase `wait` or retry later"
         )
         raise ProblemError(409, "rate_limited", detail, field="wait")
     if not isinstance(outcome, Done):

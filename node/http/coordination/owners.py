@@ -32,7 +32,7 @@ class ResolvedOwner(NamedTuple):
 
 
 def parse_address(request: HttpRequest, kind: str) -> Address:
-    """Return the kind, namespace and name of the primitive, after checking access to the namespace."""
+    """Return the kind, namespace and name of the lock or other primitive in the URL, if the caller may access it."""
     return kind, parse_namespace(request), parse_name(request)
 
 
@@ -46,7 +46,9 @@ def parse_name(request: HttpRequest) -> str:
         ) from None
     except msgspec.ValidationError:
         detail = "expected 1 to 256 characters, no control characters"
-        raise invalid_field("name", f"got {request.raw_path_param[:100]!r}, {detail}") from None
+        raise invalid_field(
+            "name", f"invalid name in the URL: got {request.raw_path_param[:100]!r}, {detail}"
+        ) from None
 
 
 async def resolve_owner(service: HttpService, request: HttpRequest, body: OwnerRequest) -> ResolvedOwner:
@@ -54,7 +56,10 @@ async def resolve_owner(service: HttpService, request: HttpRequest, body: OwnerR
         await authorize_session(service, request, body.session)
         return ResolvedOwner(body.session, body.owner or "", False)
     if body.owner is None:
-        raise invalid_field("owner", "the request has no owner; set `session` or `owner`")
+        raise invalid_field(
+            "owner",
+            ("the request does not identify the holder of the lock or other primitive; set `session` or `owner`"),
+        )
     return ResolvedOwner(implicit_session_id(request.principal, body.owner), body.owner, True)
 
 
@@ -70,7 +75,10 @@ async def resolve_session(service: HttpService, request: HttpRequest, text: str)
 
 
 async def authorize_session(service: HttpService, request: HttpRequest, session: str) -> None:
-    """Raise `ProblemError` (403) if another principal opened the session. The state machine rejects unknown IDs."""
+    """Raise `ProblemError` (403) if another principal opened the session.
+
+    A session ID that does not exist passes this check, because the state machine rejects it later.
+    """
     sessions = service.peer.machine.coordination.sessions
     if session not in sessions:
         await service.gateway.read_index(request.timeout_s())

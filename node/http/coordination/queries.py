@@ -26,7 +26,7 @@ MAX_LISTED_HOLDERS: Final = MEMBERS_MAX
 
 @route_kinds(api.GET)
 async def get_primitive(kind: PrimitiveKind, service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    """Respond with the state of a primitive. An unused name is reported as free."""
+    """Respond with the holders and waiters of a lock or similar primitive. One that was never used appears free."""
     address = parse_address(request, kind)
     _, headers = await prepare_read(service, request, request.query.get("consistency"))
     # Return the exact index of this state, so that a watcher can continue with the events after it.

@@ -47,16 +47,19 @@ async def open_session(service: HttpService, request: HttpRequest) -> web.Stream
 
 
 async def _renew_after_open(service: HttpService, session: str, deadline: float) -> int:
-    """Renew a session that was just opened.
+    """Renew a session after opening it with an idempotency key, to confirm that it has not expired.
 
-    A failure is reported as "outcome unknown". A rejection would wrongly imply that no session was created.
+    If the cluster does not confirm the renewal, the client gets "outcome unknown". A rejection would wrongly imply that
+    no session was created.
     """
     try:
         return await service.gateway.renew_session(session, max(0.0, deadline - service.peer.now()))
     except ProblemError as problem:
         if problem.status == HTTPStatus.NOT_FOUND:
             raise
-        raise problem_from_outcome(Unknown("the session is open, but could not be renewed in time")) from problem
+        raise problem_from_outcome(
+            Unknown("the cluster created the session but did not confirm in time that it is still alive")
+        ) from problem
 
 
 @route(api.GET)
@@ -104,7 +107,7 @@ def _render_session(service: HttpService, session: str) -> SessionInfo:
 
 
 def expires_in(service: HttpService, session: ClientSession, held: Sequence[LockTicket] = ()) -> float:
-    """Return the seconds until the session expires or, if sooner, an item in `held` reaches its maximum hold time."""
+    """Return the seconds until the session expires or, if sooner, a lock in `held` reaches its maximum hold time."""
     machine = service.peer.machine
     deadlines = [machine.coordination.expires_at(session), *[ticket.until for ticket in held if ticket.hold_ms]]
     return max(0, min(deadlines) - machine.elapsed) / 1000

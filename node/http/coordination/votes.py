@@ -34,10 +34,15 @@ async def propose(service: HttpService, request: HttpRequest) -> web.StreamRespo
     body = decode(await request.json_body(), ProposalRequest)
     unknown_voters = sorted(set(body.veto) - body.voters.keys())
     if unknown_voters:
-        raise invalid_field("veto", f"{unknown_voters[0]!r} is not among the voters")
+        raise invalid_field(
+            "veto", f"{unknown_voters[0]!r} is listed in `veto` but is not among the voters; add it to `voters`"
+        )
     total = sum(body.voters.values()) if body.rule == "weighted" else len(body.voters)
     if (body.quorum or 0) > total:
-        raise invalid_field("quorum", f"the quorum {body.quorum} exceeds the total of all voters, which is {total}")
+        raise invalid_field(
+            "quorum",
+            (f"the quorum {body.quorum} can never be reached, because all voters together have only {total} votes"),
+        )
     voters = tuple([Voter(voter, weight, voter in body.veto) for voter, weight in sorted(body.voters.items())])
     value, timeout_ms, retention_ms = encode_value(body.value), round(body.timeout * 1000), round(body.retention * 1000)
     command = OpenVote(
@@ -63,7 +68,7 @@ async def close(service: HttpService, request: HttpRequest) -> web.StreamRespons
 
 
 async def _apply_and_respond(service: HttpService, request: HttpRequest, command: Command) -> web.StreamResponse:
-    """Propose the command and respond with the vote. With `Prefer: wait`, wait for the decision first."""
+    """Commit a change to a vote and respond with its state. With `Prefer: wait`, first wait until it is decided."""
     outcome = await service.gateway.try_propose(command, request.timeout_s())
     if not isinstance(outcome, Done):
         raise problem_from_outcome(outcome)
@@ -105,7 +110,10 @@ async def list_votes(service: HttpService, request: HttpRequest) -> web.StreamRe
 def _render_vote(service: HttpService, vote: VoteRecord | None) -> VoteInfo:
     if vote is None:
         raise ProblemError(
-            404, "not_found", "vote not found; the name is wrong or its retention has ended", field="name"
+            404,
+            "not_found",
+            "vote not found; the name is wrong, or the vote was deleted after its retention period",
+            field="name",
         )
     return VoteInfo(
         vote.namespace,

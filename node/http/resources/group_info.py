@@ -79,7 +79,7 @@ def render_group(group: GroupRecord, machine: StateMachine) -> GroupInfo:
 
 
 def _progress(group: GroupRecord) -> float:
-    """Return the percentage of finished members, or of finished items for a running worker pool."""
+    """Return the percentage of the group's tasks that have finished. A running `worker_pool` counts work items."""
     if group.mode == "worker_pool" and group.phase != "ended" and group.items:
         return round(100 * group.items_done / group.items, 1)
     ended = group.succeeded + group.failed + group.cancelled

@@ -48,7 +48,10 @@ async def post_group(service: HttpService, request: HttpRequest) -> web.StreamRe
     if header_key and body.key and body.key != header_key:
         raise invalid_field(
             "key",
-            f"the key {body.key!r} differs from the Idempotency-Key header {header_key!r}; send only one of them",
+            (
+                f"the body's key {body.key!r} differs from the Idempotency-Key header {header_key!r}; send "
+                "only one of them"
+            ),
         )
     request.authorize(body.namespace)
     key = groups.build_key(body, header_key or body.key or "")
@@ -77,14 +80,15 @@ async def post_group(service: HttpService, request: HttpRequest) -> web.StreamRe
 
 @route(api.ADD_TASKS)
 async def add_tasks(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    """Add tasks to a group that is still open. They may depend on existing tasks or on each other."""
+    """Add tasks to a group that still accepts new members. They may depend on existing tasks or on each other."""
     timeout_s = request.timeout_s()
     _check_id(request)
     body = decode(await request.json_body(), AddTasksRequest)
     for n, task in enumerate(body.tasks):
         if task.key is not None:
             raise invalid_field(
-                f"tasks[{n}].key", "a group member cannot have its own key; use the Idempotency-Key header"
+                f"tasks[{n}].key",
+                "a task in a group cannot have its own idempotency key; use the Idempotency-Key header",
             )
     await service.gateway.read_index(timeout_s)
     group = _find(service, request)
@@ -186,7 +190,9 @@ async def get_members(service: HttpService, request: HttpRequest) -> web.StreamR
 async def get_graph(service: HttpService, request: HttpRequest) -> web.StreamResponse:
     output_format = request.query.get("format", "json")
     if output_format not in FORMATS:
-        raise invalid_field("format", f"got {output_format[:40]!r}, expected one of {', '.join(FORMATS)}")
+        raise invalid_field(
+            "format", f"unknown output format: got {output_format[:40]!r}, expected one of {', '.join(FORMATS)}"
+        )
     _check_id(request)
     index, headers = await prepare_read(service, request, request.query.get("consistency"))
     machine = service.peer.machine

@@ -126,7 +126,7 @@ def _parse_integer(text: str, field: str, maximum: int) -> int:
 
 def _parse_key(request: HttpRequest) -> str:
     if not KEY_PATTERN.fullmatch(request.path_param):
-        raise invalid_field("key", f"got {request.path_param[:100]!r}, expected {KEY_DESCRIPTION}")
+        raise invalid_field("key", f"invalid key: got {request.path_param[:100]!r}, expected {KEY_DESCRIPTION}")
     return request.path_param
 
 
@@ -142,7 +142,10 @@ def expected_version(request: HttpRequest) -> int | None:
         return None
     tag = _ETAG.fullmatch(match.strip())
     if tag is None:
-        raise invalid_field("If-Match", f'got {match[:40]!r}, expected a single version as an ETag, such as "7"')
+        raise invalid_field(
+            "If-Match",
+            f'invalid If-Match header: got {match[:40]!r}, expected a single version as an ETag, such as "7"',
+        )
     return int(tag[1])
 
 
@@ -155,7 +158,8 @@ def _normalize_value(body: bytes, limit: int) -> bytes:
     encoded = encode(value)
     if len(encoded) > limit:
         detail = (
-            f"got {len(encoded):,} bytes, expected at most {limit:,}; store the data elsewhere and pass a reference"
+            f"the value is too large: got {len(encoded):,} bytes, expected at most {limit:,}; store the "
+            "data elsewhere and pass a reference"
         )
         raise too_large("value", detail)
     return encoded

@@ -50,7 +50,9 @@ async def put_namespace(service: HttpService, request: HttpRequest) -> web.Strea
     name = _parse_name(request)
     body = decode(await request.json_body(), NamespaceRequest)
     if body.burst is not None and body.rate is None:
-        raise invalid_field("burst", f"got burst {body.burst} without a rate; set `rate` or remove `burst`")
+        raise invalid_field(
+            "burst", f"the rate limit has `burst` {body.burst} without a rate; set `rate` or remove `burst`"
+        )
     retry = build_retry(body.retry)
     command = SetNamespace(
         name,

@@ -49,7 +49,13 @@ async def delete_pause(service: HttpService, request: HttpRequest) -> web.Stream
     try:
         kind = msgspec.convert(query.get("kind"), PauseScope)
     except msgspec.ValidationError:
-        raise invalid_field("kind", f"got {query.get('kind', '')[:40]!r}, expected one of {', '.join(KINDS)}") from None
+        raise invalid_field(
+            "kind",
+            (
+                f"unknown kind of object to pause or resume: got {query.get('kind', '')[:40]!r}, expected one of "
+                f"{', '.join(KINDS)}"
+            ),
+        ) from None
     return await _resume(service, request, kind, _validate_target(service, request, kind, query.get("name", "")))
 
 
@@ -92,7 +98,9 @@ def _validate_target(
     """Validate the target of a pause, check the caller's access, and return the target's name."""
     if kind == "cluster":
         if name:
-            raise invalid_field(field, f"got {name[:100]!r}, but pausing the cluster takes no name")
+            raise invalid_field(
+                field, f"pausing the cluster takes no name, but the request gives {name[:100]!r}; remove `name`"
+            )
         request.authorize(None)
         return ""
     if kind == "peer":
@@ -100,7 +108,13 @@ def _validate_target(
         return service.require_member(name, field)
     namespace, slash, queue = name.partition("/") if kind == "queue" else (name, "", "")
     if kind == "queue" and not slash:
-        raise invalid_field(field, f"got {name[:100]!r}, expected namespace/queue, e.g. default/{name[:40] or 'slow'}")
+        raise invalid_field(
+            field,
+            (
+                f"the queue name must include its namespace: got {name[:100]!r}, expected namespace/queue, e.g. "
+                f"default/{name[:40] or 'slow'}"
+            ),
+        )
     for part in (namespace, queue) if slash else (namespace,):
         try:
             msgspec.convert(part, _NAME_TYPES[kind])

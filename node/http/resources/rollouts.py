@@ -1,6 +1,7 @@
 """`/v1/rollouts`: starts, promotes and rolls back canary rollouts.
 
-Invariant: a rollout records the variant that it replaces, so a rollback needs no other information.
+Invariant: a rollout records the handler version or setting that it replaces, so a rollback request does not have to
+name it.
 """
 
 from typing import Literal
@@ -132,7 +133,9 @@ def _check_strategy(service: HttpService, name: str) -> None:
     known = set(service.settings.placement.names)
     known.update(*[session.info.strategies for session in service.peer.machine.sessions.values()])
     if name not in known:
-        raise invalid_field("new", f"got {name!r}, expected one of {', '.join(sorted(known))}")
+        raise invalid_field(
+            "new", f"unknown placement strategy: got {name!r}, expected one of {', '.join(sorted(known))}"
+        )
 
 
 def _build_rollback_rule(body: RollbackRuleRequest | None) -> BreakerRule | None:

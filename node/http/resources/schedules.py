@@ -131,7 +131,10 @@ async def list_occurrences(service: HttpService, request: HttpRequest) -> web.St
     namespace, name = _parse_address(request)
     text = query.get("n", "10")
     if not (text.isascii() and text.isdigit() and 1 <= int(text[:9]) <= MAX_OCCURRENCES):
-        raise invalid_field("n", f"got {text[:32]!r}, expected a number from 1 to {MAX_OCCURRENCES}")
+        raise invalid_field(
+            "n",
+            (f"invalid number of run times to list: got {text[:32]!r}, expected a number from 1 to {MAX_OCCURRENCES}"),
+        )
     index, headers = await prepare_read(service, request, query.get("consistency"))
     schedule = _find(service, namespace, name)
     rule, zone = _parse_rule(schedule.spec.rule), _load_zone(service, schedule.spec.zone)
@@ -149,7 +152,7 @@ async def put_schedule(service: HttpService, request: HttpRequest) -> web.Stream
     if body.catch_up == "all" and not fits_window(rule, window_ms):
         raise invalid_field(
             "catch_up_window",
-            f"the catch-up window covers more than {MAX_CATCH_UP:,} occurrences of this rule; shorten it",
+            (f"the schedule could have to catch up more than {MAX_CATCH_UP:,} missed runs; shorten `catch_up_window`"),
         )
     config = body.task.config
     if config is not None:
@@ -159,7 +162,7 @@ async def put_schedule(service: HttpService, request: HttpRequest) -> web.Stream
     await check_handlers(service, (body.task,), ("task.",), request.timeout_s())
     first_ms = next_ms(rule, zone, service.peer.wall_ms())
     if first_ms is None:
-        raise invalid_field("rule", f"the rule {body.rule!r} has no future occurrence")
+        raise invalid_field("rule", f"the schedule would never run: the rule {body.rule!r} has no future occurrence")
     spec = ScheduleSpec(
         " ".join(body.rule.split()),
         body.zone,
@@ -198,7 +201,7 @@ async def pause_schedule(service: HttpService, request: HttpRequest) -> web.Stre
 
 @route(api.RESUME)
 async def resume_schedule(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    """Resume a schedule without catching up the occurrences that fell within the pause."""
+    """Resume a paused schedule. The runs that it missed while paused are skipped."""
     namespace, name = _parse_address(request)
     decode(await request.optional_json_body(), EmptyRequest)
     await service.gateway.read_index(request.timeout_s())
@@ -238,7 +241,11 @@ def _build_template(service: HttpService, request: HttpRequest, body: ScheduleRe
             raise invalid_field(f"task.{field}", f"this field is not allowed in the task template of a schedule; {fix}")
     if task.namespace not in ("default", namespace):
         raise invalid_field(
-            "task.namespace", f"got {task.namespace!r}, but the task must use the schedule's namespace {namespace!r}"
+            "task.namespace",
+            (
+                f"the task template has the namespace {task.namespace!r}, but it must use the schedule's "
+                f"namespace {namespace!r}"
+            ),
         )
     deadline = PLACEHOLDER_DEADLINE if body.deadline_after else None
     task = msgspec.structs.replace(task, namespace=namespace, deadline=deadline, config=None)
@@ -276,7 +283,7 @@ def _parse_identifier(text: str, field: str) -> str:
         return msgspec.convert(text, Identifier)
     except msgspec.ValidationError:
         expected = "1 to 63 letters, digits, `.`, `_` and `-`, beginning with a letter or digit"
-        raise invalid_field(field, f"got {text[:100]!r}, expected {expected}") from None
+        raise invalid_field(field, f"invalid name: got {text[:100]!r}, expected {expected}") from None
 
 
 def _parse_rule(text: str) -> ScheduleRule:

@@ -1,4 +1,4 @@
-"""Handlers that release, cancel and retry a task. Each responds with the task's new state."""
+"""HTTP handlers that cancel a task, retry it, or let a held task start. Each responds with the task's new state."""
 
 from aiohttp import web
 
@@ -17,10 +17,7 @@ from quorate.scheduling.model.task import State
 
 
 async def authorize_task(service: HttpService, request: HttpRequest) -> None:
-    """Check that the caller may access the task's namespace.
-
-    This is skipped for callers with access to all of them.
-    """
+    """Check that the caller may access the task's namespace, unless the caller has access to every namespace."""
     if request.permissions.is_namespace_scoped:
         await service.gateway.read_index(request.timeout_s())
         request.authorize(service.require_task(request.task_id).namespace)
@@ -72,4 +69,6 @@ def _refine_not_found(service: HttpService, request: HttpRequest, rejection: Pro
     task = service.peer.find(request.task_id) if rejection.kind == "not_found" else None
     if task is None:
         return rejection
-    return ProblemError(409, "already_ended", f"task {task.id} has ended; its state is {task.state}")
+    return ProblemError(
+        409, "already_ended", f"task {task.id} cannot be changed because it has ended; its state is {task.state}"
+    )

@@ -50,10 +50,10 @@ ALL_STATES: Final = frozenset(State)
 ActionResult = ProblemError | None
 """The result for one task. None means success."""
 _PURGE_MESSAGES: Final = {
-    "not_ended": "task {} has not ended; cancel it first",
+    "not_ended": "cannot purge task {}: it has not ended; cancel it first",
     "needed": "cannot purge task {}: an unfinished task depends on it",
     "changed": "task {} was retried during the purge; repeat the request",
-    "not_found": "task {} is no longer in history",
+    "not_found": "task {} has already been removed from the task history",
 }
 _CURSOR_BYTES: Final = 17
 BATCH_SIZE: Final = 200
@@ -133,7 +133,7 @@ class BulkExecutor:
             tasks = [self._service.peer.find(task.id) or task for task in tasks]
         return [
             problem_from_outcome(
-                Refused(STALE_LOOKUP, "history changed repeatedly during the purge; retry the request")
+                Refused(STALE_LOOKUP, "the task history changed repeatedly during the purge; retry the request")
             )
         ] * len(tasks)
 
@@ -170,7 +170,7 @@ class BulkCursor(msgspec.Struct, frozen=True):
 
 
 def parse_cursor(body: BulkRequest, last_seq: int) -> BulkCursor:
-    """Return the starting position. Raise `ProblemError` if the cursor is invalid or belongs to another action."""
+    """Decode where a bulk action resumes. Raise `ProblemError` if the cursor is invalid or from another action."""
     order = ACTIONS[body.action].order
     if body.cursor is None:
         return BulkCursor(SeqRange(0, last_seq + 1, order))
@@ -215,7 +215,10 @@ def _validate_request(body: BulkRequest, action: BulkScope) -> TaskFilter:
         states = ", ".join(sorted(action.states))
         raise invalid_field(
             "filter.state",
-            f"got {body.filter.state}, but the action {body.action} applies only to tasks in these states: {states}",
+            (
+                f"the filter selects {body.filter.state} tasks, but the action {body.action} applies only to "
+                f"tasks in these states: {states}"
+            ),
         )
     return build_filter(body.filter)
 
@@ -223,7 +226,7 @@ def _validate_request(body: BulkRequest, action: BulkScope) -> TaskFilter:
 async def _fetch_page(
     service: HttpService, action: BulkScope, task_filter: TaskFilter, window: SeqRange, limit: int
 ) -> list[Task]:
-    """Return the next matching tasks in `window` to which the action applies."""
+    """Return the next tasks that the bulk action should process, within the sequence number range `window`."""
     if task_filter.ids is not None:
         found = [task for task_id in task_filter.ids if (task := service.peer.find(task_id)) is not None]
         matching = [task for task in found if window.above < task.seq < window.below and task.state in action.states]

@@ -52,7 +52,9 @@ def parse_state(text: str | None) -> State | None:
     try:
         return State(text)
     except ValueError:
-        raise invalid_field("state", f"got {text[:40]!r}, expected one of {', '.join(State)}") from None
+        raise invalid_field(
+            "state", f"unknown task state: got {text[:40]!r}, expected one of {', '.join(State)}"
+        ) from None
 
 
 def parse_labels(text: str | None) -> tuple[tuple[str, str], ...]:
@@ -62,7 +64,11 @@ def parse_labels(text: str | None) -> tuple[tuple[str, str], ...]:
     pairs = [part.partition("=") for part in text.split(",")]
     if len(pairs) > MAX_FILTER_LABELS or not all(name and sign for name, sign, _ in pairs):
         raise invalid_field(
-            "label", f"got {text[:100]!r}, expected up to {MAX_FILTER_LABELS} comma-separated name=value pairs"
+            "label",
+            (
+                f"invalid label filter: got {text[:100]!r}, expected up to {MAX_FILTER_LABELS} "
+                "comma-separated name=value pairs"
+            ),
         )
     return tuple((name, value) for name, _, value in pairs)
 
@@ -72,7 +78,7 @@ def _validate_parameter(name: str, value: str, kind: Any) -> None:
         msgspec.convert(value, kind)
     except msgspec.ValidationError:
         expected = kind.__metadata__[0].description
-        raise invalid_field(name, f"got {value[:100]!r}, expected {expected}") from None
+        raise invalid_field(name, f"invalid filter value: got {value[:100]!r}, expected {expected}") from None
 
 
 def _parse_time(name: str, query: Mapping[str, str]) -> int | None:

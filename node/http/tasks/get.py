@@ -1,4 +1,4 @@
-"""Handlers that read one task: its state, its existence, its timeline and its explanation."""
+"""HTTP handlers that report whether a task exists, its state, its past events and why it is in that state."""
 
 from aiohttp import web
 

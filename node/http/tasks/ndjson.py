@@ -113,7 +113,7 @@ class _SubmitStream:
                 if batch:
                     yield batch
             if len(rest) > MAX_LINE_BYTES:
-                raise too_large("", f"a line is longer than {MAX_LINE_BYTES:,} bytes")
+                raise too_large("", f"a line of the NDJSON request is longer than {MAX_LINE_BYTES:,} bytes")
         if rest.strip():
             yield [rest]
 
@@ -154,7 +154,9 @@ class _SubmitStream:
         if body.ref in self._refs:
             raise invalid_field("ref", f"the ref {body.ref!r} was used in an earlier line; refs must be unique")
         if len(self._refs) >= MAX_REFS:
-            raise too_large("ref", f"a stream can have at most {MAX_REFS:,} refs; refer to earlier tasks by ID")
+            raise too_large(
+                "ref", f"at most {MAX_REFS:,} tasks in a stream can have a `ref` name; refer to earlier tasks by ID"
+            )
         self._refs[body.ref] = task
 
     async def _submit(self, lines: Sequence[_InputLine]) -> None:

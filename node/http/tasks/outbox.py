@@ -32,7 +32,7 @@ def accepts_locally(query: dict[str, str]) -> bool:
     """Return whether the request has `accept=local`."""
     mode = query.get(ACCEPT)
     if mode not in (None, "local", "cluster"):
-        raise invalid_field(ACCEPT, f"got {mode[:40]!r}, expected `cluster` or `local`")
+        raise invalid_field(ACCEPT, f"invalid `accept` parameter: got {mode[:40]!r}, expected `cluster` or `local`")
     return mode == "local"
 
 
@@ -77,8 +77,8 @@ async def delete_entry(service: HttpService, request: HttpRequest) -> web.Stream
             409,
             "conflict",
             (
-                "cannot delete the outbox entry: it is being delivered, or its tasks have started in a minority "
-                "partition"
+                "it is too late to withdraw this submission from the outbox: it is being delivered to "
+                "the cluster, or its tasks have already started during a network partition"
             ),
             field="number",
         )

@@ -97,13 +97,13 @@ def _track_retries(service: HttpService) -> Iterator[Set[TaskId]]:
 def matches_filter(service: HttpService, task_filter: TaskFilter, task: Task) -> bool:
     """Return whether the task matches the filter.
 
-    A `reason` filter also matches what currently blocks a ready task.
+    For a ready task, the filter's `reason` is also compared with what prevents the task from starting, such as a quota.
     """
     return task_filter.matches(task) and task_filter.reason in (None, current_reason(task, service.peer.machine))
 
 
 async def find_ended_tasks(service: HttpService, task_filter: TaskFilter, window: SeqRange, limit: int) -> list[Task]:
-    """Return up to `limit` tasks from history, skipping outdated rows of tasks that have been retried."""
+    """Return up to `limit` finished tasks from the history, omitting those that have been retried since."""
     machine = service.peer.machine
     found: list[Task] = []
     while len(found) < limit:

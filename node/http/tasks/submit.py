@@ -26,7 +26,7 @@ from quorate.scheduling.model.task import TaskId
 YIELD_EVERY: Final = 200
 """Number of tasks to render before yielding to the event loop."""
 ISOLATED_S: Final = 2.0
-"""After this many seconds without quorum, `accept=local` submissions go directly to the outbox."""
+"""Seconds without a quorum after which the peer stores `accept=local` submissions without trying the cluster first."""
 REPLAYED_HEADER: Final = "Idempotent-Replayed"
 
 
@@ -105,7 +105,7 @@ def _decode_batch(service: HttpService, body: bytes) -> list[TaskRequest]:
     tasks, limit = decode(body, TaskBatchRequest).tasks, service.settings.limits.request_tasks
     if len(tasks) > limit:
         fix = "send fewer tasks or use a stream (application/x-ndjson)"
-        raise too_large("tasks", f"got {len(tasks):,} tasks, expected at most {limit:,}; {fix}")
+        raise too_large("tasks", f"the batch is too large: got {len(tasks):,} tasks, expected at most {limit:,}; {fix}")
     return tasks
 
 

@@ -104,7 +104,7 @@ def _is_unknown(service: HttpService, handler: str) -> bool:
 def _check_signature(
     service: HttpService, handler: str, args: Sequence[Any] | Mapping[str, Any]
 ) -> tuple[str, str] | None:
-    """Return the path within `args` and an error message if the arguments do not match the signature."""
+    """Check a task's arguments against its handler's signature. On a mismatch, return the field and a message."""
     if isinstance(args, Mapping) and RESULT in args:
         return None  # The arguments are another task's result, which is not known yet.
     declaration = service.find_declaration(handler)
@@ -117,7 +117,7 @@ def _check_signature(
 
 
 async def refresh_configs(service: HttpService, names: Sequence[str | None], timeout_s: float) -> None:
-    """Catch up with the leader if any config is unknown, because the local replica may be lagging."""
+    """Catch up with the leader if a named task config is missing here, because it may have just been created."""
     configs = service.peer.machine.configs
     if any(name is not None and name not in configs for name in names):
         await service.gateway.read_index(timeout_s)

@@ -33,7 +33,11 @@ async def post_wait(service: HttpService, request: HttpRequest) -> web.StreamRes
     limit = service.settings.limits.request_tasks
     if len(body.ids) > limit:
         raise too_large(
-            "ids", f"got {len(body.ids):,} IDs, expected at most {limit:,}; split them into several requests"
+            "ids",
+            (
+                f"the request waits for too many tasks: got {len(body.ids):,} IDs, expected at most "
+                f"{limit:,}; split them into several requests"
+            ),
         )
     ids = [TaskId(task) for task in body.ids]
     if len(set(ids)) < len(ids):

@@ -240,7 +240,7 @@ def test_bracketed_ipv6_address_is_accepted(tmp_path: Path) -> None:
             "cluster: shop\nplacement: {weights: {capability: 0, performance: 0, availability: 0}}",
             2,
             "placement.weights",
-            "all weights are 0",
+            "all placement weights are 0",
             "remove",
         ),
         (
@@ -358,7 +358,7 @@ def test_malformed_file_is_rejected(tmp_path: Path, content: bytes, got: str) ->
 
 
 def test_missing_file_is_reported(tmp_path: Path) -> None:
-    with pytest.raises(ConfigError, match=r"nowhere\.yaml: cannot be read: No such file"):
+    with pytest.raises(ConfigError, match=r"nowhere\.yaml: the file cannot be read: No such file"):
         load(tmp_path / "nowhere.yaml")
 
 

@@ -115,7 +115,7 @@ def test_tasks_submitted_by_same_handler_can_depend_on_each_other(context: Conte
 
 
 def test_handler_cannot_wait_for_child_task_that_is_not_yet_committed(context: Context) -> None:
-    with pytest.raises(RuntimeError, match="cannot wait for staged task"):
+    with pytest.raises(RuntimeError, match="cannot wait for task"):
         context.submit("t.add", a=1).result(timeout=5)
 
 

@@ -75,7 +75,7 @@ async def test_replaying_raft_log_fails_if_history_database_belongs_to_another_c
     history = harness.open()
     history.append(1, [row(1)])
     history = await harness.reopen()
-    with pytest.raises(HistoryError, match="another log"):
+    with pytest.raises(HistoryError, match="does not match this peer's Raft log"):
         history.append(1, [row(1, id="another-task")])
 
 

@@ -329,7 +329,7 @@ async def test_limiter_allows_burst_then_enforces_rate(client: AsyncClient, othe
     for _ in range(4):
         await gateway.acquire()
     assert session.boottime_s() - started >= 0.08, "expected a burst of two, then 20 permits per second"
-    with pytest.raises(ConflictError, match="has no permits available for"):
+    with pytest.raises(ConflictError, match="cannot grant the permits for another"):
         await other.limiter("gateway", 20, burst=2).acquire(2, wait=0)
 
 
