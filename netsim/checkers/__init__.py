@@ -138,7 +138,10 @@ def scheduling_checkers(world: World, record: ClientRecord, ledger: Ledger) -> l
 
 
 def checkers_for_partial_run(world: World, record: ClientRecord) -> list[Checker]:
-    """Create all checkers except the one that requires every task to finish."""
+    """Create the checkers for a simulation that may stop while tasks are still unfinished.
+
+    This returns every checker except the one that requires all tasks to finish.
+    """
     return [checker for checker in all_checkers(world, record) if not isinstance(checker, TasksFinish)]
 
 

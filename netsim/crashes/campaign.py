@@ -34,7 +34,7 @@ from quorate.netsim.world.clock import SeededEntropy
 STATES_PER_RECORDING = 1_000
 FAULTS_PER_RECORDING = 10
 OFFLINE_TRIALS_PER_CLUSTER_TRIAL = 50
-"""Number of corruption trials that only run recovery on the files, for each one that uses a running cluster."""
+"""How many corruption trials only run recovery on the files, per trial that restarts a peer in a cluster."""
 KILL_PROBABILITY = 0.2
 """Probability that a crash is a process kill rather than a power loss."""
 CLEAN_STOP_PROBABILITY = 0.5
@@ -53,7 +53,7 @@ class CorruptionCounts(msgspec.Struct):
     recovered: int = 0
     """Trials in which the peer detected the corruption and recovered from its other files."""
     repaired: int = 0
-    """Trials in a running cluster after which the replicas converged."""
+    """Trials in which the peer restarted with corrupted files in a running cluster, and all replicas converged."""
 
 
 class CrashReport(msgspec.Struct):
@@ -64,7 +64,7 @@ class CrashReport(msgspec.Struct):
     with_unflushed_records: int = 0
     """Number of simulated crashes after which some records had survived although they were never flushed."""
     starts: int = 0
-    """Verified restarts after a crash in a running cluster."""
+    """Number of times that a peer crashed in a running cluster and was verified to have recovered its data."""
     flips: CorruptionCounts = msgspec.field(default_factory=CorruptionCounts)
     truncations: CorruptionCounts = msgspec.field(default_factory=CorruptionCounts)
 
@@ -134,7 +134,9 @@ class _TrialRunner:
         try:
             trial(SeededEntropy(f"{self._seed} {name}"))
         except (Violation, *RECOVERY_ERRORS) as error:
-            raise Violation(CHECK, f"recording {self._seed}, {name}: {error}") from error
+            raise Violation(
+                CHECK, f"the trial '{name}' failed on the disk writes recorded with seed {self._seed}: {error}"
+            ) from error
 
     def _pick_batch(self, rng: SeededEntropy) -> tuple[PeerId, RecordedBatch]:
         """Pick a random recorded batch of disk operations for a trial.
@@ -159,7 +161,13 @@ class _TrialRunner:
         recovered = recover_state(files, settings)
         number = count_surviving_records(recovered, batch.log, batch.unacked_records, batch.directory.durable())
         if number is None:
-            raise Violation(CHECK, f"{peer} lost flushed data; recovery found {_describe(recovered)}")
+            raise Violation(
+                CHECK,
+                (
+                    f"peer {peer} lost flushed data in a simulated crash; recovery found only this state: "
+                    f"{_describe(recovered)}"
+                ),
+            )
         verify_startup(files, settings, recovered, self._recorder.hashes)
         return number
 
@@ -200,7 +208,10 @@ class _TrialRunner:
             else:
                 raise Violation(
                     CHECK,
-                    (f"{corrupted.description}: the peer recovered from the corruption but did not warn about it"),
+                    (
+                        f"the peer recovered from a corrupted file ({corrupted.description}) but did not warn "
+                        "about the corruption"
+                    ),
                 )
             verify_startup(corrupted.files, settings, after, self._recorder.hashes)
         else:
@@ -209,12 +220,16 @@ class _TrialRunner:
     def _check_missing_records(
         self, corrupted: CorruptedFiles, batch: RecordedBatch, after: RecoveredState, counts: CorruptionCounts
     ) -> None:
-        """Check a trial in which corruption caused recovery to find fewer records."""
+        """Check a trial in which recovery found fewer WAL records in the corrupted files than in the intact ones."""
         if count_surviving_wal_records(after, batch.log, batch.unacked_records) is not None:
             counts.harmless += 1  # The missing records were never acknowledged.
             return
         raise Violation(
-            CHECK, f"{corrupted.description}: corruption was not detected; recovery found {_describe(after)}"
+            CHECK,
+            (
+                f"recovery did not detect a corrupted file ({corrupted.description}) and returned the wrong "
+                f"state: {_describe(after)}"
+            ),
         )
 
     # --- trials in the running cluster

@@ -64,7 +64,7 @@ class Inode(msgspec.Struct, frozen=True):
         return bytes(image[:length])
 
     def _surviving_length(self, rng: UniformSource, keep: float) -> int:
-        """Pick a length between the synced length and the cached length."""
+        """Pick the file's length after a power loss, between its length at the last sync and its current length."""
         low, high = len(self.durable), len(self.data)
         if high <= low or rng.random() < keep:
             return max(low, high)
@@ -148,7 +148,10 @@ class CrashDirectory:
             self._execute_one(op)
 
     def execute_partially(self, op: DiskOp, fraction: float) -> None:
-        """Execute part of an operation: the first sectors of a write, or a rename without the directory sync."""
+        """Execute only the beginning of a disk operation, as if a crash had interrupted it.
+
+        A write stores only its first sectors. A rename takes place, but the directory is not synced.
+        """
         match op:
             case Write(name, offset, data):
                 cut = (offset + int(len(data) * fraction)) // SECTOR * SECTOR

@@ -14,7 +14,7 @@ from quorate.netsim.world.disk import CallLater, SimDisk
 
 
 class RecordedBatch:
-    """A batch of disk operations, with the directory and the acknowledged log as they were before it."""
+    """A batch of disk operations, together with the files and the flushed Raft log from just before the batch ran."""
 
     def __init__(
         self,
@@ -27,7 +27,10 @@ class RecordedBatch:
         self.ops = ops
         self.log = log
         self.unacked_records = unacked_records
-        """WAL records whose flush was not confirmed: those left by a killed process, then those that `ops` writes."""
+        """WAL records that may or may not survive a crash, because their flush has not completed.
+
+        Records that an earlier, killed process wrote come first, followed by the records that this batch writes.
+        """
 
 
 OpenHook = Callable[["CrashDisk"], tuple[WrittenRecord, ...]]
@@ -46,7 +49,7 @@ class CrashDisk(SimDisk):
         self.directory = CrashDirectory()
         self.recorded_batches: list[RecordedBatch] = []
         self.log = WalModel()
-        """The log as of the last acknowledged flush."""
+        """The contents of the Raft log at the last flush that the disk confirmed to the peer."""
         self.unacked_records: tuple[WrittenRecord, ...] = ()
         self._crash_rng = entropy
         self._after = schedule
@@ -131,7 +134,7 @@ class CrashDisk(SimDisk):
 
 
 def crash(directory: CrashDirectory, ops: Sequence[DiskOp], rng: SeededEntropy) -> None:
-    """Simulate a crash during `ops`: execute a random prefix and part of the next operation."""
+    """Simulate a crash: execute a random number of the disk operations in `ops`, and then part of the next one."""
     done = rng.below(len(ops) + 1)
     directory.execute(ops[:done])
     if done < len(ops):

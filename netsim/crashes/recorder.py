@@ -20,7 +20,7 @@ SEGMENT_SIZES_BYTES = (4_096, 6_144, 16_384)
 """WAL segment sizes. They are small so that a short run rotates often."""
 SUBMIT_INTERVAL_S = 0.03
 DOWN_S = 1.5
-"""Downtime that is long enough for the other peers to compact the entries that this peer needs."""
+"""How long a stopped peer stays down. Meanwhile the others compact their logs, so it needs a snapshot to catch up."""
 CATCH_UP_S = 30.0
 
 
@@ -57,7 +57,7 @@ class DiskRecorder:
     # --- checks
 
     def _verify_on_open(self, disk: CrashDisk) -> tuple[WrittenRecord, ...]:
-        """Check that recovery finds all acknowledged data, and return the surviving unacknowledged records."""
+        """Check that recovery finds every flushed WAL record, and return the unflushed records that also survived."""
         self.starts += 1
         peer = next(peer for peer, known in self.disks.items() if known is disk)
         settings = self.world.settings_of(peer)
@@ -67,7 +67,9 @@ class DiskRecorder:
             return disk.unacked_records  # The peer's own startup raises the same error to the caller.
         number = count_surviving_records(recovered, disk.log, disk.unacked_records, disk.directory.durable())
         if number is None:
-            raise Violation(CHECK, f"{peer} lost flushed data during recovery", self.world.now)
+            raise Violation(
+                CHECK, f"peer {peer} restarted without some of the data that it had flushed to disk", self.world.now
+            )
         return disk.unacked_records[:number]
 
     def _check_invariants(self, host: SimHost) -> None:
@@ -76,9 +78,16 @@ class DiskRecorder:
             return
         known = self.hashes.setdefault(peer.machine.index, peer.machine.state_hash)
         if known != peer.machine.state_hash:
-            raise Violation(CHECK, f"state of {host.id} diverged at index {peer.machine.index}", self.world.now)
+            raise Violation(
+                CHECK,
+                (
+                    f"the state of peer {host.id} differs from the state recorded earlier for log index "
+                    f"{peer.machine.index}"
+                ),
+                self.world.now,
+            )
         if peer.raft.role == "leader" and self._leaders.setdefault(peer.raft.term, host.id) != host.id:
-            raise Violation(CHECK, f"two leaders in term {peer.raft.term}", self.world.now)
+            raise Violation(CHECK, f"two peers became leader in the same term ({peer.raft.term})", self.world.now)
 
     def _submit_load(self) -> None:
         live = [host.peer for host in self.world.live() if host.peer is not None]
@@ -123,7 +132,7 @@ class DiskRecorder:
             try:
                 self.world.start(peer)
             except RECOVERY_ERRORS as error:
-                raise Violation(CHECK, f"{peer} cannot recover its own files after a crash: {error}") from error
+                raise Violation(CHECK, f"peer {peer} cannot recover its own files after a crash: {error}") from error
             if twice:
                 self.world.run(0.02 * self._rng.random())
 
@@ -161,7 +170,9 @@ class DiskRecorder:
             return running is not None and running.machine.index >= goal and running.raft.is_voter(peer)
 
         if not self.world.run_until(has_caught_up, CATCH_UP_S):
-            raise Violation(CHECK, f"{peer} did not catch up within {CATCH_UP_S:g} s", self.world.now)
+            raise Violation(
+                CHECK, f"peer {peer} did not catch up with the committed log within {CATCH_UP_S:g} s", self.world.now
+            )
 
     def recorded_batches(self) -> list[tuple[PeerId, RecordedBatch]]:
         return [(peer, batch) for peer, disk in self.disks.items() for batch in disk.recorded_batches]

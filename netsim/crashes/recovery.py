@@ -74,7 +74,7 @@ class RecoveredState(msgspec.Struct, frozen=True):
     """Whether recovery discarded the WAL's entries because they do not continue from the snapshot."""
 
     def has_same_log(self, other: "RecoveredState") -> bool:
-        """Compare peer identity, term, vote and log entries, ignoring compacted entries and the restart counter."""
+        """Return whether two recovered states have the same peer identity, term, vote and uncompacted log entries."""
         if (self.identity, self.term, self.vote) != (other.identity, other.term, other.vote):
             return False
         low = max(self.base[0], other.base[0])
@@ -156,7 +156,9 @@ class _NullPorts:
     def set_peers(self, peers: Mapping[str, str]) -> None: ...
 
     def start(self, attempt: Attempt) -> None:
-        raise AssertionError(f"task {attempt.task} was started during recovery")
+        raise AssertionError(
+            f"the peer started task {attempt.task} while recovering its data directory, when it must not run tasks"
+        )
 
     def cancel(self, task: TaskId, fence: int) -> None: ...
 
@@ -185,9 +187,11 @@ def open_peer(files: Files, settings: PeerSettings) -> tuple[Peer, StaticDisk, S
 def verify_startup(
     files: Files, settings: PeerSettings, recovered: RecoveredState, hashes: Mapping[int, bytes]
 ) -> None:
-    """Open a peer, check its state, execute its startup writes and check that the files can still be recovered.
+    """Check that a peer starts correctly from the given files and leaves them recoverable.
 
-    `hashes` maps log indexes to the cluster's state hashes. Raises `Violation` or one of `RECOVERY_ERRORS`.
+    The peer's restored state must match `hashes`, which maps log indexes to the cluster's state hashes. The writes that
+    the peer makes during startup are then applied, and recovery must succeed again. Raises `Violation` or one of
+    `RECOVERY_ERRORS` on failure.
     """
     peer, disk, recovery = open_peer(files, settings)
     index = peer.machine.index
@@ -216,11 +220,16 @@ def verify_startup(
                 ),
             )
         if recovered.incarnation and not recovered.log_reset and not reopened.has_same_log(recovered):
-            raise Violation(CHECK, "the peer's startup writes changed the recovered log")
+            raise Violation(
+                CHECK,
+                ("the files that the peer wrote during startup changed its Raft log; startup must preserve the log"),
+            )
 
 
 def _recover_again(directory: CrashDirectory, settings: PeerSettings) -> RecoveredState:
     try:
         return recover_state(directory.visible(), settings)
     except RECOVERY_ERRORS as error:
-        raise Violation(CHECK, f"recovery failed after the peer's startup writes: {error}") from error
+        raise Violation(
+            CHECK, f"the data directory can no longer be recovered after the peer wrote to it during startup: {error}"
+        ) from error

@@ -47,15 +47,17 @@ def _records(write: Write, number: int) -> Iterator[WrittenRecord]:
     while offset < len(data):
         record = read_record(data, number, offset)
         if not isinstance(record, WalRecord):
-            raise AssertionError(f"invalid WAL record written at offset {offset} of segment {number}: {record}")
+            raise AssertionError(
+                f"the peer wrote an invalid record at offset {offset} of WAL segment {number}: {record}"
+            )
         yield WrittenRecord(record.kind, record.payload)
         offset = record.end
 
 
 class WalModel:
-    """The term, vote and entries implied by a sequence of records.
+    """The Raft term, vote and log entries that result from applying a sequence of WAL records.
 
-    `base` is the index and term before the first entry.
+    `base` is the (index, term) of the entry just before the first stored entry.
     """
 
     def __init__(self) -> None:
@@ -91,7 +93,7 @@ class WalModel:
         return self.entries[-1][1] if self.entries else self.base[0]
 
     def term_at(self, index: int) -> int | None:
-        """Return the term at `index`, or None if it is neither the base nor a stored entry."""
+        """Return the term of the log entry at `index`, or None if this model does not know that entry's term."""
         position = index - self.base[0]
         if position == 0:
             return self.base[1]

@@ -28,7 +28,10 @@ class SearchBudget:
         self._deadline = None if seconds is None else time.monotonic() + seconds
 
     def grant(self) -> int:
-        """Reserve a batch of at least one step and return its size. Raises `BudgetExhaustedError` if none is left."""
+        """Take a batch of search steps out of the budget, and return how many steps the caller may now run.
+
+        Raises `BudgetExhaustedError` if the budget is used up.
+        """
         if self._remaining <= 0 or (self._deadline is not None and time.monotonic() >= self._deadline):
             raise BudgetExhaustedError
         granted = min(self._remaining, STEPS_PER_CLOCK_CHECK)
@@ -36,11 +39,14 @@ class SearchBudget:
         return granted
 
     def renewed(self) -> "SearchBudget":
-        """Return a fresh budget with the same limits."""
+        """Return a new, unused budget with the step and time limits that this budget started with."""
         return SearchBudget(self._steps, self._seconds)
 
     def sub_budget(self, steps: int) -> "SearchBudget":
-        """Return a budget of at most `steps` with the same deadline. Its steps are not charged to this budget."""
+        """Return a separate budget of at most `steps` search steps that expires when this budget does.
+
+        Using the new budget does not reduce the steps that remain in this one.
+        """
         child = SearchBudget(min(steps, self._remaining))
         child._deadline = self._deadline
         return child

@@ -39,7 +39,7 @@ class Counterexample(msgspec.Struct, frozen=True):
 
     operations: tuple[HistoryOperation, ...]
     from_any_state: bool
-    """Whether the subhistory fails from every start state, not only from the initial state."""
+    """Whether these operations are non-linearizable regardless of the object's state before the first of them."""
     is_minimal: bool
     """False if the budget ran out during minimization."""
     order: tuple[HistoryOperation, ...] = ()
@@ -71,7 +71,10 @@ def check_key(
 
 
 def _is_valid_in_call_order(operations: Sequence[HistoryOperation], model: SequentialModel, state: ModelState) -> bool:
-    """Return whether the completed operations are valid in call order, which usually makes a search unnecessary."""
+    """Return whether the completed operations give their recorded results when run in the order of their calls.
+
+    Most histories pass this cheap test, and then no search for another order is needed.
+    """
     for operation in operations:
         if not operation.is_open:
             state = model.step(state, operation)
@@ -101,7 +104,10 @@ def _as_open(operation: HistoryOperation) -> HistoryOperation:
 def minimize(
     operations: Sequence[HistoryOperation], stuck: HistoryOperation | None, model: SequentialModel, budget: SearchBudget
 ) -> Counterexample:
-    """Minimize the non-linearizable history of one key. `stuck` comes from `check_key`."""
+    """Shrink the non-linearizable history of one key to a minimal counterexample.
+
+    `stuck` is the operation that `check_key` could not linearize.
+    """
     minimizer = _Minimizer(operations if stuck is None else until(operations, stuck.ret), model, budget)
     try:
         minimizer.run()
@@ -120,7 +126,7 @@ class _Minimizer:
         self.operations = sort_by_call(model.prune(operations))
 
     def run(self) -> None:
-        """Reduce until nothing changes. May raise `BudgetExhaustedError`."""
+        """Remove operations from the history until no more can be removed. May raise `BudgetExhaustedError`."""
         self._bisect_suffix()
         before = len(self.operations) + 1
         while len(self.operations) < before:
@@ -152,7 +158,7 @@ class _Minimizer:
     # --- reductions
 
     def _trim_suffix(self) -> None:
-        """Drop everything after the operation at which the search fails."""
+        """Cut off the history after the first operation that cannot be linearized."""
         if len(self.operations) > MAX_CHEAP_SEARCH_OPERATIONS:
             return
         try:
@@ -163,10 +169,10 @@ class _Minimizer:
         self._keep(until(self.operations, self.operations[stuck_at].ret))
 
     def _bisect_suffix(self) -> None:
-        """Find the shortest non-linearizable prefix by bisection, if the model can check prefixes without a search.
+        """Shorten the history to its shortest non-linearizable prefix, using binary search.
 
-        Only register models can. Cutting a queue history leaves dequeues with an unknown outcome, and checking those
-        needs an expensive search.
+        This checks many prefixes, so it is done only for registers, which have a fast check. A prefix of a queue
+        history can contain unfinished dequeues, which make the check expensive.
         """
         if self._model.wildcard_state is None or self._model.decide(self.operations, self.start) is None:
             return
@@ -177,7 +183,10 @@ class _Minimizer:
         return self._fails(until(self.operations, end), self.start)
 
     def _trim_prefix(self) -> None:
-        """Find the shortest failing suffix, doubling the window so that short suffixes are tried first."""
+        """Drop as much as possible from the start of the history while the rest stays non-linearizable.
+
+        A short suffix is tried first, and its length is doubled until it is not linearizable.
+        """
         wildcard = self._model.wildcard_state
         if wildcard is None:
             return
@@ -220,9 +229,10 @@ class _Minimizer:
         self.operations = sort_by_call(self._model.prune(operations))
 
     def _bisect(self, positions: Sequence[int], fails: Callable[[int], bool]) -> int:
-        """Find by binary search the first position at which the cut history is not linearizable, and return its index.
+        """Return the index of the first candidate position at which cutting the history leaves it non-linearizable.
 
-        The history must also be non-linearizable at every later position, including the last.
+        This is a binary search. It assumes that the last candidate has this property, and that if one candidate has it,
+        all later ones do too.
         """
         low, high = 0, len(positions) - 1
         while low < high:

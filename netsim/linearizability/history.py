@@ -106,7 +106,12 @@ class OperationHistory:
             )
         if self._calls == MAX_OPERATIONS:
             raise MalformedHistoryError(
-                event.position, "type", f"the history has more than {MAX_OPERATIONS:,} operations; split it"
+                event.position,
+                "type",
+                (
+                    f"the history has more than {MAX_OPERATIONS:,} operations; split it into smaller "
+                    "histories and check each one"
+                ),
             )
         self._calls += 1
         self._in_flight[process] = event
@@ -117,13 +122,19 @@ class OperationHistory:
             message = f"got {type!r}, but process {process!r} has no operation in flight; expected an invoke first"
             raise MalformedHistoryError(event.position, "type", message)
         if event.f != invocation.f:
-            message = f"got {event.f!r}, expected {invocation.f!r}, as invoked at {invocation.position}"
+            message = (
+                f"got {event.f!r}, expected {invocation.f!r}, which is the operation that this process "
+                f"invoked at event {invocation.position}"
+            )
             raise MalformedHistoryError(event.position, "f", message)
         if event.key not in (None, invocation.key):
             raise MalformedHistoryError(
                 event.position,
                 "key",
-                f"differs from the key invoked at {invocation.position}; expected the same key or null",
+                (
+                    "the key of this response differs from the key of its invocation at event "
+                    f"{invocation.position}; use the same key or null"
+                ),
             )
         if type == "ok":
             operation = self._build_ok_operation(process, invocation, event)

@@ -31,7 +31,7 @@ class OperationSignature(msgspec.Struct, frozen=True):
     argument: ValueValidator
     result: ValueValidator
     echoes_argument: bool = False
-    """Whether the result must equal the argument or be null."""
+    """Whether the operation's result, unless it is null, must repeat the operation's argument."""
 
 
 def _never(_operation: HistoryOperation) -> bool:
@@ -68,15 +68,15 @@ class SequentialModel(msgspec.Struct, frozen=True, kw_only=True):
     signatures: Mapping[str, OperationSignature] = {}
     """Signatures by operation name. If empty, every name and value is accepted."""
     is_read_only: Callable[[HistoryOperation], bool] = _never
-    """Whether an operation never changes the state.
+    """Returns whether an operation only reads the state.
 
-    If such an operation is valid in the current state, `step` must return the same state object, except in
-    `wildcard_state`.
+    For a valid read-only operation, `step` must return the very state object that it was given, not a copy. The
+    exception is `wildcard_state`, which a read may replace with the state that it observed.
     """
     equivalence_key: Callable[[HistoryOperation], Hashable] = _no_equivalence
-    """Returns equal keys for interchangeable operations, or None.
+    """Returns a key that is equal for interchangeable operations, or None if the operation has no equivalent.
 
-    Among operations with equal keys, the search tries only the one that returns first.
+    When several interchangeable operations could come next, the search tries only the one that returned first.
     """
     prune: Callable[[Sequence[HistoryOperation]], list[HistoryOperation]] = _keep_all
     """Drops the operations that have an unknown outcome and cannot affect the verdict."""
@@ -87,9 +87,10 @@ class SequentialModel(msgspec.Struct, frozen=True, kw_only=True):
     wildcard_state: ModelState | None = None
     """A state that matches every state. It lets a counterexample start in the middle of a history."""
     removal_set: Callable[[Collection[int], Sequence[HistoryOperation]], set[int]] = _remove_nothing
-    """Given the call positions of operations to remove, returns the positions that can be removed together.
+    """Chooses which operations to remove together when a counterexample is being shrunk.
 
-    Removing the returned set from a linearizable history must leave it linearizable.
+    It receives the proposed operations, identified by the positions of their calls, and returns a set that is safe to
+    remove. A set is safe if removing it can never make a linearizable history non-linearizable.
     """
     describe: Callable[[Any], str] = str
     """Describes a state as the end of the sentence "The object ..."."""

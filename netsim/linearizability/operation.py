@@ -1,7 +1,7 @@
-"""One client operation in a history: its argument, its result and its call and return positions.
+"""One client operation in a history, with its argument and its result.
 
-`a.ret < b.call` means that a returned before b was called. Nothing else is known about their order. Values are compared
-as JSON, so `1`, `true` and `"1"` all differ.
+`call` and `ret` are the positions of the operation's invocation and response in the history. Operation `a` is known to
+precede operation `b` only if `a.ret < b.call`. Values are compared as JSON, so `1`, `true` and `"1"` all differ.
 """
 
 from enum import Enum
@@ -37,7 +37,11 @@ class HistoryOperation(msgspec.Struct, frozen=True, gc=False):
     result: Value
     call: int
     ret: int
-    """The return position. NEVER means that the operation may take effect at any time after the call, or never."""
+    """The position of the operation's response in the history.
+
+    It is `NEVER` if the outcome is unknown. Such an operation may take effect at any time after its call, or not at
+    all.
+    """
 
     @property
     def is_open(self) -> bool:

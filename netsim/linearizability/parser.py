@@ -36,7 +36,7 @@ def _lines(file: BinaryIO) -> Iterator[tuple[int, bytes]]:
         number += 1
         if len(line) > MAX_LINE_BYTES:
             raise MalformedHistoryError(
-                number, "line", f"longer than {MAX_LINE_BYTES:,} bytes; expected one event per line"
+                number, "line", f"the line is longer than {MAX_LINE_BYTES:,} bytes; write one event per line"
             )
         if line.strip():
             yield number, line
@@ -46,26 +46,39 @@ def _parse_event(number: int, line: bytes) -> dict[str, Any]:
     try:
         event = msgspec.json.decode(line)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
-        raise MalformedHistoryError(number, "line", f"not JSON ({error}); expected one object per line") from None
+        raise MalformedHistoryError(
+            number, "line", f"the line is not JSON ({error}); write one JSON object per line"
+        ) from None
     if not isinstance(event, dict):
-        raise MalformedHistoryError(number, "line", "not an object; expected {process, type, f, value, key, time}")
+        raise MalformedHistoryError(
+            number,
+            "line",
+            (
+                "the JSON value is not an object; expected an object with the fields process, type, f, value, "
+                "key and time"
+            ),
+        )
     for name in event:
         if name not in FIELDS:
-            raise MalformedHistoryError(number, name[:80], f"not a field of an event; expected {', '.join(FIELDS)}")
+            raise MalformedHistoryError(
+                number,
+                name[:80],
+                f"this name is not a field of a history event; the valid fields are {', '.join(FIELDS)}",
+            )
     for name in FIELDS[:3]:
         if name not in event:
-            raise MalformedHistoryError(number, name, "is missing")
+            raise MalformedHistoryError(number, name, "this required field is missing from the event")
     return event
 
 
 def _record(history: OperationHistory, number: int, event: dict[str, Any]) -> None:
     process, kind, f = event["process"], event["type"], event["f"]
     if isinstance(process, bool) or not isinstance(process, int | str):
-        raise MalformedHistoryError(number, "process", "expected an integer or a string")
+        raise MalformedHistoryError(number, "process", "the process ID must be an integer or a string")
     if kind not in TYPES:
-        raise MalformedHistoryError(number, "type", f"expected one of {', '.join(TYPES)}")
+        raise MalformedHistoryError(number, "type", f"the event type must be one of {', '.join(TYPES)}")
     if not isinstance(f, str):
-        raise MalformedHistoryError(number, "f", "expected the name of an operation")
+        raise MalformedHistoryError(number, "f", "the field `f` must be a string with the name of an operation")
     type_: EventType = kind
     history.record(process, type_, f, event.get("value"), event.get("key"), number)
 
@@ -74,9 +87,11 @@ def _check_time(number: int, time: object, before: float | None) -> float | None
     if time is None:
         return before
     if isinstance(time, bool) or not isinstance(time, int | float):
-        raise MalformedHistoryError(number, "time", "expected a number")
+        raise MalformedHistoryError(number, "time", "the time of an event must be a number")
     if before is not None and time < before:
         raise MalformedHistoryError(
-            number, "time", f"got {time}, which is earlier than the preceding {before}; sort the lines by time"
+            number,
+            "time",
+            (f"the event's time {time} is earlier than the preceding event's time {before}; sort the lines by time"),
         )
     return time

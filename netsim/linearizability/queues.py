@@ -87,7 +87,7 @@ def _is_unambiguous(same: Sequence[HistoryOperation]) -> bool:
 
 
 class EnqueuedValue(NamedTuple):
-    """A queued value with the call and return positions of its enqueue."""
+    """A value in the queue, with the positions in the history at which its enqueue was called and returned."""
 
     call: int
     ret: int
@@ -95,13 +95,14 @@ class EnqueuedValue(NamedTuple):
 
 
 def step_lazily(state: tuple[EnqueuedValue, ...], operation: HistoryOperation) -> ModelState:
-    """Apply an operation, leaving concurrently enqueued values unordered until one is dequeued.
+    """Apply a queue operation without yet deciding the order of values that were enqueued concurrently.
 
-    This saves the search from trying every order of concurrent enqueues. `state` is sorted by call position.
+    The order is decided only when a value is dequeued, which saves the search from trying every order of concurrent
+    enqueues. `state` lists the queued values in the order in which their enqueues were called.
 
-    Two queued values can swap places if their enqueues overlapped: the queue was not empty in between, and any dequeue
-    removed a value ahead of both. If several queued copies of a value could be dequeued, the one whose enqueue returned
-    first is removed, because that constrains the others least.
+    Deciding late is safe because no operation can have observed the order of two values that are both still queued. If
+    a dequeue matches several equal values, it removes the one whose enqueue returned first, because that leaves the
+    most possible orders for the remaining values.
     """
     if operation.f == ENQUEUE:
         item = EnqueuedValue(operation.call, operation.ret, operation.argument)

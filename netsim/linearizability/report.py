@@ -13,7 +13,10 @@ SHOWN_CHARS = 120
 
 
 def format_verdict(verdict: LinearizabilityVerdict, returns: dict[int, int]) -> Iterator[str]:
-    """Yield the lines of a text report. `returns` maps call positions to return positions."""
+    """Yield the lines of a text report on a linearizability verdict.
+
+    `returns` maps the line number of each invocation in the history file to the line number of its response.
+    """
     checked = f"{_count(verdict.operations, 'operation')} on {_count(verdict.keys, 'key')}"
     if verdict.result == "linearizable":
         yield f"Linearizable: {checked}."

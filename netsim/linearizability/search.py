@@ -1,17 +1,22 @@
 """Search for a linearization, using Wing and Gong's algorithm (1993) with Lowe's memoization (2017).
 
-A linearization is an order that the model accepts and that respects real time. The search is complete: if it ends
-within its budget without finding one, none exists.
+A linearization is an order of the operations that the model accepts and that respects real time. The search is
+complete: if it ends within its budget without finding one, none exists.
 
-The search builds the order by appending (placing) one operation at a time, and must place every completed operation.
-The unplaced operation that returns first is the deadline, and only operations called before that return are candidates.
-Everything that returned earlier is already placed, so the other placed operations fit in a small bit set, in which
-non-overlapping operations share a bit. The configuration (deadline, bits, state) determines the rest of the search, so
-each one is visited only once. Candidates are kept in linked lists and restored on backtracking with Knuth's dancing
-links. Operations with an unknown outcome keep their bit permanently and are tried last.
+The search builds the order by appending ("placing") one operation at a time, and backtracks when it is stuck. Every
+completed operation must be placed. Among the operations not yet placed, the one that returned first is called the
+deadline. Only an operation that was called before the deadline returned may be placed next.
 
-Two rules prune the search. Of several equivalent concurrent operations, only the one that returns first is tried. A
-read-only operation that matches the current state is placed immediately, since moving it earlier changes no state.
+To avoid repeated work, the search remembers each configuration that it has visited. A configuration consists of the
+deadline, the model's state and the set of placed operations. That set is stored as a small bit set: operations that
+returned before the deadline are always placed, so later operations can reuse their bits. An operation with an unknown
+outcome never returns, so its bit is never reused.
+
+Candidates are kept in linked lists and restored on backtracking with Knuth's dancing links. Operations with an unknown
+outcome are tried after the completed state changes.
+
+Two rules prune the search. Of several equivalent concurrent operations, only the one that returned first is tried. A
+read that matches the current state is placed immediately, because it cannot affect any other operation.
 """
 
 import heapq
@@ -74,7 +79,10 @@ def assign_slots(operations: Sequence[HistoryOperation]) -> list[int]:
 def search(  # noqa: C901, PLR0912, PLR0915
     operations: Sequence[HistoryOperation], model: SequentialModel, start: ModelState, budget: SearchBudget
 ) -> SearchResult:
-    """Search for a linearization of operations sorted by call. May raise `BudgetExhaustedError`."""
+    """Search for a linearization of the operations, which must be sorted by the time of their calls.
+
+    Raises `BudgetExhaustedError` if the search exceeds its budget.
+    """
     count = len(operations)
     due = sorted((n for n in range(count) if operations[n].ret != NEVER), key=lambda n: operations[n].ret)
     last = len(due)
@@ -188,11 +196,10 @@ def _ranks(due: Sequence[int], count: int) -> list[int]:
 
 
 def _earlier_equivalents(operations: Sequence[HistoryOperation], model: SequentialModel) -> list[list[int]]:
-    """For each operation, list the interchangeable concurrent operations that return earlier.
+    """For each operation, list the equivalent concurrent operations that the search must linearize before it.
 
-    The search does not try an operation until all of these are linearized, because swapping interchangeable operations
-    cannot change the verdict. An operation that never returned lists only the previous interchangeable one that never
-    returned, so those are tried in call order.
+    Swapping two equivalent operations cannot change the verdict, so the search tries only one order: the order in which
+    they returned. Equivalent operations that never returned are tried in the order in which they were called.
     """
     equivalents: list[list[int]] = [[] for _ in operations]
     recent: dict[Hashable, list[int]] = {}

@@ -26,9 +26,10 @@ STATES = frozenset((NOT_FOUND, "held", "scheduled", "blocked", "ready", "running
 
 
 class SubmissionModelState(NamedTuple):
-    """The state of the task behind one idempotency key.
+    """The modeled state of the task that one idempotency key refers to.
 
-    `task` is UNKNOWN until an operation reveals the ID. `stage` is ALIVE or a terminal state.
+    `task` is the task's ID, or `UNKNOWN` until a response has contained it. `stage` is `ALIVE` while the task is
+    unfinished, and its terminal state afterwards.
     """
 
     task: Value

@@ -19,10 +19,12 @@ NEVER_DEQUEUED = NEVER + 1
 def decide(
     enqueues: Sequence[HistoryOperation], dequeues: Sequence[HistoryOperation], unknown: Sequence[HistoryOperation]
 ) -> bool | None:
-    """Return whether the history is linearizable, starting from an empty queue.
+    """Return whether a queue history is linearizable, starting from an empty queue.
 
-    `unknown` holds the dequeues with an unknown outcome, which may have removed any value or none. Returns None if a
-    search is needed: a value is enqueued twice, or an empty result depends on what `unknown` removed.
+    `unknown` holds the dequeues with an unknown outcome, each of which may or may not have removed a value.
+
+    Returns None if only a full search can decide. That happens if a value was enqueued twice, or if a dequeue found the
+    queue empty and the validity of that result depends on what the dequeues in `unknown` removed.
     """
     enqueued = {operation.argument: operation for operation in enqueues}
     nonempty_dequeues = [operation for operation in dequeues if operation.result is not None]
@@ -51,11 +53,11 @@ def _decide_with_open_dequeues(
     remaining: Sequence[HistoryOperation],
     unknown: Sequence[HistoryOperation],
 ) -> bool | None:
-    """Decide linearizability when some dequeues have an unknown outcome.
+    """Decide whether a queue history is linearizable when some of its dequeues have an unknown outcome.
 
-    Those dequeues are matched to the values that must have been removed for FIFO order to hold. If another dequeue
-    found the queue empty, they may have had to remove further values. In that case only one matching is tried: oldest
-    values first.
+    If a value was never seen leaving the queue but a later value was, one of those dequeues must have removed it. This
+    function assigns a dequeue to each such value. If a completed dequeue found the queue empty, further values may have
+    been removed unseen. The function then tries only the assignment that removes the oldest values first.
     """
     due = _dequeue_deadlines(enqueues, dequeued)
     missing = sorted((enqueue for enqueue in remaining if enqueue.argument in due), key=lambda op: due[op.argument])
@@ -74,9 +76,10 @@ def _decide_with_open_dequeues(
 def _dequeue_deadlines(
     enqueues: Sequence[HistoryOperation], dequeued: dict[Value, HistoryOperation]
 ) -> dict[Value, int]:
-    """Map each value to the position by which FIFO order requires it to have been dequeued.
+    """Map each value to the latest point in the history at which it can have left the queue.
 
-    That position is the earliest return of any dequeue of a value that was enqueued later.
+    In a FIFO queue, a value must leave before any value that was enqueued after it. The limit is therefore the first
+    response of a dequeue that returned one of those later values.
     """
     due: dict[Value, int] = {}
     later = sorted((op for op in enqueues if op.argument in dequeued), key=lambda op: op.call)

@@ -24,7 +24,7 @@ from quorate.netsim.linearizability.operation import NEVER, UNKNOWN, HistoryOper
 BEFORE_ALL = -1
 
 RegisterAccess = tuple[HistoryOperation, Value, Value]
-"""An operation, the value it wrote and the value it observed. UNKNOWN means that there is no such value."""
+"""A tuple of (operation, value written, value read). A value is `UNKNOWN` if the operation wrote or read none."""
 
 
 class _Span(NamedTuple):
@@ -85,9 +85,11 @@ def _chain(root: Value, successors: Mapping[Value, Value]) -> Iterable[Value]:
 
 
 def _span(groups: Iterable[Sequence[HistoryOperation | None]]) -> _Span | None:
-    """Return the first return and the last call in a chain of operations that compare-and-set links together.
+    """Return the positions of the earliest response and the latest call in a chain of register operations.
 
-    Returns None if the order that the chain requires contradicts real time.
+    A chain consists of a write, the compare-and-set operations that successively replaced its value, and the reads of
+    all those values. The values dictate the order of these operations. Returns None if that order contradicts real
+    time.
     """
     first_return, last_call = NEVER, BEFORE_ALL
     for group in groups:

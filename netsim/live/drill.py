@@ -1,4 +1,6 @@
-"""Run a drill: light load and cautious faults on an existing cluster whose cluster file allows it.
+"""Run a drill, which is a cautious fault injection test on an existing cluster under light load.
+
+The cluster's configuration file must explicitly allow drills.
 
 Invariants:
 - A drill starts no peers, changes no files or addresses, and writes only tasks in the `drill` namespace.
@@ -42,7 +44,7 @@ FROZEN_S = (0.5, 6.0)
 RECOVERY_TIMEOUT_S = 60.0
 POLL_INTERVAL_S = 0.25
 MIN_PEERS = 3
-"""A smaller cluster loses its quorum when one peer is down."""
+"""The minimum cluster size for a drill. With fewer peers, stopping one peer would break the quorum."""
 
 
 class DrillPeer(msgspec.Struct, frozen=True):
@@ -82,7 +84,8 @@ def drill(settings: DrillSettings, report: Reporter) -> LiveRunResult:
     if len(settings.peers) < MIN_PEERS:
         count = len(settings.peers)
         raise DrillPreconditionError(
-            f"the cluster has {count} peers; a drill needs at least {MIN_PEERS} to keep a quorum"
+            f"the cluster has {count} peers; a drill needs at least {MIN_PEERS} to keep a quorum while it "
+            "stops one peer"
         )
     return run_interruptibly(_drill(settings, RunLog(report)))
 
@@ -128,10 +131,14 @@ async def _verify_cluster(http: PeerHttpClient, settings: DrillSettings) -> None
         identity = (response.body.get("cluster"), response.body.get("peer"))
         if identity != (settings.cluster, peer):
             raise DrillPreconditionError(
-                f"the address of peer {peer} belongs to peer {identity[1]} of cluster {identity[0]}"
+                f"the address of peer {peer} belongs to peer {identity[1]} of cluster {identity[0]}; "
+                "check the addresses in the cluster file"
             )
         if not response.body.get("ready"):
-            raise DrillPreconditionError(f"peer {peer} is not ready; a drill requires a healthy cluster")
+            raise DrillPreconditionError(
+                f"peer {peer} is not ready; a drill injects faults only into a healthy cluster, so retry when "
+                "all peers are ready"
+            )
 
 
 def _find_local_peers(peers: Sequence[DrillPeer], run_log: RunLog) -> dict[str, Path]:
@@ -198,7 +205,7 @@ class _DrillInjector:
                 self._run_log.record_skip(fault.do, "the leader is not on this machine")
                 continue
             if unready := await self._not_ready():
-                self._run_log.record_skip(fault.do, f"{', '.join(unready)} not ready")
+                self._run_log.record_skip(fault.do, f"these peers are not ready: {', '.join(unready)}")
                 continue
             try:
                 await (self._freeze if fault.do == "freeze" else self._kill)(fault, str(peer))
@@ -235,7 +242,10 @@ class _DrillInjector:
             await asyncio.sleep(POLL_INTERVAL_S)
             unready = await self._not_ready()
         for peer in unready:
-            message = f"still not ready {RECOVERY_TIMEOUT_S:g} s after the fault ended; no more faults will be injected"
+            message = (
+                f"the peer is still not ready {RECOVERY_TIMEOUT_S:g} s after the fault ended; no more faults "
+                "will be injected"
+            )
             self._run_log.record_incident(Incident(self._run_log.now(), peer, "peers_stay_up", message))
         return not unready
 

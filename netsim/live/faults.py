@@ -1,4 +1,4 @@
-"""Inject faults into a managed cluster. Each kind in `plan.FAMILIES` has an injector method.
+"""Inject faults into a cluster that the chaos test started itself, with one method per kind of fault.
 
 Invariants:
 - Each fault reverts itself. If the run ends first, `heal` reverts it.
@@ -65,7 +65,7 @@ class LiveFaultInjector:
         }
 
     async def run(self, plan: Sequence[Fault]) -> None:
-        """Execute the schedule, and supervise the peers until cancelled."""
+        """Inject the scheduled faults, and keep restarting peers that exit unexpectedly until cancelled."""
         network_faults = [fault for fault in plan if fault.do in LINK_KINDS]
         peer_faults = [fault for fault in plan if fault.do not in LINK_KINDS]
         async with asyncio.TaskGroup() as group:
@@ -114,7 +114,7 @@ class LiveFaultInjector:
         code = self._cluster.processes.exit_code(peer)
         if code is None or peer in self._down:
             return False
-        message = f"exited unexpectedly with code {code}: {self._cluster.log_tail(peer)}"
+        message = f"the peer exited unexpectedly with code {code}: {self._cluster.log_tail(peer)}"
         self._run_log.record_incident(Incident(self._run_log.now(), peer, "peers_stay_up", message))
         return True
 
@@ -228,7 +228,8 @@ class LiveFaultInjector:
         else:
             if code != EXIT_FATAL:
                 message = (
-                    f"exited with code {code} on a full disk, expected {EXIT_FATAL}: {self._cluster.log_tail(peer)}"
+                    f"the peer exited with code {code} on a full disk, expected {EXIT_FATAL}: "
+                    f"{self._cluster.log_tail(peer)}"
                 )
                 self._run_log.record_incident(Incident(self._run_log.now(), peer, "peers_stay_up", message))
             self._run_log.record_event("kill", peer, reason="disk full")
@@ -265,7 +266,10 @@ class LiveFaultInjector:
             self._cluster.start(peer)
             code = await self._wait_for_exit(peer, STARTUP_FAILURE_TIMEOUT_S)
             if code != EXIT_STARTUP_ERROR or flipped.path.name not in self._cluster.log_tail(peer):
-                message = f"did not report the corruption in {where} (exit code {code}): {self._cluster.log_tail(peer)}"
+                message = (
+                    f"the peer did not report the corruption in {where} (exit code {code}): "
+                    f"{self._cluster.log_tail(peer)}"
+                )
                 self._run_log.record_incident(
                     Incident(self._run_log.now(), peer, "corruption_prevents_startup", message)
                 )
@@ -285,9 +289,14 @@ class LiveFaultInjector:
         try:
             waiting = await self._cluster.wait_until_ready(self._http, self._cluster.peers, READY_TIMEOUT_S)
         except PeerExitedError as error:
-            raise FaultSkipped("a peer has just exited") from error
+            raise FaultSkipped(
+                "this fault can only be injected into a healthy cluster, but a peer's process has just exited"
+            ) from error
         if waiting:
-            raise FaultSkipped(f"{', '.join(waiting)} not ready within {READY_TIMEOUT_S:g} s")
+            raise FaultSkipped(
+                "this fault can only be injected into a healthy cluster, but these peers did not become "
+                f"ready within {READY_TIMEOUT_S:g} s: {', '.join(waiting)}"
+            )
         return self._resolve(fault.on, ())
 
     async def _wait_for_recovery(self, peer: str) -> None:
@@ -296,7 +305,7 @@ class LiveFaultInjector:
         except PeerExitedError:
             return  # `_supervise` reports the exit.
         if waiting:
-            message = f"not ready {RECOVERY_TIMEOUT_S:g} s after it was started"
+            message = f"the peer is still not ready {RECOVERY_TIMEOUT_S:g} s after it was started"
             self._run_log.record_incident(Incident(self._run_log.now(), peer, "peers_stay_up", message))
 
     async def _wait_for_exit(self, peer: str, timeout_s: float) -> int | None:
@@ -332,7 +341,10 @@ class LiveFaultInjector:
         return sorted(set(found))
 
     def _format_partition(self, side: Sequence[str], other_side: Sequence[str]) -> str:
-        """Describe the sides of a network partition. A peer that is listed on both sides is isolated from both."""
+        """Describe which peers a network partition separates.
+
+        A peer that appears in both arguments is cut off from all other peers, and so forms a third side.
+        """
         both = [peer for peer in side if peer in other_side]
         sides = [[peer for peer in group if peer not in both] for group in (side, other_side)]
         return " | ".join(self._format_peers(part) for part in (*sides, *([peer] for peer in both)) if part)

@@ -1,7 +1,7 @@
-"""Start, monitor, heal and inspect a managed cluster, independently of the workload.
+"""Start and monitor the cluster of a chaos test, end its faults, and collect its final state.
 
-Invariants: all processes are gone however the run ends. Problems that remain after all faults have ended are recorded
-as evidence and not raised.
+Invariants: all peer processes are stopped, no matter how the test ends. If a peer is still unhealthy after all faults
+have ended, the harness raises no exception and records the problem for the checks to report.
 """
 
 import asyncio
@@ -28,7 +28,7 @@ from quorate.netsim.live.workload import DEADLINE_S
 from quorate.netsim.scenario.scenario import Fault, peer_names
 
 STARTUP_TIMEOUT_S = 90.0
-"""Long enough for several interpreters to start at once on a busy host."""
+"""Seconds to wait for the peers to become ready. It allows for several processes starting at once on a busy host."""
 
 NETWORKS: dict[str, type[LoopbackNetwork] | type[NamespaceNetwork]] = {
     "proxies": LoopbackNetwork,
@@ -72,7 +72,7 @@ def prepare_cluster(
 
 @contextlib.contextmanager
 def _create_network(kind: str, peers: tuple[str, ...]) -> Iterator[ChaosNetwork]:
-    """Yield a network, and remove its namespaces even if the event loop was interrupted."""
+    """Yield the test cluster's network, and remove any Linux network namespaces afterwards, even on Ctrl-C."""
     network = NETWORKS[kind](peers)
     try:
         yield network
@@ -115,7 +115,7 @@ class LiveHarness:
         await asyncio.sleep(DEADLINE_S)  # The last request can still take effect until its deadline.
 
     async def collect_evidence(self, requests: list[RecordedRequest], key_prefix: str) -> Evidence:
-        """Wait for the run's tasks to finish, up to a timeout, and collect the evidence."""
+        """Wait for the submitted tasks to finish, up to a timeout, and collect the data that the checks examine."""
         await convergence.wait_until_idle(self.http, key_prefix, {})
         final = await convergence.wait_for_same_index(self._monitor, len(self._cluster.peers))
         for peer in self._cluster.peers:
@@ -138,7 +138,8 @@ class LiveHarness:
             if not await self._cluster.wait_until_ready(self.http, (peer,), STARTUP_TIMEOUT_S):
                 return
             message = (
-                f"still not ready {STARTUP_TIMEOUT_S:g} s after all faults were healed: {self._cluster.log_tail(peer)}"
+                f"the peer is still not ready {STARTUP_TIMEOUT_S:g} s after all faults were healed: "
+                f"{self._cluster.log_tail(peer)}"
             )
         except PeerExitedError as error:
             message = f"after all faults were healed, {error}"
@@ -165,7 +166,10 @@ async def start_cluster(cluster: ManagedCluster, run_log: RunLog) -> AsyncIterat
             for peer in cluster.peers:
                 cluster.start(peer)
             if waiting := await cluster.wait_until_ready(http, cluster.peers, STARTUP_TIMEOUT_S):
-                raise OSError(f"peers {', '.join(waiting)} were not ready within {STARTUP_TIMEOUT_S:g} s")
+                raise OSError(
+                    f"the test cluster failed to start: peers {', '.join(waiting)} were not ready within "
+                    f"{STARTUP_TIMEOUT_S:g} s"
+                )
             run_log.start_clock()
             for peer in cluster.peers:
                 run_log.record_event("start", peer)

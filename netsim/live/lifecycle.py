@@ -46,7 +46,11 @@ class SummaryRow(msgspec.Struct, frozen=True):
 
 
 class LiveRunResult(msgspec.Struct, frozen=True, kw_only=True):
-    """The result of a live run. `attempts` is None if handlers record nothing, and `lines` is the progress output."""
+    """The result of a chaos test on real processes.
+
+    `attempts` is the number of handler calls, or None if the test's handlers do not record their calls. `lines` is the
+    progress output.
+    """
 
     seed: int
     seconds: float

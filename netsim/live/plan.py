@@ -36,11 +36,15 @@ FAULT_DESCRIPTIONS: dict[str, str] = {
 }
 
 FAULT_GAP_S = (0.3, 2.0)
-"""Range of the pause between consecutive faults of one sequence."""
+"""The minimum and maximum number of seconds between two consecutive faults in a generated sequence."""
 FREQUENT_KINDS = frozenset(("kill", "freeze"))
 """Fault kinds that are scheduled twice as often as the others."""
 PARTITION_GAP_S = (2.0, 8.0)
-"""Range of the pause between network partitions. It is sometimes too short for reconciliation to finish."""
+"""The minimum and maximum number of seconds between network partitions.
+
+The minimum is deliberately short, so that a partition can begin while the cluster is still merging the results from the
+previous one.
+"""
 THREE_WAY_PROBABILITY = 0.3
 """Probability that a network partition splits the cluster into three parts instead of two."""
 FIRST_AT_S = 1.0
@@ -63,9 +67,10 @@ def plan(seed: int, peers: Sequence[str], seconds: float, families: Sequence[str
 
 
 def plan_partitions(seed: int, peers: Sequence[str], seconds: float, partition_s: float) -> tuple[Fault, ...]:
-    """Generate repeated network partitions that each isolate a minority for `partition_s` seconds.
+    """Generate repeated network partitions that each isolate a minority of the peers for `partition_s` seconds.
 
-    Some also isolate another peer, which can leave no majority. The last one may extend past the end of the run.
+    Some partitions also cut off one more peer on its own, so that possibly no side has a majority. The last partition
+    may be scheduled to end after the test does.
     """
     rng = random.Random(f"live cuts {seed}")
     schedule: list[Fault] = []

@@ -9,7 +9,7 @@ from quorate.netsim.scenario.scenario import Fault
 from quorate.netsim.scenario.trace import Trace
 
 MAX_INCIDENT_CHARS = 300
-"""Length limit for an incident in the progress output. The check result has the full text."""
+"""Maximum length of a peer's failure message in the progress output. The check's result has the full text."""
 FaultFields = dict[str, str | int | float]
 
 
@@ -46,7 +46,7 @@ class RunLog:
         self.trace.record(self.now(), kind, peer, **fields)
 
     def record_fault(self, fault: Fault, message: str, on: Sequence[str], to: Sequence[str] = ()) -> FaultFields:
-        """Record an injected fault with its resolved targets. Pass the result to `record_fault_end`."""
+        """Record that a fault was injected and which peers it hit. Pass the return value to `record_fault_end`."""
         self.injected_counts[fault.do] += 1
         number = sum(self.injected_counts.values())
         fields: FaultFields = {"n": number, "do": fault.do, "on": ", ".join(on), "to": ", ".join(to)}

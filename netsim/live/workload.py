@@ -26,7 +26,10 @@ GIVE_UP_PROBABILITY = 0.3
 OPERATION_WEIGHTS = ((SUBMIT, 0.6), (GET, 0.3), (CANCEL, 0.1))
 
 TaskFactory = Callable[[random.Random, str], Mapping[str, Any]]
-"""Builds a task request, without its `key` field, from a random generator and the key."""
+"""A function that takes a random number generator and an idempotency key, and returns a task request.
+
+The caller adds the `key` field to the request.
+"""
 
 
 class TaskWorkload:

@@ -1,6 +1,6 @@
 """Describe trace events in plain sentences, for both the transcript and the HTML report.
 
-A task is named by its idempotency key if a response linked the key to its ID.
+The sentences refer to a task by its idempotency key if the trace reveals that key, and otherwise by its shortened ID.
 """
 
 from collections.abc import Callable, Iterable, Mapping
@@ -90,7 +90,7 @@ AMOUNT_TEXT = {
     "clock_rate": " (rate {:g})",
     "bandwidth_limit": " to {:g} bytes/s",
 }
-"""Suffixes for faults with a numeric amount."""
+"""Text that is appended to a fault's description to show its size, such as " by 0.5 s", by fault kind."""
 CONTROL_TEXT = {
     "set_schedule": "set the schedule {key}",
     "delete_schedule": "delete the schedule {key}",
@@ -113,7 +113,7 @@ CONTROL_TEXT = {
     "roll_back": "roll back version 2 of {key}",
     "submit_outbox": "add {key} to its outbox",
 }
-"""Templates for control operations. The default is the operation's name followed by its key."""
+"""Text templates for administrative operations. One without a template is shown as its name and its target."""
 SHORT_ID_LENGTH = 8
 """Number of trailing characters that are shown of a task ID."""
 

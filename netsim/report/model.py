@@ -12,7 +12,7 @@ from quorate.netsim.report.roles import INSTANT_FAULTS
 from quorate.netsim.scenario.trace import TraceEvent
 
 MAX_MESSAGES = 100_000
-"""More messages would make the page slow. The page keeps the first ones and notes the truncation."""
+"""Maximum number of network messages in the HTML report, to keep it fast. The page says how many were left out."""
 MAX_ROWS = 50_000
 DEFAULT_LATENCY_S = 0.001
 """The latency shown for a message whose arrival time is unknown."""
@@ -89,7 +89,10 @@ class Chart(msgspec.Struct):
     peers: list[str]
     seconds: float
     view_until: float
-    """The end of the initial view, which hides the idle time after the cluster has settled."""
+    """The end of the time range that the chart shows when it opens.
+
+    The idle end of the run lies outside that range.
+    """
     spans: list[ChartSpan]
     marks: list[ChartMark]
     faults: list[ChartFault]
@@ -258,7 +261,7 @@ def _assign_rows(bars: Sequence[ChartSpan] | Sequence[ChartRequest]) -> int:
 
 
 def _initial_view_end(events: Sequence[TraceEvent], seconds: float) -> float:
-    """Return a time shortly after the cluster settled or a check failed."""
+    """Return the end of the time range that the chart first shows: just after the cluster settled or a check failed."""
     last = max((event.at for event in events if event.kind in ("settled", "violation")), default=seconds)
     return min(seconds, last * 1.03)
 

@@ -1,4 +1,4 @@
-"""Resolve the roles in a traced fault, such as `leader`, to the peers that had them at the time."""
+"""Determine which peers a recorded fault affected when it named its targets by role, such as `leader`."""
 
 from collections.abc import Iterable
 from typing import NamedTuple
@@ -35,7 +35,10 @@ INSTANT_FAULTS = (
     "bit_rot",
     "disk_error",
 )
-"""Fault kinds whose end is not reported, because it has no effect or already appears as a restart."""
+"""Fault kinds for which reports show only the start.
+
+The end of such a fault either changes nothing or is already shown as the restart of a peer.
+"""
 
 
 class FaultTargets(NamedTuple):

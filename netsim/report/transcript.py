@@ -34,7 +34,7 @@ MAJOR_EVENTS = (
     "truncated",
     "violation",
 )
-"""Event kinds that always appear. The election of a leader does too."""
+"""Event kinds that the transcript always lists individually. Leader elections are also always listed."""
 SELF_REPORTING_FAULTS = ("freeze", "kill", "power", "wipe")
 """Faults that the transcript omits, because the resulting event (such as "a is killed") is already listed."""
 
@@ -91,7 +91,7 @@ def _is_major(event: TraceEvent) -> bool:
 
 
 def _attempts(events: Sequence[TraceEvent]) -> list[TraceEvent]:
-    """Return the start and end events of attempts, without the ends of attempts whose peer had crashed."""
+    """Return the trace events in which task attempts start or end. Attempts lost in a crash have only a start."""
     selected = []
     running: set[tuple[str, object]] = set()
     for event in events:

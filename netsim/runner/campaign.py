@@ -132,7 +132,7 @@ def _ignore_sigint() -> None:
 
 
 class ProfileStats(msgspec.Struct):
-    """Totals for one profile. `first_failed` is the first seed that failed."""
+    """Totals for the simulations generated from one scenario profile. `first_failed` is the first seed that failed."""
 
     seeds: int = 0
     failed: int = 0

@@ -1,9 +1,10 @@
 """Combine scenario profiles, so that the workload of one runs under the faults of another.
 
-This finds bugs in interactions that no single profile covers, such as a saga during a membership change.
+A profile defines the ranges from which random scenarios are generated. Combining profiles finds bugs in interactions
+that no single profile covers, such as a saga during a membership change.
 
-Invariant: anything that can happen in a parent profile can happen in the combination. If the parents set different
-values, the first parent wins.
+Invariant: the combination includes every fault kind and workload of its source profiles (its parents). If the parents
+disagree on a setting, the first parent's value is used.
 """
 
 from collections.abc import Sequence
@@ -22,10 +23,10 @@ def pick_parents(rng: SeededEntropy, count: int) -> list[Profile]:
 
 
 def combine_profiles(base: Profile, parents: Sequence[Profile]) -> Profile:
-    """Merge the parent profiles, taking the name, duration and request rate from `base`.
+    """Merge the scenario profiles in `parents`, taking the name, duration and request rate from `base`.
 
-    The combined run is longer, so that sessions and tombstones expire while faults are active. Its rates are lower, so
-    that it takes about as much real time as a parent.
+    The merged profile simulates a longer period than its parents, so that sessions and the records of finished tasks
+    expire while faults are active. It sends fewer operations per second, to keep the cost of a simulation about equal.
     """
     reversed_parents = parents[::-1]
     rate_scale = {parent.name: min(1.0, parent.seconds / base.seconds) for parent in parents}

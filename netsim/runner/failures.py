@@ -53,7 +53,7 @@ class MinimizedFailure(msgspec.Struct, frozen=True):
 
 
 def record_run(scenario: Scenario, *, messages: bool = False) -> RecordedRun:
-    """Run a scenario and keep its trace. An exception in the simulator is reported as the check `error`."""
+    """Run a scenario and keep its trace. If the simulator itself raises, the result's `check` field is `error`."""
     trace = Trace(keep=True, messages=messages)
     try:
         outcome = play(scenario, trace=trace)

@@ -49,10 +49,10 @@ _STRUCT_BY_KEY: dict[str, type[msgspec.Struct]] = {
     "steps": GroupStepParams,
     "breaker": BreakerRule,
 }
-"""The struct type that each key holds."""
+"""Maps each YAML key of a scenario file to the struct type of its value."""
 _WITH_TYPE: tuple[type[msgspec.Struct], ...] = (TaskFlow, SequentialFlow, ParallelFlow, *PARAMS_TYPES.values())
 _TAGGED = {str(struct.__struct_config__.tag): struct for struct in _WITH_TYPE}
-"""The struct types that are selected by a `type` field, by tag."""
+"""Maps each allowed value of a `type` field in a scenario file to the struct type that it selects."""
 _ERROR_PATH = re.compile(r"^(.*?)(?: - at `(?:key in )?\$\.?([^`]*)`)?$", re.DOTALL)
 _STEP = re.compile(r"\[(\d+)\]|([^.\[\]]+)")
 _EXPECTED = re.compile(r"[Ee]xpected `(\w+)")
@@ -99,7 +99,7 @@ def parse_scenario(text: str, name: str = "scenario") -> Scenario:
 
 
 def _to_problem(error: str, document: Any) -> ScenarioProblem:
-    """Convert a msgspec validation message to a problem with a field path and a hint."""
+    """Convert a msgspec validation message to an error description with the field's path and a suggested fix."""
     matched = _ERROR_PATH.match(error)
     assert matched is not None
     message, path = matched[1], matched[2] or ""

@@ -1,4 +1,6 @@
-"""The main loop of a simulation: start the peers, apply the workload and faults, heal, settle and check.
+"""The main loop of a simulation.
+
+It starts the peers, applies the workload and the faults, ends all faults and waits for the cluster to recover.
 
 Safety is checked after every step. At the end, every accepted task must have ended, every request must be answered, and
 all replicas must be equal.
@@ -31,7 +33,11 @@ Observer = Callable[[World], None]
 
 
 class RunReport(msgspec.Struct, frozen=True, kw_only=True):
-    """Statistics of a run. `faults`, `failpoints` and `checks` count injections, hits and checker calls by name."""
+    """Statistics of one simulation.
+
+    `faults` counts the injections of each fault kind, `failpoints` how often each failpoint was reached, and `checks`
+    how often each checker ran.
+    """
 
     name: str
     seed: int
@@ -103,7 +109,8 @@ def _play(world: World, scenario: Scenario, clients: SimClients, monitor: Invari
         if world.now > deadline:
             monitor.end()  # Let the responsible checker raise a specific violation first.
             raise Violation(
-                "progress", f"the cluster has not settled {SETTLE_WITHIN_S:g} s after healing: {outstanding}"
+                "progress",
+                (f"the cluster has still not recovered {SETTLE_WITHIN_S:g} s after all faults ended: {outstanding}"),
             )
         world.run(POLL_S)
     world.trace.record(world.now, "settled")

@@ -65,9 +65,9 @@ class Profile(msgspec.Struct, frozen=True, kw_only=True):
     segment_bytes: tuple[int, int] = (32_768, 65_536)
     step_delay_s: tuple[float, float] = (0.0, 0.004)
     conditions: Conditions = Conditions()
-    """The conditions that are the same for every seed."""
+    """The environment settings that all scenarios generated from this profile share."""
     parent_count: tuple[int, int] | None = None
-    """If set, each seed combines this many other profiles (see `crossover.py`)."""
+    """If set, each scenario combines several other profiles. This is their (minimum, maximum) number."""
 
 
 PROFILES = {

@@ -32,7 +32,7 @@ class ShrinkResult(msgspec.Struct, frozen=True):
     runs: int
     """Number of candidates that were run."""
     finished: bool
-    """False if the budget ran out before the search was complete."""
+    """False if shrinking reached its run or time limit, in which case a smaller failing scenario may exist."""
 
 
 class _BudgetExhausted(Exception):
@@ -54,7 +54,7 @@ class _ShrinkSearch:
         self._tried = {msgspec.json.encode(scenario)}
 
     def try_candidate(self, candidate: Scenario) -> bool:
-        """Run a new candidate. If it fails, keep it as the best scenario and return True."""
+        """Run a smaller scenario. If it still reproduces the failure, keep it as the best so far and return True."""
         encoded = msgspec.json.encode(candidate)
         if encoded in self._tried:
             return False
@@ -68,7 +68,7 @@ class _ShrinkSearch:
         return True
 
     def try_with_seeds(self, candidate: Scenario) -> bool:
-        """Try a candidate with its own seed and with a few neighboring seeds."""
+        """Try to reproduce the failure with a smaller scenario, using its own seed and then a few adjacent seeds."""
         if candidate == self.best:
             return False
         others = (replace(candidate, seed=self._seed + offset) for offset in range(SEEDS_TRIED))
@@ -128,7 +128,7 @@ def shrink(
 
 
 def _shrink_pass(search: _ShrinkSearch) -> None:
-    """Try every reduction once, starting with those that remove the most."""
+    """Try each way of shrinking the scenario once, starting with those that remove the most."""
     for candidates in (_shorter, _without_a_kind, _flows_of_one_task):
         search.descend_with_seeds(candidates)
     search.ddmin(search.best.faults, lambda kept: replace(search.best, faults=kept))
@@ -240,7 +240,8 @@ def _simpler_operations(best: Scenario) -> Iterator[Scenario]:
 def _simpler_params(params: OperationParams | None) -> Iterator[OperationParams | None]:
     """Yield simpler versions of an operation's parameters.
 
-    These are None, copies with fields reset to their defaults and, for a task group, copies with one step removed.
+    The versions are: no parameters at all (None), copies with fields reset to their defaults and, for a task group,
+    copies with one task removed.
     """
     if params is None:
         return
@@ -258,7 +259,7 @@ def _default_conditions(best: Scenario) -> Iterator[Scenario]:
 
 
 def _toward_default(value: T, default: T) -> Iterator[T]:
-    """Yield the default, then copies of `value` with one field reset to its default."""
+    """Yield the struct `default`, and then copies of the struct `value` that each have one field reset."""
     assert isinstance(value, msgspec.Struct)
     if value == default:
         return

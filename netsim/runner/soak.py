@@ -1,4 +1,4 @@
-"""Resumable soak tests, which run thousands of seeds and accumulate the results in a table.
+"""Resumable soak tests, which run thousands of simulations and accumulate the results in a JSON file (the table).
 
 Invariants:
 - The scenario files run first, each with a new seed, because they reach states that random scenarios rarely do.
@@ -29,10 +29,10 @@ from quorate.netsim.runner.campaign import (
 TABLE = Path(".soak/table.json")
 MAX_TABLE_BYTES = 64 * 1024 * 1024
 SAVE_EVERY = 20
-"""Number of results between two saves of the table."""
+"""The soak test saves its results file each time this many simulations have finished."""
 CRASH_BATCH_SIZE = 1_000
 SCENARIOS = "scenarios"
-"""The profile name under which scenario files are counted."""
+"""The label under which results from scenario files are counted, in place of the name of a scenario profile."""
 SCENARIOS_DIR = Path(__file__).parents[1] / SCENARIOS
 
 
@@ -53,16 +53,25 @@ class SoakTable(msgspec.Struct):
 
 
 def load(path: Path) -> SoakTable:
-    """Load the table, or return an empty one if the file does not exist. Raises `ValueError` if it is invalid."""
+    """Load the saved soak test results, or return empty results if the file does not exist.
+
+    Raises `ValueError` if the file is invalid.
+    """
     if not path.exists():
         return SoakTable()
     raw = path.read_bytes()
     if len(raw) > MAX_TABLE_BYTES:
-        raise ValueError(f"{path}: the soak table exceeds {MAX_TABLE_BYTES:,} bytes; check that it is the right file")
+        raise ValueError(
+            f"{path} is too large to be a soak test results file (over {MAX_TABLE_BYTES:,} bytes); check that "
+            "it is the right file"
+        )
     try:
         return msgspec.json.decode(raw, type=SoakTable)
     except msgspec.MsgspecError as error:
-        raise ValueError(f"{path}: invalid soak table: {error}; move it away to start a new one") from error
+        raise ValueError(
+            f"cannot parse the soak test results file {path}: {error}; move it away, and the next soak test "
+            "will create a new file"
+        ) from error
 
 
 def save(path: Path, state: SoakTable) -> None:
@@ -81,10 +90,10 @@ def soak(
     *,
     goal: int,
 ) -> Generator[tuple[JobResult, CampaignStats], None, None]:
-    """Run seeds, update the table at `path`, and yield each result with the revision's totals.
+    """Run simulations with new seeds and add their results to the file at `path`.
 
-    Stops at the first failure, when `should_continue` returns False, or when each profile has run `goal` seeds on this
-    revision.
+    Yields each result together with the totals for the current code revision. Stops at the first failure, when
+    `should_continue` returns False, or when each scenario profile has run `goal` seeds on this revision.
     """
     state = load(path)
     stats = state.commits.setdefault(commit, empty_stats())
@@ -112,7 +121,10 @@ def remaining_seeds(stats: CampaignStats, profiles: tuple[str, ...], goal: int) 
 
 
 def _generate_jobs(remaining: dict[str, int], first: dict[str, int]) -> Iterator[CampaignJob]:
-    """Yield jobs for the profiles with the most remaining seeds first, so that interrupted runs stay balanced."""
+    """Yield the simulations to run, starting with the scenario profiles that have the most seeds left.
+
+    This keeps the profiles about equally covered if the soak test is interrupted.
+    """
     for left in range(max(remaining.values()), 0, -1):
         yield from (
             CampaignJob(name, first.get(name, 0) + count - left) for name, count in remaining.items() if count >= left

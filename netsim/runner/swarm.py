@@ -37,12 +37,12 @@ MIX = (
     ("cancel", 0.06),
     ("retry", 0.03),
 )
-"""The default share of each operation. `twin` sends one submission to two peers at once."""
+"""The default fraction of the workload for each operation type. `twin` sends one submission to two peers at once."""
 READS = frozenset({"get", "read", "list"})
 WAIT_PROBABILITY = 0.15
 """Probability that a client waits for a submitted task."""
 MAX_WAIT_DELAY_S = 1.5
-"""Maximum time between a submission and the start of the wait."""
+"""Maximum number of seconds after submitting a task at which a simulated client starts waiting for its result."""
 MAX_SUBSCRIBERS = 3
 RECENT_KEYS = 30
 """Operations on existing tasks choose among this many recent submissions."""
@@ -177,7 +177,7 @@ def _pick_targets(rng: SeededEntropy, ids: tuple[str, ...], multi_target: bool) 
 
 
 def expand_load(scenario: Scenario) -> Scenario:
-    """Return an equivalent scenario in which `load` is replaced by explicit operations."""
+    """Return a copy of the scenario that lists each operation that its random workload (`load`) would generate."""
     if scenario.load is None:
         return scenario
     load = scenario.load

@@ -14,7 +14,7 @@ from quorate.scheduling.model.group import Mode
 from quorate.scheduling.model.options import DeadlineAction, OnConflict, OnPartition
 
 RATE_BOUND = 0.05
-"""The clock drift bound that peers are configured with. The guarantees do not apply beyond it."""
+"""The maximum relative clock drift that simulated peers assume. Quorate's guarantees do not cover larger drift."""
 Seconds = Annotated[float, Meta(ge=0.0, le=3_600.0)]
 Lifetime = Annotated[float, Meta(ge=0.1, le=3_600.0)]
 NonNegative = Annotated[int, Meta(ge=0, le=10_000)]
@@ -138,8 +138,8 @@ class PriorityParams(StrictSpec, frozen=True, tag="priority"):
 class RolloutParams(StrictSpec, frozen=True, tag="rollout"):
     """A rollout of handler version 2 to a percentage of tasks.
 
-    The cluster rolls back after `failures` failures if version 2 fails more often than version 1. A value of 0 disables
-    automatic rollback.
+    The cluster rolls back automatically once version 2 has failed `failures` times and fails more often than version 1.
+    Setting `failures` to 0 disables automatic rollback.
     """
 
     percent: Percent = 50
@@ -187,10 +187,10 @@ class LockParams(SessionParams, frozen=True, tag="lock"):
 
 
 class BarrierParams(SessionParams, frozen=True, tag="barrier"):
-    """One of `parties` clients that meet at a barrier `rounds` times.
+    """Parameters of a simulated client that waits at a barrier for `parties` clients, `rounds` times in a row.
 
-    A positive `inside_s` selects a double barrier. The party stays inside for that long and then leaves together with
-    the others.
+    If `inside_s` is positive, the barrier is a double barrier: the clients enter together, work for `inside_s` seconds
+    and then wait for each other again before leaving.
     """
 
     party: str = "p1"
@@ -210,7 +210,9 @@ class LatchParams(StrictSpec, frozen=True, tag="latch"):
 
 
 class VoteParams(StrictSpec, frozen=True, tag="vote"):
-    """One of `voters` clients, named v0, v1 and so on. Each proposes the same vote and casts a ballot.
+    """Parameters of a simulated client that takes part in a vote among `voters` clients, named v0, v1 and so on.
+
+    Every client sends an identical request to create the vote, and then casts its own ballot.
 
     Attributes:
         veto: Whether the first voter has a veto.
@@ -241,7 +243,7 @@ class CounterParams(StrictSpec, frozen=True, tag="counter"):
 
 
 class OutboxParams(StrictSpec, frozen=True, tag="outbox"):
-    """A task that is submitted through a peer's outbox.
+    """Parameters of a task that is submitted to a peer's outbox, which stores it until a quorum is reachable.
 
     Attributes:
         run_offline: Whether the task may run in a minority partition.

@@ -32,7 +32,7 @@ class Conditions(_Data, frozen=True):
 
     peers: int = 3
     spares: int = 0
-    """Number of peers, counted from the last, that start outside the cluster and wait to be added."""
+    """Number of peers that start outside the cluster and wait to be added. They are the peers with the last IDs."""
     delay_s: tuple[float, float] = (0.0001, 0.002)
     flush_s: tuple[float, float] = (0.0002, 0.001)
     run_s: tuple[float, float] = (0.001, 0.2)
@@ -42,7 +42,7 @@ class Conditions(_Data, frozen=True):
     deadline_s: float = 5.0
     """The timeout of every request."""
     drift: float = 0.0
-    """Maximum deviation of a clock's rate from 1. Two clocks can differ by twice this value."""
+    """How much faster or slower than simulation time a peer's clock may run, as a fraction (0.01 means 1%)."""
     snapshot_entries: int = 400
     keep_entries: int = 100
     pending_ops: int = 6_000
@@ -154,7 +154,7 @@ CONTROL_OPERATIONS = (
     "kv_put", "kv_get", "purge",
     "roll_out", "promote", "roll_back",
 )  # fmt: skip
-"""Operations that `ControlClient` sends.
+"""The names of the administrative operations, which `ControlClient` sends.
 
 For a pause, `Operation.key` names what to pause, such as `peer a`. For a rollout, it is the handler's name.
 """
@@ -179,9 +179,12 @@ class Load(_Data, frozen=True):
     reads: float | None = None
     until_s: float | None = None
     option_share: float = 0.0
-    """Fraction of tasks that get random options or a handler script."""
+    """Fraction of tasks that get random task options or random handler behavior, such as saving checkpoints."""
     controls: dict[str, float] = {}
-    """Additional workloads: maps names in `GENERATORS` to invocations per virtual second."""
+    """Additional workloads, such as schedules or locks.
+
+    Each key is a name from `GENERATORS`, and its value is how often that workload starts per virtual second.
+    """
 
 
 class Scenario(_Data, frozen=True):

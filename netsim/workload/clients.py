@@ -33,12 +33,12 @@ from quorate.scheduling.model.task import TaskId
 SLACK_S = 1.0
 """How long a client waits beyond the request deadline, to allow for clock drift."""
 MAX_TRIES = 100
-"""Maximum number of tries for a submission once the workload has stopped. Until then there is no limit."""
+"""Maximum number of times that a client sends one submission. The limit applies only after the workload has ended."""
 PERMANENT_REJECTIONS = ("key_reused", "unknown_dependency", "too_large")
 
 
 class SimRequest:
-    """One request to one peer process."""
+    """A request that a simulated client has sent to a peer."""
 
     __slots__ = ("answered", "boot_id", "number", "observed", "operation", "peer", "rng", "timed_out", "tries")
 
@@ -166,7 +166,7 @@ class SimClients:
                 self._slow.wait(self.accepted[operation.key], operation, rng)
 
     def _pick_host(self, operation: Operation, tries: int, rng: SeededEntropy) -> SimHost | None:
-        """Pick the operation's peer for the first try, and any live peer for a retry."""
+        """Pick the host to send a request to: the one that the scenario names or, for a retry, any running host."""
         return pick_live_host(self._world, "any" if tries else operation.via, rng)
 
     def _submit(self, request: SimRequest, peer: Peer, deadline: float) -> None:

@@ -98,9 +98,12 @@ class ControlClient:
         """The last version and value read or written, by (peer, key)."""
         self._kv_requests = 0
         self._used = self._done = False
-        """Whether any operation was sent, and whether cleanup has finished."""
+        """`_used` is true once this client has sent an operation, and `_done` once its final cleanup has finished."""
         self.waiting_for: set[str] = set()
-        """Keys of the groups that must be accepted before the run ends."""
+        """Idempotency keys of the submitted task groups.
+
+        The simulation continues until the cluster accepts them all.
+        """
 
     def send(self, operation: Operation, tries: int, rng: SeededEntropy) -> None:
         self._used = True
@@ -148,7 +151,7 @@ class ControlClient:
     # --- Commands
 
     def _command(self, operation: Operation, peer: Peer) -> Command | None:
-        """Build the command for an operation, or return None if its target does not exist."""
+        """Build the Raft command for a scenario operation, or return None if the object to act on does not exist."""
         key, params = operation.key, operation.params
         task = self._accepted.get(key)
         match operation.do:
@@ -263,7 +266,7 @@ class ControlClient:
     # --- Purge
 
     def _purge(self, operation: Operation, request: ObservedRequest, peer: Peer, deadline: float) -> None:
-        """Purge the task with this idempotency key, then submit it again."""
+        """Permanently delete the finished task that the operation names, then resubmit it with its idempotency key."""
         task = self._accepted.get(operation.key)
         found = peer.find(task) if task is not None else None
         if task is None or found is None or not found.end_seq or not peer.replica.history_complete:
@@ -282,7 +285,7 @@ class ControlClient:
     # --- Cleanup
 
     def stop(self) -> None:
-        """Start the cleanup that follows the workload."""
+        """Start removing the pauses, schedules and quotas that the workload created, so that every task can finish."""
         if self._used:
             self._clean_up(self._world.now + DELETE_SCHEDULES_AFTER_S, 0)
         self._world.after(RELEASE_QUARANTINE_AFTER_S, self._release_quarantined)
@@ -374,4 +377,4 @@ def _next_ms(rule: str, peer: Peer) -> int:
 
 
 def _ignore_reply(_outcome: Outcome, _index: int) -> None:
-    """Ignore the outcome. Checkers read it from the log."""
+    """Ignore the response to a command. The checkers read the command's outcome from the Raft log."""

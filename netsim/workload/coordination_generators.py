@@ -18,7 +18,11 @@ from quorate.scheduling.policy.votes import Choice, VoteRule
 
 Time = float
 OperationGenerator = Callable[[SeededEntropy, Time, int, Conditions], Iterator[Operation]]
-"""Takes (random number generator, start time, number of earlier invocations, conditions) and yields operations."""
+"""A function that yields random client operations for a scenario.
+
+It takes a random number generator, the start time, the number of times it was called before, and the scenario's
+`Conditions`.
+"""
 
 CLOCK_RATES = (0.98, 1.02)
 """Range of client clock speeds.

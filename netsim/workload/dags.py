@@ -57,7 +57,7 @@ def build_tasks(flow: Flow, key: str, new_id: Callable[[], TaskId], at: float = 
     """Build the tasks of a task graph.
 
     The first task uses `key` as its idempotency key, and the others use `key/<position>`. Deadlines are relative to
-    `at`, the time of the first try.
+    `at`, the time at which the client first sent the submission, so resending it does not change them.
     """
     tasks: list[NewTask] = []
     _add(flow, key, new_id, (), tasks)

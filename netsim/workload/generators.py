@@ -1,4 +1,4 @@
-"""Generate random task options, handler scripts and control operations from a seed.
+"""Generate random task options, handler behavior and administrative operations from a seed.
 
 Invariant: each kind of workload has its own random number generator, so enabling one does not change the output of the
 others.
@@ -47,7 +47,7 @@ READ_AFTER_PURGE_S = 0.5
 
 
 def add_task_options(scenario: Scenario, operations: list[Operation], share: float) -> list[Operation]:
-    """Return the operations with random options and handler scripts added to a fraction `share` of their tasks."""
+    """Return the operations after giving a fraction `share` of their tasks random options and handler behavior."""
     rng = SeededEntropy(f"{scenario.seed} wants")
     flows: dict[str, Flow] = {}
     """Task graphs by idempotency key, so that duplicate submissions stay identical."""
@@ -110,7 +110,10 @@ def _random_script(rng: SeededEntropy) -> HandlerScript:
 def generate_controls(
     scenario: Scenario, rates: dict[str, float], ids: tuple[str, ...], until: float
 ) -> list[Operation]:
-    """Generate control operations. `rates` maps names in `GENERATORS` to invocations per virtual second."""
+    """Generate the operations of additional workloads, such as schedules, pauses and locks.
+
+    `rates` maps each workload's name in `GENERATORS` to how often it starts per virtual second.
+    """
     operations: list[Operation] = []
     for label, kind in sorted((GENERATOR_STREAMS.get(name, name), name) for name in rates):
         rng = SeededEntropy(f"{scenario.seed} {label}")

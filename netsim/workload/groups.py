@@ -1,4 +1,4 @@
-"""Convert group parameters to a group submission.
+"""Build the submission of a task group from the group's description in a scenario.
 
 Invariant: the same parameters and key always produce the same group, apart from IDs.
 """
@@ -46,7 +46,7 @@ def build_group(
 
 
 def group_command(group: TaskId, do: str) -> Command:
-    """Build the command for an operation on an existing group."""
+    """Build the Raft command for a scenario operation on an existing task group, such as cancelling it."""
     match do:
         case "add_items":
             return AddItems(group, (b"1", b"2"))

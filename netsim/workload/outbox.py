@@ -1,6 +1,6 @@
-"""A simulated client that submits tasks to a peer's outbox, which accepts them even without a quorum.
+"""A simulated client that submits tasks to a peer's outbox, which stores them until a quorum is reachable.
 
-The client records only the receipt: the accepting peer and the entry number.
+The client records only which peer stored each submission, and the submission's number in that peer's outbox.
 """
 
 import hashlib
@@ -20,7 +20,7 @@ from quorate.scheduling.model.options import Compensation, IslandOptions, OnConf
 from quorate.scheduling.model.task import NewTask, TaskOptions
 
 COMPENSATION = Compensation(HANDLER, msgspec.json.encode(HandlerBehavior(0.05, 0)))
-"""The compensating task that undoes an outbox task if it turns out to have also run elsewhere."""
+"""The task that undoes a duplicate execution when a task ran on both sides of a network partition."""
 
 
 def merge_handler_for(rule: OnConflict) -> str:

@@ -43,7 +43,10 @@ class SlowClients:
         self.world = world
         self.record = record
         self.is_slow = True
-        """True until the workload stops."""
+        """Whether the clients are deliberately slow.
+
+        It becomes False when the workload ends, so that they catch up.
+        """
         self.waiting = 0
 
     def subscribe(self, operation: Operation, rng: SeededEntropy) -> None:
@@ -72,9 +75,14 @@ class SlowSubscriber:
         self._batch_size = 1 + rng.below(30)
         self._buffer_events = 20 + rng.below(200)
         self._buffer: deque[IndexedEvent | None] = deque()
-        """Unread events. None marks a gap."""
+        """Events that the subscriber has not read yet.
+
+        None marks a point at which the peer reported missing events.
+        """
         self._buffer_limit = 0
-        """The number of unread events at which the subscriber is disconnected: its initial backlog plus a fixed margin.
+        """The number of unread events at which the subscriber is disconnected.
+
+        It is the number of events that were waiting when the subscriber connected, plus a fixed margin.
         """
         self._subscription: Subscription | None = None
         self._host: SimHost | None = None
@@ -162,4 +170,4 @@ class SlowWaiter:
 
 
 def _noop() -> None:
-    """Do nothing. This placeholder is used until the first wait starts."""
+    """Do nothing. This is the placeholder callback of a client that has not started waiting for its task yet."""

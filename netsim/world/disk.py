@@ -46,7 +46,7 @@ class SimFile:
         self.unsynced.clear()
 
     def tear(self, entropy: SeededEntropy) -> None:
-        """Keep all unsynced writes except for some sectors of the last one."""
+        """Simulate a torn write: lose some sectors of the last unsynced write, and keep all earlier writes."""
         if self.unsynced:
             self._undo(entropy, *self.unsynced[-1], 0.5)
         self.unsynced.clear()
@@ -101,7 +101,7 @@ class SimDisk:
         self._failed: Callable[[OSError], None] = _ignore_failure
 
     def attach(self, done: Callable[[int], None], failed: Callable[[OSError], None]) -> None:
-        """Attach a new process and discard the previous process's queued batches."""
+        """Connect the disk to a newly started peer process, and discard the writes that the previous one had queued."""
         self._boot_id += 1
         self._queue.clear()
         self._done, self._failed = done, failed
@@ -218,7 +218,7 @@ class SimDisk:
     # --- Faults
 
     def kill(self) -> None:
-        """Simulate a process kill: execute a random prefix of the current batch and drop the rest."""
+        """Simulate a process kill: execute the pending disk operations up to a random point and drop the rest."""
         self._boot_id += 1
         if self._queue:
             _, ops = self._queue[0]

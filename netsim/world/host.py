@@ -1,4 +1,4 @@
-"""A simulated host, whose disk, clock and history outlive the peer process.
+"""A simulated host. Its disk, clock and database of finished tasks survive restarts of the peer process.
 
 Invariant: active faults are stored as counts or lists, so overlapping faults last until all of them have ended.
 """
@@ -48,7 +48,7 @@ class SimHost:
         self.rates: list[float] = []
         """The speed factor from each source of clock drift. The clock's rate is their product."""
         self.newest_level = NEWEST
-        """The highest feature level that the installed release supports."""
+        """The highest feature level (protocol version) that the Quorate release on this host supports."""
         self.peer: Peer | None = None
         self.work: WorkerPort | None = None
         self.boot_id = 0
@@ -58,7 +58,7 @@ class SimHost:
         self.kept_down = 0
         self.armed = None
         self.restart_after_s = 0.0
-        """Downtime after a kill at a failpoint."""
+        """Seconds until the peer restarts after it has been killed at a failpoint."""
         self.loses_power = False
         """Whether a kill at a failpoint also loses unsynced writes."""
         self.step_at = NEVER
@@ -70,11 +70,11 @@ class SimHost:
         self.startup_error: str | None = None
         """The reason why the peer rejected its data directory at the last start."""
         self.observed = NOT_OBSERVED
-        """The peer's status after its last step."""
+        """The peer's role, term and log indexes after the last iteration of its event loop."""
         self.observed_hash = b""
-        """The peer's state hash after its last step."""
+        """The hash of the peer's state machine after the last iteration of its event loop."""
         self.changed = False
-        """Whether the last step changed `observed`."""
+        """Whether the last iteration of the peer's event loop changed the status stored in `observed`."""
 
     @property
     def armed(self) -> str | None:

@@ -50,16 +50,20 @@ class ProcessLifecycle(Timeline):
         self.try_start(peer_id, bootstrap=bootstrap)
         peer = self.hosts[peer_id].peer
         if peer is None:
-            raise Violation("no_exception", f"{peer_id} did not start: {self.hosts[peer_id].startup_error}", self.now)
+            raise Violation(
+                "no_exception",
+                f"the simulated peer {peer_id} failed to start: {self.hosts[peer_id].startup_error}",
+                self.now,
+            )
         return peer
 
     def try_start(self, peer_id: PeerId, *, bootstrap: bool = False) -> None:
-        """Start a peer that may crash at a failpoint or find its disk corrupted.
+        """Try to start a peer, without raising if it crashes at a failpoint or finds its disk corrupted.
 
-        A simulated operator replaces a corrupted disk as soon as `may_lose_disk` allows it.
+        A corrupted disk is replaced with an empty one as soon as the cluster can tolerate losing its data.
         """
         host = self.hosts[peer_id]
-        assert host.peer is None, f"{peer_id} is already running"
+        assert host.peer is None, f"cannot start peer {peer_id}, because it is already running"
         host.boot_id += 1
         host.failure = host.startup_error = None
         try:
@@ -137,7 +141,7 @@ class ProcessLifecycle(Timeline):
         self.network.drop_all(host.id)
 
     def install(self, peer_id: PeerId, newest_level: int) -> None:
-        """Kill a peer and install a release that supports feature levels up to `newest_level`."""
+        """Kill a peer and simulate installing a release whose highest protocol version is `newest_level`."""
         self.trace.record(self.now, "install", peer_id, newest_level=newest_level)
         self.hosts[peer_id].newest_level = newest_level
         self.kill(peer_id)

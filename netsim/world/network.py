@@ -125,7 +125,7 @@ class SimNetwork:
 
     def send(self, source: PeerId, target: PeerId, frame: bytes) -> bool:
         if len(frame) > MAX_FRAME_BYTES:
-            raise ValueError(f"a frame has {len(frame)} bytes, at most {MAX_FRAME_BYTES} are allowed")
+            raise ValueError(f"cannot send a network frame of {len(frame)} bytes; the limit is {MAX_FRAME_BYTES} bytes")
         link = self.links[source, target]
         connection = link.connection
         if connection is None:
@@ -248,7 +248,10 @@ class SimNetwork:
             self.dial_soon(link.source, link.target)
 
     def _may_dial(self, link: SimLink) -> bool:
-        """Return whether a connection is possible. If not, the end of the blocking fault triggers a new attempt."""
+        """Return whether the two peers can connect now.
+
+        If a fault prevents it, the caller need not retry: the network tries to connect again when the fault ends.
+        """
         world, back = self._world, self.links[link.target, link.source]
         if link.blocked or back.blocked or world.is_frozen(link.source) or world.is_frozen(link.target):
             return False
@@ -294,9 +297,9 @@ class SimNetwork:
             dialler.on_disconnected(target)
 
     def disconnect_others(self, me: PeerId, peers: Container[PeerId]) -> None:
-        """Drop the connections between `me` and every peer not in `peers`.
+        """Drop the connections between the peer `me` and every peer that is not in `peers`.
 
-        The handshake rejects them when they redial.
+        If one of the disconnected peers tries to reconnect, its handshake is rejected.
         """
         for other in self._world.ids:
             if other != me and other not in peers:

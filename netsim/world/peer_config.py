@@ -1,4 +1,4 @@
-"""Derive a peer's settings and session info from the scenario's conditions.
+"""Derive a simulated peer's settings, and the capabilities that it advertises, from the scenario.
 
 Invariant: the functions are pure, so a peer gets the same configuration after every restart.
 """
@@ -20,7 +20,7 @@ HANDLERS: Final = (HANDLER, MERGE_HANDLER, "builtin.noop")
 NEWEST_LEVEL_DECLARATION: Final = Declaration(HANDLER, idempotent=True)
 """A handler declaration that only the newest feature level (protocol version) supports."""
 DEFAULT_SESSION_INFO: Final = PeerDescriptor(http="", slots=SLOTS, handlers=HANDLERS)
-"""The session info that a peer advertises unless the scenario overrides it."""
+"""The capabilities that a peer advertises when it opens its session, unless the scenario overrides them."""
 
 
 def build_settings(

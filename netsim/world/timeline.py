@@ -51,7 +51,7 @@ class Timeline(TimeSource):
             at, _, call, args = heappop(calls)
             if call is None:
                 if at < end:
-                    continue  # This marker belongs to an earlier call that returned early.
+                    continue  # This end marker was left by an earlier `run_until` that finished early.
                 self.now = end
                 return condition is not None and condition()
             self.now = at
@@ -62,7 +62,10 @@ class Timeline(TimeSource):
         return True
 
     def call_catching_kill(self, call: Callable[..., None], *args: Any) -> None:
-        """Run a callback outside the loop, and handle a kill at a failpoint as the loop would."""
+        """Run a callback immediately.
+
+        If it triggers a failpoint that kills a peer, stop that peer instead of raising.
+        """
         try:
             call(*args)
         except Killed as killed:

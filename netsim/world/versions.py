@@ -31,7 +31,10 @@ class OlderPeer(Peer):
 
 
 def downgrade_entry(entry: bytes, newest: int) -> bytes:
-    """Replace the commands that need a feature level above `newest` with undecodable bytes."""
+    """Make a log entry look as it would to an older release whose highest protocol version is `newest`.
+
+    Each command that needs a later version is replaced with bytes that cannot be decoded.
+    """
     decoded = read_entry(entry)
     if decoded is None:
         return entry

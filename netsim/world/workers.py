@@ -48,14 +48,14 @@ class StartedAttempt(NamedTuple):
     boot_id: int
     attempt: Attempt
     lease_valid: bool
-    """Whether the peer's session was valid at the start.
+    """Whether the peer's session was valid when the attempt started.
 
-    It is recorded here because the session may expire before the checkers run.
+    It is recorded at that moment because the session may expire before the checkers run.
     """
 
 
 class FinishedAttempt(NamedTuple):
-    """An attempt that ended while its process was still running."""
+    """A task attempt whose simulated handler ended, as opposed to one that was lost when its peer crashed."""
 
     at: float
     peer: str
@@ -222,7 +222,7 @@ class SimWorkers:
             self._observer.call_peer(request, _ignore_reply)
 
     def _take(self, attempt: Attempt, behavior: HandlerBehavior, done: int) -> None:
-        """Acknowledge the item `done`, if any, and request the next item."""
+        """Mark the work queue item `done` as processed, if one is given, and request the next item from the peer."""
         if (attempt.task, attempt.fence) not in self.running:
             return
 
@@ -267,11 +267,11 @@ class SimWorkers:
             self._schedule(0.0, self._report, attempt, "cancelled", Returned("cancelled"))
 
     def slots_for(self, _handler: str) -> int:
-        """Return the number of slots. Simulated workers do not prefetch."""
+        """Return how many attempts the peer may run at once. Simulated workers do not prefetch additional tasks."""
         return SLOTS
 
     def notify_lease_lost(self) -> None:
-        """Count the loss of the peer's lease.
+        """Record that the peer has reported the loss of its session to its workers.
 
         Simulated handlers deliberately keep running, to test that fencing tokens alone keep their stale results out.
         """

@@ -87,7 +87,7 @@ class World(ProcessLifecycle, FaultInjector):
         """The range of run times for tasks that do not specify one."""
         self.settings_of: Callable[[PeerId], PeerSettings] = self._settings
         self.info = peer_config.DEFAULT_SESSION_INFO
-        """The session info that all peers share."""
+        """The capabilities that every simulated peer advertises when it opens its session."""
         self.make_work: WorkerFactory = self._simulated_work
         """Creates the workers for each new process."""
         self.watchers: list[Callable[[SimHost], None]] = []
@@ -103,7 +103,7 @@ class World(ProcessLifecycle, FaultInjector):
         return peer_config.build_settings(self.conditions, peer, self.initial_voters, self.hosts[peer].newest_level)
 
     def info_of(self, peer: PeerId) -> PeerDescriptor:
-        """Return the session info that a peer advertises."""
+        """Return the capabilities that a peer advertises, including its region, resources and handler versions."""
         return peer_config.build_session_info(self.conditions, peer, self.info, self.hosts[peer].newest_level)
 
     def _simulated_work(self, host: SimHost, done: AttemptCallback, observer: WorkObserver) -> WorkerPort:
@@ -260,7 +260,7 @@ class World(ProcessLifecycle, FaultInjector):
             self._add_missing_members()
 
     def _add_missing_members(self) -> None:
-        """Add all hosts that are not members as voters, one at a time."""
+        """Add each host that is not yet a cluster member to the cluster as a voter, one host at a time."""
         leader = self.leader()
         outside = [peer for peer in self.ids if leader is None or peer not in leader.raft.config.members]
         if leader is not None and outside:

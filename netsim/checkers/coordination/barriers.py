@@ -67,7 +67,7 @@ class AtomicBarriers:
             )
 
     def end(self) -> None:
-        """Check the outcome that each party received."""
+        """Check that the barrier outcome reported to each party matches the cluster's event log."""
         seen: set[tuple[str, str, int]] = set()
         for arrival in self._arrivals:
             if not arrival.outcome:

@@ -17,7 +17,7 @@ class IdempotentIncrements:
         self._increments = record.increments
 
     def step(self, host: SimHost) -> None:
-        """Do nothing. This checker runs only at the end."""
+        """Do nothing. This checker runs only once, at the end of the simulation."""
 
     def end(self) -> None:
         returned: dict[str, list[int]] = {}
@@ -35,7 +35,8 @@ class IdempotentIncrements:
         for counter, numbers in returned.items():
             if sorted(numbers) != list(range(1, len(numbers) + 1)):
                 text = (
-                    f"{len(numbers)} increments of counter {counter} returned non-consecutive values up to "
-                    f"{max(numbers)}"
+                    f"{len(numbers)} increments of counter {counter} should have returned consecutive "
+                    "values starting at 1, but returned duplicates or gaps (highest value: "
+                    f"{max(numbers)})"
                 )
                 raise Violation(self.name, text)

@@ -27,10 +27,14 @@ class FencedWrites:
         self._writes = record.writes
         self._checked = 0
         self._grant_numbers: dict[tuple[PrimitiveKey, int], int] = {}
-        """Maps (lock, acquire request number) to n, if that request was the n-th to acquire the lock."""
+        """The order in which each lock was acquired.
+
+        The key is (lock, request number). The value is 1 for the first request that acquired the lock, 2 for the
+        second, and so on.
+        """
         self._grants: Counter[PrimitiveKey] = Counter()
         self._last: dict[PrimitiveKey, int] = {}
-        """For each lock, the sequence number of the latest acquisition whose holder wrote successfully."""
+        """For each lock, the latest holder that wrote to the protected resource, numbered in acquisition order."""
 
     def step(self, host: SimHost) -> None:  # noqa: ARG002 - the check is cluster-wide
         for _, _, event in self._event_log.new:
@@ -53,7 +57,10 @@ class FencedWrites:
         if not write.accepted and grant > last:
             raise Violation(
                 self.name,
-                (f"{resource} rejected the current holder, because its fencing token {write.fence} is too low"),
+                (
+                    f"{resource} rejected a write by the current lock holder, because the holder's fencing "
+                    f"token {write.fence} is too low"
+                ),
             )
         if write.accepted:
             self._last[write.address] = grant

@@ -69,7 +69,7 @@ class MutualExclusion:
             )
 
     def end(self) -> None:
-        """Do nothing. This checker needs no final check."""
+        """Do nothing. This checker has nothing left to verify when the simulation ends."""
 
 
 class AtomicAcquire:
@@ -94,7 +94,7 @@ class AtomicAcquire:
                 )
 
     def end(self) -> None:
-        """Do nothing. This checker needs no final check."""
+        """Do nothing. This checker has nothing left to verify when the simulation ends."""
 
 
 class OneElected:
@@ -133,4 +133,4 @@ class OneElected:
             self._leaders[address], self._fences[address] = event, event.fence
 
     def end(self) -> None:
-        """Do nothing. This checker needs no final check."""
+        """Do nothing. This checker has nothing left to verify when the simulation ends."""

@@ -22,7 +22,7 @@ class KvLinearizable:
         self._checked = 0
 
     def step(self, host: SimHost) -> None:
-        """Do nothing. This checker runs only at the end."""
+        """Do nothing. This checker runs only once, at the end of the simulation."""
 
     def end(self) -> None:
         entries = self._record.kv_history

@@ -1,6 +1,7 @@
-"""Check that sessions do not expire because the cluster had no leader.
+"""Check that a period without a leader never causes a session to expire.
 
-Invariant: a new leader's first log entry renews every session for its full TTL, measured in cluster monotonic time.
+Invariant: a new leader's first log entry renews every session for its full TTL. The TTL is measured by the monotonic
+time that leaders record in log entries.
 """
 
 from quorate.consensus.fsm.codec import read_command

@@ -1,6 +1,7 @@
-"""Check that rate limits hold across all clients.
+"""Check that a shared rate limiter enforces its limit on all clients combined.
 
-Invariant: in any interval of cluster time, the permits granted do not exceed `burst + rate * interval`.
+Invariant: in any time interval, a limiter grants at most `burst + rate * interval` permits. Intervals are measured by
+the monotonic time that leaders record in log entries.
 """
 
 from quorate.netsim.checkers.core.checker import CheckTrigger
@@ -17,7 +18,7 @@ class RateLimitsEnforced:
         self._permits = record.permits
 
     def step(self, host: SimHost) -> None:
-        """Do nothing. This checker runs only at the end."""
+        """Do nothing. This checker runs only once, at the end of the simulation."""
 
     def end(self) -> None:
         by_limiter: dict[str, list[ObservedPermit]] = {}

@@ -1,5 +1,7 @@
 """Check that the token of a token ring rotates in order.
 
+A token ring is a lock that its clients hold in turn. The current holder is said to have the token.
+
 Invariant: the token passes from the waiter with the highest priority to the one with the lowest, then starts over.
 Waiters of equal priority are served in arrival order.
 """
@@ -37,7 +39,7 @@ class TokenRotation:
         self._acquisitions = record.acquisitions
         self._grants: dict[PrimitiveKey, list[_TokenGrant]] = {}
         self._dequeued: set[int] = set()
-        """Waiters that have left the queue."""
+        """The numbers of the acquire requests that are no longer waiting for the ring's token."""
 
     def step(self, host: SimHost) -> None:  # noqa: ARG002 - the check is cluster-wide
         for index, _, event in self._event_log.new:
@@ -49,13 +51,13 @@ class TokenRotation:
         """When a waiter leaves the queue, check that the token never skipped it while it was waiting."""
         acquisition = self._acquisitions.get(event.lease)
         if acquisition is None or (event.fence and event.kind != "granted"):
-            return  # The peer that applied the grant crashed before it emitted the event.
+            return  # This waiter got the token, but the peer crashed before emitting that event.
         grants = self._grants.setdefault((event.primitive, event.namespace, event.name), [])
         for grant in grants:
             if grant.number > event.number and grant.comes_after(event.number, acquisition.priority):
                 text = (
-                    f"log entry {grant.at} passed the token of {acquisition} out of order: it skipped client "
-                    f"{event.lease}, which kept waiting until log entry {index}"
+                    f"log entry {grant.at} passed the token of a token ring ({acquisition}) out of order: "
+                    f"it skipped client {event.lease}, which kept waiting until log entry {index}"
                 )
                 raise Violation(self.name, text)
         if event.kind == "granted":
@@ -63,4 +65,4 @@ class TokenRotation:
             grants.append(_TokenGrant(index, event.number, acquisition.priority, previous_priority))
 
     def end(self) -> None:
-        """Do nothing. This checker needs no final check."""
+        """Do nothing. This checker has nothing left to verify when the simulation ends."""

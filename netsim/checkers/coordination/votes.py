@@ -1,5 +1,7 @@
 """Check that the outcome of a vote follows from the ballots.
 
+These are votes that clients hold through the coordination API, not Raft elections.
+
 Invariants:
 - A vote is decided early only if no combination of the missing ballots could change the outcome.
 - At the timeout, the ballots cast so far decide the vote.
@@ -25,7 +27,7 @@ class _VoteModel:
         self.decided = ""
 
     def outcome(self, cast: dict[str, str]) -> str:
-        """Return the outcome if `cast` is the final set of ballots."""
+        """Return the outcome that the vote would have if no ballots other than those in `cast` arrived."""
         proposal, by_weight = self.proposal, self.proposal.rule == "weighted"
         weights = {voter.name: voter.weight if by_weight else 1 for voter in proposal.voters}
         sums = {choice: sum(weights[name] for name, ballot in cast.items() if ballot == choice) for choice in CHOICES}
@@ -80,5 +82,9 @@ class VoteOutcome(LedgerChecker):
             decided = self._votes[ballot.name].decided if ballot.outcome else ""
             if ballot.outcome != decided:
                 raise Violation(
-                    self.name, f"{ballot} received the outcome {ballot.outcome}, but the vote is {decided or 'open'}"
+                    self.name,
+                    (
+                        f"{ballot} received the outcome {ballot.outcome}, but the event log shows that the "
+                        f"vote is {decided or 'open'}"
+                    ),
                 )

@@ -23,9 +23,9 @@ class WaitQueueOrder:
         self._event_log = event_log
         self._acquisitions = record.acquisitions
         self._served: dict[PrimitiveKey, dict[int, int]] = {}
-        """For each lock and priority, the highest waiter number served. Numbers increase in arrival order."""
+        """For each lock and priority, the arrival number of the newest waiter that has acquired the lock."""
         self._dequeued: set[int] = set()
-        """Waiters that have left the queue."""
+        """The numbers of the acquire requests that are no longer waiting for a lock."""
 
     def step(self, host: SimHost) -> None:  # noqa: ARG002 - the check is cluster-wide
         for index, _, event in self._event_log.new:
@@ -40,7 +40,7 @@ class WaitQueueOrder:
         if event.primitive == "ring":
             return  # Token rings rotate instead of serving in order.
         if event.fence and event.kind != "granted":
-            return  # The peer that applied the grant crashed before it emitted the event.
+            return  # This waiter got the lock, but the peer crashed before emitting that event.
         served = self._served.setdefault((event.primitive, event.namespace, event.name), {})
         for priority, number in served.items():
             if priority <= acquisition.priority and number > event.number:
@@ -54,4 +54,4 @@ class WaitQueueOrder:
             served[priority] = max(served.get(priority, 0), event.number)
 
     def end(self) -> None:
-        """Do nothing. This checker needs no final check."""
+        """Do nothing. This checker has nothing left to verify when the simulation ends."""

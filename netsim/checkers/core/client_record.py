@@ -34,7 +34,7 @@ class ClientHistoryEntry(NamedTuple):
 
 
 class ObservedRequest:
-    """One request to one peer.
+    """The record of one request that a simulated client sent to one peer.
 
     Attributes:
         boot_id: Identifies the process that received the request.
@@ -60,7 +60,11 @@ class ObservedRequest:
 
 
 class ObservedRead:
-    """One linearizable read. `responses_before` counts the responses that all clients had received when it began."""
+    """The record of one linearizable read.
+
+    `responses_before` is the number of responses that clients had received when the read began. The read must see every
+    write that those responses acknowledged.
+    """
 
     __slots__ = ("applied", "index", "peer", "responses_before")
 
@@ -102,7 +106,7 @@ class ObservedStream:
     def __init__(self) -> None:
         self.events: list[tuple[int, int, EventSummary] | None] = []
         self.position = (0, 0)
-        """The position of the last event read."""
+        """The (log index, position within the log entry) of the last event that the subscriber read."""
 
     def add_event(self, index: int, n: int, summary: EventSummary) -> None:
         self.events.append((index, n, summary))
@@ -113,7 +117,10 @@ class ObservedStream:
 
 
 class ObservedWait:
-    """One wait for a task to finish. `record` is the task record from the latest notification."""
+    """The record of a client that waited for a task to finish.
+
+    `record` is the task as the peer last reported it to that client.
+    """
 
     __slots__ = ("calls", "peer", "record", "task")
 
@@ -155,7 +162,7 @@ class ClientRecord:
         self.purge_requested: set[TaskId] = set()
         """Tasks that a client tried to purge, whether or not it succeeded."""
         self.purged_keys: set[str] = set()
-        """The idempotency keys of the tasks in `purge_requested`. New tasks may reuse them."""
+        """The idempotency keys of the tasks that a client tried to purge. A purge frees the key for a new task."""
         self.self_cancelling_keys: set[str] = set()
         """Idempotency keys of tasks that a deadline may cancel without a client request."""
         self.purged: dict[TaskId, ObservedPurge] = {}
@@ -163,7 +170,7 @@ class ClientRecord:
         self.coordination = CoordinationRecord()
         self.outbox_receipts: list[OutboxReceipt] = []
         self.outbox_keys: dict[TaskId, str] = {}
-        """The idempotency key of each task submitted to an outbox, by local task ID."""
+        """The idempotency key of each task in a peer's outbox, by the task ID under which it was stored there."""
         self.history: list[ClientHistoryEntry] = []
         """All task operations, in the order in which clients observed them."""
 

@@ -35,7 +35,7 @@ class CommitTracker:
         self.committed: dict[int, CommittedEntry] = {}
         self.highest = FIRST_INDEX
         self._checked_to = dict.fromkeys(logs.by_host, FIRST_INDEX)
-        """The last index checked on each host. Wiping the host's disk resets it."""
+        """For each host, the highest committed log index checked so far. Wiping the host's disk resets it."""
         for peer, log in logs.by_host.items():
             log.host.disk.wipe_listeners.append(partial(self._checked_to.__setitem__, peer, FIRST_INDEX))
 
@@ -77,7 +77,7 @@ class CommitTracker:
                 raise Violation(self.name, f"peer {host.id} truncated committed log entry {index}")
 
     def end(self) -> None:
-        """Do nothing. This checker needs no final check."""
+        """Do nothing. This checker has nothing left to verify when the simulation ends."""
 
 
 class FlushedMajority:
@@ -118,4 +118,4 @@ class FlushedMajority:
             )
 
     def end(self) -> None:
-        """Do nothing. This checker needs no final check."""
+        """Do nothing. This checker has nothing left to verify when the simulation ends."""

@@ -104,7 +104,10 @@ class ObservedArrival:
 
 
 class ObservedBallot:
-    """What one voter observed of a vote. `vote` is the ID that the cluster assigned, or 0 until it has responded."""
+    """The ballot of one simulated client in a vote, and the outcome that the client received.
+
+    `vote` is the ID that the cluster assigned to the vote. It is 0 until the client learns that ID.
+    """
 
     __slots__ = ("is_finished", "name", "outcome", "vote", "voter")
 
@@ -120,7 +123,10 @@ class ObservedBallot:
 
 
 class ObservedPermit(NamedTuple):
-    """A rate-limit permit. `at` is the cluster monotonic time (ms) from which it may be used."""
+    """A permit that a client received from a rate limiter.
+
+    `at` is the earliest time at which the client may use it, in milliseconds on the cluster's monotonic clock.
+    """
 
     limiter: str
     rate: int
@@ -129,7 +135,10 @@ class ObservedPermit(NamedTuple):
 
 
 class ObservedIncrement:
-    """One counter increment. `open` counts its unanswered requests, and `numbers` holds the values returned."""
+    """One increment of a counter, which a client may send several times with one idempotency key.
+
+    `open` is the number of those requests that are unanswered. `numbers` holds the counter value in each response.
+    """
 
     __slots__ = ("counter", "key", "numbers", "open")
 
@@ -143,7 +152,7 @@ class ObservedIncrement:
 class CoordinationRecord:
     def __init__(self) -> None:
         self.acquisitions: dict[str, ObservedAcquisition] = {}
-        """Acquisitions by session name."""
+        """The record of each client's use of a lock or semaphore, by the name of the client's session."""
         self.grants: list[tuple[ObservedAcquisition, list[int]]] = []
         """Every successful acquisition that was reported to a client, with its fencing tokens."""
         self.sessions: dict[str, Callable[[], bool]] = {}

@@ -35,13 +35,13 @@ _LENGTH_KIND = struct.Struct("<I4xBB")
 """The length, kind and mask fields of a WAL record header."""
 
 EntryDigest = tuple[int, int]
-"""The term and fingerprint of an entry."""
+"""The Raft term of a log entry and a hash of its bytes."""
 AppendListener = Callable[["DurableLog", int, int, int], None]
 """Called with (log, index, term, fingerprint) for every flushed entry."""
 
 
 class DurableLog:
-    """The durable log of one host."""
+    """The Raft log entries and snapshots that one simulated host has flushed to its disk."""
 
     def __init__(self, host: SimHost, listeners: list[AppendListener], commands: dict[tuple[int, int], bytes]) -> None:
         self.host = host
@@ -58,7 +58,7 @@ class DurableLog:
         snapshot.
         """
         self.wiped_logs: list[dict[int, EntryDigest]] = []
-        """The entries that were on this host's earlier disks."""
+        """The log entries that this host lost when its disk was wiped, with one dictionary per wipe."""
         self.changed_from = UNCHANGED
         """The lowest index truncated or overwritten since `CommitTracker` last reset this value."""
         self._listeners = listeners
@@ -78,7 +78,7 @@ class DurableLog:
         return self.base[1] if self.base[0] == index else None
 
     def holds(self, index: int, term: int) -> bool:
-        """Return whether the disk holds the entry or a complete snapshot that covers it."""
+        """Return whether the disk holds the given log entry, either in the WAL or as part of a complete snapshot."""
         entry = self.entries.get(index)
         return (entry is not None and entry[0] == term) or index <= self.covered
 
@@ -212,7 +212,10 @@ def _unmask(write: Write, segment: int, offset: int) -> bytes:
 
 
 class DurableLogs:
-    """The durable logs of all hosts. `append_listeners` are called before an entry is added."""
+    """The flushed Raft logs of all hosts.
+
+    Each callback in `append_listeners` is called with every newly flushed entry, before the entry is recorded.
+    """
 
     def __init__(self, world: World) -> None:
         self.append_listeners: list[AppendListener] = []

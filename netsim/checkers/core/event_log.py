@@ -72,7 +72,7 @@ class MergedEventLog:
         self.last_index = 0
         """Index of the last log entry that produced events."""
         self.new: list[IndexedEvent] = []
-        """The events added by the current step, in log order."""
+        """The events that were first emitted in the event loop iteration that is being checked, in log order."""
         self.tasks: list[tuple[int, TaskEvent]] = []
         """The task events in `new`, each with its log index."""
         self.has_coordination_events = False
@@ -128,4 +128,4 @@ class MergedEventLog:
             raise Violation(self.name, f"peer {peer} emitted different events for log entry {index} than another peer")
 
     def end(self) -> None:
-        """Do nothing. This checker needs no final check."""
+        """Do nothing. This checker has nothing left to verify when the simulation ends."""

@@ -81,7 +81,7 @@ DECODED_COMMANDS = (
     SetSchedule,
     TriggerSchedule,
 )
-"""The commands that are passed to checkers. Decoding all commands would double the run time."""
+"""The command types that are decoded for the checkers. Decoding every type would double the simulation time."""
 _TAGS = frozenset(str(command.__struct_config__.tag).encode() for command in DECODED_COMMANDS)
 MAX_UNAPPLIED = 4_000
 """When more log entries than this are buffered, those that were flushed but never committed are discarded."""
@@ -229,7 +229,7 @@ class Ledger:
         return True
 
     def end(self) -> None:
-        """Do nothing. This checker needs no final check."""
+        """Do nothing. This checker has nothing left to verify when the simulation ends."""
 
 
 def _tag(op: Op) -> bytes:

@@ -13,7 +13,7 @@ from quorate.scheduling.model.task import TERMINAL_STATES, Task, TaskId
 SETTLE_WITHIN_S = 60.0
 """Virtual seconds that the cluster may take to settle after the last fault ends."""
 MAX_LAG_MS = 3_000
-"""Maximum difference in cluster time between two replicas of an idle cluster."""
+"""How far one replica of an idle cluster may lag behind another, measured by the time of its last applied entry."""
 
 
 class LivenessChecker:
@@ -87,7 +87,7 @@ class HistoriesEqual(LivenessChecker):
         return ""
 
     def end(self) -> None:
-        """Check that all peers have identical history rows and that no two tasks share an idempotency key."""
+        """Check that all peers store identical records of finished tasks, with no idempotency key used twice."""
         super().end()
         first_rows: dict[int, Task] = {}
         keys: dict[tuple[str, str], TaskId] = {}
@@ -100,7 +100,11 @@ class HistoriesEqual(LivenessChecker):
                 if host.peer.machine.is_purged(seq):
                     if row is not None:
                         raise Violation(
-                            self.name, f"peer {host.id} still has the purged history row {seq} (task {row.id})"
+                            self.name,
+                            (
+                                f"peer {host.id} still has task {row.id} in its task history (row {seq}), "
+                                "although the task was purged"
+                            ),
                         )
                     continue
                 if row is None:

@@ -1,6 +1,9 @@
-"""Run the checkers after each step (event loop iteration) of a peer, as selected by their `CheckTrigger`.
+"""Run the invariant checkers after each iteration of a peer's event loop.
 
-Invariant: a step goes unchecked only if it changed nothing and emitted no events, so no violation is missed.
+Each checker's `CheckTrigger` selects the iterations after which it runs.
+
+Invariant: checking is skipped only after an iteration that changed nothing and emitted no events. Such an iteration
+cannot have introduced a violation.
 """
 
 from collections.abc import Callable, Sequence

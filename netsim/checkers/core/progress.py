@@ -13,7 +13,7 @@ from quorate.netsim.world.host import SimHost
 
 
 class HostProgress:
-    """The last observed progress of a host.
+    """A peer's Raft term and log indexes as of its latest step (one iteration of its event loop).
 
     Attributes:
         commit_before: Commit index at the previous step of the same process.
@@ -53,7 +53,7 @@ class ProgressTracker:
     def __init__(self) -> None:
         self._hosts: defaultdict[str, HostProgress] = defaultdict(HostProgress)
         self.current = HostProgress()
-        """The progress of the host whose step is being checked."""
+        """The term and log indexes of the peer that the checkers are currently examining."""
 
     def step(self, host: SimHost) -> None:
         progress = self.current = self._hosts[host.id]
@@ -93,4 +93,4 @@ class ProgressTracker:
         progress.restored, progress.state = state is not progress.state, state
 
     def end(self) -> None:
-        """Do nothing. This checker needs no final check."""
+        """Do nothing. This checker has nothing left to verify when the simulation ends."""

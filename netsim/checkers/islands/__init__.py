@@ -1,1 +1,1 @@
-"""Checkers for work done in minority partitions (islands) and for its reconciliation."""
+"""Checkers for tasks that run on the minority side of a network partition, and for merging their results later."""

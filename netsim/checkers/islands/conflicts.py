@@ -18,7 +18,10 @@ from quorate.scheduling.model.task import TERMINAL_STATES, State, Task, TaskId
 
 
 class CompetingResult(NamedTuple):
-    """When and where an attempt ended. `result` is None if it did not succeed."""
+    """The outcome of one attempt of a task that may have run on several sides of a network partition.
+
+    It records when and on which peer the attempt ended. `result` is None if the attempt did not succeed.
+    """
 
     stamp: int
     peer: str
@@ -38,8 +41,10 @@ class ConflictResolutionChecker(LedgerChecker):
         self._fences: set[int] = set()
         """The fencing tokens of the attempts that ended on the majority side of a network partition."""
         self._offline_results: dict[CompetingResult, tuple[TaskId, tuple[str, str], int]] = {}
-        """Maps each successful result from a minority partition to its local task ID, its (namespace, key), and the
-        fencing token that it started with.
+        """The successful results that peers produced while they had no quorum.
+
+        Each maps to the task ID that the peer used, the task's (namespace, idempotency key) and the attempt's fencing
+        token.
         """
 
     def read(self, entry: LedgerEntry) -> None:

@@ -1,4 +1,4 @@
-"""Check the behavior of islands, which are minority partitions whose peers can still reach each other.
+"""Check the behavior of islands: groups of peers that can reach each other but are too few to form a quorum.
 
 Invariants:
 - Every task that a peer accepted into its local outbox eventually finishes in the cluster, or its peer reports why it
@@ -23,7 +23,7 @@ from quorate.netsim.world.world import World
 from quorate.scheduling.model.task import TERMINAL_STATES
 
 MIN_ISOLATION_S = 2.0
-"""A peer must be without a quorum for this long before it runs tasks offline."""
+"""Seconds for which a peer must have had no quorum before it may start tasks without the leader."""
 NOTIFY_WITHIN_S = 3.0
 TOLERANCE_S = 0.5
 """Allowance for clock drift and for the interval between checks."""
@@ -88,7 +88,10 @@ class OutboxDelivered(LivenessChecker):
 
 
 class ObservedIsland(NamedTuple):
-    """The members of the minority partition that a peer was last seen in. `since` is when they last changed."""
+    """The peers that one peer could last reach on the minority side of a network partition.
+
+    `since` is the time at which that set of peers last changed.
+    """
 
     boot_id: int
     members: tuple[str, ...]
@@ -112,7 +115,7 @@ class IslandRunsOnce:
         offline = self._world.offline_attempts[self._read :]
         if not offline:
             return
-        for other in self._world.live():  # Checking a start requires the current view of every peer.
+        for other in self._world.live():  # The checks below need to know which peers each peer can reach now.
             self._observe(other)
         self._read += len(offline)
         for started_at, start in offline:
@@ -126,14 +129,14 @@ class IslandRunsOnce:
 
     def _check(self, started_at: float, start: StartedAttempt) -> None:
         peer = self._world.running(start.peer)
-        # A negative value means that the peer has heard from the leader since the start.
+        # A negative value means that the peer has stopped, or has heard from a leader since the attempt started.
         isolated_s = -1.0 if peer is None else peer.isolated_s - (self._world.now - started_at)
         if 0.0 <= isolated_s < MIN_ISOLATION_S:
             raise Violation(
                 self.name,
                 (
-                    f"peer {start.peer} started task {start.attempt.task} in offline mode, although it had "
-                    "recently been in contact with a quorum"
+                    f"peer {start.peer} started task {start.attempt.task} without an assignment from the "
+                    "leader, but it had not been cut off from the quorum for long enough to do so"
                 ),
             )
         key = self._record.outbox_keys.get(start.attempt.task)
@@ -160,7 +163,7 @@ class IslandRunsOnce:
             )
 
     def end(self) -> None:
-        """Do nothing. This checker needs no final check."""
+        """Do nothing. This checker has nothing left to verify when the simulation ends."""
 
 
 class PartitionDetected:
@@ -201,7 +204,7 @@ class PartitionDetected:
         return reachable >= majority_of(voters)
 
     def end(self) -> None:
-        """Do nothing. This checker needs no final check."""
+        """Do nothing. This checker has nothing left to verify when the simulation ends."""
 
 
 def island_checkers(world: World, record: ClientRecord) -> tuple[OutboxDelivered, IslandRunsOnce, PartitionDetected]:

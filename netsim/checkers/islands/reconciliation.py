@@ -69,7 +69,7 @@ class OfflineResultsAccounted(LivenessChecker):
                     self.name,
                     (
                         f"the result that peer {offline.peer} produced for task {offline.task} during a "
-                        "network partition was reconciled more than once"
+                        "network partition was merged into the cluster's state more than once"
                     ),
                 )
             if not self._accepted[key] and not recorded and offline.fence not in self._fences:

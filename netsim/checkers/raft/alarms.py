@@ -9,7 +9,7 @@ from quorate.netsim.scenario.violation import Violation
 from quorate.netsim.world.host import SimHost
 
 SAFETY_COUNTERS = ("two_leaders", "committed_conflicts")
-"""Raft counters that must stay at zero."""
+"""The names of the counters in which a peer reports Raft safety violations. They must stay at zero."""
 
 
 class NoFalseAlarm:
@@ -20,7 +20,13 @@ class NoFalseAlarm:
         peer = host.peer
         assert peer is not None
         if peer.replica.divergence.quarantined:
-            raise Violation(self.name, f"peer {host.id} has quarantined itself: {peer.replica.divergence.quarantined}")
+            raise Violation(
+                self.name,
+                (
+                    f"peer {host.id} has quarantined itself because it believes that its state differs from the "
+                    f"other replicas: {peer.replica.divergence.quarantined}"
+                ),
+            )
         counters = peer.raft.counters
         for name in SAFETY_COUNTERS:
             if counters[name]:
@@ -29,4 +35,4 @@ class NoFalseAlarm:
                 )
 
     def end(self) -> None:
-        """Do nothing. This checker needs no final check."""
+        """Do nothing. This checker has nothing left to verify when the simulation ends."""

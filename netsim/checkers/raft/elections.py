@@ -25,10 +25,10 @@ class OneLeader:
             return
         first = self._leaders.setdefault(current.term, host.id)
         if first != host.id:
-            raise Violation(self.name, f"{first} and {host.id} both lead in term {current.term}")
+            raise Violation(self.name, f"peers {first} and {host.id} are both leaders in term {current.term}")
 
     def end(self) -> None:
-        """Do nothing. This checker needs no final check."""
+        """Do nothing. This checker has nothing left to verify when the simulation ends."""
 
 
 class LeaderCompleteness:
@@ -59,4 +59,4 @@ class LeaderCompleteness:
                 )
 
     def end(self) -> None:
-        """Do nothing. This checker needs no final check."""
+        """Do nothing. This checker has nothing left to verify when the simulation ends."""

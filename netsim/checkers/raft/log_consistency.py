@@ -27,7 +27,10 @@ class LogMatching:
         if first is None:
             return
         if first[0] != fingerprint:
-            raise Violation(self.name, f"log entry {index} of term {term} differs between {first[2]} and {log.host.id}")
+            raise Violation(
+                self.name,
+                (f"log entry {index} of term {term} has different contents on peers {first[2]} and {log.host.id}"),
+            )
         if before is not None and first[1] is not None and before != first[1]:
             raise Violation(
                 self.name,
@@ -41,4 +44,4 @@ class LogMatching:
         """Do nothing. `on_append` checks entries as they are flushed."""
 
     def end(self) -> None:
-        """Do nothing. This checker needs no final check."""
+        """Do nothing. This checker has nothing left to verify when the simulation ends."""

@@ -22,13 +22,13 @@ class ReadsSeeAcknowledged:
         self._record = record
         self._read = 0
         self._acknowledged_to = [0]
-        """Item n is the highest log index acknowledged by the first n responses."""
+        """A running maximum: element n is the highest log index among the first n responses sent to clients."""
 
     def step(self, host: SimHost) -> None:  # noqa: ARG002 - the check is cluster-wide
         self.end()
 
     def end(self) -> None:
-        """Check the reads that completed since the last call."""
+        """Check the linearizable reads that have completed since this checker last ran."""
         responses, reached = self._record.responses, self._acknowledged_to
         while len(reached) <= len(responses):
             outcome = responses[len(reached) - 1].outcome

@@ -17,9 +17,9 @@ from quorate.netsim.world.host import SimHost
 from quorate.netsim.world.world import World
 
 DUMP_EVERY = 500
-"""Number of entries between two full comparisons."""
+"""Number of log entries between two comparisons of the replicas' complete state."""
 MAX_HASHES = 200_000
-"""Number of indexes whose hash is retained."""
+"""Maximum number of log indexes for which the checker remembers the state hash."""
 HASH_BYTES = 16
 _tables = msgspec.msgpack.Decoder(list[tuple[str, list[msgspec.Raw]]])
 
@@ -63,7 +63,7 @@ class EqualStates:
             )
 
     def end(self) -> None:
-        """Do nothing. This checker needs no final check."""
+        """Do nothing. This checker has nothing left to verify when the simulation ends."""
 
 
 class FullStates:

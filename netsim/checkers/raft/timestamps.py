@@ -1,8 +1,9 @@
-"""Check that a single wrong wall clock cannot push log timestamps into the future.
+"""Check that one peer with a wrong wall clock cannot push log timestamps into the future.
 
 Log timestamps never decrease, so such a jump would be permanent.
 
-Invariant: with several voters, no timestamp is ahead of the second-fastest clock by more than the allowed skew.
+Invariant: in a cluster with several voters, a timestamp may exceed the second-latest wall clock reading among the peers
+by at most the allowed skew. The latest reading is ignored because it may be the wrong one.
 """
 
 from quorate.netsim.checkers.core.checker import CheckTrigger
@@ -24,7 +25,7 @@ class BoundedTimestamps:
         self._had_single_voter = False
         """Whether the cluster ever had only one voter.
 
-        If so, the check is skipped: no second clock could correct it.
+        If so, timestamps are not checked, because a single voter has no other clock to compare its own with.
         """
         self._allowed_ms = 0
         """The cached upper bound for timestamps. It never decreases."""
@@ -44,9 +45,10 @@ class BoundedTimestamps:
                 self.name,
                 (
                     f"the timestamp of log entry {peer.machine.index} is {ahead_s:.1f} s ahead of the "
-                    "second-fastest wall clock, which exceeds the allowed skew"
+                    "second-latest wall clock among the peers; a single wrong clock must not move "
+                    "timestamps by more than the allowed skew"
                 ),
             )
 
     def end(self) -> None:
-        """Do nothing. This checker needs no final check."""
+        """Do nothing. This checker has nothing left to verify when the simulation ends."""

@@ -43,9 +43,9 @@ class DiskTracker:
         self._seen[host.id] = (host.disk.wipes, host.peer.raft.disk_id)
 
     def has(self, host: SimHost, disk: str) -> bool:
-        """Return whether the host's current disk has this ID.
+        """Return whether the host's current disk has the given disk ID.
 
-        Returns False if the ID is not yet known after a wipe.
+        A wiped disk gets a new ID. Until the checker has observed that ID, this returns False.
         """
         return self._seen.get(host.id) == (host.disk.wipes, disk)
 
@@ -63,7 +63,7 @@ class VotersOverlap:
         assert host.peer is not None
         self._disks.observe(host)
         if not host.peer.raft.config.index:
-            return  # A peer with the initial configuration is compared when a peer with a newer one runs a step.
+            return  # This peer has seen no membership change. It is checked together with a peer that has.
         electorate = self._electorate(host)
         for other in self._world.hosts.values():
             if other is not host and other.peer is not None and electorate is not None and _same_cluster(host, other):
@@ -98,7 +98,7 @@ class VotersOverlap:
         return term is not None and (term, index) <= last
 
     def end(self) -> None:
-        """Do nothing. This checker needs no final check."""
+        """Do nothing. This checker has nothing left to verify when the simulation ends."""
 
 
 def _same_cluster(host: SimHost, other: SimHost) -> bool:
@@ -163,4 +163,4 @@ class VotersCaughtUp:
                 )
 
     def end(self) -> None:
-        """Do nothing. This checker needs no final check."""
+        """Do nothing. This checker has nothing left to verify when the simulation ends."""

@@ -1,4 +1,4 @@
-"""Check that circuit breakers stop tasks from being assigned to peers.
+"""Check that no task is assigned to a peer while a circuit breaker blocks it.
 
 Invariants:
 - While the breaker of a handler or peer is open, no task is started for that handler or on that peer.
@@ -23,7 +23,7 @@ class BreakersEnforced(LedgerChecker):
         super().__init__(ledger)
         self._rule = world.conditions.breaker
         self._open: dict[BreakerKey, int] = {}
-        """Maps each open breaker to the cluster time (ms) at which it must become half-open."""
+        """Maps each open circuit breaker to the time (ms on the cluster's clock) when it must become half-open."""
         self._probing: dict[BreakerKey, set[TaskId]] = {}
         """The running probe attempts of each half-open breaker."""
         self._failing: dict[TaskId, str] = {}

@@ -1,4 +1,7 @@
-"""Check that deadlines (wall-clock time) and total timeouts (cluster monotonic time) fire on time.
+"""Check that task deadlines and total timeouts take effect neither early nor late.
+
+A deadline is a wall-clock time. A total timeout limits the time from submission to completion, across all attempts, and
+is measured on the cluster's monotonic clock.
 
 Invariants:
 - No task is cancelled before its deadline or failed before its total timeout.
@@ -30,7 +33,8 @@ class DeadlinesEnforced(LedgerChecker):
         self._failing: set[TaskId] = set()
         """Tasks whose failure handler is running.
 
-        Their timeout is reported again when it ends, and is not rechecked.
+        If such a task timed out, the timeout appears in two events: when the failure handler starts and when it ends.
+        Only the first event is checked.
         """
 
     def read(self, entry: LedgerEntry) -> None:

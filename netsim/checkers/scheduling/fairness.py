@@ -1,12 +1,13 @@
 """Check that no namespace is starved.
 
-Invariant: while a namespace has tasks that could run, only a bounded number of tasks from other namespaces start before
-one of its own. The bound is twice the number of worker slots in the largest simulated cluster. One peer's slots are
-added for each waiting namespace, because a namespace may have filled a peer before the others had tasks. Tasks from
-namespaces with a higher weight count proportionally less.
+Invariant: while a namespace has a task that could run, only a limited number of tasks from other namespaces may start
+first. A task from a namespace with a higher weight counts proportionally less toward that limit.
 
-The bound is relaxed briefly in runs with faults. A task is reserved for its preferred peers for a short time, and those
-peers may be down.
+The limit is twice the number of worker slots in the largest simulated cluster. It grows by one peer's worth of slots
+for each namespace that has ready tasks, because each namespace may have filled a peer before it had competitors.
+
+In runs with faults, the limit may be exceeded briefly. The scheduler reserves each task for its preferred peers for a
+short time, so the task has to wait if those peers are down.
 """
 
 from quorate.consensus.protocol.commands import Pause, Resume, SetNamespace, SetRollout
@@ -31,15 +32,18 @@ class NoStarvation(LedgerChecker):
         self._since: dict[str, float] = {}
         """For each waiting namespace, the time at which another namespace's task first started ahead of its own."""
         self._ready: dict[str, set[TaskId]] = {}
-        """Ready tasks, by namespace.
+        """The tasks that are ready to run, by namespace.
 
-        Tasks with options are left out, because an option may legitimately delay them.
+        Only tasks with default options are tracked, because an option such as a throttle may legitimately delay a task.
         """
         self._skipped: dict[str, float] = {}
-        """For each waiting namespace, the weighted number of other namespaces' tasks that started during its wait."""
+        """For each namespace with ready tasks, how many tasks of other namespaces have started while it waited.
+
+        A task from a namespace with a higher weight counts as less than 1.
+        """
         self._weights: dict[str, int] = {}
         self._limited: set[str] = set()
-        """Namespaces that a quota may block."""
+        """Namespaces with a quota on running tasks. They are not checked, because the quota may make them wait."""
         self._paused: set[tuple[str, str]] = set()
         self._open: set[tuple[str, str]] = set()
 
@@ -50,7 +54,8 @@ class NoStarvation(LedgerChecker):
                 (self._limited.add if command.running else self._limited.discard)(command.name)
                 self._skipped.clear()
             elif isinstance(command, SetRollout):
-                # Never removed: the peers that have the required version may be down.
+                # A rollout disables this check for the rest of the run: a task may have to wait because the peers that
+                # have its handler version are down.
                 self._paused.add(("rollout", command.name))
             elif isinstance(command, Pause):
                 self._paused.add((command.kind, command.name))

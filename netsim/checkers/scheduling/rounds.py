@@ -1,8 +1,8 @@
 """Count the scheduling rounds that a task waits between becoming ready and being assigned to a peer.
 
-Peers pull work by claiming ready tasks. A round is a period in which every peer with a free worker slot claims tasks.
-The next round starts when they all have, and one of them claims again. Free slots and claims are derived from task
-events. All tasks that one peer claims in one log entry count as a single claim.
+Peers pull work by claiming ready tasks. A round is complete once every peer with a free worker slot has made a claim.
+The next round starts when one of those peers makes another claim. All tasks that one peer takes in one log entry count
+as a single claim. This module infers both the claims and the free slots from task events.
 """
 
 from collections import Counter
@@ -12,9 +12,10 @@ from operator import attrgetter
 import msgspec
 
 MAX_ROUNDS = 2
-"""The maximum number of scheduling rounds that the task at the head of the queue may wait.
+"""The maximum number of scheduling rounds that the first task in the queue may wait.
 
-It may miss the round in progress, and it may be reserved for its preferred peer during the next one.
+In one round, every peer with a free worker slot claims tasks. A task may become ready too late for the current round,
+and may be reserved for one preferred peer during the next, which makes two rounds.
 """
 SLOT_DELTAS = {"running": 1, "succeeded": -1}
 """The change in a peer's busy slots for each event kind."""
@@ -78,7 +79,7 @@ def rounds_waited(large: list[LoggedTaskEvent], small: list[LoggedTaskEvent]) ->
 
 
 def _peak_slots(events: list[LoggedTaskEvent]) -> dict[str, int]:
-    """Return the peak number of busy worker slots on each peer, counting from 0 at the first event."""
+    """Return the highest number of attempts that each peer ran at once, assuming that all peers start idle."""
     busy: Counter[str] = Counter()
     peak: dict[str, int] = {}
     for event in events:

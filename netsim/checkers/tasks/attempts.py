@@ -45,7 +45,7 @@ class IncreasingFences:
             self._highest = event.fence
 
     def end(self) -> None:
-        """Check that the attempts that actually ran had increasing fencing tokens."""
+        """Check that each task's handler ran with a higher fencing token on every new attempt."""
         fences: dict[TaskId, dict[int, int]] = {}
         for finished in self._world.finished_attempts:
             other = fences.setdefault(finished.task, {}).setdefault(finished.attempt, finished.fence)
@@ -93,8 +93,8 @@ class OneHolder:
                 raise Violation(
                     self.name,
                     (
-                        f"log entry {index} marks the attempt of task {task} on peer {holder[0]} as lost "
-                        "without ending that peer's session"
+                        f"log entry {index} marks the attempt of task {task} on peer {holder[0]} as lost, "
+                        "although that peer's session has not ended"
                     ),
                 )
 
@@ -125,4 +125,4 @@ class OneHolder:
         self._holder[event.task] = session
 
     def end(self) -> None:
-        """Do nothing. This checker needs no final check."""
+        """Do nothing. This checker has nothing left to verify when the simulation ends."""

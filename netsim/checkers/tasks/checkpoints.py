@@ -25,9 +25,13 @@ class CheckpointResumes(LedgerChecker):
         self._fences: dict[TaskId, int] = {}
         """The fencing token of each running attempt."""
         self._newest: dict[TaskId, frozenset[bytes]] = {}
-        """The candidates for each task's latest checkpoint. Empty bytes mean no checkpoint."""
+        """For each task, the checkpoints that could be its latest one. Empty bytes stand for no checkpoint.
+
+        There can be several, because the checker cannot see the order of changes within one log entry.
+        """
         self._overridden: set[TaskId] = set()
-        """Tasks that are not checked, because a checkpoint was explicitly rejected or selected."""
+        """Tasks that the checker skips because a command rejected one of their checkpoints or restored an older one.
+        """
         self._expected: dict[int, frozenset[bytes]] = {}
         """Maps a fencing token to the checkpoints from which that attempt may resume."""
         self._read = 0
@@ -63,7 +67,7 @@ class CheckpointResumes(LedgerChecker):
             fence = self._fences.pop(event.task, 0)
             if event.state is State.CANCELLED:
                 self._newest.pop(event.task, None)
-                if fence in self._expected:  # The task was cancelled before it started, which deleted its checkpoints.
+                if fence in self._expected:  # Cancelling deletes checkpoints, so the handler may start without one.
                     self._expected[fence] |= NO_CHECKPOINT
 
     def _check_start(self, start: StartedAttempt) -> None:

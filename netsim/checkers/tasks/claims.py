@@ -26,7 +26,7 @@ class ClaimedInTime:
         self._world = world
         self._checked_at: dict[str, float] = {}
         self._ready_since: dict[str, dict[tuple[TaskId, int], float]] = {}
-        """For each host, the time since which each (task, attempt count) has been claimable."""
+        """For each host, the time since which it could have claimed each ready task, by (task, attempt count)."""
 
     def step(self, host: SimHost) -> None:
         now = self._world.now
@@ -75,4 +75,4 @@ class ClaimedInTime:
         self._ready_since[host.id] = since
 
     def end(self) -> None:
-        """Do nothing. This checker needs no final check."""
+        """Do nothing. This checker has nothing left to verify when the simulation ends."""

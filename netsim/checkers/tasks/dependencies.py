@@ -19,15 +19,15 @@ class DependencyOrder:
     def __init__(self, event_log: MergedEventLog) -> None:
         self._event_log = event_log
         self._submitted: set[TaskId] = set()
-        """All submitted tasks.
+        """The IDs of all submitted tasks.
 
-        Dependencies outside this set are not checked. They are not real tasks, but stored results that serve as input
-        for resolving a conflict after a network partition.
+        The checker ignores a dependency whose ID is not in this set. Such an ID refers to a stored result, which the
+        cluster passes to a task that resolves conflicting results after a network partition.
         """
         self._ended: set[TaskId] = set()
         self._succeeded: set[TaskId] = set()
         self._dependents: dict[TaskId, list[Task]] = {}
-        """Maps a task to the tasks that list it in `after`."""
+        """Maps each task to the tasks that depend on it."""
         self._failing: set[TaskId] = set()
         """Tasks whose failure handler is running. A failure handler has no dependencies."""
         self._released: set[TaskId] = set()
@@ -64,7 +64,11 @@ class DependencyOrder:
         return task in self._released or task in self._failing
 
     def _satisfied(self, waiting: Task, task: TaskId) -> set[TaskId]:
-        """Return the ended tasks if `waiting` may run after its dependency `task` fails, else the succeeded ones."""
+        """Return the set that must contain the dependency `task` before the task `waiting` may start.
+
+        This is the set of all finished tasks if `waiting` tolerates a failure of that dependency. Otherwise it is the
+        set of successful tasks.
+        """
         tolerates_failure = waiting.run_after_failure or (
             waiting.options is not None and task in waiting.options.after_any
         )
@@ -77,4 +81,4 @@ class DependencyOrder:
         self._ended.discard(task)
 
     def end(self) -> None:
-        """Do nothing. This checker needs no final check."""
+        """Do nothing. This checker has nothing left to verify when the simulation ends."""

@@ -46,8 +46,8 @@ class AtomicEffects(LedgerChecker):
                     self.name,
                     (
                         f"log entry {entry.at} is not atomic: {_describe(finish, succeeded)}, but the "
-                        "event to be committed with its result was "
-                        f"{('emitted' if emitted else 'not emitted')}"
+                        "handler's custom event, which must be emitted if and only if the task succeeds, "
+                        f"was {('emitted' if emitted else 'not emitted')}"
                     ),
                 )
             elif isinstance(op, PutValue) and op.key == value_key(finish.task):
@@ -63,7 +63,8 @@ class AtomicEffects(LedgerChecker):
                 self.name,
                 (
                     f"log entry {index} is not atomic: {_describe(finish, succeeded)}, but {count} of the "
-                    f"{len(staged)} child tasks to be committed with its result were created"
+                    f"{len(staged)} child tasks were created; a success must create all of them, and a "
+                    "failure none"
                 ),
             )
 

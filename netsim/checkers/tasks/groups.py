@@ -29,7 +29,7 @@ class GroupModel:
 
     def __init__(self) -> None:
         self.states: dict[TaskId, State] = {}
-        """The state of each member and each compensation task."""
+        """The state of each task in the group, including the tasks that undo (compensate) saga steps."""
         self.compensations: set[TaskId] = set()
         self.compensated = self.failovers = 0
         self.by_peer: dict[str, tuple[int, int]] = {}
@@ -75,7 +75,7 @@ class GroupCountsChecker:
         self._event_log = event_log
         self._groups: dict[TaskId, GroupModel] = {}
         self._changed: dict[TaskId, None] = {}
-        """An ordered set of the groups that changed since the last comparison."""
+        """The groups that changed since their counters were last checked. The dictionary serves as an ordered set."""
 
     def step(self, host: SimHost) -> None:
         for _, _, event in self._event_log.new:
@@ -115,8 +115,8 @@ class GroupCountsChecker:
                 raise Violation(
                     self.name,
                     (
-                        f"peer {host.id} reports {field}={reported[field]} for group {group}, but its events "
-                        f"imply {expected}"
+                        f"peer {host.id} reports {field}={reported[field]} for group {group}, but the "
+                        f"events of the group's tasks imply {expected}"
                     ),
                 )
 
@@ -139,7 +139,9 @@ class GroupOutcomeChecker:
         self._phases: dict[TaskId, tuple[str, str]] = {}
         """The last reported phase and outcome of each group."""
         self._must_abort: dict[TaskId, str] = {}
-        """Groups that have too many failed members, each with the violation message to raise if it is not aborted next.
+        """The groups that must be aborted because too many of their tasks failed.
+
+        Each maps to the error message that the checker raises if the cluster does not abort the group.
         """
 
     def step(self, host: SimHost) -> None:  # noqa: ARG002 - the check is cluster-wide
@@ -170,7 +172,7 @@ class GroupOutcomeChecker:
                 )
 
     def _check_aborted(self, index: int, group: TaskId) -> None:
-        """Fail if the group should already have been aborted."""
+        """Raise `Violation` if too many of the group's tasks have failed and the cluster has not aborted the group."""
         if group in self._must_abort:
             raise Violation(self.name, f"log entry {index}: {self._must_abort[group]}")
 
@@ -249,7 +251,7 @@ class GroupConcurrency:
                 )
 
     def end(self) -> None:
-        """Do nothing. This checker needs no final check."""
+        """Do nothing. This checker has nothing left to verify when the simulation ends."""
 
 
 class GroupsFinish(LivenessChecker):
@@ -270,9 +272,10 @@ class GroupsFinish(LivenessChecker):
 
 
 def find_group(world: World, group: TaskId) -> GroupRecord | None:
-    """Return a group's record from the most up-to-date replica.
+    """Return a task group's record from the replica that has applied the most log entries.
 
-    Callers can read the group's settings from it regardless of the log index, because the settings never change.
+    The record may be newer than the event that is being checked. Its settings are still valid for that event, because a
+    group's settings never change.
     """
     states = [host.peer.machine for host in world.hosts.values() if host.peer is not None]
     newest = max(states, key=lambda state: state.index, default=None)

@@ -85,8 +85,9 @@ class ValidStart:
             raise Violation(
                 self.name,
                 (
-                    f"peer {start.peer} started task {attempt.task} with fencing token {attempt.fence}, but the "
-                    "log has no unused assignment of the task to that peer with that token"
+                    f"peer {start.peer} started task {attempt.task} with fencing token {attempt.fence}, "
+                    "but the log never assigned that attempt to the peer, or the peer had already "
+                    "started it once"
                 ),
             )
         running = self._running.setdefault((start.peer, start.boot_id), {})
@@ -124,8 +125,9 @@ class ValidStart:
             raise Violation(
                 self.name,
                 (
-                    f"peer {start.peer} started task {attempt.task} (fencing token {attempt.fence}), but the "
-                    "attempt was assigned to a different process (incarnation) of that peer"
+                    f"peer {start.peer} started task {attempt.task} (fencing token {attempt.fence}), but "
+                    "the attempt was assigned to another process of that peer, and an assignment does "
+                    "not survive a restart"
                 ),
             )
 
@@ -150,7 +152,7 @@ class HandlersStopped:
             return
         for (task, fence), attempt in work.running.items():
             if attempt.on_partition != "stop":
-                continue  # This task may keep running during a partition.
+                continue  # This task is allowed to keep running during a network partition.
             record = peer.machine.tasks.get(task)
             if record is None or record.state is not State.RUNNING or record.fence != fence:
                 raise Violation(
@@ -162,7 +164,7 @@ class HandlersStopped:
                 )
 
     def end(self) -> None:
-        """Do nothing. This checker needs no final check."""
+        """Do nothing. This checker has nothing left to verify when the simulation ends."""
 
 
 class HandlersWarned:
@@ -171,7 +173,10 @@ class HandlersWarned:
 
     def __init__(self) -> None:
         self._valid_sessions: dict[str, tuple[int, int]] = {}
-        """The boot ID and lease-loss count of each host whose session was valid at the last check."""
+        """The hosts whose session was valid at the last check.
+
+        Each maps to its process's boot ID and the number of times its handlers had been notified of a lost session.
+        """
 
     def step(self, host: SimHost) -> None:
         peer, work = host.peer, host.work
@@ -185,4 +190,4 @@ class HandlersWarned:
             raise Violation(self.name, f"peer {host.id} lost its session, but did not notify its handlers")
 
     def end(self) -> None:
-        """Do nothing. This checker needs no final check."""
+        """Do nothing. This checker has nothing left to verify when the simulation ends."""

@@ -33,4 +33,4 @@ class LeaseSafety:
                 )
 
     def end(self) -> None:
-        """Do nothing. This checker needs no final check."""
+        """Do nothing. This checker has nothing left to verify when the simulation ends."""

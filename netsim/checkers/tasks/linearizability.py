@@ -1,7 +1,7 @@
-"""Check that the client history of task operations is linearizable for each idempotency key.
+"""Check that the clients' task operations are linearizable, separately for each idempotency key.
 
-The history includes requests that were never answered. It excludes purged tasks and tasks that a deadline may cancel,
-because the model does not describe them. Other checkers cover both cases.
+Requests that were never answered are included. Purged tasks and tasks that their deadline may cancel are excluded,
+because the sequential specification has neither purges nor deadlines. Other checkers cover those tasks.
 """
 
 from quorate.netsim.checkers.core.checker import CheckTrigger
@@ -21,7 +21,7 @@ class Linearizable:
         self._checked = 0
 
     def step(self, host: SimHost) -> None:
-        """Do nothing. This checker runs only at the end."""
+        """Do nothing. This checker runs only once, at the end of the simulation."""
 
     def end(self) -> None:
         entries = self._record.history

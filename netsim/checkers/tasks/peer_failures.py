@@ -40,7 +40,8 @@ class RecoveryTracked(LedgerChecker):
                 self.name,
                 (
                     f"log entry {entry.at} marks the peer failures {sorted(recovered)} as recovered, but "
-                    f"the failures whose tasks have all restarted or ended are {sorted(expected)}"
+                    f"should mark {sorted(expected)}; a peer failure counts as recovered once all tasks "
+                    "that the peer was running have restarted or ended"
                 ),
             )
         for number in expected:

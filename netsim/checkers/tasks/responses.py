@@ -55,4 +55,4 @@ class OneResponse:
                 raise Violation(self.name, f"peer {host.id} did not answer the request '{request}' by its deadline")
 
     def end(self) -> None:
-        """Do nothing. This checker needs no final check."""
+        """Do nothing. This checker has nothing left to verify when the simulation ends."""

@@ -85,8 +85,8 @@ class OneResult:
             raise Violation(
                 self.name,
                 (
-                    f"task {task} succeeded with fencing token {event.fence}, but no handler with that "
-                    "fencing token succeeded"
+                    f"task {task} succeeded with fencing token {event.fence}, but no handler call with "
+                    "that fencing token ever returned successfully"
                 ),
             )
         if record.result != result_of(event.fence):
@@ -99,10 +99,11 @@ class OneResult:
             )
 
     def _check_offline_result(self, task: Task) -> None:
-        """Check a result that was produced during a network partition.
+        """Check a result that a peer produced while a network partition separated it from the quorum.
 
-        This check is weaker than the normal one, because the task may have run under a different ID, continued with a
-        stale fencing token, or had several results merged.
+        The check only requires that some attempt really produced the result. It cannot require the current fencing
+        token, because the task may have run under another ID or with a stale token, or several results may have been
+        merged.
         """
         fences = {fence for task_id, fence in self._succeeded if task_id == task.id}
         done = self._world.offline_successes
@@ -112,8 +113,8 @@ class OneResult:
             raise Violation(
                 self.name,
                 (
-                    f"task {task.id} has the result {task.result!r} from a network partition, but no attempt "
-                    "produced that result"
+                    f"task {task.id} has the result {task.result!r} that was supposedly computed during a "
+                    "network partition, but no attempt produced that result"
                 ),
             )
 

@@ -17,7 +17,7 @@ from quorate.scheduling.model.task import State, TaskId
 from quorate.scheduling.policy.retry import is_retryable
 
 EXTERNAL_ERRORS = frozenset({"TotalTimeout", "DependencyFailed"})
-"""Errors that are not caused by an attempt and are therefore never retried."""
+"""Errors with which the cluster itself fails a task, such as its total timeout. They never cause a retry."""
 
 
 class RetriesEnforced:
@@ -84,4 +84,4 @@ class RetriesEnforced:
             )
 
     def end(self) -> None:
-        """Do nothing. This checker needs no final check."""
+        """Do nothing. This checker has nothing left to verify when the simulation ends."""

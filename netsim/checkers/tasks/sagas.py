@@ -21,7 +21,7 @@ from quorate.scheduling.model.task import TERMINAL_STATES, State, TaskId
 
 NAME = "saga_compensation"
 INDETERMINATE_ERRORS = ("TimeoutError", "TotalTimeout", "StagedRefused", "ProcessDied")
-"""Errors, such as timeouts, that do not come from the handler. The step may still have had side effects."""
+"""Errors, such as timeouts, after which it is unknown whether a saga step performed its side effects."""
 INDETERMINATE_EVENTS = ("snoozed", "handed_back", "failing", "parked")
 """Event kinds after which it is unknown whether a saga step had side effects, so compensating it is optional."""
 
@@ -61,7 +61,10 @@ class SagaStepModel:
 
 
 class SagaModel:
-    """The expected state of one group. Nothing is checked until an event shows that the group is a saga."""
+    """The expected state of a task group that may be a saga.
+
+    The checker tracks every group, but applies the saga rules only once an event shows that the group is a saga.
+    """
 
     def __init__(self, group: TaskId) -> None:
         self.group = group
@@ -98,7 +101,9 @@ class SagaModel:
                     self.phase == "parked", index, "the saga was resumed although it was not waiting for an operator"
                 )
             case "reopened":
-                self._require(False, index, "the saga was reopened after compensation")
+                self._require(
+                    False, index, "the saga was reopened although its steps were already undone or being undone"
+                )
             case "ended":
                 self._check_end(index, event)
         self.phase = event.phase
@@ -176,7 +181,10 @@ class SagaModel:
         self.compensating = (task, step)
 
     def _resolve_manually(self, next_step: SagaStepModel | None) -> None:
-        """Assume that an operator resolved a failed compensation if the saga moves on instead of retrying it."""
+        """Mark a step whose compensation failed as compensated, unless the saga is about to retry that step.
+
+        A saga can only move past a failed compensation after an operator has resolved it manually.
+        """
         if self.stuck is not None and self.stuck is not next_step:
             self.stuck.compensated = True
         self.stuck = None
@@ -219,7 +227,7 @@ class SagaCompensation:
         self._event_log = event_log
         self._sagas: dict[TaskId, SagaModel] = {}
         self._refs: dict[tuple[TaskId, str], TaskId] = {}
-        """Maps (group, ref of a compensation) to the step that it compensates."""
+        """Maps (group ID, name of a compensation task within the group) to the saga step that the task undoes."""
 
     def step(self, host: SimHost) -> None:  # noqa: ARG002 - the check is cluster-wide
         for index, _, event in self._event_log.new:
@@ -246,4 +254,4 @@ class SagaCompensation:
         saga.on_step_event(index, event)
 
     def end(self) -> None:
-        """Do nothing. This checker needs no final check."""
+        """Do nothing. This checker has nothing left to verify when the simulation ends."""

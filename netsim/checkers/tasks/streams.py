@@ -1,4 +1,4 @@
-"""Check what event subscribers and task waiters receive.
+"""Check the notifications sent to clients that subscribe to events or wait for a task to finish.
 
 Invariants:
 - A subscriber reads every event once and in order, even if it resumes on another peer. Missing events are reported as a
@@ -23,7 +23,7 @@ BEGINNING = (0, 0)
 CATCH_UP_S = 5.0
 """Time within which a subscriber must catch up in a healthy cluster."""
 LATE_WAITS = 50
-"""Number of finished tasks for which the final check verifies, on every peer, that a new wait returns at once."""
+"""Number of finished tasks that the final check waits for on every peer. Each wait must return immediately."""
 
 
 class EveryEventOnce(LivenessChecker):
@@ -64,7 +64,11 @@ class EveryEventOnce(LivenessChecker):
         known = self._event_log.events_at(index)
         if known is not None and (n >= len(known) or known[n] != summary):
             raise Violation(
-                self.name, f"subscriber {number} read event {index}.{n} as {summary}, which does not match the log"
+                self.name,
+                (
+                    f"subscriber {number} received {summary} as event {n} of log entry {index}, but the log "
+                    "has no such event there"
+                ),
             )
         before = stream.events[position - 1] if position else (*BEGINNING, summary)
         if before is GAP:
@@ -127,7 +131,7 @@ class WaitResults(LivenessChecker):
                 self._outcomes.setdefault(event.task, []).append(_outcome_of(event.record))
 
     def end(self) -> None:
-        """Check all notifications, then check that a new wait on a finished task returns at once."""
+        """Check the outcome sent to each waiting client, and that waiting for a finished task returns immediately."""
         for wait in self._record.waits:
             if wait.calls > 1:
                 raise Violation(

@@ -88,7 +88,13 @@ class TaskDurability:
         reached = peer.machine.index
         for task, entry in self._accepted.items():
             if entry <= reached and task not in self._record.purge_requested and peer.find(task) is None:
-                raise Violation(self.name, f"acknowledged task {task} is missing on {peer.id} at index {reached}")
+                raise Violation(
+                    self.name,
+                    (
+                        f"acknowledged task {task} is missing on peer {peer.id}, which has applied the log up to "
+                        f"index {reached}"
+                    ),
+                )
 
     def end(self) -> None:
         self._read_responses()
@@ -129,7 +135,11 @@ class RejectedNeverApplied:
 
     def _raise(self, task: TaskId, index: int) -> None:
         raise Violation(
-            self.name, f"task {task} was rejected ({self._rejected[task]}), but log entry {index} accepts it"
+            self.name,
+            (
+                f"the client was told that task {task} was rejected ({self._rejected[task]}), but log entry "
+                f"{index} accepts it"
+            ),
         )
 
     def end(self) -> None:

@@ -14,7 +14,7 @@ from quorate.netsim.world.host import SimHost
 from quorate.scheduling.model.task import TERMINAL_STATES, Task, TaskId
 
 SAMPLE_EVERY = 4
-"""The checker waits for every n-th accepted task, on every peer."""
+"""The checker samples one in this many accepted tasks, and waits on every peer for those tasks to finish."""
 
 
 class WaitersWoken:
@@ -26,11 +26,11 @@ class WaitersWoken:
         self._event_log = event_log
         self._number = 0
         self._waits: dict[str, dict[TaskId, int]] = {}
-        """The number of calls to each waiter, by host."""
+        """For each host and task, how many times the peer has called the checker's completion callback."""
         self._sampled: list[tuple[int, TaskId]] = []
-        """The sampled tasks, each with the log index at which it was accepted."""
+        """The tasks that the checker has chosen to wait for, each with the log index of its submission."""
         self._registered: dict[str, int] = {}
-        """The number of sampled tasks already processed for each host."""
+        """For each host, the position in `_sampled` of the next task that the checker has to start waiting for."""
         self._ended: set[TaskId] = set()
         """Tasks that have ended at least once."""
 
@@ -53,7 +53,7 @@ class WaitersWoken:
             self._register_waiters(host, waits)
 
     def _register_waiters(self, host: SimHost, waits: dict[TaskId, int]) -> None:
-        """Start waiting for each sampled task whose submission this peer has applied."""
+        """Register a completion callback on this peer for each task in `_sampled` that the peer now knows about."""
         current, registered = self._progress.current, self._registered[host.id]
         assert current.peer is not None
         while registered < len(self._sampled) and self._sampled[registered][0] <= current.applied:
@@ -93,4 +93,4 @@ class WaitersWoken:
             del waits[task]  # The task ended and was retried within one step.
 
     def end(self) -> None:
-        """Do nothing. This checker needs no final check."""
+        """Do nothing. This checker has nothing left to verify when the simulation ends."""

@@ -1,1 +1,1 @@
-"""The evidence that a live run collects, and the checks that examine it."""
+"""The data that a chaos test on real processes collects, and the checks that examine it."""

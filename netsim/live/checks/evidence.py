@@ -13,7 +13,7 @@ from msgspec import structs
 DONE, REFUSED, UNKNOWN = "done", "refused", "unknown"
 SUBMIT, GET, CANCEL = "submit", "get", "cancel"
 SUBMIT_LOCAL = "put"
-"""A submission with `accept=local`, which a partitioned peer may store in its outbox."""
+"""The action name for a submission with `accept=local`, which a peer without a quorum may store for later delivery."""
 TERMINAL_STATES = ("succeeded", "failed", "cancelled")
 
 
@@ -89,7 +89,10 @@ class StatusSample(msgspec.Struct, frozen=True):
 
 
 class Incident(msgspec.Struct, frozen=True):
-    """Unexpected behaviour of a peer, such as a crash that was not injected. `check` names the check that it fails."""
+    """Unexpected behaviour of a peer, such as a crash that the test did not cause.
+
+    `check` is the name of the check that reports this incident as a violation.
+    """
 
     at: float
     peer: str

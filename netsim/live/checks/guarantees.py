@@ -1,4 +1,4 @@
-"""Check Quorate's guarantees against the evidence from a live run.
+"""Check Quorate's guarantees against the data collected during a chaos test on real processes.
 
 Each check is a pure black-box function that yields one finding per item it examines. The count is reported, so a check
 that examined nothing is not mistaken for a pass.
@@ -67,7 +67,7 @@ def rejected_submissions_have_no_effect(evidence: Evidence) -> Findings:
 
 
 def one_task_per_idempotency_key(evidence: Evidence) -> Findings:
-    """Check that each key maps to the same task in every response and on every peer."""
+    """Check that each idempotency key refers to only one task, across all responses and all peers."""
     ids: dict[str, set[str]] = defaultdict(set)
     for request in evidence.requests:
         if request.action == SUBMIT and request.outcome == DONE:
@@ -119,7 +119,7 @@ def one_result_on_all_peers(evidence: Evidence) -> Findings:
 
 
 def fencing_tokens_increase(evidence: Evidence) -> Findings:
-    """Check that a task's fencing tokens increase with each attempt, and that each token is used by one run."""
+    """Check that a task's fencing tokens increase with each attempt, and that no two handler calls share a token."""
     runs: dict[str, dict[int, set[int]]] = defaultdict(lambda: defaultdict(set))
     calls: dict[tuple[str, int], list[HandlerRun]] = defaultdict(list)
     for effect in evidence.effects or ():

@@ -1,6 +1,7 @@
-"""Check the client history of a live run for linearizability.
+"""Check that the client requests and responses of a chaos test are linearizable.
 
-This is the same history that is saved for `quorate netsim check --model submissions`. A timeout counts as a failure.
+The test also saves this history, so that `quorate netsim check --model submissions` can check it again. If the check
+runs out of time, it is reported as failed.
 """
 
 from collections.abc import Iterable, Mapping
@@ -16,7 +17,7 @@ GUARANTEE = "linearizable reads: the client history of each key is linearizable"
 
 
 def check_history(lines: Iterable[Mapping[str, Any]]) -> LiveCheckResult:
-    """Check the events produced by `evidence.history_lines`."""
+    """Check that the client history from `evidence.history_lines` is linearizable."""
     history = OperationHistory(SUBMISSIONS)
     for line in lines:
         history.record(line["process"], line["type"], line["f"], line["value"], line["key"])

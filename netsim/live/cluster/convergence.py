@@ -1,6 +1,7 @@
-"""Wait for the cluster to converge after the faults, and fetch its tasks.
+"""Wait for the peers to converge after a chaos test's faults have ended, and fetch their tasks.
 
-Every wait has a timeout. A failure to converge is left for the checks to report.
+Every wait has a timeout. Reaching it raises no error here, because the checks that run afterwards report peers that
+have not converged.
 """
 
 import asyncio
@@ -34,7 +35,7 @@ async def wait_until_idle(http: PeerHttpClient, prefix: str, filter_: Mapping[st
             if not await _has_live_tasks(http, prefix, filter_):
                 return
         except EvidenceUnavailableError:
-            pass  # If the peer still fails during evidence collection, that is reported.
+            pass  # Ignore the error for now. It is reported later if the peer still does not respond.
         await asyncio.sleep(POLL_INTERVAL_S)
 
 

@@ -15,7 +15,7 @@ LOCK_NAME = "lock"
 """Name of the lock file in a peer's data directory."""
 LOCKS = Path("/proc/locks")
 THAW_GRACE_S = 2.0
-"""Extra time for which a peer stays frozen if this program dies."""
+"""Seconds after the planned end of a freeze at which the watchdog process resumes the peer, if this program died."""
 _THAW = "import os, signal, sys, time; time.sleep(float(sys.argv[2])); os.kill(int(sys.argv[1]), signal.SIGCONT)"
 
 
@@ -36,14 +36,20 @@ def find_peer_pid(data: Path, locks: Path = LOCKS) -> int:
     file_id = f"{os.major(stat.st_dev):02x}:{os.minor(stat.st_dev):02x}:{stat.st_ino}"
     holders = [fields[4] for line in lines if (fields := line.split())[1:2] == ["FLOCK"] and fields[5] == file_id]
     if len(holders) != 1 or int(holders[0]) <= 1:
-        raise PeerNotLocalError(f"no process on this host has locked {data}")
+        raise PeerNotLocalError(
+            f"cannot find the peer's process: no process on this host has locked the data directory {data}"
+        )
     pid = int(holders[0])
     try:
         os.kill(pid, 0)
     except PermissionError as error:
-        raise PeerNotLocalError(f"process {pid}, which has locked {data}, belongs to another user") from error
+        raise PeerNotLocalError(
+            f"cannot signal the peer that uses the data directory {data}: its process {pid} belongs to another user"
+        ) from error
     except ProcessLookupError as error:
-        raise PeerNotLocalError(f"process {pid}, which had locked {data}, has exited") from error
+        raise PeerNotLocalError(
+            f"cannot signal the peer that used the data directory {data}: its process {pid} has exited"
+        ) from error
     return pid
 
 
@@ -51,7 +57,10 @@ class FrozenPeer:
     """A context manager that keeps a peer stopped with SIGSTOP."""
 
     def __init__(self, data: Path, for_s: float) -> None:
-        """Find the peer's process and start the watchdog. May raise `PeerNotLocalError`."""
+        """Find the peer's process, and start a watchdog process that resumes the peer if this program dies.
+
+        Raises `PeerNotLocalError` if the peer is not a local process that this user may signal.
+        """
         self.pid = find_peer_pid(data)
         self._watchdog = subprocess.Popen(
             [sys.executable, "-c", _THAW, str(self.pid), str(for_s + THAW_GRACE_S)],

@@ -16,7 +16,7 @@ import msgspec
 from quorate.netsim.live.checks.evidence import DONE, REFUSED, UNKNOWN
 
 GRACE_S = 2.0
-"""Extra time for a peer to report that the request's deadline has passed."""
+"""Seconds that the client keeps waiting after a request's deadline, so that the peer's timeout response can arrive."""
 
 
 class PeerResponse(msgspec.Struct, frozen=True):

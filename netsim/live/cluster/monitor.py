@@ -37,7 +37,7 @@ class ClusterMonitor:
         return [sample for sample in seen if sample is not None]
 
     def leader(self) -> str | None:
-        """Return the leader according to the latest sample with the highest term."""
+        """Return the current leader, as reported by the peer whose most recent status has the highest term."""
         samples = [sample for sample in self._last.values() if sample.leader]
         return max(samples, key=lambda sample: (sample.term, sample.at)).leader if samples else None
 

@@ -23,10 +23,15 @@ class EmptyWalError(Exception):
 
 
 def flip(directory: Path, choice: int) -> FlippedByte:
-    """Flip one bit in the WAL byte selected by `choice`. Raises `EmptyWalError` if there are no records."""
+    """Corrupt a peer's WAL by flipping one bit. The random number `choice` selects the byte.
+
+    Raises `EmptyWalError` if the WAL has no records.
+    """
     candidates = [candidate for path in _segments(directory) for candidate in _candidate_offsets(path)]
     if not candidates:
-        raise EmptyWalError(f"data directory {directory.name} has no WAL record to corrupt")
+        raise EmptyWalError(
+            f"cannot inject corruption: the write-ahead log in the data directory {directory.name} has no records yet"
+        )
     path, offset = candidates[choice % len(candidates)]
     original = path.read_bytes()[offset]
     _write(path, offset, original ^ 0x10)
@@ -49,7 +54,10 @@ def _segments(directory: Path) -> list[Path]:
 
 
 def _candidate_offsets(path: Path) -> list[tuple[Path, int]]:
-    """Return offsets in the segment header and in the header and payload of the first record."""
+    """Return the bytes of a WAL segment that a test may corrupt, as (path, offset) pairs.
+
+    They lie in the segment's header and in its first record.
+    """
     data = path.read_bytes()
     offsets = (0, SECTOR + 4, SECTOR + HEADER_BYTES)
     return [(path, at) for at in offsets if at < len(data) and data[at] != 0]

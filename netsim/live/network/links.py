@@ -40,14 +40,17 @@ class ProxyMesh:
         return self._links[source, to].port
 
     async def add_rule(self, pairs: Iterable[Pair], rule: LinkRule) -> list[AppliedRule]:
-        """Add the rule to each link and return handles for `remove_rules`."""
+        """Apply a fault rule, such as added latency, to each given link.
+
+        Pass the result to `remove_rules` to undo it.
+        """
         applied = [AppliedRule(pair, rule) for pair in pairs]
         for item in applied:
             await self._links[item.pair].add(item.rule)
         return applied
 
     async def hold_one_way(self, pairs: Iterable[Pair]) -> list[AppliedRule]:
-        """Hold all traffic from the first peer of each pair to the second, whichever opened the connection."""
+        """Block the traffic from the first peer of each pair to the second, on connections opened by either peer."""
         applied = [
             item
             for source, target in pairs

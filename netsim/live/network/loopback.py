@@ -1,6 +1,6 @@
-"""The network interface of a live run, and its default implementation with loopback proxies.
+"""The interface through which a chaos test controls the network, and its implementation with local TCP proxies.
 
-A network belongs to one run and leaves nothing behind.
+Each test creates its own network and releases all of the network's resources when it ends.
 """
 
 from collections.abc import Iterable
@@ -39,7 +39,7 @@ class ChaosNetwork(Protocol):
     async def open(self) -> None: ...
     async def close(self) -> None: ...
     def raft(self, me: str, peer: str) -> str:
-        """Return the Raft `host:port` of `peer` as written in the cluster file of `me`."""
+        """Return the `host:port` that the peer `me` uses as the Raft address of `peer`."""
         ...
 
     def http(self, peer: str) -> str: ...
@@ -49,10 +49,10 @@ class ChaosNetwork(Protocol):
 
 
 HOST, UNREACHABLE_HOST = "127.0.0.1", "127.0.0.2"
-"""Peers advertise an unreachable host.
+"""The address that peers really use, and the deliberately unreachable address that they advertise.
 
-When a configured address fails, a peer falls back to the advertised one. A reachable address would let it bypass the
-proxies after the first broken connection.
+Peers connect to each other through fault-injecting proxies. When such a connection fails, a peer tries the other peer's
+advertised address. If that address were reachable, the peer would bypass the proxy.
 """
 
 

@@ -41,9 +41,13 @@ class NamespaceNetwork:
     def __init__(self, peers: tuple[str, ...]) -> None:
         """Choose names and addresses. Raises `NamespacesUnavailableError` without root or `ip`."""
         if os.geteuid() != 0:
-            raise NamespacesUnavailableError("network namespaces need root")
+            raise NamespacesUnavailableError(
+                "network namespaces need root privileges; run the test as root or choose another --network"
+            )
         if shutil.which("ip") is None:
-            raise NamespacesUnavailableError("network namespaces need the command `ip`")
+            raise NamespacesUnavailableError(
+                "network namespaces need the command `ip`, which was not found; install iproute2"
+            )
         self._name = f"qrt{secrets.token_hex(3)}"
         self._subnet = f"10.213.{secrets.randbelow(256)}"
         self._host = {peer: f"{self._subnet}.{number}" for number, peer in enumerate(peers, 1)}
@@ -113,7 +117,7 @@ class NamespaceLinks:
         if isinstance(rule, HoldTraffic):
             return await self.hold_one_way(pairs)
         if not isinstance(rule, AddLatency | LimitBandwidth):
-            raise ValueError(f"network namespaces do not support the rule {rule}")
+            raise ValueError(f"the fault rule {rule} cannot be applied when the peers run in network namespaces")
         applied: list[AppliedRule] = []
         try:
             for pair in pairs:

@@ -25,4 +25,4 @@ def free_ports(count: int) -> list[int]:
         found.append(port)
         if len(found) == count:
             return found
-    raise NoFreePortsError(f"fewer than {count} of the ports {RANGE.start} to {RANGE.stop - 1} are free")
+    raise NoFreePortsError(f"cannot find {count} free TCP ports between {RANGE.start} and {RANGE.stop - 1}")

@@ -18,7 +18,7 @@ import msgspec
 CHUNK_BYTES = 64 * 1024
 QUEUED_CHUNKS = 64
 MAX_CONNECTIONS = 64
-"""Limit per link. Two peers need only one connection, but dead ones may linger."""
+"""Maximum number of connections through one proxy. Two peers need only one, but dead connections may linger."""
 _RESET_ON_CLOSE = struct.pack("ii", 1, 0)
 
 

@@ -15,7 +15,10 @@ EXPECTED_STATUSES = (ACCEPTED, ACCEPTED_LOCALLY, 429, 503, 504, 0)
 
 
 def outbox_entries_become_tasks(orders: OrderIndex) -> Findings:
-    """Check that each order in a peer's outbox (HTTP 202) became a task, unless it reused another order's key."""
+    """Check that each order that a peer stored for later delivery (HTTP 202) eventually became a task.
+
+    The cluster may reject such an order only if a different order used the same idempotency key.
+    """
     for receipt, entry in orders.outbox_entries:
         key = receipt.order.key
         where = f"order {key} (outbox entry {receipt.outbox_entry} of {receipt.peer})"
@@ -34,7 +37,7 @@ def outbox_entries_become_tasks(orders: OrderIndex) -> Findings:
 
 
 def one_order_per_key(orders: OrderIndex) -> Findings:
-    """Check that two different orders were never accepted under the same key."""
+    """Check that the cluster never accepted two different orders with the same idempotency key."""
     for key, accepted in orders.accepted.items():
         yield f"two different orders were accepted with key {key}: {accepted}" if len(accepted) > 1 else None
 
@@ -46,7 +49,7 @@ def every_order_succeeds(orders: OrderIndex) -> Findings:
 
 
 def each_order_is_charged_once(orders: OrderIndex) -> Findings:
-    """Check that each order has exactly one ledger line that was not compensated."""
+    """Check that the ledger has exactly one charge for each order, not counting charges that were reversed."""
     for key in orders.tasks:
         found = orders.active_lines.get(key, [])
         yield None if len(found) == 1 else f"order {key} has {len(found)} active ledger lines, expected 1: {found}"
@@ -55,7 +58,7 @@ def each_order_is_charged_once(orders: OrderIndex) -> Findings:
 
 
 def ledger_matches_committed_results(orders: OrderIndex) -> Findings:
-    """Check that each order's ledger line is the one named in its committed result."""
+    """Check that each order's charge in the ledger was written by the handler call that the task's result names."""
     for key, task in orders.tasks.items():
         for line in orders.active_lines.get(key, [])[:1]:
             message = f"order {key} has result {task.result}, but run {line.run} wrote its ledger line"
@@ -74,9 +77,9 @@ def ledger_matches_order_amounts(orders: OrderIndex) -> Findings:
 
 
 def offline_runs_are_reported(orders: OrderIndex) -> Findings:
-    """Check that no handler run in a minority partition is silently dropped.
+    """Check that the cluster accounts for every order that a peer processed while it had no quorum.
 
-    Each such run must either provide its order's result or appear in a recorded conflict.
+    The handler's result must either become the task's result or be recorded as conflicting with another result.
     """
     reported = {run_of(task) for task in orders.tasks.values()}
     for conflict in orders.observed.partition_state.conflicts:
@@ -88,7 +91,7 @@ def offline_runs_are_reported(orders: OrderIndex) -> Findings:
 
 
 def compensations_have_conflicts(orders: OrderIndex) -> Findings:
-    """Check that each reversed charge in the ledger belongs to a conflict that was resolved by compensation."""
+    """Check that a charge was reversed only to resolve a recorded conflict between two results of the same order."""
     compensated_runs = {
         item.island.run for item in orders.observed.partition_state.conflicts if item.outcome == "compensated"
     }
@@ -98,9 +101,10 @@ def compensations_have_conflicts(orders: OrderIndex) -> Findings:
 
 
 def partitions_are_reconciled(orders: OrderIndex) -> Findings:
-    """Check that all results from network partitions were uploaded and that all conflicts between them were resolved.
+    """Check that the peers uploaded all results that they produced without a quorum, and that no conflict is open.
 
-    Each reconciliation must also report the same number of conflicts as the cluster lists for it.
+    The cluster keeps a reconciliation record of each upload. The conflict count in that record must equal the number of
+    listed conflicts that refer to it.
     """
     observed = orders.observed
     for peer, pending_uploads in observed.partition_state.pending_uploads.items():
@@ -114,7 +118,7 @@ def partitions_are_reconciled(orders: OrderIndex) -> Findings:
 
 
 def order_statuses_are_expected(orders: OrderIndex) -> Findings:
-    """Check that no order received a 500 or a validation error, except for a reused key."""
+    """Check that no order received HTTP 500 or a validation error, unless it reused another order's idempotency key."""
     for request in orders.observed.evidence.requests:
         is_reused = request.status == KEY_REUSED and len(orders.attempted[request.key]) > 1
         is_valid = request.status in EXPECTED_STATUSES or is_reused

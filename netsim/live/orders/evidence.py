@@ -1,6 +1,8 @@
-"""Collect the evidence of an orders run: outboxes, reconciliations, conflicts and the ledger.
+"""Collect the data that the checks of the shop orders test examine.
 
-Evidence is plain data, and the checks use nothing else.
+It consists of the ledger of charges and the peers' reports on network partitions: submissions stored for later delivery
+(outboxes), uploads of results (reconciliations) and conflicting results. The checks use only this data and never
+contact the cluster.
 """
 
 import asyncio
@@ -34,7 +36,7 @@ class ObservedOutboxEntry(msgspec.Struct, frozen=True):
 
 
 class ObservedReconciliation(msgspec.Struct, frozen=True):
-    """A reconciliation from `GET /v1/reconciliations`."""
+    """An item of `GET /v1/reconciliations`: the merging of one peer's results after a network partition."""
 
     id: str
     peer: str
@@ -56,7 +58,7 @@ class ObservedConflictSide(msgspec.Struct, frozen=True):
 
 
 class ObservedConflict(msgspec.Struct, frozen=True):
-    """A conflict from `GET /v1/conflicts`."""
+    """An item of `GET /v1/conflicts`: a task that has competing results after a network partition."""
 
     id: str
     task: str
@@ -70,7 +72,7 @@ class ObservedConflict(msgspec.Struct, frozen=True):
 
 
 class ObservedPartitionState(msgspec.Struct, frozen=True):
-    """The outboxes, pending uploads, reconciliations and conflicts that the peers report.
+    """What the peers report about the submissions and results that they stored during network partitions.
 
     Outbox entries are keyed by peer and then by entry number.
     """
@@ -100,7 +102,9 @@ class OrderEvidence(msgspec.Struct, frozen=True, kw_only=True):
 
 
 async def wait_for_reconciliation(http: PeerHttpClient) -> ObservedPartitionState:
-    """Poll until reconciliation finishes or times out, and return the last state.
+    """Poll until the cluster has merged all work done during network partitions, or until the timeout.
+
+    Returns what the peers reported in the last poll.
 
     Raises:
         EvidenceUnavailableError: A peer did not respond successfully.

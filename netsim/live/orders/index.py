@@ -1,4 +1,4 @@
-"""Index the evidence of an orders run by order key. This module performs no checks."""
+"""Group the data collected in the shop orders test by each order's idempotency key, for the checks to use."""
 
 from collections import defaultdict
 from functools import cached_property
@@ -29,7 +29,10 @@ class OrderIndex:
 
     @cached_property
     def outbox_entries(self) -> list[tuple[OrderReceipt, ObservedOutboxEntry | None]]:
-        """The receipt of each order that was stored in an outbox, with the outbox entry or None if it is missing."""
+        """The orders that a peer stored in its outbox for later delivery.
+
+        Each client receipt is paired with the outbox entry that the peer reports, or with None if the peer has lost it.
+        """
         outboxes = self.observed.partition_state.outboxes
         return [
             (receipt, outboxes[receipt.peer].get(receipt.outbox_entry))
@@ -39,7 +42,7 @@ class OrderIndex:
 
     @cached_property
     def accepted(self) -> dict[str, set[ShopOrder]]:
-        """The orders that have a receipt and were not rejected later."""
+        """The orders that a peer acknowledged to a client and that the cluster did not reject later."""
         rejected = {
             (receipt.peer, receipt.outbox_entry)
             for receipt, entry in self.outbox_entries
@@ -55,16 +58,17 @@ class OrderIndex:
 
     @cached_property
     def valid_amounts(self) -> dict[str, set[int]]:
-        """The amounts, in cents, that may be charged for each idempotency key.
+        """The amounts, in cents, that the ledger may show for each idempotency key.
 
-        If no client learned which order was accepted under a key, the amount of any order submitted under it is valid.
+        Normally this is the amount of the accepted order. If no acceptance reached a client, any order that was
+        submitted with the key may have been accepted, so each of their amounts is allowed.
         """
         known = {**{key: self.attempted.get(key, set()) for key in self.tasks}, **self.accepted}
         return {key: {order.cents for order in orders} for key, orders in known.items()}
 
     @cached_property
     def active_lines(self) -> dict[str, list[LedgerLine]]:
-        """The ledger lines that were not compensated."""
+        """The charges in the ledger that have not been reversed, by the order's idempotency key."""
         lines: dict[str, list[LedgerLine]] = defaultdict(list)
         for line in self.observed.ledger.lines:
             if not line.undone:
@@ -73,12 +77,12 @@ class OrderIndex:
 
 
 def run_of(task: ObservedTask) -> str:
-    """Return the ID of the run that produced the task's result, or "" if there is no result."""
+    """Return the ID of the handler call that produced the task's result, or "" if there is no result."""
     return _result_field(task, "run")
 
 
 def line_of(task: ObservedTask) -> str:
-    """Return the ID of the run that wrote the task's ledger line, according to the task's result."""
+    """Return the ID of the handler call that charged the order, as stated in the task's result."""
     return _result_field(task, "line")
 
 

@@ -39,7 +39,7 @@ class LedgerLine(msgspec.Struct, frozen=True):
 
 
 class LedgerRun(msgspec.Struct, frozen=True):
-    """One handler invocation. `fence` is None if it ran in a minority partition."""
+    """One call of an order handler. `fence` is its fencing token, or None if the peer started it without a quorum."""
 
     run: str
     order_key: str
@@ -69,7 +69,7 @@ def create(path: Path) -> None:
 
 
 def read(path: Path) -> OrderLedger:
-    """Read all lines and runs in insertion order."""
+    """Read all charges and all recorded handler calls from the ledger, in insertion order."""
     connection = connect(path)
     try:
         lines = connection.execute("SELECT name, run, order_key, cents, undone FROM lines ORDER BY rowid").fetchall()

@@ -10,7 +10,7 @@ from typing import Any, Literal
 import msgspec
 
 IslandMode = Literal["waits", "runs", "compensated"]
-"""How an order behaves in a minority partition.
+"""What happens to an order that is submitted to a peer on the minority side of a network partition.
 
 - `waits`: The order stays in the peer's outbox until the partition heals.
 - `runs`: The order is processed at once, which is safe because its charge is idempotent.
@@ -19,17 +19,20 @@ IslandMode = Literal["waits", "runs", "compensated"]
 
 KEY_PREFIX = "order-"
 QUEUE = "sites"
-"""The queue whose tasks may run in a minority partition (`island: run` in the cluster file)."""
+"""The queue whose tasks a peer may run even without a quorum (`island: run` in the cluster file)."""
 CHARGE, PACK, UNPACK = "orders.charge", "orders.pack", "orders.unpack"
 MODE_WEIGHTS: tuple[tuple[IslandMode, float], ...] = (("waits", 0.3), ("runs", 0.35), ("compensated", 0.35))
 SHORT_S, LONG_S = (0.0, 0.3), (8.0, 12.0)
 LONG_ORDER_PROBABILITY = 0.12
-"""Fraction of orders that run longer than a peer's session TTL, so that a network partition gets them reassigned."""
+"""Fraction of orders that take longer to process than a peer's session TTL.
+
+If a network partition isolates the peer, the cluster reassigns such an order while it is still running.
+"""
 RETRY = {"max": 50, "schedule": [0.1, 0.5, 1.0]}
 
 
 class ShopOrder(msgspec.Struct, frozen=True):
-    """An order. `seconds` is the duration of its first attempt."""
+    """A customer's order in the simulated shop. `seconds` is how long the first attempt to process it takes."""
 
     key: str
     cents: int
@@ -58,5 +61,5 @@ def generate_order(rng: random.Random, number: str) -> ShopOrder:
 
 
 def conflicting_order(order: ShopOrder) -> ShopOrder:
-    """Return a different order with the same key. The cluster must reject one of the two."""
+    """Return an order that reuses this order's idempotency key with other contents. Only one may be accepted."""
     return msgspec.structs.replace(order, cents=order.cents + 1)

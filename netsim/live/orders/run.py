@@ -69,7 +69,7 @@ async def _run(
 
 
 def _describe_reconciliation(state: ObservedPartitionState) -> str:
-    """Describe how long reconciliation took after the network partitions."""
+    """Describe how long the cluster took to merge the results that peers produced during network partitions."""
     durations_s = sorted(reconciliation.seconds["total"] or 0.0 for reconciliation in state.reconciliations)
     if not state.is_settled or not durations_s:
         return "reconciliation has not finished" if durations_s else "there was nothing to reconcile"

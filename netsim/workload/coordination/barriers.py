@@ -1,4 +1,4 @@
-"""A simulated party of a barrier or a double barrier.
+"""A simulated client that waits for other clients at a barrier or a double barrier.
 
 Each arrival and departure has an idempotency key and is retried until the client learns the barrier's outcome.
 """

@@ -8,7 +8,7 @@ from quorate.netsim.checkers.core.coordination_record import CoordinationRecord,
 
 
 class FencedResources:
-    """One fenced resource for each lock."""
+    """The simulated external resources that locks protect, one per lock. Each rejects stale fencing tokens."""
 
     def __init__(self, record: CoordinationRecord) -> None:
         self._record = record

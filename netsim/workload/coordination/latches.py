@@ -1,6 +1,6 @@
-"""A simulated client that either counts down a latch or waits for it.
+"""A simulated client that either counts down a latch or waits for it to reach zero.
 
-Each party counts once, and its count remains even if the party crashes.
+Each client decrements the latch at most once. The decrement is not undone if the client later crashes.
 """
 
 from quorate.consensus.protocol.commands import Arrive, Command, CreateLatch, Refused
@@ -51,7 +51,10 @@ class SimLatchClient:
         self._on_outcome(result.kind)
 
     def _on_outcome(self, state: str) -> None:
-        """Record the latch's state. `open` means that other parties have not counted down yet."""
+        """Record the latch state that the peer reported.
+
+        The state `open` means that the count has not reached zero.
+        """
         self._arrival.is_finished = True
         if state != "open":
             self._arrival.outcome = state

@@ -25,9 +25,10 @@ from quorate.scheduling.policy.lease import safe_lease_s
 NAMESPACE = "default"
 WRITES = 3
 POLL_FRACTION = 1 / 8
-"""How often a client polls while waiting for a ring token, as a fraction of the maximum hold time.
+"""How often a client polls for its turn in a token ring, as a fraction of the time that it may hold the token.
 
-Frequent polling tells the client more precisely when its hold time started.
+The client knows only that its turn began after its last unsuccessful poll, so it counts its time from there. Frequent
+polling therefore wastes less of its turn.
 """
 
 
@@ -161,7 +162,7 @@ class SimLockClient:
         self._host.after(params.for_s / WRITES, self._work, request, fences, remaining - 1)
 
     def _write(self, request: int, fences: list[int]) -> None:
-        """Write to the protected resources without checking the session again."""
+        """Write to the resources that the locks protect, even if the session has expired since it was last checked."""
         if self._acquisition.share == EXCLUSIVE:
             for name, fence in zip(self._acquisition.names, fences, strict=False):
                 if not self._resources.write((self._acquisition.kind, NAMESPACE, name), request, fence):
@@ -170,7 +171,7 @@ class SimLockClient:
     # --- Release
 
     def _release(self, fences: list[int]) -> None:
-        """Release the locks one at a time, then start the next acquisition if one remains."""
+        """Release the locks one at a time, then acquire them again if the scenario asks for another round."""
         self._held_until = -math.inf
         self._host.log(f"releases {self._acquisition}")
         acquisition, held = self._acquisition, list(zip(self._acquisition.names, fences, strict=False))

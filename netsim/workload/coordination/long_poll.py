@@ -18,7 +18,10 @@ WakeupCallback = Callable[[WaitResult, list[int]], None]
 
 
 class LongPoll:
-    """Waits for the request with the number `request`. Calls `on_lost` if the peer fails or `timeout_s` passes."""
+    """Waits on one peer for the outcome of a pending lock or barrier request, whose number is `request`.
+
+    Calls `on_wakeup` with the outcome, or `on_lost` if the peer fails or `timeout_s` passes first.
+    """
 
     def __init__(
         self,

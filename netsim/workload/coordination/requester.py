@@ -30,14 +30,14 @@ TRANSIENT_REJECTIONS = frozenset(
         "window",
     }
 )
-"""Rejection codes that describe the state of the peer instead of the request. The client retries these."""
+"""Rejection codes that indicate a temporary problem on the peer, not an invalid request. The client retries these."""
 
 SendRequest = Callable[[Peer, float, Reply], None]
-"""Takes the peer, a deadline on that peer's clock, and the reply callback."""
+"""A function that sends a request, given the peer, a deadline on that peer's clock and a callback for the reply."""
 
 
 class SimResponse(NamedTuple):
-    """A definite response.
+    """A response that says for certain whether a request was applied or rejected.
 
     Attributes:
         sent_at: When the request was sent, on the client's clock.

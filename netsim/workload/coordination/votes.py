@@ -1,6 +1,6 @@
-"""A simulated voter that proposes a vote, casts a ballot and waits for the outcome.
+"""A simulated client that creates a vote, casts its ballot and waits for the decision.
 
-Requests with an unknown outcome are repeated unchanged.
+If the client cannot tell whether a request was applied, it sends an identical request again.
 """
 
 from quorate.consensus.protocol.commands import CastVote, OpenVote, Refused

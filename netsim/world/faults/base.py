@@ -78,7 +78,10 @@ class FaultKind(ABC):
 
 
 def resolve_peers(world: "World", names: tuple[str, ...], targets: list[PeerId]) -> list[PeerId]:
-    """Resolve peer IDs and roles to a sorted list of distinct peers. `others` means all peers not in `targets`."""
+    """Convert peer IDs and role names, such as `leader`, to a sorted list of distinct peer IDs.
+
+    The role name `others` selects all peers that are not in `targets`.
+    """
     found: set[PeerId] = set()
     for name in names:
         if name in ("leader", "follower"):
@@ -93,7 +96,7 @@ def resolve_peers(world: "World", names: tuple[str, ...], targets: list[PeerId])
 
 
 def _with_role(world: "World", role: str) -> list[PeerId]:
-    """Return the leader or the first live follower, or an empty list if there is none."""
+    """Return a list with one running peer that has the given role (leader or follower), or an empty list."""
     leader = world.leader()
     if role == "leader":
         return [] if leader is None else [leader.id]

@@ -9,7 +9,7 @@ if TYPE_CHECKING:
     from quorate.netsim.world.world import World
 
 MAX_JUMP_S = 1e9
-"""About 30 years."""
+"""The largest wall clock jump that a scenario may request, in seconds (about 30 years)."""
 
 
 class ClockJump(FaultKind):
@@ -31,10 +31,10 @@ class ClockJump(FaultKind):
 
 
 class ClockRate(FaultKind):
-    """Multiplies the rate of the monotonic clock by `amount`.
+    """Makes a peer's monotonic clock run faster or slower by the factor `amount`.
 
-    The default is random, within 1%. `amount` is limited to the configured drift bound, because the guarantees do not
-    apply beyond it.
+    The default is a random factor between 0.99 and 1.01. The factor must stay within the clock drift that the peers are
+    configured to tolerate, because Quorate's guarantees do not cover larger drift.
     """
 
     bounds = (1.0 - RATE_BOUND, 1.0 + RATE_BOUND)

@@ -27,9 +27,9 @@ class Wipe(FaultKind):
 
 
 class BitRot(FaultKind):
-    """Kills a peer, flips `amount` bits (default 3) in one file, and restarts the peer after `for_s`.
+    """Kills a peer, flips `amount` bits (default 3) in one of its files, and restarts it after `for_s` seconds.
 
-    The fault is skipped unless `World.may_lose_disk` allows it.
+    The fault is skipped unless the cluster can tolerate losing that peer's data (`World.may_lose_disk`).
     """
 
     bounds = (1.0, MAX_BITS)
@@ -82,10 +82,10 @@ class DiskError(FaultKind):
 
 
 class DiskFull(FaultKind):
-    """Simulates a full disk.
+    """Simulates a full disk in one of two modes, which the fault's `amount` field selects.
 
-    If `amount` is `floor` (the default), free space is below the minimum and the peer keeps running but rejects
-    submissions. If it is `enospc`, creating a file also fails, which stops the peer.
+    In the mode `floor` (the default), the disk reports less free space than the peer requires, so the peer rejects
+    submissions but keeps running. In the mode `enospc`, creating a file also fails, which stops the peer.
     """
 
     choices = frozenset(("floor", "enospc"))

@@ -24,7 +24,10 @@ class FaultInjector:
         self._fault_count = 0
 
     def inject(self, fault: Fault) -> ActiveFault | None:
-        """Inject a fault now, until `for_s` has passed or it is ended. Returns None if it had no target."""
+        """Inject a fault now, and return a handle that ends it, or None if no peer matches the fault's target.
+
+        If `fault.for_s` is set, the fault ends automatically after that many seconds.
+        """
         world = cast("World", self)  # Only `World` uses this mixin.
         self._fault_count += 1
         active = inject_fault(world, fault, self._fault_count)
@@ -53,7 +56,7 @@ class FaultInjector:
     def with_fault(self, fault: Fault) -> Iterator[None]:
         """Keep a fault active for the duration of the block."""
         active = self.inject(fault)
-        assert active is not None, f"the fault has no target: {fault}"
+        assert active is not None, f"cannot inject the fault, because it applies to no peer right now: {fault}"
         try:
             yield
         finally:

@@ -1,4 +1,7 @@
-"""Network faults. All amounts are in seconds."""
+"""Network faults.
+
+Each fault affects the links between the peers in `Fault.on` and the peers in `Fault.to`. `Fault.amount` is in seconds.
+"""
 
 from abc import abstractmethod
 from typing import TYPE_CHECKING
@@ -34,7 +37,7 @@ class _BlockedLinks(FaultKind):
 
 
 class Partition(_BlockedLinks):
-    """Blocks traffic in both directions between `on` and `to`. `to` defaults to all other peers."""
+    """Blocks all traffic between the peers in `Fault.on` and those in `Fault.to` (by default, all other peers)."""
 
     def pairs(self, world: "World") -> Pairs:
         return [pair for a in self.targets(world) for b in self.other_side(world) for pair in ((a, b), (b, a))]
@@ -49,7 +52,7 @@ class PartialPartition(_BlockedLinks):
 
 
 class OneWayPartition(_BlockedLinks):
-    """Blocks traffic from `on` to `to`, but not in the opposite direction."""
+    """Blocks traffic from the peers in `Fault.on` to those in `Fault.to`, but not in the opposite direction."""
 
     def pairs(self, world: "World") -> Pairs:
         return [(a, b) for a in self.targets(world) for b in self.other_side(world)]
@@ -63,7 +66,7 @@ class _LinkFault(FaultKind):
 
 
 class ConnectionReset(_LinkFault):
-    """Resets the connections from `on` to `to` and discards the frames in flight."""
+    """Resets the connections from the peers in `Fault.on` to those in `Fault.to`, losing the frames in flight."""
 
     has_duration = False
 
@@ -75,7 +78,10 @@ class ConnectionReset(_LinkFault):
 
 
 class HalfOpen(_LinkFault):
-    """Silently discards the frames from `on` to `to`. The connection is reset when the fault ends."""
+    """Silently discards the frames that the peers in `Fault.on` send to those in `Fault.to`.
+
+    The connections are reset when the fault ends.
+    """
 
     def inject(self, world: "World") -> EndFault | None:
         affected: list[tuple[SimLink, SimConnection]] = []
@@ -108,7 +114,7 @@ class Stall(_LinkFault):
 
 
 class SlowLink(_LinkFault):
-    """Adds `amount` seconds (default 0.1) of latency in each direction between `on` and `to`."""
+    """Adds `amount` seconds (default 0.1) of latency each way between the peers in `Fault.on` and in `Fault.to`."""
 
     bounds = (0.0, MAX_LINK_DELAY_S)
 

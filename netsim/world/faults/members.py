@@ -12,7 +12,10 @@ ROLES: dict[str, Role | None] = {"voter": "voter", "nonvoter": "nonvoter", "out"
 
 
 class MembershipFault(FaultKind):
-    """Asks the leader to change the role of `on` to `amount`: `voter`, `nonvoter`, or `out` to remove it."""
+    """Asks the leader to change the cluster membership of the target peer.
+
+    The fault's `amount` field holds the new role: `voter`, `nonvoter`, or `out` to remove the peer.
+    """
 
     choices = frozenset(ROLES)
     needs_amount = True

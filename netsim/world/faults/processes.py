@@ -230,7 +230,7 @@ class VersionChange(_Outage):
 
 
 class TransferFault(FaultKind):
-    """Starts a leadership transfer. If `to` names one peer, that peer is the target."""
+    """Asks the leader to transfer its leadership. If `Fault.to` names one peer, that peer is to become the leader."""
 
     has_other_side = True
     is_cluster_wide = True
@@ -246,7 +246,7 @@ class TransferFault(FaultKind):
 
 
 class Overload(FaultKind):
-    """Sends `amount` submissions (default 200) at once to each peer in `on`."""
+    """Overloads each target peer by sending it `amount` task submissions (default 200) at once."""
 
     bounds = (1.0, MAX_BURST)
     has_duration = False

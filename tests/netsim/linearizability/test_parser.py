@@ -44,7 +44,7 @@ MALFORMED = {
         WRITE + b'{"process": 1, "type": "ok", "f": "write", "key": "y"}\n',
         2,
         "key",
-        "invoked at 1",
+        "invocation at event 1",
     ),
     "completion with another value": (
         WRITE + b'{"process": 1, "type": "ok", "f": "write", "value": 2}\n',

@@ -107,7 +107,7 @@ def test_exhausted_time_budget_exits_6() -> None:
 @pytest.mark.parametrize(
     ("args", "text", "words"),
     [
-        (["-", "--model", "register"], STALE + "{}\n", "line 7, process: is missing"),
+        (["-", "--model", "register"], STALE + "{}\n", "line 7, process: this required field is missing"),
         (["-", "--model", "queue"], STALE, "line 1, f: got 'write', expected one of enqueue, dequeue"),
         (["-", "--model", "stack"], STALE, "'stack' is not one of"),
         (["-"], STALE, "--model"),
