@@ -1,7 +1,7 @@
-"""Housekeeping: timeouts, expiry and follow-up work that runs at the end of every log entry.
+"""Housekeeping: timeouts, expiry and follow-up work that runs after the commands of every log entry.
 
-Invariant: an entry performs at most `BUDGET` steps, in a fixed order. Pending work is derived from the state, so the
-next entry continues with whatever remains.
+Invariant: applying one log entry performs at most `BUDGET` housekeeping steps, in a fixed order. The pending work is
+computed from the replicated state, so the next log entry continues with whatever remains.
 """
 
 from collections.abc import Callable, Iterable
@@ -45,9 +45,9 @@ BUDGET = 1_000
 FOREVER = 1 << 62
 
 NextDue = Callable[[Store, Any], int | None]
-"""Given the store and a non-empty queue, returns the cluster time (ms) at which its first item is due. 0 means now.
+"""A function that returns when the first item in a housekeeping queue is due.
 
-None means that nothing is due by cluster time.
+The result is a cluster monotonic time in ms, 0 for immediately, or None if the queue has no timer on that clock.
 """
 
 
@@ -69,7 +69,11 @@ class Housekeeper:
         ]
 
     def run(self) -> None:
-        """Run the jobs that are due: first recover lost work, then unblock waiting work, then clean up."""
+        """Run the housekeeping jobs that are due.
+
+        Expired peer sessions and task timeouts come first, then tasks and lock requests that can proceed, and finally
+        the deletion of old records.
+        """
         store, timers = self._store, self._store.timers
         is_quiet = store.now.elapsed < timers.quiet_until
         if is_quiet and not any(self._untracked):
@@ -86,13 +90,16 @@ class Housekeeper:
             timers.quiet_until = FOREVER if first is None else first
 
     def next_due(self) -> tuple[int | None, int | None]:
-        """Return the earliest (cluster time, wall-clock time) in ms at which work is due. 0 means now."""
+        """Return when housekeeping is next due, as (cluster monotonic time, wall-clock time) in ms.
+
+        Each value is the earliest timer on that clock, or None if there is none. 0 means that work is due now.
+        """
         timers = self._store.timers
         by_wall = [queue.head[0] >> SEQ_BITS for queue in (timers.starts, timers.deadlines) if queue.head]
         return self._earliest_due(compress(self._jobs, self._queues)), min(by_wall, default=None)
 
     def _earliest_due(self, jobs: Iterable[tuple[NextDue, Any]]) -> int | None:
-        """Return the earliest cluster time at which one of `jobs` is due or a peer session expires."""
+        """Return the earliest cluster monotonic time at which one of `jobs` is due or a peer session expires."""
         store = self._store
         times = [time for first, queue in jobs if queue and (time := first(store, queue)) is not None]
         session = first_to_expire(store)
@@ -159,7 +166,7 @@ def _due_now(_store: Store, _queue: Any) -> int:
 
 
 def _due_by_wall_clock(_store: Store, _queue: Any) -> None:
-    """Return None as the due time in cluster monotonic time, because this job's timers use the wall clock instead."""
+    """Return None, because this job has only wall-clock timers, which `Housekeeper.next_due` checks separately."""
 
 
 def _due_from(first: Callable[[Store], int | None]) -> NextDue:
@@ -215,7 +222,8 @@ TRACKED_QUEUES = frozenset(
         "breaker_index.timers.head",
     )
 )
-"""The housekeeping queues that need no check before the time `TaskTimers.quiet_until`.
+"""The housekeeping queues whose earliest due time is cached in `TaskTimers.quiet_until`.
 
-Code that adds a timer to one of them, or to a peer session, must call `TaskTimers.expect` to update that time.
+Housekeeping may skip them until that time. Code that adds a timer to one of these queues, or sets the expiry of a peer
+session, must therefore call `TaskTimers.expect` to update the cached time.
 """

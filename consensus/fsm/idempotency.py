@@ -61,7 +61,7 @@ def expire_one(store: Store) -> bool:
 
 
 def next_record_expiry(store: Store) -> int | None:
-    """Return the cluster time (ms) at which the oldest record expires, or None."""
+    """Return the cluster monotonic time (ms) at which the oldest idempotency key expires, or None."""
     return store.idempotency_expiry[0][1] if store.idempotency_expiry else None
 
 

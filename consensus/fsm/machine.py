@@ -1,8 +1,8 @@
 """The replicated state machine, which turns log entries into state changes, events and results.
 
 Invariant: `apply` is total and deterministic. No log data can make it raise, and the same entries always produce the
-same state, events and results on every peer. It reads no clock and uses no randomness. Each entry carries the cluster's
-monotonic time (`elapsed`, "cluster time") and a hybrid logical clock timestamp (`stamp`).
+same state, events and results on every peer. It reads no clock and uses no randomness. Each log entry carries the
+cluster's monotonic time (`elapsed`) and a hybrid logical clock timestamp (`stamp`).
 """
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
@@ -53,7 +53,11 @@ class ApplyResult(msgspec.Struct):
 
     events: list[Event]
     results: list[tuple[str, int, int, Applied]]
-    """(peer, incarnation, operation number, result) for each operation, including duplicates."""
+    """The result of each proposed operation in the log entry, including retransmitted operations.
+
+    Each tuple is (proposing peer, its incarnation, operation number, result). The incarnation increases each time the
+    peer restarts.
+    """
     ended: list[Task]
     """Final records of the tasks that ended, in order, to be written to history."""
     purged: list[int]
@@ -86,7 +90,7 @@ class StateMachine:
         self.index = self._store.now.index
         """Log index of the last applied entry."""
         self.level = self._store.now.level
-        """The cluster's feature level."""
+        """The cluster's feature level, a version number that determines which commands peers may use."""
         self.ready_count = self._store.ready.count
         self._next_due: tuple[int | None, int | None] | None = None
         """Cached result of `next_due`, cleared by every log entry."""
@@ -141,7 +145,10 @@ class StateMachine:
         return (by_elapsed is not None and by_elapsed <= elapsed) or (by_wall is not None and by_wall <= wall_ms)
 
     def next_due(self) -> tuple[int | None, int | None]:
-        """Return the earliest (cluster time, wall-clock time) in ms at which housekeeping is due. 0 means now."""
+        """Return when housekeeping is next due, as (cluster monotonic time, wall-clock time) in ms.
+
+        Each value is the earliest timer on that clock, or None if there is none. 0 means that work is due now.
+        """
         if self._next_due is None:
             self._next_due = self._housekeeper.next_due()
         return self._next_due
@@ -170,9 +177,10 @@ class StateMachine:
 
     @property
     def lookup_floor(self) -> int:
-        """The oldest log index at which a peer's lookup in the task history is still valid.
+        """The log index that a peer must have applied for its search of the task history to be up to date.
 
-        A command that is based on an older lookup is rejected with `stale_lookup`.
+        Peers search their local history of ended tasks, for example for an idempotency key, before they propose a
+        command. If the search was made at a lower log index, the command is rejected with `stale_lookup`.
         """
         return self._store.now.lookup_floor
 
@@ -198,7 +206,7 @@ class StateMachine:
         return max(0, now.end_seq - bounds.history_rows), max(0, wall_ms_of(now.stamp) - bounds.history_ms)
 
     def is_purged(self, end_seq: int) -> bool:
-        """Return whether a history row was purged or superseded by a manual retry."""
+        """Return whether the task history record numbered `end_seq` was deleted by a purge or a manual retry."""
         return is_purged(self._store, end_seq)
 
     def purged_spans(self) -> list[Span]:
@@ -206,12 +214,12 @@ class StateMachine:
         return list(purged_spans(self._store))
 
     def ready_head(self, handlers: Collection[str], limit: int) -> list[Task]:
-        """Return the first `limit` ready tasks of these handlers, ignoring eligibility."""
+        """Return the first `limit` ready tasks for `handlers`, even if a pause or quota keeps them from starting."""
         by_seq = self._store.by_seq
         return [by_seq[seq] for seq in self._store.ready.head(handlers, limit, lambda keys: keys)]
 
     def ready_for(self, session: PeerSession, limit: int) -> list[Task]:
-        """Return the first `limit` ready tasks that may be granted to a peer now."""
+        """Return the first `limit` ready tasks that the peer with this session may claim now."""
         store = self._store
         by_seq = store.by_seq
 
@@ -224,7 +232,7 @@ class StateMachine:
     def assignment_candidates(self, session: PeerSession, limit: int) -> list[Task]:
         """Return the ready tasks that a peer may claim, plus tasks that have waited too long for resources.
 
-        A peer may need to reserve capacity for the latter.
+        The long-waiting tasks are included so that the peer can keep resources free for them.
         """
         return reservations.assignment_candidates(self._store, session, limit)
 
@@ -235,7 +243,7 @@ class StateMachine:
         return {peer: session for peer, session in self.sessions.items() if has_version(self._store, session, task)}
 
     def reserving_peer(self, task: Task) -> str:
-        """Return the peer that reserves capacity for a starved task, or "" if no reservation is needed."""
+        """Return the peer that keeps resources free for a task that has waited too long for them, or ""."""
         return reservations.reserving_peer(self._store, task)
 
     def live_in(self, namespace: str) -> int:
@@ -251,7 +259,7 @@ class StateMachine:
         return sorted(self._store.namespace_counts)
 
     def count_by_blocking_reason(self) -> dict[str, int]:
-        """Count ready tasks by the reason that blocks them on every peer. Eligible tasks are counted under ""."""
+        """Count the ready tasks by the reason why no peer can start them. Startable tasks have the key ""."""
         return count_by_blocking_reason(self._store)
 
     def blocking_reason(self, task: Task) -> str:
@@ -259,7 +267,7 @@ class StateMachine:
         return blocking_reason(self._store, task, None)
 
     def peer_eligibility(self, task: Task) -> tuple[PeerEligibility, ...]:
-        """Return each peer's eligibility to run an unfinished task, assuming that the task is ready."""
+        """Return, for each peer, whether it could run the task once the task is ready, and if not, why."""
         return peer_eligibility(self._store, task)
 
     def explain(self, task: Task) -> TaskExplanation:
@@ -279,7 +287,7 @@ class StateMachine:
         return self._store.running.get(peer, {}).values()
 
     def by_key(self, namespace: str, key: str) -> TaskId | None:
-        """Return the ID of the unfinished task or tombstone with this idempotency key."""
+        """Return the ID of the unfinished or recently ended task that has this idempotency key, or None."""
         return self._store.keys.get((namespace, key))
 
     def dependents_of(self, task: TaskId) -> Iterator[Task]:
@@ -315,7 +323,7 @@ class StateMachine:
         return tasks.counts(self._store)
 
     def latest_incarnation(self, peer: str) -> int:
-        """Return the highest incarnation of a peer that has had an operation applied, or 0."""
+        """Return the highest incarnation (restart counter) among a peer's applied operations, or 0."""
         proposer = self._store.proposers.records.get(peer)
         return 0 if proposer is None else proposer.incarnation
 

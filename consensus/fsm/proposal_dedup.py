@@ -1,9 +1,10 @@
 """Deduplication of proposals, so that an operation that a peer proposes again is applied only once.
 
-Each peer numbers its operations and sends its floor, the lowest number for which it still awaits a result.
+Each peer numbers its operations. With each one it sends its `floor`, the lowest operation number for which it still
+awaits a result.
 
-Invariant: the results of all numbers from the floor upwards are retained. One record holds all results of one entry for
-one peer, which keeps the hashing cost per operation low.
+Invariant: the result of every operation numbered `floor` or higher is retained, so that a duplicate gets the original
+result. All results of one peer in one log entry share a record, which makes the state hash cheaper to update.
 """
 
 from collections import deque
@@ -27,7 +28,7 @@ ResultsKey = tuple[str, int, int]
 
 
 class ProposerCache:
-    """In-memory index of one proposer's retained results."""
+    """The cached results of the operations that one peer has proposed, used to answer duplicates."""
 
     __slots__ = ("batches", "by_number", "pending", "record")
 
@@ -47,7 +48,7 @@ class ProposalDedup:
         self._store = store
         self._caches = {peer: ProposerCache(proposer) for peer, proposer in store.proposers.records.items()}
         self._dirty: dict[str, ProposerCache] = {}
-        """Proposers that have new results in the current log entry."""
+        """The caches of the peers that had an operation applied in the current log entry, by peer ID."""
         for key in sorted(store.proposal_results.records, key=lambda key: key[2]):
             results = store.proposal_results.records[key].results
             cache = self._caches[key[0]]
@@ -101,7 +102,10 @@ class ProposalDedup:
         self._dirty.clear()
 
     def _register(self, op: Op, cache: ProposerCache | None, session: PeerSession | None) -> ProposerCache | Refused:
-        """Register a new incarnation of a peer and drop the previous one's results. Reject an outdated incarnation."""
+        """Start an empty result cache for a peer that is new or has restarted.
+
+        Return a rejection instead if the peer sent `op` before its latest restart.
+        """
         store = self._store
         newest = max(cache.record.incarnation if cache else 0, session.incarnation if session else 0)
         if op.incarnation < newest:

@@ -43,10 +43,10 @@ SCHEMA_HASH_BYTES = 4
 
 @cache
 def schema_hash() -> bytes:
-    """Hash the names of all tables and record fields.
+    """Return a hash of the names of all tables and record fields.
 
-    Peers compare state hashes only if their schema hashes are equal. A full JSON schema is not used, because it would
-    also vary with docstrings and library versions.
+    Releases with different fields compute different state hashes, so peers compare state hashes only if this hash
+    matches. Only names are hashed, because a full JSON schema would also vary with docstrings and library versions.
     """
     fields = [
         (table.name, sorted(kind.__struct_fields__ for kind in structs_in(table.kind, NEWEST)))
@@ -79,9 +79,10 @@ class StateChunk(msgspec.Struct, frozen=True, array_like=True):
 
 
 class IncrementalSnapshot:
-    """A snapshot in progress.
+    """A snapshot that is written in chunks while log entries continue to be applied.
 
-    Tables save copies of changed records until `chunk` returns None or `close` is called.
+    To keep the snapshot consistent, each table saves a record's original value before changing it. The tables stop
+    doing so when `chunk` returns None or `close` is called.
     """
 
     def __init__(self, store: Store) -> None:

@@ -14,9 +14,10 @@ BarrierKind = Literal["barrier", "latch"]
 OnDeath = Literal["break", "shrink"]
 """What happens when a party fails: `break` fails all waiters, and `shrink` lets them pass without that party."""
 BarrierStyle = Literal["cyclic", "once", "double"]
-"""A `cyclic` barrier resets after each generation, and a `once` barrier stays open.
+"""How a barrier behaves once all participants have arrived.
 
-At a `double` barrier, the parties that entered together also leave together.
+A `cyclic` barrier resets for another round. A `once` barrier lets all later arrivals pass immediately. At a `double`
+barrier, the participants wait for each other again before they leave.
 """
 Party = Annotated[str, Meta(min_length=1, max_length=128)]
 Parties = Annotated[int, Meta(ge=1, le=PARTIES_MAX)]

@@ -1,8 +1,8 @@
 """Task configs: named sets of defaults for tasks and groups.
 
-Invariant: the accepting peer applies a config once and records it as `name@version`. The state machine rejects an
-outdated version, so a change affects everything submitted after it. Schedules apply the current version at each
-occurrence.
+Invariant: the peer that receives a submission copies the config's values into the task and records the config as
+`name@version`. The state machine rejects an outdated version, so every task submitted after a config change gets the
+new values. A schedule applies the current version each time it creates a task.
 """
 
 from collections.abc import Collection
@@ -56,7 +56,7 @@ class TaskConfigRecord(msgspec.Struct, array_like=True):
 
 
 def attach_config(task: NewTask, record: TaskConfigRecord) -> NewTask:
-    """Return the task with the config's reference, concurrency limit and checkpoint interval."""
+    """Return a copy of the task with the config's `name@version`, concurrency limit and checkpoint interval set."""
     options = task.options or TaskOptions()
     config = record.config
     throttle = options.throttle

@@ -1,7 +1,8 @@
 """Handler declarations, which let any peer validate a task without having the handler's code.
 
-Invariant: a declaration is plain, bounded data. A signature that exceeds the bounds is omitted, and its arguments are
-then not validated at submission. The peer that runs an attempt always checks them against the real function.
+Invariant: a declaration is plain data of limited size. If a handler has too many parameters or overlong parameter
+names, its signature is omitted, and task arguments are not validated at submission. The peer that runs the task always
+checks the arguments against the real function.
 """
 
 import inspect
@@ -91,7 +92,10 @@ def _convert_signature(signature: inspect.Signature) -> Signature | None:
 
 
 class ArgumentMismatch(msgspec.Struct, frozen=True):
-    """A mismatch between arguments and a signature. `argument` is empty for surplus positional arguments."""
+    """A mismatch between a task's arguments and its handler's signature.
+
+    `argument` names the offending argument. It is empty if the problem is too many positional arguments.
+    """
 
     argument: str
     problem: str

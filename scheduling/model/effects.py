@@ -49,7 +49,7 @@ class PutValue(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fiel
 
 
 class IncrementValue(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="increment"):
-    """Add `delta` to an integer entry and preserve its other settings. A missing entry counts as 0."""
+    """Add `delta` to the integer under a key, keeping the key's TTL and owner. A missing key counts as 0."""
 
     namespace: str
     key: str
@@ -92,7 +92,10 @@ class StagedRelease(msgspec.Struct, frozen=True, array_like=True, forbid_unknown
 
 
 class StagedArrival(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="staged_arrival"):
-    """Arrive at a barrier or count down a latch. The arrival remains valid after the attempt has ended."""
+    """Arrive at a barrier or count down a latch when the attempt's result is committed.
+
+    The arrival is not tied to the attempt's lease, so it still counts after the attempt has ended.
+    """
 
     kind: BarrierKind
     namespace: str
@@ -118,7 +121,10 @@ class SavedCheckpoint(msgspec.Struct, array_like=True, gc=False):
     state: bytes
     checksum: bytes
     rejected: str = ""
-    """The reason this checkpoint cannot be restored: `checksum`, or the message from the handler's validation."""
+    """Why this checkpoint cannot be restored, or "" if it can.
+
+    The value is `checksum` if the data is corrupt, or else the message from the handler's checkpoint validation.
+    """
 
 
 def checksum_of(state: bytes) -> bytes:

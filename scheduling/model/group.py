@@ -14,10 +14,10 @@ from quorate.scheduling.model.types import Count, TaskId
 
 Mode = Literal["sequential", "parallel", "pipelined", "map_reduce", "worker_pool", "saga"]
 GroupPhase = Literal["running", "cancelling", "compensating", "parked", "ended"]
-"""A group is `cancelling` while it cancels unfinished members.
+"""What a task group is currently doing.
 
-A saga is `compensating` while it runs compensations, and `parked` when one has failed permanently and an operator must
-intervene.
+A group is `cancelling` while it cancels its unfinished tasks. A saga is `compensating` while it undoes its steps, and
+`parked` if a compensation has failed permanently and an operator must intervene.
 """
 GroupOutcome = Literal["", "done", "failed", "cancelled", "compensated"]
 GroupVerdict = Literal["healthy", "degraded", "failing", "done", "failed", "needs_intervention"]
@@ -52,12 +52,15 @@ class NewGroup(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True,
     max_parallel: MaxParallel = 0
     tolerance_percent: Percent = 0
     open: bool = False
-    """Whether tasks can be added until the group is closed."""
+    """Whether clients can add more tasks after submitting the group, until they explicitly close it."""
     labels: dict[str, str] | None = None
 
 
 def attach_group_key(group: NewGroup, tasks: Sequence[NewTask]) -> tuple[NewTask, ...]:
-    """Store the group's idempotency key on its first task, because task history outlives the group record."""
+    """Return the tasks with the group's idempotency key stored on the first one.
+
+    The task history is kept longer than the group's record, so a duplicate submission can be detected for longer.
+    """
     if not group.key or not tasks:
         return tuple(tasks)
     return (msgspec.structs.replace(tasks[0], key=first_task_key(group.key), digest=group.digest), *tasks[1:])
@@ -69,7 +72,7 @@ def first_task_key(key: str) -> str:
 
 
 def user_key(key: str) -> str:
-    """Return a task's user-visible idempotency key, which is empty if the key belongs to its group."""
+    """Return the idempotency key to show for a task, or "" if the task only stores the key on behalf of its group."""
     return "" if key.startswith(GROUP_KEY_PREFIX) else key
 
 
@@ -79,7 +82,11 @@ def exceeds_tolerance(failed: Count, members: Count, tolerance_percent: int) -> 
 
 
 def verdict_of(phase: GroupPhase, outcome: GroupOutcome, problems: int) -> GroupVerdict:
-    """Summarize a group's health. `problems` counts tolerated failures, failovers and members needing intervention."""
+    """Summarize a group's health in one word.
+
+    `problems` is the total of failed tasks, attempts interrupted by peer failures and tasks that need an operator. A
+    running group with any problems is `degraded`.
+    """
     if phase == "parked":
         return "needs_intervention"
     if phase == "ended":

@@ -15,7 +15,10 @@ from quorate.scheduling.model.task import HlcTimestamp
 COUNTER_BITS = 16
 EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 RFC_3339 = re.compile(r"\d{4}-\d\d-\d\d[Tt ](?!24)\d\d:\d\d:\d\d(\.\d{1,9})?([Zz]|[+-]\d\d:\d\d)", re.ASCII)
-"""Excludes hour 24, which `datetime` accepts only since Python 3.14. All peers must accept the same inputs."""
+"""The pattern of an RFC 3339 time.
+
+It rejects hour 24, which `datetime` accepts only since Python 3.14, so that all Python versions behave alike.
+"""
 
 
 def next_stamp(stamp: HlcTimestamp, wall_ms: int) -> HlcTimestamp:

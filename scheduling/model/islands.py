@@ -1,8 +1,9 @@
-"""Resolve how a task behaves on an island (a minority partition).
+"""Resolve how a task behaves on an island (the minority side of a network partition).
 
-Options on the task take precedence over those of its handler, then those of its queue. The option `island="run"` lets a
-task run without a quorum. If it comes from the handler or queue, it is ignored if the task is unsafe to run twice. An
-option set on the task is either honored or rejected.
+Options on the task take precedence over those of its handler, which take precedence over those of its queue.
+
+The option `island="run"` lets a task run without a quorum, so the task may run twice. If that is unsafe for a task, the
+option is ignored when it is inherited from the handler or queue, and is an error when it is set on the task itself.
 """
 
 from collections.abc import Sequence
@@ -94,8 +95,8 @@ def check_handler_rule(rule: IslandRule, *, idempotent: bool) -> None:
 def check_queue_rule(rule: IslandRule) -> None:
     """Validate a queue's options for network partitions.
 
-    A queue may always allow running without a quorum, because that setting affects only the tasks that are safe to run
-    twice.
+    Unlike a handler, a queue can set `island="run"` (run without a quorum) without being declared idempotent. The
+    setting is ignored for any task in the queue that is unsafe to run twice.
     """
     _check_common(rule)
 

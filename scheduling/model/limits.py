@@ -21,4 +21,8 @@ MAX_ROLLOUT_TARGETS = 100
 
 PrimitiveKind = Literal["lock", "semaphore", "election", "membership", "ring"]
 ConflictResolution = Literal["cluster", "island", "merge", "compensate"]
-"""An operator's decision on conflicting results: keep one side's, merge both, or undo the minority side's run."""
+"""An operator's decision on the conflicting results of a task after a network partition.
+
+`cluster` keeps the majority's result, `island` keeps the minority's, `merge` combines both, and `compensate` undoes the
+minority's run.
+"""

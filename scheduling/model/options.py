@@ -14,7 +14,7 @@ from quorate.scheduling.model.types import Count, HlcTimestamp, Instant, Ms, Pri
 Amount = Annotated[int, msgspec.Meta(ge=0, le=1 << 56)]
 """A resource amount in thousandths of a unit: `{"cpu": 1500}` is 1.5 CPUs. The unit of memory is the byte."""
 PriorityOffset = Annotated[int, msgspec.Meta(ge=-(1 << 40), le=1 << 40)]
-"""Milliseconds by which a task moves ahead in its queue. A negative value moves it back."""
+"""Milliseconds of extra waiting time credited to a task when its queue is sorted. Higher values run sooner."""
 
 DeadlineAction = Literal["nothing", "cancel", "escalate"]
 Operator = Literal["=", "!=", "in", "not in", "<", "<=", ">", ">="]
@@ -67,9 +67,10 @@ StateMachineFailure = Literal["peer_lost", "poison", "dependency", "deadline"]
 
 
 class PrecomputedRecovery(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):
-    """A recovery decision that was made at submission, for a failure that the state machine may detect later.
+    """What to do if a task later fails in a given way, as decided by a recovery plugin at submission.
 
-    An empty `action` means that the strategy gave no valid decision, so the built-in rule applies.
+    The decision is made in advance because the state machine cannot call plugins. An empty `action` means that the
+    plugin gave no valid decision, so the default behavior applies.
     """
 
     failure: StateMachineFailure
@@ -100,7 +101,10 @@ class TaskOptions(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknow
     """Time limit for all attempts and delays since the submission or the last manual retry. 0 means no limit."""
     at_deadline: DeadlineAction = "nothing"
     priority_offset_ms: PriorityOffset | None = None
-    """The offset computed by a custom priority policy, or None to use the built-in policy."""
+    """Extra waiting time (ms) that a priority plugin credited to the task, which moves it ahead in its queue.
+
+    If this is None, the built-in priority policy determines the task's position.
+    """
     requires: dict[str, Amount] = {}
     """Resources that an attempt holds while it runs."""
     where: tuple[Constraint, ...] = ()
@@ -110,7 +114,7 @@ class TaskOptions(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknow
     strategy: str = ""
     """The placement strategy. If empty, the default from the cluster file applies."""
     origin: str = ""
-    """The region of the accepting peer, if the placement strategy needs it."""
+    """The region of the peer that received the submission. It is set only if the placement strategy needs it."""
     throttle: Throttle | None = None
     on_failure: HandlerCall | None = None
     compensate: Compensation | None = None
@@ -120,7 +124,9 @@ class TaskOptions(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknow
     group: str = ""
     """ID of the task's group."""
     stage: str = ""
-    """The role in the group: `step`, `task`, `stage`, `map`, `combine`, `reduce`, `worker`, `child` or `compensation`.
+    """The task's role in its group.
+
+    One of `step`, `task`, `stage`, `map`, `combine`, `reduce`, `worker`, `child` and `compensation`.
     """
     ref: str = ""
     """The task's name within its group."""
@@ -133,11 +139,11 @@ class TaskOptions(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknow
     occurrence_ms: Ms = 0
     island: IslandOptions | None = None
     precomputed_recovery: tuple[PrecomputedRecovery, ...] = ()
-    """Recovery decisions made at submission for lost peers, failed dependencies and total timeouts."""
+    """What to do if the task's peer fails, a dependency fails or the total timeout expires, decided at submission."""
 
 
 class RecoveryPlan(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The record of a recovery decision, made by a strategy or by the built-in rule."""
+    """A record of what was decided after a task failure, such as a retry, and whether it worked."""
 
     failure: str
     """The failure type: `handler_error`, `timeout`, `peer_lost`, `resources`, `dependency`, `poison` or `deadline`."""
@@ -160,7 +166,7 @@ class TaskRuntime(msgspec.Struct, omit_defaults=True, gc=False):
     """Additional runtime state, allocated only for tasks that need it."""
 
     failing: bool = False
-    """Whether further attempts run the failure handler."""
+    """Whether the task has failed for good, so that further attempts run its `on_failure` handler instead."""
     main_failures: Count = 0
     """Number of failed attempts before the failure handler took over."""
     handled: bytes | None = None
@@ -171,11 +177,15 @@ class TaskRuntime(msgspec.Struct, omit_defaults=True, gc=False):
     tail_ms: Ms = 0
     """The expected run time of the longest chain of dependents."""
     latest_ms: Ms = 0
-    """The latest start, in Unix time, that lets dependents meet their deadlines. 0 means that they have none."""
-    boost_ms: PriorityOffset = 0
-    """Milliseconds that the task moves ahead in its queue because of its dependents, deadline and failures.
+    """The latest Unix time (ms) at which the task can start for its dependent tasks to meet their deadlines.
 
-    It is computed when the task becomes ready and when these inputs change.
+    0 means that no dependent task has a deadline.
+    """
+    boost_ms: PriorityOffset = 0
+    """Extra waiting time (ms) credited to the task when its queue is sorted.
+
+    Dependent tasks and a near deadline increase it, and failed attempts decrease it. It is computed when the task
+    becomes ready and when these inputs change.
     """
     total_due: Instant = 0
     """The cluster monotonic time at which the total timeout expires, or 0 for never."""
@@ -187,6 +197,6 @@ class TaskRuntime(msgspec.Struct, omit_defaults=True, gc=False):
     island_stamp: HlcTimestamp = 0
     """The end time of the attempt if the result came from a minority partition, and otherwise 0."""
     version: str = ""
-    """The handler version assigned to the last attempt. If empty, the peer chose the version."""
+    """The handler version that a rollout selected for the latest attempt, or "" if no rollout applied."""
     rollouts: tuple[str, ...] = ()
-    """The rollouts whose new variant the task received."""
+    """Names of the rollouts that assigned this task to their new variant instead of the old one."""

@@ -7,7 +7,7 @@ import math
 
 SNOOZE_MAX_S = 31 * 24 * 3600.0
 SNOOZES_MAX = 10_000
-"""Maximum number of snoozes per task. The limit fails a task that would otherwise snooze forever."""
+"""Maximum number of times that a handler can postpone one task with `Snooze`. After that, the attempt fails."""
 
 
 class Fail(Exception):

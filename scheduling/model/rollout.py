@@ -20,15 +20,18 @@ FIRST_VERSION: Final = "1"
 VERSION_PATTERN: Final = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.+-]{0,31}", re.ASCII)
 VERSION_DESCRIPTION: Final = "1 to 32 letters, digits or `_.+-`, starting with a letter, a digit or `_`"
 FULL_SHARE: Final = 10_000
-"""The share of a rollout that covers all tasks. Shares are measured in hundredths of a percent."""
+"""The value of a rollout's `share` that means 100% of tasks. The unit is a hundredth of a percent."""
 OFF, ON = "off", "on"
-"""The old and the new variant of a feature flag."""
+"""The two variants in the rollout of a feature flag: `off` is the old variant and `on` is the new one."""
 
 Share = Annotated[int, msgspec.Meta(ge=0, le=FULL_SHARE)]
 
 
 class RolloutView(Protocol):
-    """The rollout fields that select a variant. Empty `namespaces` or `peers` mean all."""
+    """The fields of a rollout that determine whether a task gets the old or the new variant.
+
+    An empty `namespaces` or `peers` means that the rollout applies to all namespaces or all peers.
+    """
 
     @property
     def name(self) -> str: ...
@@ -47,7 +50,7 @@ class RolloutView(Protocol):
 
 
 class TaskIdentity(Protocol):
-    """The task fields that select a variant."""
+    """The fields of a task that determine whether it gets a rollout's old or new variant."""
 
     @property
     def id(self) -> str: ...
@@ -58,9 +61,9 @@ class TaskIdentity(Protocol):
 
 
 def rollout_bucket(rollout: RolloutView, task: TaskIdentity) -> int:
-    """Hash a task uniformly to a bucket from 0 to 9,999. Buckets below the share get the new variant.
+    """Hash a task to a number from 0 to 9,999. The task gets the new variant if this is below `rollout.share`.
 
-    The idempotency key is hashed if there is one, so a resubmitted task gets the same variant.
+    The idempotency key is hashed if there is one, so that resubmitting a task does not change its variant.
     """
     text = f"{rollout.name}\0{rollout.new}\0{task.key or task.id}"
     return int.from_bytes(blake2b(text.encode(), digest_size=8).digest(), "big") % FULL_SHARE
@@ -83,7 +86,7 @@ def select_variant(rollout: RolloutView, task: TaskIdentity, peer: str) -> str:
 
 
 def active_variants(rollout: RolloutView) -> tuple[str, ...]:
-    """Return the variants that tasks can currently get."""
+    """Return the variants that a rollout currently assigns to tasks: the old one, the new one or both."""
     if rollout.state != "in_progress":
         return (rollout.new if rollout.state == "promoted" else rollout.old,)
     if not rollout.share:

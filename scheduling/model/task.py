@@ -74,7 +74,10 @@ class Retry(msgspec.Struct, frozen=True, gc=False, forbid_unknown_fields=True, o
 
 
 class NewTask(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, forbid_unknown_fields=True, gc=False):
-    """A validated submission, as stored in the Raft log. `args` is JSON in which each `$result` names a task ID."""
+    """A validated task submission, as stored in the Raft log.
+
+    `args` is JSON. Any `$result` placeholder in it refers to a dependency by its task ID.
+    """
 
     id: TaskId
     handler: str
@@ -84,7 +87,7 @@ class NewTask(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, 
     priority: Priority = 0
     key: str = ""
     digest: bytes = b""
-    """A 16-byte BLAKE2b hash of the request. Reusing a key with a different digest is rejected as `key_reused`."""
+    """A 16-byte BLAKE2b hash of the request, used to detect reuse of an idempotency key for a different request."""
     held: bool = False
     not_before_ms: Ms = 0
     deadline_ms: Ms = 0
@@ -105,7 +108,7 @@ class Task(msgspec.Struct, array_like=True, gc=False):
 
     id: TaskId
     seq: Count
-    """Strictly increasing acceptance number, which orders listings and cursors."""
+    """The task's position in submission order, used to sort and paginate task listings."""
     handler: str
     args: bytes
     namespace: str
@@ -132,14 +135,16 @@ class Task(msgspec.Struct, array_like=True, gc=False):
     failures: Count = 0
     """Handler errors since the submission or the last manual retry. `retry.max` limits this count."""
     peer_failures: Count = 0
-    """Attempts lost in the failure of a single peer. `poison_limit` limits this count."""
+    """Number of times that a peer failed while running this task, excluding failures of several peers at once.
+
+    When it reaches `poison_limit`, the task is put on hold as the suspected cause.
+    """
     pending_dependencies: Count = 0
     """Number of dependencies that have not finished."""
     due_ms: Instant = 0
-    """For a scheduled task, the time it becomes ready: cluster monotonic time if `due_by_elapsed`, and otherwise Unix
-    time.
+    """When a scheduled task becomes ready, or when a running task's attempt times out. 0 means never.
 
-    For a running task, the cluster monotonic time at which the attempt times out, or 0 for never.
+    The value is a cluster monotonic time if `due_by_elapsed` is true, and a Unix time otherwise.
     """
     due_by_elapsed: bool = False
     ready_stamp: HlcTimestamp = 0
@@ -149,7 +154,7 @@ class Task(msgspec.Struct, array_like=True, gc=False):
     """The result, encoded as JSON."""
     error: TaskError | None = None
     end_seq: Count = 0
-    """Strictly increasing completion number, or 0 while unfinished. It orders history and retention."""
+    """The task's position in completion order, or 0 while it is unfinished. The task history is sorted by it."""
     timeline: bytes = b""
     """The last 64 `TimelineEvent`s as concatenated msgpack arrays, oldest first."""
     event_count: Count = 0
@@ -203,7 +208,7 @@ class Attempt(msgspec.Struct, frozen=True):
     task: TaskId
     handler: str
     args: bytes
-    """JSON arguments whose `$result` references are not yet substituted."""
+    """The JSON arguments, before their `$result` placeholders are replaced with the results of dependencies."""
     attempt: Count
     fence: Count
     """The fencing token, or 0 if the attempt started in a minority partition."""
@@ -223,9 +228,9 @@ class Attempt(msgspec.Struct, frozen=True):
     failure: TaskError | None = None
     """The task's error if this attempt runs its failure handler, and otherwise None."""
     group: str = ""
-    """The group that tasks submitted by this attempt join, if any."""
+    """If the handler submits further tasks, they join the group with this ID. Empty for no group."""
     mode: str = ""
-    """The mode, such as `saga`, of the group that tasks submitted by this attempt join."""
+    """The mode of the task group named in `group`, such as `saga`."""
     config: str = ""
     """Name of the task config that the task was submitted with, if any."""
     checkpoint_interval_ms: Ms = 0
@@ -233,7 +238,7 @@ class Attempt(msgspec.Struct, frozen=True):
     schedule: str = ""
     """The schedule that created the task, as `namespace/name`, if any."""
     occurrence_ms: Ms = 0
-    """The scheduled time, or 0 if the task was submitted or triggered manually."""
+    """The time for which a schedule created this task, or 0 if the task was submitted or triggered manually."""
     priority: int = 0
     """Orders the attempts that wait for a worker thread on this peer."""
     on_partition: OnPartition = "stop"
@@ -241,7 +246,7 @@ class Attempt(msgspec.Struct, frozen=True):
     version: str = ""
     """The handler version. If empty, the peer uses its oldest version."""
     rollouts: tuple[str, ...] = ()
-    """The rollouts whose new variant this attempt gets. For a feature flag, this means that it is on."""
+    """Names of the rollouts that assign this attempt to their new variant, including feature flags that are on."""
 
     @property
     def owner_id(self) -> str:
@@ -287,7 +292,11 @@ class Snoozed(msgspec.Struct, frozen=True, tag=True):
 
 
 class Returned(msgspec.Struct, frozen=True, tag=True):
-    """The attempt never started, or a cancellation, session loss or drain stopped it. This is not a failure."""
+    """The outcome of an attempt that ended without a result or an error. It does not count as a failure.
+
+    Either the handler never started, or it was stopped because the task was cancelled, the peer lost its session or the
+    peer is being drained.
+    """
 
     reason: str
 

@@ -15,9 +15,9 @@ Ms = Annotated[int, msgspec.Meta(ge=0, le=MAX_MS)]
 The upper bound ensures that the sum of a few such values can still be encoded.
 """
 Instant = Annotated[int, msgspec.Meta(ge=0, le=1 << 48)]
-"""A time in milliseconds whose bound allows for the sum of a few `Ms` values."""
+"""A point in time in milliseconds. Its upper bound is above that of `Ms`, so that a time plus a duration fits."""
 Count = Annotated[int, msgspec.Meta(ge=0, le=1 << 48)]
-"""A non-negative counter, such as a sequence number, attempt number, fencing token or incarnation."""
+"""A non-negative counter, such as a sequence number, attempt number or fencing token."""
 HlcTimestamp = Annotated[int, msgspec.Meta(ge=0, le=1 << 62)]
 """A hybrid logical clock (HLC) timestamp."""
 Priority = Annotated[int, msgspec.Meta(ge=-100, le=100)]
@@ -36,7 +36,7 @@ class State(StrEnum):
     CANCELLED = "cancelled"
 
     __hash__ = str.__hash__
-    """Hashing the string value is consistent with equality, and it avoids a Python-level call on a hot path."""
+    """Use the hash function of `str`, which is faster than that of `Enum`. States are hashed very often."""
 
 
 TERMINAL_STATES = frozenset({State.SUCCEEDED, State.FAILED, State.CANCELLED})

@@ -159,7 +159,9 @@ def _parse_attribute(attribute: str, value: Any) -> list[Constraint]:
         return [Constraint(attribute, "in", _validate_strings(attribute, value))]
     if isinstance(value, dict):
         if not value:
-            raise InvalidConstraintError(attribute, f"got no operator, expected one of {', '.join(_OPERATORS)}")
+            raise InvalidConstraintError(
+                attribute, f"the constraint has no operator; use one of {', '.join(_OPERATORS)}"
+            )
         return [item for operator in sorted(value) for item in _parse_operator(attribute, operator, value[operator])]
     raise InvalidConstraintError(attribute, "expected a string, a list of strings, or an object of operators")
 
@@ -193,7 +195,7 @@ def _parse_operator(attribute: str, operator: str, value: Any) -> list[Constrain
 
 def _validate_strings(field: str, values: Sequence[Any]) -> tuple[str, ...]:
     if not 1 <= len(values) <= MAX_VALUES:
-        raise InvalidConstraintError(field, f"got {len(values)} values, expected 1 to {MAX_VALUES}")
+        raise InvalidConstraintError(field, f"the constraint lists {len(values)} values, expected 1 to {MAX_VALUES}")
     return tuple(dict.fromkeys(_validate_string(field, value) for value in values))
 
 
@@ -216,7 +218,8 @@ def parse_expressions(expressions: Iterable[str]) -> dict[str, Any]:
         match = _EXPRESSION.fullmatch(expression)
         if match is None:
             raise InvalidConstraintError(
-                expression[:80], "expected NAME=VALUE, NAME!=VALUE, NAME<VALUE ..., e.g. region=eu-west"
+                expression[:80],
+                ("expected NAME=VALUE, such as region=eu-west; the operator can also be !=, <, <=, > or >="),
             )
         name, operator, values = match["name"], match["operator"], match["values"].split("|")
         attribute = name if name in (REGION, PEER, CAPABILITY) else LABEL + name.removeprefix(LABEL)
@@ -235,5 +238,7 @@ def _add_expression(document: dict[str, Any], attribute: str, operator: str, val
         by_operator["="] = [*by_operator.get("=", ()), *values]
         return
     if operator in by_operator:
-        raise InvalidConstraintError(attribute, f"{operator} is given more than once; separate alternatives with |")
+        raise InvalidConstraintError(
+            attribute, f"the operator {operator} is used twice for this attribute; separate alternative values with |"
+        )
     by_operator[operator] = values if operator in _LIST_OPERATORS else values[0]

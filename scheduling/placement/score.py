@@ -20,7 +20,7 @@ from quorate.scheduling.placement.resources import CPU, MEMORY
 
 PREFERENCE_WEIGHT = 0.8
 COMMON_RESOURCES = frozenset({CPU, MEMORY})
-"""Every host has these resources, so they do not make a peer specialized."""
+"""Resources that every host has. They are ignored when the score tries to keep peers with rare resources free."""
 
 
 class Weights(msgspec.Struct, frozen=True):

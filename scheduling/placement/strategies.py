@@ -53,7 +53,10 @@ class PlacementPolicy(msgspec.Struct, frozen=True):
 def _rank_with_plugin(
     strategy: Strategy, request: PlacementRequest, candidates: Sequence[Candidate], weights: Weights
 ) -> list[str]:
-    """Return each candidate exactly once, regardless of what the plugin returns or raises."""
+    """Rank the candidate peers with a plugin, and return each peer exactly once.
+
+    Peers that the plugin omits come last. If the plugin raises an exception, the `spread` strategy is used instead.
+    """
     peers = list(spread(request, candidates, weights))
     try:
         ranked = [peer for peer in dict.fromkeys(strategy(request, candidates, weights)) if peer in peers]
@@ -68,7 +71,7 @@ def spread(request: PlacementRequest, candidates: Sequence[Candidate], _weights:
 
 
 def round_robin(request: PlacementRequest, candidates: Sequence[Candidate], _weights: Weights) -> Iterable[str]:
-    """Rotate through the peers in the order in which tasks were accepted."""
+    """Assign consecutively submitted tasks to the peers in turn."""
     peers = sorted(candidate.peer for candidate in candidates)
     first = request.seq % len(peers) if peers else 0
     return peers[first:] + peers[:first]
@@ -91,7 +94,10 @@ def capability(request: PlacementRequest, candidates: Sequence[Candidate], weigh
 
 
 def geographic(request: PlacementRequest, candidates: Sequence[Candidate], _weights: Weights) -> Iterable[str]:
-    """Prefer peers near the task's preferred or required region, or else near the peer that accepted it."""
+    """Prefer peers near the region that the task prefers or requires.
+
+    If the task names no region, use the region of the peer that received the submission.
+    """
     target = _target_region(request)
     return _rank_by(request, candidates, lambda candidate: -region_similarity(target, candidate.region))
 
@@ -128,7 +134,10 @@ def region_similarity(first: str, second: str) -> float:
 def _rank_by(
     request: PlacementRequest, candidates: Sequence[Candidate], key: Callable[[Candidate], object]
 ) -> list[str]:
-    """Sort by key and break ties by affinity, so that equivalent peers share the tasks."""
+    """Sort peers by `key`.
+
+    Break ties with a hash of the task and peer IDs, to spread tasks over equally good peers.
+    """
     order = [((key(candidate), -affinity(request.id, candidate.peer), candidate.peer)) for candidate in candidates]
     return [peer for _, _, peer in sorted(order)]
 

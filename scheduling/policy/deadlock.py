@@ -1,7 +1,7 @@
-"""Detect whether a new wait would close a cycle in the wait-for graph.
+"""Detect whether waiting for a lock or semaphore would cause a deadlock, by searching the wait-for graph.
 
-A waiter needs either all holders of a resource to release it, or any one of them (semaphore permits). In the second
-case a cycle is a deadlock only if every holder is blocked.
+A lock waiter needs all holders to release the lock, so any cycle is a deadlock. A semaphore waiter needs only one
+holder to release a permit, so a cycle is a deadlock only if every holder is blocked.
 """
 
 from collections.abc import Callable, Hashable, Iterable, Sequence
@@ -48,7 +48,7 @@ def find_deadlock(
 def _reachable_waits(
     requester: P, request: WaitEdge[P], waits_of: Callable[[P], Iterable[WaitEdge[P]]]
 ) -> dict[P, list[WaitEdge[P]]]:
-    """Collect the waits of every party that the requester would wait for, breadth first."""
+    """Find the lock owners that the requester would wait for, directly or indirectly, and what each is waiting for."""
     waits: dict[P, list[WaitEdge[P]]] = {}
     budget, following = SEARCH_LIMIT, list(request.holders)
     for party in following:  # The list grows during iteration.
@@ -62,7 +62,10 @@ def _reachable_waits(
 
 
 def _blocked_by(requester: P, waits: dict[P, list[WaitEdge[P]]]) -> dict[P, tuple[str, P]]:
-    """Map each party that the requester blocks to its awaited resource and the next party in the chain."""
+    """Find the lock owners that are waiting for the requester, directly or indirectly.
+
+    Map each of them to the resource that it waits for and to the holder of that resource that blocks it.
+    """
     blocked: dict[P, tuple[str, P]] = {}
     changed = True
     while changed:
@@ -79,9 +82,10 @@ def _blocked_by(requester: P, waits: dict[P, list[WaitEdge[P]]]) -> dict[P, tupl
 
 
 def _blocking_holder(wait: WaitEdge[P], blocked: dict[P, tuple[str, P]], requester: P) -> P | None:
-    """Return a holder of the awaited resource that is the requester or is blocked by it, or None.
+    """Return a holder that keeps `wait` from ending for as long as the requester is blocked, or None.
 
-    Also return None if any one release would end the wait and some holder is not blocked.
+    Such a holder is the requester itself or an owner that waits for the requester. For a semaphore, one release is
+    enough to end the wait, so a holder is returned only if all holders are stuck in this way.
     """
     stuck = [holder for holder in wait.holders if holder == requester or holder in blocked]
     if not stuck or (wait.any_release_suffices and len(stuck) < len(wait.holders)):

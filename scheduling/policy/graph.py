@@ -1,7 +1,7 @@
-"""Task dependencies and `$result` references.
+"""Task dependencies, and the `$result` placeholders that pass a dependency's result as an argument.
 
-Invariant: references are resolved once, at submission. Afterwards `after` and every `{"$result": ...}` contain task
-IDs, and the accepted tasks have no dependency cycle.
+Invariant: the names by which the tasks of one request refer to each other are replaced with task IDs at submission.
+Afterwards `after` and every `{"$result": ...}` contain only task IDs, and the accepted tasks have no dependency cycle.
 """
 
 from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
@@ -53,12 +53,15 @@ def find_cycle(after: Mapping[K, Iterable[K]]) -> list[K]:
 
 
 def resolve(names: Sequence[str], ids_by_ref: Mapping[str, str]) -> list[str]:
-    """Replace request-local `ref` names with task IDs and remove duplicates. Other names are unchanged."""
+    """Convert dependency names to task IDs and remove duplicates.
+
+    `ids_by_ref` maps the names that a request gives its own tasks to their IDs. Any other name is returned as it is.
+    """
     return list(dict.fromkeys(ids_by_ref.get(name, name) for name in names))
 
 
 def result_names(args: Json) -> list[str]:
-    """Return the distinct tasks that `$result` references name, in order of appearance."""
+    """Return the tasks whose results `args` refers to with `$result`, in order of appearance and without duplicates."""
     found: dict[str, None] = {}
 
     def collect(reference: ResultReference) -> Json:
@@ -71,7 +74,7 @@ def result_names(args: Json) -> list[str]:
 
 
 def rewrite_results(args: Json, ids_by_ref: Mapping[str, str]) -> Json:
-    """Return the arguments with the `ref` name in each `$result` replaced by its task ID."""
+    """Return `args` with each `$result` placeholder pointing to a task ID instead of a name local to the request."""
 
     def rename(reference: ResultReference) -> Json:
         if reference.name == ALL_RESULTS:
@@ -119,7 +122,9 @@ def _follow_path(value: Json, name: str, path: str) -> Json:
         elif isinstance(value, list) and step.isascii() and step.isdigit() and int(step) < len(value):
             value = value[int(step)]
         else:
-            raise MissingResult(f"$result: the result of task {name} has no {path!r}: nothing at {step!r}")
+            raise MissingResult(
+                f"$result: the result of task {name} has no {path!r}: the key or index {step!r} does not exist"
+            )
     return value
 
 

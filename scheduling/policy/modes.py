@@ -1,7 +1,7 @@
-"""Expand each group mode into tasks and dependencies.
+"""Expand each mode of a task group, such as `sequential` or `map_reduce`, into tasks and dependencies.
 
-Invariant: the accepting peer expands a group once, using only ordinary task dependencies. Members are identified by
-index, and each depends only on members with a lower index.
+Invariant: the peer that receives the submission expands a group once, using only ordinary task dependencies. Tasks are
+identified by their position in the resulting list, and each depends only on earlier tasks.
 """
 
 import msgspec
@@ -11,7 +11,11 @@ MEMBERS_PER_REQUEST_MAX = 10_000
 
 
 class PlannedTask(msgspec.Struct, frozen=True, gc=False):
-    """A group member to create. `handler_index` and `item` index the group's handlers and items (-1 for no item)."""
+    """One task to create for a group.
+
+    `handler_index` is a position in the group's list of handlers. `item` is a position in its list of input items, or
+    -1 if the task has no input item.
+    """
 
     ref: str
     stage: str
@@ -24,7 +28,7 @@ class PlannedTask(msgspec.Struct, frozen=True, gc=False):
 
 
 def sequential(steps: int, stage: str = "step") -> list[PlannedTask]:
-    """Plan steps that run one after another. Sagas use the same plan."""
+    """Plan the tasks of a sequential group or a saga, in which each step depends on the previous one."""
     return [PlannedTask(f"{stage}-{n + 1}", stage, handler_index=n, needs=(n - 1,) if n else ()) for n in range(steps)]
 
 
@@ -55,7 +59,7 @@ def pipelined(items: int, stages: int, buffer: int) -> list[PlannedTask]:
 
 
 MAP, COMBINE, REDUCE = range(3)
-"""The handler indexes of a map-reduce group."""
+"""The positions of the map, combine and reduce handlers in the handler list of a map-reduce group."""
 
 
 def map_reduce(items: int, chunk: int) -> list[PlannedTask]:

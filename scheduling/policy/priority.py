@@ -1,10 +1,11 @@
 """Compute the order of ready tasks.
 
-A task's sort key is the time it became ready minus its priority offset, like the virtual start time in weighted fair
-queueing. The key changes only when its inputs do, so the passage of time never requires sorting again.
+Tasks are sorted by the time at which they became ready minus a priority offset, so an important task is treated as if
+it had waited longer. This resembles the virtual start time in weighted fair queueing. The sort key does not depend on
+the current time, so waiting tasks never need to be sorted again.
 
-Invariant: no task starves. Every part of the offset is bounded, so within one queue a task is never overtaken by one
-that became ready more than `MAX_OVERTAKE_MS` later.
+Invariant: no task starves. The offset is bounded, so within one queue a task is never overtaken by one that became
+ready more than `MAX_OVERTAKE_MS` later.
 """
 
 from typing import Final, Protocol
@@ -14,13 +15,13 @@ import msgspec
 from quorate.scheduling.model.types import Ms, Priority
 
 PRIORITY_STEP_MS: Final = 10_000
-"""One priority level is equivalent to ten seconds of waiting."""
+"""Each priority level moves a task ahead in its queue as if it had waited ten seconds longer."""
 DEADLINE_HORIZON_MS: Final = 600_000
-"""A task starts to move ahead in its queue when it must start within this time to meet a deadline."""
+"""A deadline raises a task's priority only if the task must start within this many milliseconds to meet it."""
 MAX_CHAIN_BOOST_MS: Final = 300_000
-"""The furthest that a task moves ahead in its queue because of the expected run time of its dependents."""
+"""Upper limit on the extra waiting time (ms) credited to a task because long-running tasks depend on it."""
 FAILURE_PENALTY_MS: Final = 1_000
-"""How far a task moves back in its queue for each failed attempt."""
+"""Each failed attempt makes a task sort in its queue as if it had become ready this much later."""
 MAX_PENALIZED_FAILURES: Final = 30
 PRIORITY_STEPS: Final = 200
 MAX_OVERTAKE_MS: Final = (
@@ -29,9 +30,12 @@ MAX_OVERTAKE_MS: Final = (
     + MAX_CHAIN_BOOST_MS
     + MAX_PENALIZED_FAILURES * FAILURE_PENALTY_MS
 )
-"""The longest interval by which one task can overtake another, just under 49 minutes."""
+"""A task is never overtaken by one that became ready more than this much later (just under 49 minutes)."""
 MAX_OFFSET_MS: Final = 1 << 40
-"""Limit for the offsets of custom policies, about 34 years. Such a policy must prevent starvation itself."""
+"""The largest offset that a priority plugin can apply to a task's queue position, about 34 years.
+
+This limit is too high to prevent starvation, so the plugin is responsible for that.
+"""
 
 
 class PriorityInputs(msgspec.Struct, frozen=True, gc=False):
@@ -41,7 +45,7 @@ class PriorityInputs(msgspec.Struct, frozen=True, gc=False):
     namespace: str
     queue: str
     priority: Priority
-    """The task's own priority, or the highest priority among its dependents."""
+    """The task's own priority or the highest priority among the tasks that depend on it, whichever is higher."""
     now_ms: Ms
     deadline_ms: Ms = 0
     latest_ms: Ms = 0
@@ -57,12 +61,15 @@ class PriorityInputs(msgspec.Struct, frozen=True, gc=False):
 class PriorityPolicy(Protocol):
     """A plugin that orders ready tasks.
 
-    The accepting peer calls the policy once and stores the offset with the task, so peers with different policies still
-    agree on the order.
+    The peer that receives a submission calls the plugin once and stores the returned value with the task. All peers
+    sort by the stored value, so they agree on the order even if they have different plugins.
     """
 
     def priority_offset_ms(self, inputs: PriorityInputs) -> int:
-        """Return the milliseconds by which the task moves ahead in its queue. A negative value moves it back."""
+        """Return the extra waiting time (ms) to credit to the task. Higher values make it run sooner.
+
+        The queue is sorted by waiting time plus this value, which may be negative.
+        """
 
 
 class DefaultPriorityPolicy:
@@ -93,7 +100,10 @@ def latest_start_ms(deadline_ms: int, latest_ms: int, run_ms: int) -> int:
 
 
 def evaluate_policy(policy: PriorityPolicy, inputs: PriorityInputs) -> int:
-    """Call a custom policy and clamp its offset. Raises `TypeError` if the policy does not return an integer."""
+    """Call a priority plugin and limit its result to `MAX_OFFSET_MS` in either direction.
+
+    Raises `TypeError` if the plugin does not return an integer.
+    """
     offset_ms = policy.priority_offset_ms(inputs)
     if not isinstance(offset_ms, int):
         raise TypeError(

@@ -4,8 +4,8 @@ Invariant: a recovery strategy runs on one peer and sees only a `FailureContext`
 data.
 
 For a handler failure, the peer that ran the attempt calls the strategy. The state machine detects lost peers, failed
-dependencies and total timeouts, and it cannot call plugins. The accepting peer therefore makes those decisions in
-advance and stores them in the task's options. `DefaultRecovery` applies when no strategy is configured.
+dependencies and total timeouts, and it cannot call plugins. The peer that receives the submission therefore makes those
+decisions in advance and stores them in the task's options. `DefaultRecovery` applies when no strategy is configured.
 """
 
 from collections.abc import Mapping
@@ -39,8 +39,8 @@ _RESOURCE_ERRORS: Final = frozenset({"MemoryError", "ENOMEM", "ENOSPC", "EMFILE"
 class FailureContext(msgspec.Struct, frozen=True):
     """The information that a recovery strategy receives about a failure.
 
-    For decisions made in advance, `attempt`, `failures` and `dependents` are 0, and `ran_ms` is the handler's typical
-    run time.
+    A strategy is also called at submission, to decide in advance about failures such as the loss of a peer. In those
+    calls, `attempt`, `failures` and `dependents` are 0, and `ran_ms` is the handler's typical run time.
     """
 
     failure: FailureType

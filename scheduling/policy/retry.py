@@ -14,7 +14,7 @@ from quorate.scheduling.model.task import Retry, TaskError, TaskId
 INITIAL_BACKOFF_MS = 2_000
 MAX_BACKOFF_MS = 300_000
 MAX_DOUBLINGS = 8
-"""Eight doublings exceed the maximum backoff: 2 s * 2**8 > 300 s."""
+"""The backoff stops doubling after eight retries, because it then exceeds its maximum: 2 s * 2**8 > 300 s."""
 MAX_SCHEDULE_DELAY_S = 366 * 24 * 3600
 """Delays in a retry schedule are clamped to one year, so they are always finite."""
 
@@ -28,7 +28,7 @@ PRESETS: dict[str, Retry] = {
 """
 
 FAILURE_HANDLER_RETRY = Retry(max=30)
-"""The fixed retry policy of failure handlers, which lasts about two hours."""
+"""The retry policy of every `on_failure` handler. Its 30 retries span about two hours."""
 PERMANENT_ERRORS = frozenset({"Fail", "BadArguments", "MissingResult", "ResultNotSerializable", "ResultTooLarge"})
 """Errors after which a failure handler is not retried, because another attempt would fail in the same way."""
 

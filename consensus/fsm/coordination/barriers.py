@@ -3,8 +3,8 @@
 A party is one participant, and a generation is one round of a reusable barrier.
 
 Invariants:
-- All parties of a generation pass, or none does. The entry that ends a generation does no per-party work, so its cost
-  does not depend on the number of parties.
+- All parties of a generation pass, or none does. The log entry that ends a generation does no per-party work, so its
+  cost does not depend on the number of parties.
 - A repeated arrival returns the outcome of its original generation and never counts towards the next one.
 - No party waits forever. The shortest timeout of any party applies to all, and a party whose lease has ended is not
   awaited.
@@ -27,11 +27,11 @@ from quorate.scheduling.model.barrier import MAX_BARRIER_TIMEOUT_MS
 MAX_GENERATIONS = 200_000
 MAX_ARRIVALS = 1_000_000
 MAX_RECENT_KEYS = 8
-"""Number of recent idempotency keys retained per party to recognize delayed retries."""
+"""Number of idempotency keys remembered for each barrier participant, to recognize delayed retries."""
 
 
 def arrive(store: Store, command: Arrive) -> Applied:
-    """Record a party's arrival, opening a new generation if necessary."""
+    """Record a participant's arrival at a barrier, starting a new generation (round) if necessary."""
     if command.lease and not is_alive(store, command.lease):
         return reject("no_session.client", field="session", session=command.lease)
     address = (command.kind, command.namespace, command.name)
@@ -55,7 +55,7 @@ def arrive(store: Store, command: Arrive) -> Applied:
 
 
 def validate_arrival(store: Store, command: Arrive) -> Refused | None:
-    """Return the rejection that `arrive` would give a new party, or None."""
+    """Return the reason why `arrive` would reject this arrival, or None. The state is not changed."""
     return _validate(store, command, _current(store, (command.kind, command.namespace, command.name)))
 
 
@@ -136,7 +136,7 @@ def _shorten_timeout(store: Store, generation: BarrierGeneration, timeout_ms: in
 
 
 def _rejoin(store: Store, generation: BarrierGeneration, known: BarrierArrival, command: Arrive) -> None:
-    """Transfer an existing arrival to a restarted party with the same name."""
+    """Let a restarted barrier participant take over the arrival that it registered earlier under its name."""
     store.arrivals.touch(known.number)
     _detach_from_lease(store, known)
     known.lease, known.keys = command.lease, [*known.keys, command.key][-MAX_RECENT_KEYS:]
@@ -150,7 +150,7 @@ def _rejoin(store: Store, generation: BarrierGeneration, known: BarrierArrival, 
 def _add_arrival(
     store: Store, generation: BarrierGeneration, known: BarrierArrival | None, arrival: BarrierArrival
 ) -> None:
-    """Add an arrival to a generation, replacing the party's previous arrival if it has one."""
+    """Add a participant to a barrier's generation (round), replacing its arrival from an earlier round."""
     if known is not None:
         arrival.keys = [*known.keys, *arrival.keys][-MAX_RECENT_KEYS:]
         _drop_arrival(store, known)
@@ -163,14 +163,17 @@ def _add_arrival(
 
 
 def _count(store: Store, generation: BarrierGeneration) -> None:
-    """Count one more party as arrived. The caller must have marked the generation record as changed with `touch`."""
+    """Count one more participant as arrived, and release all participants if it was the last.
+
+    The caller must first call `store.generations.touch`, which marks the record as changed.
+    """
     generation.present += 1
     if generation.is_complete:
         _end(store, generation, "passed")
 
 
 def restore_arrival(store: Store, arrival: BarrierArrival) -> None:
-    """Index an arrival from a snapshot. Sessions, tasks and generations must be restored first."""
+    """Index a barrier arrival from a snapshot. Sessions, tasks and barriers must be restored first."""
     store.barrier_index.attach(arrival)
     _attach_to_lease(store, arrival)
 
@@ -292,7 +295,7 @@ def remove_party(store: Store, arrival: BarrierArrival, reason: str = "lost its 
 
 
 def _shrink(store: Store, generation: BarrierGeneration, arrival: BarrierArrival) -> None:
-    """Stop waiting for a lost party, but keep its arrival record so that it can rejoin."""
+    """Let a barrier continue without a participant. Its arrival record is kept so that it can rejoin."""
     store.arrivals.touch(arrival.number)
     _detach_from_lease(store, arrival)
     arrival.lease, arrival.is_lost = "", True
@@ -337,7 +340,8 @@ def _drop_arrival(store: Store, arrival: BarrierArrival) -> None:
 def _attach_to_lease(store: Store, arrival: BarrierArrival) -> None:
     store.lock_index.attach_to_lease(arrival.lease, arrival.number)
     store.barrier_index.count_by_lease[arrival.lease] += 1
-    if arrival.lease and not is_alive(store, arrival.lease):  # The lease ended in this entry or before a snapshot.
+    # The lease may have ended earlier in this log entry, or before the snapshot that is being restored.
+    if arrival.lease and not is_alive(store, arrival.lease):
         store.lock_index.orphans.add(arrival.number)
 
 

@@ -1,7 +1,7 @@
 """Cluster-wide rate limiters, using the generic cell rate algorithm (ITU-T I.371).
 
-Invariant: in any time interval, a limiter grants at most its rate for that interval plus one burst. It stores one
-number, which is deleted when the limiter is idle.
+Invariant: in any time interval, a limiter grants at most the permits that its rate allows for that interval, plus its
+burst size. A limiter's only state is the time at which it will be fully refilled, and its record is deleted then.
 """
 
 from collections.abc import Callable
@@ -18,7 +18,7 @@ US_PER_MS = 1_000
 
 
 def reserve_permits(store: Store, command: ReservePermits) -> Applied:
-    """Reserve permits, and return the cluster time (ms) at which the caller may use them."""
+    """Reserve permits, and return the cluster monotonic time (ms) at which the caller may use them."""
     address = (command.namespace, command.name)
     known = store.limiters.records.get(address)
     if known is None and len(store.limiters.records) >= MAX_LIMITERS:
@@ -52,7 +52,7 @@ def expire_one(store: Store) -> bool:
 
 
 def next_expiry(store: Store) -> int | None:
-    """Return the cluster time (ms) at which the next limiter becomes idle, or None."""
+    """Return the cluster monotonic time (ms) at which the next rate limiter is fully refilled, or None."""
     expiry = store.limiter_expiry.head
     return -(-expiry[0][0] // US_PER_MS) if expiry else None
 

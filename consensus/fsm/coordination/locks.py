@@ -93,16 +93,17 @@ def acquire(store: Store, command: Acquire) -> Applied:
 
 
 def _with_inherited_priority(store: Store, command: Acquire) -> Acquire:
-    """Raise a request's priority to that of the waiters that its owner blocks (priority inheritance).
+    """Return the lock request with its priority raised by priority inheritance.
 
-    This happens before validation, so that deadlock detection sees the request's actual queue position.
+    If the requester already holds other locks, it inherits the highest priority among the waiters for those locks. This
+    happens before validation, so that deadlock detection sees the request's actual queue position.
     """
     inherited = command.priority if command.kind == RING else inherited_priority(store, (command.lease, command.owner))
     return command if inherited <= command.priority else msgspec.structs.replace(command, priority=inherited)
 
 
 def result_of(store: Store, ticket: LockTicket) -> Done:
-    """Return the request number, followed by its fencing tokens if every requested lock is held."""
+    """Build the reply to a lock request: its number and, once it holds all its locks, their fencing tokens."""
     numbers = store.lock_index.by_request.get(ticket.first, (ticket.number,))
     tickets = [store.tickets.records[number] for number in numbers]
     is_complete = all(other.fence for other in tickets) and not tickets[-1].remaining
@@ -110,7 +111,7 @@ def result_of(store: Store, ticket: LockTicket) -> Done:
 
 
 def _reacquire(store: Store, command: Acquire, ticket: LockTicket) -> Applied:
-    """Handle a repeated request or a reentrant acquisition."""
+    """Handle a request from an owner that already holds or waits for the lock: a retry or a reentrant acquire."""
     if command.key in ticket.keys:
         if command.key == ticket.keys[0] and not _is_same_request(store, command, ticket):
             return reject("key_reused", field="Idempotency-Key")
@@ -127,7 +128,7 @@ def _reacquire(store: Store, command: Acquire, ticket: LockTicket) -> Applied:
 
 
 def waiting_request(store: Store, command: Acquire) -> int:
-    """Return the request number if this exact request is waiting, otherwise 0."""
+    """If `command` is a retry of a lock request that is still waiting, return that request's number, or else 0."""
     ticket = _find_ticket(store, command, command.names[0], command.key)
     if ticket is None or command.key != ticket.keys[0] or not _is_same_request(store, command, ticket):
         return 0
@@ -229,7 +230,7 @@ def withdraw(store: Store, command: Withdraw) -> Applied:
     removed = []
     for ticket in [other for name in command.names for other in _tickets_to_withdraw(store, command, name)]:
         if ticket.number not in store.tickets.records:
-            continue  # Already removed with another ticket of the same request.
+            continue  # Withdrawing another lock of this multi-lock request already removed this one.
         if command.key and len(ticket.keys) > 1:
             store.tickets.touch(ticket.number)
             ticket.keys = [key for key in ticket.keys if key != command.key]

@@ -1,12 +1,12 @@
 """Client sessions, and the release of locks when a session or attempt ends.
 
 Invariants:
-- Sessions expire by cluster monotonic time only. A new leader's first entry renews all of them by storing one
+- Sessions expire by cluster monotonic time only. A new leader's first log entry renews all of them by storing one
   timestamp, so the cost does not depend on their number.
 - Housekeeping releases the locks and lock requests of an ended session one at a time. The session record remains until
   then, so its ID cannot be reused early.
-- An attempt that reports its outcome releases its locks in the same log entry. The locks of a lost attempt are released
-  later by housekeeping.
+- An attempt that reports its outcome releases its locks in the same log entry. The locks of an interrupted attempt are
+  released later by housekeeping.
 """
 
 from quorate.consensus.fsm.coordination.barriers import remove_party
@@ -34,7 +34,7 @@ def open_session(store: Store, command: OpenClientSession) -> Applied:
         session = ClientSession(command.id, command.ttl_ms, 0, command.label, command.principal, now.stamp)
         store.client_sessions.put(session.id, session)
         _emit(store, "opened", session)
-    # Existing grants rely on the current TTL, so reopening the session must not shorten it.
+    # The client's locks and key-value entries rely on the current TTL, so reopening the session must not shorten it.
     minimum_ttl_ms = session.ttl_ms if store.lease_in_use(session.id) else 0
     _renew(store, session, max(command.ttl_ms, minimum_ttl_ms))
     return DONE
@@ -75,12 +75,12 @@ def close_session(store: Store, command: CloseClientSession) -> Applied:
 
 
 def renew_all(store: Store) -> None:
-    """Renew all client sessions after an election, so that time without a leader does not count against them."""
+    """Renew all client sessions after a Raft election, because clients cannot renew while there is no leader."""
     store.now.clients_renewed = store.now.elapsed
 
 
 def expires_at(store: Store, session: ClientSession) -> int:
-    """Return the cluster time (ms) at which a session expires unless it is renewed."""
+    """Return the cluster monotonic time (ms) at which a session expires unless it is renewed."""
     return max(session.expires_elapsed, store.now.clients_renewed + session.ttl_ms)
 
 
@@ -107,7 +107,7 @@ def _end(store: Store, session: ClientSession, state: SessionState) -> None:
 
 
 def release_attempt_locks(store: Store, task: Task) -> None:
-    """Release the locks and barrier arrivals of an attempt that has reported its outcome."""
+    """Release the locks of a finished task attempt, and queue its barrier arrivals for removal."""
     for number in list(store.lock_index.by_lease.get(attempt_lease(task), ())):
         ticket = store.tickets.records.get(number)
         if ticket is not None:

@@ -1,8 +1,8 @@
 """Wait queues shared by locks, semaphores, elections and token rings. A ticket represents one holder or waiter.
 
 Invariants:
-- The first waiter is granted a lock in the entry that frees it, or in a later entry if the housekeeping budget is
-  exhausted. Waiters are never granted out of order.
+- The first waiter is granted a lock in the log entry that frees it, or in a later log entry if the housekeeping budget
+  is exhausted. Waiters are never granted out of order.
 - Every grant has a new fencing token, greater than all earlier tokens of any lock or attempt.
 - A request for several locks gets all or none. If one of its tickets fails, the others are removed too.
 """
@@ -22,7 +22,10 @@ MAX_INHERITANCE_VISITS = 1_000
 """Maximum number of holders and waiters visited when propagating a new waiter's priority."""
 MIN_PRIORITY = -100
 RING = "ring"
-"""In a token ring, `priority` is the member's position in the ring, so priority inheritance does not apply."""
+"""The kind name of a token ring, which is a lock that its members hold in turn.
+
+A ring uses the `priority` field for each member's position, so priority inheritance does not apply to it.
+"""
 
 
 def next_grantable(store: Store, address: Address) -> LockTicket | None:
@@ -63,7 +66,10 @@ def holders_of(store: Store, address: Address, limit: int) -> list[LockTicket]:
 
 
 def find_holder(store: Store, address: Address, fence: int, numbers: list[int]) -> LockTicket | None:
-    """Return the holder record that has fencing token `fence`, searching the owner's records listed in `numbers`."""
+    """Return the record of the lock holder that has the fencing token `fence`, or None.
+
+    `numbers` lists the lock records of the expected owner. It is used to speed up the search.
+    """
     queue = store.lock_index.queues.get(address)
     if queue is None:
         return None
@@ -214,14 +220,14 @@ def _remove_one(store: Store, ticket: LockTicket, kind: str, detail: str) -> Non
 
 
 def drop_session_if_drained(store: Store, lease: str) -> None:
-    """Delete an ended client session once it owns nothing."""
+    """Delete a closed or expired client session once it owns no locks, barrier arrivals or key-value entries."""
     session = store.client_sessions.records.get(lease)
     if session is not None and session.state != "live" and not store.lease_in_use(lease):
         store.client_sessions.drop(lease)
 
 
 def set_lock_delay(store: Store, primitive: Primitive, until: int) -> None:
-    """Prevent a lock from being granted until cluster time `until` (ms). 0 clears the delay."""
+    """Prevent a lock from being granted until cluster monotonic time `until` (ms). 0 clears the delay."""
     store.primitives.touch(primitive.address)
     store.lock_index.remove_primitive(primitive)
     primitive.delayed_until = max(primitive.delayed_until, until) if until else 0
@@ -229,9 +235,10 @@ def set_lock_delay(store: Store, primitive: Primitive, until: int) -> None:
 
 
 def close_if_idle(store: Store, primitive: Primitive) -> None:
-    """Delete a lock's record if it is unused, and refresh its wait queue.
+    """Delete a lock's record if it is unused, and recheck whether a waiter can acquire the lock.
 
-    A lock is unused if it has no holders, waiters, lock delay or record of a forced release.
+    The record is in use while the lock has holders or waiters, is temporarily unavailable because a holder lost its
+    lease, or has an audit record of a forced release.
     """
     if primitive.address not in store.lock_index.queues and not primitive.delayed_until and primitive.broken is None:
         store.primitives.drop(primitive.address)
@@ -239,7 +246,7 @@ def close_if_idle(store: Store, primitive: Primitive) -> None:
 
 
 def refresh(store: Store, address: Address) -> None:
-    """Update the index of grantable locks. Call this after any change to a wait queue or primitive."""
+    """Recheck whether a waiter can acquire the lock now. Call this after changing the lock or its wait queue."""
     if next_grantable(store, address) is None:
         store.lock_index.grantable.discard(address)
     else:
@@ -255,9 +262,9 @@ def record_break(store: Store, primitive: Primitive, broken: ForcedRelease | Non
 
 
 def describe_deadlock(store: Store, party: Party, address: Address, taken: Sequence[Address] = ()) -> str:
-    """Describe the cycle that `party` would create by waiting at `address`, or return "" if there is none.
+    """Describe the deadlock that would result if the owner `party` waited for the lock at `address`.
 
-    `taken` lists additional locks that the party would hold by then.
+    Return "" if there would be none. `taken` lists the locks that the request acquires before it starts to wait.
     """
     if party not in store.lock_index.parties and not taken:
         return ""  # A party that holds nothing cannot be part of a cycle.

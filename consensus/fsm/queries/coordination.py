@@ -21,7 +21,7 @@ class CoordinationQueries:
         self.votes: dict[int, VoteRecord] = store.votes.records
 
     def expires_at(self, session: ClientSession) -> int:
-        """Return the cluster time (ms) at which a session expires unless it is renewed."""
+        """Return the cluster monotonic time (ms) at which a session expires unless it is renewed."""
         return sessions.expires_at(self._store, session)
 
     def primitive(self, address: Address) -> Primitive | None:
@@ -49,7 +49,7 @@ class CoordinationQueries:
         return [ticket for ticket in found if ticket is not None]
 
     def waiting_request(self, command: Acquire) -> int:
-        """Return the request number if this exact request is waiting, otherwise 0."""
+        """If `command` retries a lock request that is still waiting, return that request's number, or else 0."""
         return locks.waiting_request(self._store, command)
 
     def is_fully_granted(self, request: int) -> bool:
@@ -64,11 +64,14 @@ class CoordinationQueries:
         return list(islice((ticket for ticket in held if ticket is not None), limit))
 
     def addresses(self, kind: str, namespace: str, prefix: str, after: str) -> Iterator[Address]:
-        """Iterate in name order over the primitives in use whose names start with `prefix` and sort after `after`."""
+        """Iterate in name order over the locks, semaphores or elections (`kind`) that have holders or waiters.
+
+        Only names that start with `prefix` and sort after `after` are included.
+        """
         return _scan_names(self._store.lock_index.addresses, kind, namespace, prefix, after)
 
     def generation(self, number: int) -> BarrierGeneration | None:
-        """Return a barrier or latch generation by number, or None if it is no longer retained."""
+        """Return one generation (round) of a barrier or latch by its number, or None if it has been deleted."""
         return self._store.generations.records.get(number)
 
     def current_generation(self, address: Address) -> BarrierGeneration | None:
@@ -80,7 +83,7 @@ class CoordinationQueries:
         return None if number is None else self._store.generations.records[number]
 
     def arrivals(self, number: int, limit: int) -> list[BarrierArrival]:
-        """Return the first `limit` arrivals of a generation."""
+        """Return the first `limit` participants that arrived in the barrier generation (round) `number`."""
         members = self._store.barrier_index.members.get(number, {})
         return [self._store.arrivals.records[arrival] for arrival in islice(members, limit)]
 

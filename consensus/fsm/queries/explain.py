@@ -1,6 +1,6 @@
-"""Explains why a ready task is not running: its queue position and its eligibility on each peer.
+"""Explains why a ready task is not running: its queue position and what prevents each peer from running it.
 
-Invariant: explanations use the same checks as claims and do not change the state.
+Invariant: an explanation runs the checks that are applied when a peer claims the task. It does not change the state.
 """
 
 import msgspec
@@ -42,12 +42,12 @@ class TaskExplanation(msgspec.Struct, frozen=True):
     run_ms: int
     """Mean run time of the task's handler, or 0 if it is unknown."""
     slots: int
-    """Total number of slots on the eligible peers."""
+    """Total number of worker slots, busy or free, on the peers that can run the task."""
     peers: tuple[PeerEligibility, ...]
     pauses: tuple[PauseRecord, ...]
     """Pauses that block the task on every peer."""
     quota: tuple[int, int] | None
-    """(running tasks, limit) of the task's namespace, if it has such a limit."""
+    """(number of running tasks, maximum allowed) for the task's namespace, or None if there is no maximum."""
     throttle: ThrottleState | None
     breaker: Breaker | None
     """The circuit breaker of the task's handler, unless it is closed."""

@@ -37,12 +37,12 @@ class GroupQueries:
         return TaskId(task.options.group)
 
     def mode_of(self, task: Task) -> str:
-        """Return the mode of the group that the task's children would join, or "" if there is none."""
+        """Return the mode, such as `saga`, of the group that tasks submitted by `task` join, or "" if none."""
         group = self._store.groups.records.get(self.group_for_children(task))
         return "" if group is None else group.mode
 
     def work_queue_is_idle(self, worker: TaskId) -> bool:
-        """Return whether the local state shows that a worker would have to wait for an item."""
+        """Return whether a task in a `worker_pool` group would have to wait because its work queue is empty."""
         task = self._store.tasks.records.get(worker)
         group = self._store.groups.records.get(TaskId(task.options.group)) if task and task.options else None
         if group is None or not group.open or worker in self._store.group_index.taken:

@@ -25,13 +25,19 @@ class ReconciliationQueries:
         return self._store.reconciliations.records[found[1]] if found is not None and found[0] == number else None
 
     def episodes(self, below: int | None = None) -> list[ReconciliationRecord]:
-        """Return the records of network partitions numbered below `below` (all if None), newest first."""
+        """Return the records of past network partitions, newest first.
+
+        For pagination, `below` restricts the list to records with a lower sequence number.
+        """
         end = None if below is None else (below, ("", 0))
         found = self._store.conflict_index.episodes.irange(None, end, (True, False), reverse=True)
         return [self._store.reconciliations.records[key] for _, key in found]
 
     def conflicts(self, below: int | None = None) -> list[ConflictRecord]:
-        """Return the conflicts numbered below `below` (all if None), newest first."""
+        """Return the result conflicts that network partitions caused, newest first.
+
+        For pagination, `below` restricts the list to conflicts with a lower sequence number.
+        """
         found = self._store.conflict_index.numbers.irange(None, below, (True, False), reverse=True)
         return [self._store.conflicts.records[number] for number in found]
 

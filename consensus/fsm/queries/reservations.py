@@ -20,22 +20,24 @@ from quorate.scheduling.model.task import Task
 from quorate.scheduling.placement.affinity import by_affinity
 
 STARVATION_MS = 10_000
-"""How long a ready task waits for resources before a peer reserves capacity for it.
+"""How long a ready task waits for resources before a peer starts to keep resources free for it.
 
-This equals the waiting time that one priority level is worth.
+The value matches `PRIORITY_STEP_MS`, the time by which one priority level moves a task ahead in its queue.
 """
 MAX_STARVED_CLASSES = 16
-"""Maximum number of scheduling classes (sets of tasks with equal requirements) considered for reservations.
+"""Maximum number of long-waiting tasks that are considered when peers reserve resources.
 
-Each peer makes only one reservation, and clusters usually have fewer peers than this.
+Tasks with identical requirements count as one. A small limit is enough, because each peer reserves resources for only
+one task at a time.
 """
 
 
 def assignment_candidates(store: Store, session: PeerSession, limit: int) -> list[Task]:
-    """Return the first `limit` tasks that may be granted to a peer, in order.
+    """Return the first `limit` ready tasks that a peer may claim, in queue order.
 
-    The list also includes tasks that have waited too long for resources, one per set of tasks with equal requirements.
-    These appear at their queue position and do not count towards `limit`.
+    The list also includes tasks that have waited too long for resources, so that the peer can keep resources free for
+    them. They do not count towards `limit`. Of several such tasks with identical requirements, only the first is
+    listed.
     """
     by_seq = store.by_seq
     starved: set[int] = set()
@@ -66,7 +68,7 @@ def assignment_candidates(store: Store, session: PeerSession, limit: int) -> lis
 
 
 def reserving_peer(store: Store, task: Task) -> str:
-    """Return the peer that reserves capacity for a starved task, or "" if no reservation is needed."""
+    """Return the peer that keeps resources free for a task that has waited too long for them, or "" if none does."""
     if not _is_starved(store, task):
         return ""
     suitable = []

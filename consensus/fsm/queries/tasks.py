@@ -1,8 +1,8 @@
 """Task filters and queries over unfinished tasks.
 
 Invariants:
-- A filter reads only the task record, so the same code filters unfinished tasks, tombstones and history. The exception
-  is the blocking reason of a ready task, which `reason_of` computes.
+- A filter reads only the task record, so the same code filters both unfinished and ended tasks. The exception is the
+  blocking reason of a ready task, which `reason_of` computes.
 - A query scans a bounded number of tasks and reports where to continue.
 """
 
@@ -36,12 +36,18 @@ class TaskFilter(msgspec.Struct, frozen=True):
     submitted_before_ms: Ms | None = None
     submitted_after_ms: Ms | None = None
     ended_before_ms: Ms | None = None
-    """Exclusive bound in Unix ms. Unfinished tasks match neither this field nor `ended_after_ms`."""
+    """Selects tasks that ended before this Unix time (ms).
+
+    Setting it or `ended_after_ms` excludes unfinished tasks.
+    """
     ended_after_ms: Ms | None = None
     ids: frozenset[TaskId] | None = None
 
     def matches(self, task: Task) -> bool:
-        """Return whether a task matches all criteria except `reason`, which requires the store."""
+        """Return whether a task matches the filter, ignoring the `reason` criterion.
+
+        The caller checks `reason`, because the reason why a task is waiting depends on the state of the whole cluster.
+        """
         return (
             (self.namespace is None or self.namespace == task.namespace)
             and (self.queue is None or self.queue == task.queue)

@@ -1,8 +1,8 @@
-"""Record an attempt that ran in a minority partition as a regular attempt in the replicated state.
+"""Record a task attempt that ran in a minority partition as a regular attempt in the replicated state.
 
-Invariant: the adopted attempt gets a new fencing token and ends in the same log entry. Retries, dependents, groups and
-staged side effects therefore behave as for any other attempt. If another peer is still running the task, its fencing
-token becomes stale.
+Invariant: a single log entry both starts the attempt, with a new fencing token, and ends it with the uploaded outcome.
+Retries, dependent tasks, groups and staged side effects therefore behave as for any other attempt. If another peer is
+still running the task, that peer's fencing token becomes stale.
 """
 
 import msgspec
@@ -20,7 +20,7 @@ RUNNING = State.RUNNING
 
 
 def outcome_of(offline_result: OfflineResult) -> SetResult | SetError | None:
-    """Return the outcome of an offline result, or None if its operations do not form a valid outcome."""
+    """Return the result or error of an attempt that ran in a minority partition, or None if the upload is malformed."""
     outcomes = [op for op in offline_result.ops if isinstance(op, SetResult | SetError)]
     if len(outcomes) != 1 or not offline_result.attempts:
         return None
@@ -57,7 +57,8 @@ def adopt(store: Store, task: Task, offline_result: OfflineResult) -> None:
     if outcome is None:
         return
     if task.state is RUNNING and offline_result.fence == task.fence and offline_result.attempts == 1:
-        attempts.finish(store, Finish(task.id, task.fence, offline_result.ops))  # The original grant is still current.
+        # The attempt started before the network partition, and its fencing token is still valid.
+        attempts.finish(store, Finish(task.id, task.fence, offline_result.ops))
         return
     _begin(store, task, offline_result)
     staged = [op for op in offline_result.ops if isinstance(op, effects.Operation)]
@@ -73,14 +74,14 @@ def adopt(store: Store, task: Task, offline_result: OfflineResult) -> None:
 
 
 def check_effects(store: Store, offline_result: OfflineResult) -> Refused | None:
-    """Return why the staged side effects of an offline result cannot be committed, or None if they can."""
+    """Return why the side effects that an attempt staged in a minority partition cannot be committed, or None."""
     staged = [op for op in offline_result.ops if isinstance(op, effects.Operation)]
     result = effects.validate_all(store, "", staged) if staged else None
     return result.rejection if isinstance(result, effects.RejectedEffect) else None
 
 
 def revive(store: Store, task: Task) -> None:
-    """Make an ended task live again so that its outcome can be replaced."""
+    """Move an ended task back to the unfinished tasks, so that a minority partition's result can replace its own."""
     revive_task(store, task, store.tombstones.records.get(task.id))
     task.state = State.HELD
     store.tasks.put(task.id, task)
@@ -94,7 +95,7 @@ def _begin(store: Store, task: Task, offline_result: OfflineResult) -> None:
         failures.reset_for_retry(task)
     now = store.now
     now.fence += offline_result.attempts  # One token per attempt preserves `task.attempt <= task.fence`.
-    # The first attempt is already counted if it was granted through the log.
+    # If the first attempt has a fencing token, it started before the network partition and is already counted.
     task.attempt += offline_result.attempts - (1 if offline_result.fence else 0)
     task.failures += offline_result.attempts - 1
     task.state, task.reason, task.pending_dependencies = RUNNING, "", 0
@@ -112,7 +113,7 @@ def _begin(store: Store, task: Task, offline_result: OfflineResult) -> None:
 
 
 def _format_stamp(stamp: int) -> str:
-    """Format a timestamp from another peer's clock, which may be out of range."""
+    """Format a timestamp for display. Return a placeholder if a faulty peer clock produced an invalid date."""
     try:
         return format_rfc3339(wall_ms_of(stamp))
     except OverflowError:
@@ -126,5 +127,9 @@ def _error_of(failure: Refused | TaskError) -> TaskError:
 
 
 def has_stale_submission(store: Store, offline_result: OfflineResult) -> bool:
-    """Return whether the tasks submitted by an offline attempt were checked against an outdated task history."""
+    """Return whether the uploading peer must search the task history again before this result can be applied.
+
+    An attempt in a minority partition can submit new tasks. The peer looks up their idempotency keys and dependencies
+    in its history of ended tasks, and that lookup becomes outdated as more tasks end.
+    """
     return any(isinstance(op, StageTasks) and op.lookup_index < store.now.lookup_floor for op in offline_result.ops)

@@ -28,9 +28,10 @@ FAILED, CANCELLED = State.FAILED, State.CANCELLED
 
 
 def decide(store: Store, conflict: ConflictRecord) -> None:
-    """Try to resolve a conflict with its `on_conflict` policy.
+    """Try to resolve a result conflict according to the task's `on_conflict` policy.
 
-    This runs when the conflict is created. If the conflict has to wait for a task to end, it runs again then.
+    This is called when the conflict is created. If the policy needs the outcome of an attempt that is still running in
+    the cluster, it is called again when the task ends.
     """
     island, cluster, rule = conflict.island, conflict.cluster, conflict.rule
     if not _may_have_effects(island):
@@ -48,7 +49,8 @@ def decide(store: Store, conflict: ConflictRecord) -> None:
     elif cluster.state in TERMINAL_STATES:
         _compare(store, conflict, rule, cluster)
     elif rule == "keep_first":
-        accept_island_result(store, conflict)  # The cluster's attempt is still running, so it is later.
+        # The minority partition finished first, because the cluster's attempt is still running.
+        accept_island_result(store, conflict)
     else:
         conflicts.set_phase(store, conflict, "waiting", conflict.task)
 
@@ -76,15 +78,16 @@ def _has_majority(store: Store, conflict: ConflictRecord) -> bool:
 
 
 def _may_have_effects(island: ConflictSide) -> bool:
-    """Return whether an attempt may have had side effects.
+    """Return whether an attempt in a minority partition may have had side effects.
 
-    Only an attempt whose handler raised its own error is assumed to have had none.
+    This is true if it succeeded or was interrupted, for example by a timeout. A handler that raised an exception itself
+    is assumed to have left no side effects.
     """
     return island.state is not FAILED or (island.error is not None and island.error.type in AMBIGUOUS_ERRORS)
 
 
 def current_task(store: Store, conflict: ConflictRecord) -> Task | None:
-    """Return the conflict's live or ended task, or None if it was purged."""
+    """Return the current record of the task whose results conflict, or None if the task has been purged."""
     live = store.tasks.records.get(conflict.task)
     if live is not None:
         return live
@@ -156,7 +159,10 @@ def advance_one(store: Store) -> bool:
 
 
 def _decide_by_end(store: Store, conflict: ConflictRecord, ended: Task | None) -> None:
-    """Decide a conflict after the cluster's attempt has ended. `ended` is None if the task was already purged."""
+    """Resolve a conflict that was waiting for the task to finish on the majority side.
+
+    `ended` is the task's final record, or None if the task has already been purged.
+    """
     if ended is None:
         conflicts.settle(store, conflict, "cluster", "the task ended and was purged")
         return

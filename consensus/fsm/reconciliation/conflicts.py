@@ -29,7 +29,7 @@ DEFAULT_OPTIONS = IslandOptions()
 
 
 def is_full(store: Store) -> bool:
-    """Return whether the conflict table would be full even after deleting all settled conflicts."""
+    """Return whether unresolved conflicts alone fill the conflict table, so that no new conflict fits."""
     index = store.conflict_index
     return len(index.open) >= CONFLICTS_MAX or (not index.settled.head and index.size >= CONFLICT_BYTES_MAX)
 
@@ -37,7 +37,7 @@ def is_full(store: Store) -> bool:
 def create(
     store: Store, episode: ReconciliationRecord, offline_result: OfflineResult, match: TaskMatch
 ) -> ConflictRecord:
-    """Record a new conflict with all the data needed to resolve it either way."""
+    """Record a new conflict between the two sides of a network partition, keeping the results of both."""
     assert match.cause is not None
     store.now.reconciled += 1
     task = match.task
@@ -108,9 +108,9 @@ def update_cluster_side(store: Store, conflict: ConflictRecord, task: Task) -> N
 
 
 def record_ended_tasks(store: Store) -> None:
-    """Copy each task that ended in this log entry into its open conflicts.
+    """Store the final record of each task that ended in this log entry in the unresolved conflicts about it.
 
-    A conflict needs its own copy, because it can stay open after the task has left the replicated state.
+    Ended tasks are soon removed from the replicated state, but the record is needed until the conflict is resolved.
     """
     for task in store.rows:
         for number in store.conflict_index.open_for(task.id):
@@ -136,9 +136,9 @@ def expire_one(store: Store) -> bool:
 
 
 def next_expiry(store: Store) -> int | None:
-    """Return the cluster time (ms) at which the next conflict expires, or None.
+    """Return the cluster monotonic time (ms) at which the next resolved conflict is deleted, or None.
 
-    Return 0, meaning now, if a storage limit is exceeded.
+    Return 0, meaning now, if the stored conflicts exceed their count or size limit.
     """
     if not store.conflict_index.settled.head:
         return None

@@ -61,7 +61,7 @@ def expire_one(store: Store) -> bool:
 
 
 def next_expiry(store: Store) -> int | None:
-    """Return the cluster time (ms) at which the next record of a network partition expires, or None.
+    """Return the cluster monotonic time (ms) at which the next record of a network partition expires, or None.
 
     Return 0, meaning now, if there are too many records.
     """

@@ -1,4 +1,4 @@
-"""Read-only lookup of the cluster task that matches an offline result, by task ID or idempotency key."""
+"""Find the task to which a result from a minority partition belongs, by task ID or idempotency key."""
 
 import msgspec
 
@@ -15,11 +15,11 @@ from quorate.scheduling.model.task import TERMINAL_STATES, State, Task, TaskId
 
 class TaskMatch(msgspec.Struct, frozen=True):
     task: Task | None
-    """The matching live or ended task, or None if there is none."""
+    """The task to which the minority partition's result belongs, or None if the cluster has no such task."""
     cause: Cause | None = None
     """Why the minority partition's result conflicts with the task, or None if it does not."""
     is_duplicate: bool = False
-    """Whether the task has already ended with this same result."""
+    """Whether the cluster has already recorded the uploaded attempt as the task's outcome."""
 
 
 def match_task(store: Store, offline_result: OfflineResult) -> TaskMatch:
@@ -38,7 +38,10 @@ def match_task(store: Store, offline_result: OfflineResult) -> TaskMatch:
 
 
 def is_in_state(store: Store, offline_result: OfflineResult) -> bool:
-    """Return whether the state has the task's full record, so that no history lookup is needed."""
+    """Return whether the task of an uploaded result is still in the replicated state.
+
+    If it is not, the uploading peer has to search its history of ended tasks.
+    """
     task = id_of(store, offline_result)
     if task is None:
         return False
@@ -47,7 +50,10 @@ def is_in_state(store: Store, offline_result: OfflineResult) -> bool:
 
 
 def id_of(store: Store, offline_result: OfflineResult) -> TaskId | None:
-    """Return the ID of the unfinished task or tombstone that matches by ID, or else by idempotency key."""
+    """Return the ID of the unfinished or recently ended task to which an uploaded result belongs, or None.
+
+    The task is looked up by ID first, and then by idempotency key.
+    """
     if offline_result.task in store.tasks.records or offline_result.task in store.tombstones.records:
         return offline_result.task
     new = offline_result.new
@@ -65,7 +71,10 @@ def _task_of(store: Store, offline_result: OfflineResult) -> Task | None:
 
 
 def _from_history(store: Store, offline_result: OfflineResult) -> Task | None:
-    """Decode the history record supplied by the uploading peer. Return None if it is implausible or does not match."""
+    """Decode the ended task that a peer found in its task history and uploaded along with a result.
+
+    Return None if the record is invalid, has been purged or belongs to another task.
+    """
     task = unpack_untrusted(offline_result.record) if offline_result.record else None
     if (
         task is None

@@ -1,7 +1,7 @@
-"""Manual resolution of conflicts by an operator.
+"""Manual resolution of the result conflicts that a network partition caused.
 
-Invariant: a settled conflict cannot be changed, and a conflict cannot be resolved while its merge or compensation task
-is live.
+Invariant: a resolved conflict cannot be changed. An operator also cannot resolve a conflict while a task that merges
+its results, or undoes the minority side's run, is unfinished.
 """
 
 from msgspec.structs import replace
@@ -13,7 +13,7 @@ from quorate.consensus.protocol.commands import Applied, Done, Refused, ResolveC
 from quorate.scheduling.model.task import State
 
 OUTCOMES = {"cluster": "cluster", "island": "island", "merge": "merged", "compensate": "compensated"}
-"""The conflict outcome that each resolution produces."""
+"""Maps the resolution that an operator requests to the outcome that is recorded for the conflict."""
 
 
 def resolve(store: Store, command: ResolveConflict) -> Applied:

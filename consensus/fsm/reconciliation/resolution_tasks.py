@@ -1,7 +1,7 @@
-"""Merge and compensation tasks that resolve conflicts.
+"""Tasks that resolve a conflict after a network partition, by merging both results or undoing one run.
 
-Invariant: these are ordinary tasks with retries, and their input results are retained while they are live. If one fails
-permanently, the conflict is left to an operator.
+Invariant: these are ordinary tasks with retries. The conflicting results that they receive as arguments are retained
+until they finish. If such a task fails permanently, an operator must resolve the conflict.
 """
 
 from quorate.consensus.fsm.reconciliation import conflicts
@@ -14,7 +14,7 @@ from quorate.scheduling.model.task import NewTask, Retry, State, Task, TaskId
 
 MERGE_RETRIES = 20
 ID_ENTROPY = 1 << 79
-"""Replaces the random part of a generated ULID, because the state machine must not use randomness."""
+"""Combined with a counter to fill the random bits of a task ID, because the state machine must be deterministic."""
 
 
 def merge(store: Store, conflict: ConflictRecord, task: Task | None) -> None:
@@ -49,9 +49,9 @@ def merge(store: Store, conflict: ConflictRecord, task: Task | None) -> None:
 
 
 def compensate(store: Store, conflict: ConflictRecord) -> None:
-    """Submit the compensation task that undoes a run in a minority partition.
+    """Submit the compensation task that undoes what a task did in a minority partition.
 
-    If its arguments refer to the original task's result, they receive the result of that run.
+    A `$result` reference to the original task in the compensation's arguments resolves to the minority side's result.
     """
     offline_result, spec = conflict.offline_result, None if conflict.options is None else conflict.options.compensation
     if offline_result is None or spec is None:
@@ -75,7 +75,10 @@ def compensate(store: Store, conflict: ConflictRecord) -> None:
 
 
 def _store_result(store: Store, result: bytes | None) -> TaskId:
-    """Store a result as if it came from an ended task, so that another task can read it as a dependency result."""
+    """Store `result` under a placeholder task ID, and return that ID.
+
+    A merge or compensation task lists the ID as a dependency in order to receive the result as an argument.
+    """
     name = _new_id(store)
     restore_tombstone(store, FinishedDependency(name, State.FAILED if result is None else State.SUCCEEDED, result))
     return name

@@ -43,7 +43,8 @@ def reconcile(store: Store, command: Reconcile) -> Applied:
         outcomes.append(_reconcile_one(store, episode, offline_result))
         episode.uploaded += 1
     if fresh or not episode.uploaded_stamp:
-        episode.episode = command.episode  # The episode may have continued since the first upload.
+        # The network partition may have continued since the first upload, so update its details.
+        episode.episode = command.episode
     if command.last and not episode.uploaded_stamp:
         episode.uploaded_stamp = store.now.stamp
         episodes.close_if_settled(store, episode)

@@ -1,7 +1,7 @@
 """Barrier and latch records, and their index.
 
 Invariant: the outcome is stored in the record of the generation (one round of the barrier) and not in each arrival, so
-one entry ends a generation for all parties at once. Field order is the storage format, so only append fields.
+one log entry ends a generation for all parties at once. Field order is the storage format, so only append fields.
 """
 
 from collections import Counter
@@ -20,7 +20,7 @@ class BarrierGeneration(msgspec.Struct, array_like=True, gc=False):
     """One use of a barrier or latch. A cyclic barrier has a new record for each generation."""
 
     number: Count
-    """Unique, increasing number. Barriers and lock requests share one counter."""
+    """Unique, increasing ID of this barrier generation (round), from the counter that also numbers lock requests."""
     kind: str
     namespace: str
     name: str
@@ -29,9 +29,9 @@ class BarrierGeneration(msgspec.Struct, array_like=True, gc=False):
     style: str
     retention_ms: Ms
     until: Instant
-    """Cluster time (ms) at which this generation times out or, once it has ended, is deleted.
+    """Cluster monotonic time (ms) at which this round of the barrier times out or, once it has ended, is deleted.
 
-    The value is 0 while the parties have entered a double barrier and not yet left.
+    0 means that no timer is set, which is the case between entering and leaving a double barrier.
     """
     since: HlcTimestamp
     present: Count = 0
@@ -54,12 +54,12 @@ class BarrierGeneration(msgspec.Struct, array_like=True, gc=False):
 
     @property
     def is_current(self) -> bool:
-        """Whether new arrivals belong to this generation."""
+        """Whether a participant that arrives at the barrier now would join this generation (round)."""
         return self.state == "open" or (self.state == "passed" and self.style == "once")
 
 
 class BarrierArrival(msgspec.Struct, array_like=True, gc=False):
-    """A party's arrival at a barrier. Its arrival in a later generation replaces this record."""
+    """A participant's arrival at a barrier. Only the latest arrival of each participant is stored."""
 
     number: Count
     kind: str
@@ -73,7 +73,7 @@ class BarrierArrival(msgspec.Struct, array_like=True, gc=False):
     since: HlcTimestamp
     principal: str
     is_lost: bool = False
-    """Whether the party's lease has ended. The barrier continues without it, but it may rejoin."""
+    """Whether the participant's lease has ended. The barrier no longer waits for it, but it may rejoin."""
 
     @property
     def address(self) -> Address:
@@ -85,19 +85,19 @@ class BarrierIndex:
 
     def __init__(self) -> None:
         self.current: dict[Address, int] = {}
-        """Number of each barrier's current generation."""
+        """Maps each barrier to the ID of its current generation (round)."""
         self.addresses: UniqueSortedIndex[Address] = UniqueSortedIndex()
         self.parties: dict[tuple[Address, str], int] = {}
-        """Arrival number by (barrier, party name)."""
+        """Maps (barrier, participant name) to the ID of that participant's arrival record."""
         self.members: dict[int, dict[int, None]] = {}
-        """Arrival numbers of each generation, in ascending order."""
+        """Maps each barrier generation (round) to the IDs of its arrival records, in ascending order."""
         self.count_by_lease: Counter[str] = Counter()
-        """Number of arrivals that each lease owns."""
+        """Number of barrier arrivals that belong to each client session or task attempt."""
         self.timers: UniqueSortedIndex[tuple[int, int]] = UniqueSortedIndex()
         """(timeout or deletion time, generation number) for each generation."""
 
     def add(self, generation: BarrierGeneration) -> None:
-        """Index a new or changed generation."""
+        """Add a new or changed barrier generation (round) to the index."""
         if generation.is_current:
             self.current[generation.address] = generation.number
             self.addresses.add(generation.address)

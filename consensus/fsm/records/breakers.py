@@ -1,7 +1,7 @@
 """Circuit breaker records and their index.
 
-Invariant: a record exists only from the first failure until its last counted outcome leaves the window, or while the
-breaker is not closed. Field order is the storage format, so only append fields.
+Invariant: a breaker has no record until an attempt fails. The record is deleted once the breaker is closed and a full
+sliding window has passed without failures. Field order is the storage format, so only append fields.
 """
 
 from typing import Literal
@@ -15,8 +15,8 @@ from quorate.scheduling.model.task import Count, HlcTimestamp, Instant
 BreakerKind = Literal["handler", "peer", "peers"]
 """What a circuit breaker covers: one handler or one peer.
 
-The third kind, `peers`, is an internal marker and never opens. It exists after a recent failure on any peer, and makes
-the state machine count outcomes on all peers so that they can be compared.
+The third kind, `peers`, is not a real breaker. Its record marks that an attempt has recently failed somewhere. While it
+exists, every peer's successes and failures are counted, so that a failing peer can be compared with the others.
 """
 BreakerState = Literal["closed", "open", "half_open"]
 Key = tuple[str, str]
@@ -28,7 +28,9 @@ class Breaker(msgspec.Struct, array_like=True, gc=False):
     rule: BreakerRule
     state: BreakerState = "closed"
     due: Instant = 0
-    """Cluster time (ms) at which a closed breaker is deleted or an open one becomes half-open. 0 while half-open."""
+    """Cluster monotonic time (ms) at which a closed breaker is deleted or an open one becomes half-open. 0 while
+    half-open.
+    """
     slots: list[WindowBucket] = []
     """Buckets of the sliding window."""
     probe_fences: list[Count] = []
@@ -50,9 +52,9 @@ class BreakerIndex:
 
     def __init__(self) -> None:
         self.timers: SortedIndex[tuple[int, str, str]] = SortedIndex()
-        """Pending timers as (cluster time in ms, kind, name)."""
+        """Pending timers as (cluster monotonic time in ms, kind, name)."""
         self.tripped: dict[Key, Breaker] = {}
-        """Open and half-open breakers. Only these can block a claim."""
+        """The open and half-open circuit breakers, which are the only ones that can keep a task from starting."""
 
     def add(self, breaker: Breaker) -> None:
         """Index a new or changed breaker."""

@@ -14,16 +14,16 @@ class TaskCheckpoints(msgspec.Struct, array_like=True, gc=False):
     saved: list[SavedCheckpoint] = []
     """Retained checkpoints, oldest first."""
     chosen: Count = 0
-    """Number of the checkpoint from which an operator chose to resume, or 0 for the newest.
+    """The checkpoint from which an operator chose to resume, by number. 0 selects the newest checkpoint.
 
-    The choice applies to attempts whose fencing token is greater than `chosen_at`.
+    The choice applies only to attempts that start after it was made.
     """
     chosen_at: Count = 0
-    """Highest fencing token issued when `chosen` was set."""
+    """The latest fencing token when an operator chose a checkpoint. Attempts with a higher token started later."""
     final: Count = 0
     """Number of the checkpoint committed with the task's result."""
     until_elapsed: Instant = 0
-    """Cluster time (ms) at which the checkpoints expire, or 0 while the task is live."""
+    """Cluster monotonic time (ms) at which the checkpoints expire, or 0 while the task is unfinished."""
     resumable: bool = True
     """Whether the task can still have another attempt."""
 

@@ -17,20 +17,27 @@ EpisodeKey = tuple[str, int]
 """(peer ID, time at which the peer lost quorum)."""
 
 Cause = Literal["running", "ended", "cancelled", "deadline", "key_reused", "gone"]
-"""Why a result from a minority partition conflicts.
+"""Why a result from a minority partition conflicts with the majority's state of the task.
 
-In the cluster, the task is running, has ended, was cancelled by a user or at its deadline, has a different body under
-the same idempotency key, or was purged.
+- `running`, `ended`: the majority is running the task too, or has finished it.
+- `cancelled`, `deadline`: the task was cancelled by a user, or at its deadline.
+- `key_reused`: a different task was submitted with the task's idempotency key.
+- `gone`: the task has been purged.
 """
 
 Outcome = Literal["", "cluster", "island", "merged", "compensated"]
-"""Which result is kept, or "" while the conflict is open.
+"""How a conflict was resolved, or "" while it is unresolved.
 
-`compensated` keeps the cluster's result after compensating the offline attempt.
+`cluster` keeps the majority's result, `island` keeps the minority's, and `merged` combines them. `compensated` keeps
+the majority's result after a compensation task has undone the minority's run.
 """
 
 Phase = Literal["settled", "waiting", "merging", "compensating", "needs_intervention"]
-"""An open conflict waits for the cluster's attempt, a merge task, a compensation task or an operator."""
+"""The progress of resolving a conflict.
+
+Until it is `settled`, a conflict waits for the task to finish on the majority side, for a merge task, for a
+compensation task or for an operator.
+"""
 
 
 NO_TASK = TaskId("")
@@ -41,17 +48,17 @@ class ReconciliationRecord(msgspec.Struct, array_like=True, gc=False):
 
     episode: PartitionEpisode
     number: Count
-    """Sequence number, from a counter shared with conflicts."""
+    """Unique, increasing ID of this record, from the counter that also numbers conflicts."""
     since: HlcTimestamp
     """Time at which the peer first uploaded results from this network partition."""
     uploaded: Count = 0
-    """Number of offline results received."""
+    """Number of task results from this network partition that the peer has uploaded so far."""
     taken: Count = 0
-    """Number of results that were imported as new tasks."""
+    """Number of uploaded results whose tasks were new to the cluster and had to be created."""
     joined: Count = 0
-    """Number of results that were adopted by existing tasks."""
+    """Number of uploaded results that were applied to unfinished tasks that the cluster already had."""
     known: Count = 0
-    """Number of results that duplicated a committed outcome."""
+    """Number of uploaded results that were ignored because the cluster had already recorded them."""
     conflicts: Count = 0
     open: Count = 0
     """Number of unresolved conflicts."""
@@ -62,7 +69,7 @@ class ReconciliationRecord(msgspec.Struct, array_like=True, gc=False):
     settled_stamp: HlcTimestamp = 0
     """Time at which the upload was complete and all conflicts were resolved."""
     until: Instant = 0
-    """Cluster time (ms) at which the record expires, or 0 while reconciliation is unfinished."""
+    """Cluster monotonic time (ms) at which the record expires, or 0 while reconciliation is unfinished."""
 
     @property
     def key(self) -> EpisodeKey:
@@ -94,12 +101,12 @@ class ConflictRecord(msgspec.Struct, array_like=True, gc=False):
     rule: OnConflict
     island: ConflictSide
     cluster: ConflictSide | None
-    """The cluster's outcome, or None if the task was purged."""
+    """The task's outcome on the majority side of the network partition, or None if the task was purged."""
     since: HlcTimestamp
     outcome: Outcome = ""
     settled_stamp: HlcTimestamp = 0
     until: Instant = 0
-    """Cluster time (ms) at which the record expires, or 0 while the conflict is open."""
+    """Cluster monotonic time (ms) at which the record expires, or 0 while the conflict is open."""
     offline_result: OfflineResult | None = None
     """The uploaded result, retained while the conflict is open."""
     record: bytes = b""
@@ -108,11 +115,11 @@ class ConflictRecord(msgspec.Struct, array_like=True, gc=False):
     options: IslandOptions | None = None
     """The task's network partition options, retained while the conflict is open."""
     awaits: TaskId = NO_TASK
-    """The task that must end next: the conflicting task itself, or a merge or compensation task."""
+    """The task that the conflict is waiting for: the conflicting task itself, or a merge or compensation task."""
     merge_base: Count = 0
-    """The task's completion sequence number (`end_seq`) when the merge began.
+    """The task's completion sequence number (`end_seq`) when the merge of its two results began.
 
-    The merged result is committed only if this number is unchanged.
+    If the number changes during the merge, the task has a newer outcome, so the merged result is discarded.
     """
     detail: str = ""
     """Why the conflict needs an operator, or why its policy could not be applied."""
@@ -149,7 +156,7 @@ class ConflictIndex:
         self.awaiting: dict[TaskId, list[int]] = {}
         """Conflict numbers by the ID of the task that they await."""
         self.due: UniqueSortedIndex[int] = UniqueSortedIndex()
-        """Numbers of the conflicts whose awaited task has ended."""
+        """IDs of the conflicts whose resolution can continue, because the task that they waited for has ended."""
         self.disputed: UniqueSortedIndex[tuple[TaskId, int]] = UniqueSortedIndex()
         """(task ID, number) of each open conflict."""
         self.size = 0
@@ -187,7 +194,10 @@ class ConflictIndex:
         return [number for _, number in self.disputed.irange((task, 0), (task, 1 << 63), (True, True))]
 
     def wait(self, conflict: ConflictRecord, *, is_live: bool) -> None:
-        """Register a conflict as waiting for a task to end. If `is_live` is false, the wait is already over."""
+        """Record that a conflict waits for a task to end.
+
+        If that task has already ended (`is_live` is false), the conflict is queued for resolution immediately.
+        """
         self.awaiting.setdefault(conflict.awaits, []).append(conflict.number)
         if not is_live:
             self.due.add(conflict.number)
@@ -200,7 +210,7 @@ class ConflictIndex:
         self.due.discard(conflict.number)
 
     def mark_live(self, task: TaskId) -> None:
-        """Make the conflicts that awaited an ended task wait again, because that task is being run again."""
+        """Postpone the conflicts that wait for `task` to end, because the task had ended but is being run again."""
         for number in self.awaiting.get(task, ()):
             self.due.discard(number)
 

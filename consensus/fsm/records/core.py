@@ -28,9 +28,10 @@ class StateCounters(msgspec.Struct, array_like=True, gc=False):
     end_seq: Count = 0
     """Number of tasks ended."""
     lookup_floor: Count = 0
-    """Highest log index at which a task ended that is no longer in the replicated state.
+    """The log index that a peer must have applied for its search of the task history to be up to date.
 
-    Such tasks can be found only in the task history, so a history lookup made before this index may have missed one.
+    Ended tasks are eventually removed from the replicated state and remain only in each peer's history. This is the
+    highest log index at which a removed task ended, so a search made at a lower index may have missed that task.
     """
     groups: Count = 0
     """Number of groups accepted."""
@@ -43,11 +44,11 @@ class StateCounters(msgspec.Struct, array_like=True, gc=False):
     reconciled: Count = 0
     """The last value of the counter that numbers network partitions, conflicts and conflict resolution tasks."""
     clients_renewed: Ms = 0
-    """Cluster time (ms) at which a new leader last renewed all client sessions."""
+    """Cluster monotonic time (ms) at which a new leader last renewed all client sessions."""
     failures: Count = 0
     """Number of peer failures recorded."""
     level: Count = 1
-    """The cluster's feature level. The log contains no command of a higher level."""
+    """The cluster's feature level, a version number. The log contains no command that needs a higher level."""
 
 
 class PeerSession(msgspec.Struct, array_like=True):
@@ -62,23 +63,23 @@ class PeerSession(msgspec.Struct, array_like=True):
     running: Count = 0
     """Number of attempts running on the peer."""
     load: PeerLoad = PeerLoad()
-    """The load reported in the last renewal."""
+    """The load that the peer reported when it last renewed its session."""
 
 
 class NotifyState(IntEnum):
     """Whether all dependents of an ended task have been notified."""
 
     PENDING = 1
-    """Notification is in progress and has reached `Tombstone.notified_seq`."""
+    """So far, only dependent tasks with a sequence number up to `Tombstone.notified_seq` have been notified."""
     COMPLETE = 2
 
 
 class Tombstone(msgspec.Struct, array_like=True, gc=False):
-    """The record of an ended task, retained until every peer can find the task in history."""
+    """The record that keeps an ended task in the replicated state until every peer has it in its task history."""
 
     id: TaskId
     seq: Count
-    """The task's sequence number, or 0 if only its state and result were recovered from a history lookup."""
+    """The task's submission sequence number, or 0 if this record was rebuilt from the task history."""
     namespace: str
     key: str
     digest: bytes
@@ -88,17 +89,20 @@ class Tombstone(msgspec.Struct, array_like=True, gc=False):
     """Index of the log entry in which the task ended."""
     end_seq: Count
     until_elapsed: Instant
-    """Earliest cluster time (ms) of deletion. The tombstone also remains while an unfinished task depends on it."""
+    """Cluster monotonic time (ms) after which this record is deleted, unless an unfinished task depends on it."""
     size: Count
     """Size of the arguments and result, which counts towards `Limits.live_bytes`."""
     packed: bytes
-    """The final task record without its result, as msgpack. Empty if the tombstone came from a history lookup."""
+    """The ended task as msgpack, without the result, which is stored in `result`.
+
+    This is empty if only the task's state and result were loaded from the task history, for a dependent task.
+    """
     notify_state: NotifyState = NotifyState.COMPLETE
     notified_seq: Count = 0
 
     @property
     def record(self) -> Task | None:
-        """The complete ended task, or None if the tombstone came from a history lookup."""
+        """The ended task's full record, or None if only its state and result were loaded from the task history."""
         if not self.packed:
             return None
         task = unpack_task(self.packed)
@@ -107,7 +111,7 @@ class Tombstone(msgspec.Struct, array_like=True, gc=False):
 
 
 class ProposerRecord(msgspec.Struct, array_like=True, gc=False):
-    """One incarnation of a peer that proposes operations."""
+    """The state used to detect duplicate proposals from one peer. It is replaced when the peer restarts."""
 
     peer: str
     incarnation: Count
@@ -116,7 +120,7 @@ class ProposerRecord(msgspec.Struct, array_like=True, gc=False):
 
 
 class ProposalResults(msgspec.Struct, array_like=True):
-    """The results of one proposer's operations in one log entry."""
+    """The results of the operations that one peer proposed in one log entry, kept to answer duplicates."""
 
     peer: str
     incarnation: Count
@@ -133,13 +137,13 @@ class PeerLoss(msgspec.Struct, array_like=True):
     peer: str
     incarnation: Count
     counted: list[TaskId]
-    """Tasks whose peer failure count was incremented."""
+    """The tasks that the peer was running, which are provisionally blamed for its crash."""
     awaited: list[str]
-    """Sorted IDs of the peers that have shown no activity since the failure."""
+    """Sorted IDs of the other peers that have been silent since this failure and may therefore have failed too."""
 
 
 class HandlerRecord(msgspec.Struct, array_like=True, gc=False):
-    """A handler that some peer has registered, with its most recent declaration."""
+    """A task handler that some peer has registered, with its most recently published signature and defaults."""
 
     name: str
     declared: Declaration | None = None
@@ -152,7 +156,7 @@ class IdempotencyRecord(msgspec.Struct, frozen=True, array_like=True, gc=False):
     number: Count
     """Sequence number, which determines the order of expiry."""
     until: Instant
-    """Cluster time (ms) at which the record expires."""
+    """Cluster monotonic time (ms) at which the record expires."""
     digest: bytes
     """Hash of the command, used to detect reuse of the key for a different command."""
     result: Done

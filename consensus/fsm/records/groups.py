@@ -1,7 +1,7 @@
 """Records for task groups, their members and work queue items.
 
 Invariant: these records alone determine a group's next step, so a restored state continues at the same point. They
-outlive the members' task records and tombstones. Field order is the storage format, so only append fields.
+outlive the members' task records. Field order is the storage format, so only append fields.
 """
 
 import msgspec
@@ -44,7 +44,7 @@ class GroupRecord(msgspec.Struct, array_like=True):
     by_peer: dict[str, tuple[Count, Count]] = {}
     """(succeeded, failed) member counts for each peer."""
     last: Count = 0
-    """Number of the most recently added member or compensation."""
+    """Sequence number, within the group, of the most recently added task. Compensations are numbered too."""
     compensation_task: TaskId = TaskId("")
     """The compensation that is running, or that failed and needs an operator."""
     compensated: Count = 0
@@ -52,7 +52,7 @@ class GroupRecord(msgspec.Struct, array_like=True):
     """Number of steps that an operator compensated manually."""
     ended_stamp: HlcTimestamp = 0
     ended_elapsed: Instant = 0
-    """Cluster time (ms) at which the group ended. Reset to 0 when an ended group is evicted early."""
+    """Cluster monotonic time (ms) at which the group ended. Set to 0 to delete the group early and free memory."""
     items: Count = 0
     """Number of items ever added to the work queue."""
     items_done: Count = 0
@@ -65,7 +65,7 @@ class WorkItem(msgspec.Struct, array_like=True, gc=False):
     number: Count
     value: bytes
     worker: TaskId = TaskId("")
-    """The task whose attempt holds the item, or "" while the item is queued."""
+    """ID of the worker task that is processing this item, or "" while the item is queued."""
 
 
 class GroupMember(msgspec.Struct, array_like=True, gc=False):
@@ -94,7 +94,7 @@ class GroupMember(msgspec.Struct, array_like=True, gc=False):
     `compensated`, or `resolved` if an operator undid the step manually.
     """
     compensates: TaskId = TaskId("")
-    """For a compensation, the step that it compensates."""
+    """If this task is a compensation, the ID of the saga step that it undoes."""
     effects_unknown: bool = False
     """Whether an attempt of this saga step was interrupted, for example by a timeout.
 

@@ -14,7 +14,7 @@ class JoinTokenRecord(msgspec.Struct, frozen=True, array_like=True):
     uses: Count
     """Total number of peers that may join with this token."""
     until_ms: Count
-    """Expiry time in Unix ms, compared with log timestamps."""
+    """Expiry time in Unix ms. It is compared with the timestamps of Raft log entries, so that all peers agree."""
     role: Literal["voter", "nonvoter"]
     by: str
     joined: dict[str, bytes] = {}

@@ -34,9 +34,9 @@ class KvRecord(msgspec.Struct, array_like=True, gc=False):
     """ID of the task that wrote the entry, or "" if a client wrote it."""
     principal: str
     until: Instant = 0
-    """Cluster time (ms) at which the entry expires, or 0 if it has no TTL."""
+    """Cluster monotonic time (ms) at which the entry expires, or 0 if it has no TTL."""
     session: str = ""
-    """The session or attempt whose end deletes the entry, if any."""
+    """The client session or task attempt that owns the key, if any. The key is deleted when its owner ends."""
     keep_versions: Count = 0
     """Number of previous versions to retain."""
     previous: tuple[PreviousVersion, ...] = ()

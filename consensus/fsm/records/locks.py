@@ -37,7 +37,10 @@ class ClientSession(msgspec.Struct, array_like=True, gc=False):
     id: str
     ttl_ms: Ms
     expires_elapsed: Instant
-    """Expiry time set by the last keepalive. A leader change may extend it; see `sessions.expires_at`."""
+    """Expiry time set by the last keepalive.
+
+    A new Raft leader extends all sessions without updating this field. `sessions.expires_at` returns the actual time.
+    """
     label: str
     principal: str
     since: HlcTimestamp
@@ -58,7 +61,8 @@ class ForcedRelease(msgspec.Struct, frozen=True, array_like=True, gc=False):
 class Primitive(msgspec.Struct, array_like=True, gc=False):
     """A lock, semaphore, election or token ring.
 
-    The record exists while it has holders, waiters, a lock delay or an audit record of a forced release.
+    The record exists while the lock has holders or waiters, is temporarily unavailable because a holder lost its lease,
+    or has an audit record of a forced release.
     """
 
     kind: str
@@ -67,11 +71,13 @@ class Primitive(msgspec.Struct, array_like=True, gc=False):
     limit: Count
     """Maximum number of permits held at once."""
     delayed_until: Instant = 0
-    """Cluster time (ms) until which nobody can acquire the lock, because a holder lost its lease. 0 means no delay."""
+    """Cluster monotonic time (ms) until which nobody can acquire the lock, because a holder lost its lease. 0 means no
+    delay.
+    """
     broken: ForcedRelease | None = None
     """The most recent forced release."""
     ring_position: int = 0
-    """For a token ring, the position (priority) of the last member that held the token."""
+    """For a token ring, whose members hold the lock in turn, the position of the member that held it last."""
 
     @property
     def address(self) -> Address:
@@ -79,7 +85,7 @@ class Primitive(msgspec.Struct, array_like=True, gc=False):
 
 
 class LockTicket(msgspec.Struct, array_like=True, gc=False):
-    """A holder of or waiter for a lock. The ticket receives a fencing token when the lock is granted."""
+    """The record of one lock holder or waiter. A waiter becomes a holder when it receives a fencing token."""
 
     number: Count
     """Unique, increasing number of this holder or waiter."""
@@ -92,9 +98,10 @@ class LockTicket(msgspec.Struct, array_like=True, gc=False):
     """Idempotency keys of the owner's requests for this lock, one per reentrant acquisition."""
     share: Count
     priority: int
-    """Effective priority, including any inherited from waiters that this party blocks."""
+    """Priority in the wait queue, including any priority inherited from the waiters for this owner's other locks."""
     until: Instant
-    """Cluster time (ms) at which a waiter times out or a holder reaches its maximum hold time. 0 means never."""
+    """Cluster monotonic time (ms) at which a waiter times out or a holder reaches its maximum hold time. 0 means never.
+    """
     delay_ms: Ms
     data: bytes
     principal: str
@@ -102,9 +109,9 @@ class LockTicket(msgspec.Struct, array_like=True, gc=False):
     fence: Count = 0
     """Fencing token issued when the lock was granted, or 0 while waiting."""
     first: Count = 0
-    """If several locks were requested together, the `number` of the record for the first.
+    """ID of the request that created this record.
 
-    Otherwise equal to `number`.
+    A request for several locks creates one record per lock, and its ID is the `number` of the first of them.
     """
     remaining: tuple[str, ...] = ()
     """Names of the locks that the request acquires after this one."""
@@ -121,7 +128,10 @@ class LockTicket(msgspec.Struct, array_like=True, gc=False):
 
     @property
     def identity(self) -> TicketKey:
-        """Key that detects reentrant requests. Semaphore requests are never reentrant; their permits add up."""
+        """The key used to detect that an owner requests a lock that it already holds or waits for.
+
+        For a semaphore it includes the idempotency key, because each new request acquires additional permits.
+        """
         return *self.address, *self.party, self.keys[0] if self.kind == "semaphore" else ""
 
     @property
@@ -136,11 +146,11 @@ class LimiterRecord(msgspec.Struct, frozen=True, array_like=True, gc=False):
     namespace: str
     name: str
     busy_until: Annotated[int, msgspec.Meta(ge=0, le=1 << 62)]
-    """Cluster time in microseconds at which the limiter's full burst is available again."""
+    """Cluster monotonic time in microseconds at which the limiter's full burst is available again."""
 
 
 class WaitQueue:
-    """The holders and waiters of one primitive."""
+    """The holders and waiters of one lock, semaphore, election or token ring."""
 
     __slots__ = ("held", "taken", "waiting")
 
@@ -163,11 +173,11 @@ class LockIndex:
         self.parties: dict[Party, list[int]] = {}
         """For each lock owner, the sorted numbers of its `LockTicket` records."""
         self.by_lease: dict[str, list[int]] = {}
-        """Numbers of the `LockTicket` records and barrier arrivals that each lease owns."""
+        """Maps each client session or task attempt to the IDs of its lock records and barrier arrivals."""
         self.by_request: dict[int, list[int]] = {}
-        """For each request for several locks, the numbers of its `LockTicket` records, keyed by the first number."""
+        """Maps the ID of each multi-lock request to the IDs of its `LockTicket` records, one per lock."""
         self.timeouts: UniqueSortedIndex[tuple[int, int]] = UniqueSortedIndex()
-        """(cluster time in ms, ticket number) for each wait timeout and hold limit."""
+        """(due time, `LockTicket.number`) for each waiter with a timeout and each holder with a maximum hold time."""
         self.lock_delays: UniqueSortedIndex[tuple[int, Address]] = UniqueSortedIndex()
         self.break_expiry: UniqueSortedIndex[tuple[int, Address]] = UniqueSortedIndex()
         """(expiry time, address) for each record of a forced release."""
@@ -178,7 +188,7 @@ class LockIndex:
         self.ticket_counts: Counter[tuple[str, bool]] = Counter()
         """Number of holders and waiters, keyed by (kind of lock, True for holders or False for waiters)."""
         self.grantable: UniqueSortedIndex[Address] = UniqueSortedIndex()
-        """Primitives whose first waiter can be granted now."""
+        """The locks, semaphores and elections that their next waiter can acquire now."""
 
     def add_session(self, session: ClientSession) -> None:
         if session.state == "live":

@@ -14,8 +14,8 @@ ThrottleKey = tuple[str, str]
 class VirtualTime(msgspec.Struct, array_like=True, gc=False):
     """A counter of weighted fair queueing, which measures how much service a namespace or queue has received.
 
-    `kind` is `namespace` or `queue`, or names the reference clock for all namespaces (`clock`) or for the queues of one
-    namespace (`queue_clock`).
+    For these counters, `kind` is `namespace` or `queue`. Two other kinds store the value at which a newly active
+    namespace (`clock`) or queue (`queue_clock`) starts counting.
     """
 
     kind: str
@@ -37,7 +37,7 @@ class NamespaceRecord(msgspec.Struct, array_like=True):
     queues: dict[str, Count]
     retry: bytes
     tokens: Count = 0
-    """Level of the submission token bucket at `filled_elapsed`, in thousandths of a task."""
+    """Tokens in the bucket that limits the submission rate, as of the time `filled_elapsed`. A task costs 1,000."""
     filled_elapsed: Instant = 0
 
 
@@ -48,14 +48,15 @@ class PauseRecord(msgspec.Struct, array_like=True):
     principal: str
     since_stamp: HlcTimestamp
     drain_deadline: Instant | None = None
-    """For a draining peer, the cluster time (ms) at which it requeues the attempts that are still running."""
+    """For a draining peer, the cluster monotonic time (ms) at which it requeues the attempts that are still running.
+    """
 
 
 class ThrottleState(msgspec.Struct, array_like=True):
     """The concurrency and rate limits of the tasks that share a throttle key.
 
-    The most recently submitted task sets the limits. The record exists while any of these tasks is unfinished or
-    started within the rate limit's window.
+    The most recently submitted task sets the limits. The record is deleted once all these tasks have finished and their
+    starts no longer count towards the rate limit.
     """
 
     namespace: str
@@ -64,9 +65,9 @@ class ThrottleState(msgspec.Struct, array_like=True):
     starts: Count
     per_ms: Ms
     recent: list[Instant]
-    """Cluster times (ms) at which attempts started within the rate limit's window, oldest first.
+    """The start times of the attempts that still count towards the rate limit, oldest first.
 
-    The list is no longer than the highest rate limit that applied during the window.
+    The times are in ms of cluster monotonic time. The rate limit bounds the length of the list.
     """
 
 

@@ -24,7 +24,7 @@ class VariantStats(msgspec.Struct, array_like=True, gc=False):
     run_ms: Count = 0
     """Total run time of the successful attempts."""
     slots: list[WindowBucket] = []
-    """Buckets of the sliding window for automatic rollback."""
+    """Recent success and failure counts in time buckets, used to decide on an automatic rollback."""
 
 
 class RolloutStep(msgspec.Struct, frozen=True, array_like=True, gc=False):

@@ -1,7 +1,7 @@
 """Schedule records and their index.
 
-Invariant: a record stores only counters for past occurrences. Its unfinished tasks are derived from the task table, so
-the two cannot disagree.
+Invariant: a schedule's record counts its past runs but does not list their tasks. The list of its unfinished tasks is
+computed from the task table, so the list cannot become outdated.
 """
 
 import msgspec
@@ -29,7 +29,7 @@ class ScheduleRecord(msgspec.Struct, array_like=True):
     name: str
     spec: ScheduleSpec
     generation: Count
-    """Log index of the last change. Commands computed for an older generation are rejected."""
+    """The schedule's version: the log index of its last change. Commands based on an older version are rejected."""
     next_ms: Ms
     """Time of the next occurrence, or 0 if there is none."""
     set_stamp: HlcTimestamp
@@ -43,7 +43,7 @@ class ScheduleRecord(msgspec.Struct, array_like=True):
     skipped: Count = 0
     """Number of occurrences that created no task because of the overlap policy or a limit."""
     missed: Count = 0
-    """Number of occurrences that were not fired in time and were not caught up."""
+    """Number of scheduled runs that never took place because their time was missed, for example in an outage."""
     triggered: Count = 0
     waiting: list[QueuedOccurrence] = []
     triggers: list[TriggerRecord] = []
@@ -65,7 +65,7 @@ class ScheduleIndex:
         self.due: SortedIndex[Due] = SortedIndex()
         """(time of the next occurrence, namespace, name) for each active schedule."""
         self.releasable: SortedIndex[Due] = SortedIndex()
-        """(0, namespace, name) for each schedule that has a queued occurrence and no unfinished task."""
+        """The schedules whose queued run can start because the previous run has ended, as (0, namespace, name)."""
         self.live: dict[str, dict[TaskId, None]] = {}
         """Unfinished tasks by the full name of their schedule."""
         self.stopped: dict[Address, None] = {}
@@ -90,7 +90,7 @@ class ScheduleIndex:
             self.releasable.remove((0, *schedule.address))
 
     def begin(self, task: Task, full_name: str, schedules: dict[Address, ScheduleRecord]) -> None:
-        """Record that a task of a schedule has become live."""
+        """Add a new or retried task to the unfinished tasks of its schedule."""
         live = self.live.setdefault(full_name, {})
         schedule = schedules.get(_address(full_name)) if not live else None
         if schedule is not None and self._is_releasable(schedule):

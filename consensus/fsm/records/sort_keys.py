@@ -26,16 +26,17 @@ def seq_in(number: int) -> int:
 
 
 def order_key(task: Task) -> int:
-    """Return a task's sort key within its queue: the time it became ready minus its priority offset."""
+    """Return a task's sort key in its queue: the time it became ready, moved earlier for a higher priority."""
     if task.options is None and task.runtime is None:  # Inlined fast path.
         return (wall_ms_of(task.ready_stamp) - task.priority * PRIORITY_STEP_MS) << SEQ_BITS | task.seq
     return with_seq(wall_ms_of(task.ready_stamp) - priority_offset_of(task), task.seq)
 
 
 def priority_offset_of(task: Task) -> int:
-    """Return how many milliseconds a task moves ahead in its queue.
+    """Return the milliseconds to subtract from the time at which a task became ready when its queue is sorted.
 
-    A priority plugin can set this offset. Otherwise it is computed from the task's priority and its `boost_ms`.
+    A priority plugin can set this offset. Otherwise it follows from the task's priority, deadline, dependent tasks and
+    failed attempts.
     """
     options, runtime = task.options, task.runtime
     if options is not None and options.priority_offset_ms is not None:

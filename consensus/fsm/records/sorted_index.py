@@ -16,7 +16,7 @@ from sortedcontainers import SortedList
 MAX_HEAD_SIZE = 1_000
 """Maximum length of the head list. At this size an insertion or removal takes about 0.1 microseconds."""
 REFILL_SIZE = 100
-"""Number of values moved from the tail when the head becomes empty."""
+"""Number of values moved from the overflow `SortedList` to the `head` list when `head` becomes empty."""
 
 
 class Comparable(Protocol):

@@ -23,7 +23,7 @@ class VoteRecord(msgspec.Struct, array_like=True, gc=False):
     quorum: Count
     retention_ms: Ms
     until: Instant
-    """Cluster time (ms) of the timeout while the vote is open, and of its deletion afterwards."""
+    """Cluster monotonic time (ms) of the timeout while the vote is open, and of its deletion afterwards."""
     since: HlcTimestamp
     principal: str
     cast: dict[str, Choice] = {}

@@ -20,15 +20,21 @@ from quorate.scheduling.model.task import Task
 
 CIRCUIT_OPEN = "circuit_open"
 ALL_PEERS = ("peers", "")
-"""Key of the marker record that exists while outcomes are counted for all peers."""
+"""Key of a marker record that exists for a while after any attempt fails.
+
+While it exists, every peer's successes and failures are counted, so that a failing peer can be compared with the rest.
+"""
 HEALTHY_RATE_DIVISOR = 2
-"""Other peers count as healthy while their failure rate is below the rule's threshold divided by this number."""
+"""A peer's circuit breaker opens only if the other peers are healthy.
+
+They count as healthy if their combined failure rate is below the breaker's threshold divided by this number.
+"""
 
 SUCCEEDED, FAILED = WindowTotals(1, 0), WindowTotals(0, 1)
 
 
 def record_success(store: Store, task: Task) -> None:
-    """Count a successful attempt. Call this while `task.peer` is still set."""
+    """Count a successful attempt in the circuit breakers. Call this before `task.peer` is cleared."""
     _record_outcome(store, task, SUCCEEDED)
 
 
@@ -46,7 +52,7 @@ def start_probe(store: Store, task: Task) -> None:
 
 
 def end_probe(store: Store, task: Task) -> None:
-    """Stop counting an ending attempt as a trial of any half-open circuit breaker, whatever its outcome."""
+    """If a finishing attempt was a trial (probe) of a half-open circuit breaker, remove it from the running trials."""
     for breaker in _tripped_for(store, task):
         if task.fence in breaker.probe_fences:
             store.breakers.touch(breaker.key)
@@ -111,7 +117,7 @@ def rule_of(store: Store, kind: str, name: str) -> BreakerRule | None:
 
 
 def _get_or_create(store: Store, kind: BreakerKind, name: str, rule: BreakerRule) -> Breaker:
-    """Return the breaker's record, replacing it if the rule has changed."""
+    """Return a circuit breaker's record. Create a fresh one if it is missing or its thresholds differ from `rule`."""
     breaker = store.breakers.records.get((kind, name))
     if breaker is not None and breaker.rule == rule:
         return breaker
@@ -159,7 +165,10 @@ def _open(store: Store, breaker: Breaker) -> None:
 
 
 def advance_one_breaker(store: Store) -> bool:
-    """Half-open or delete the next breaker whose timer has expired. Return False if none is due."""
+    """Process one expired circuit breaker timer, or return False if there is none.
+
+    An open breaker becomes half-open. A closed breaker has had no recent failures, so its record is deleted.
+    """
     timers = store.breaker_index.timers.head
     if not timers or timers[0][0] > store.now.elapsed:
         return False
@@ -215,7 +224,7 @@ def reset(store: Store, command: ResetBreaker) -> Applied:
 
 
 def blocking_reason(store: Store, task: Task, session: PeerSession | None) -> str:
-    """Return `circuit_open` if the breaker of the task's handler or of the peer blocks a claim, otherwise ""."""
+    """Return `circuit_open` if the handler's or the peer's circuit breaker keeps the task from starting, or else ""."""
     tripped = store.breaker_index.tripped
     if not tripped:
         return ""

@@ -18,14 +18,14 @@ from quorate.scheduling.model.effects import COUNTER_MAX, DeleteValue, Increment
 
 Change = PutValue | DeleteValue | IncrementValue
 MAX_EVENT_BYTES = 4_096
-"""Larger values are omitted from change events, so watchers must read them."""
+"""Size limit for a value in a change event. Watchers must fetch a larger value with a separate read."""
 
 
 class KvChanges(msgspec.Struct):
     """A validated batch of key-value changes."""
 
     versions: int = 0
-    """Number of versions that the batch uses, including those overwritten within the batch."""
+    """Number of version numbers that the batch consumes: one per write, even if a key is written twice."""
     after: dict[ValueKey, KvRecord | None] = {}
     """The final record for each key, or None if the key is deleted."""
 
@@ -173,7 +173,10 @@ def _check_version(store: Store, change: Change) -> Refused | None:
 
 
 def _check_limits(store: Store, changes: KvChanges) -> Refused | None:
-    """Reject growth beyond the limits. Deleting and shrinking entries is always allowed."""
+    """Reject changes that would grow the key-value store beyond its key count or size limit.
+
+    Deleting keys and shrinking values is always allowed.
+    """
     bounds, more_bytes = store.bounds, 0
     more_keys: dict[str, int] = {}
     for key, new in changes.after.items():

@@ -1,7 +1,8 @@
 """Namespace quotas, submission rate limits and fair-share weights.
 
-Invariant: quotas are checked for the whole request before any change, so they are never exceeded and a rejected request
-consumes nothing. Task counts are derived; only the token bucket is stored.
+Invariant: quotas are checked for all tasks of a request before any task is created. A quota is therefore never
+exceeded, and a rejected request uses up none of it. Quota usage is computed from the task table; only the token bucket
+of the rate limit is stored.
 """
 
 from collections import Counter
@@ -16,7 +17,10 @@ from quorate.scheduling.model.limits import MAX_QUEUE_WEIGHTS
 from quorate.scheduling.model.task import NewTask, Task
 
 TOKEN = 1_000
-"""Cost of one submission in the token bucket. At this scale, a rate of 1 per second adds 1 per millisecond."""
+"""Number of tokens that one submitted task takes from the namespace's rate limit bucket.
+
+With this value, a limit of N tasks per second refills exactly N tokens per millisecond.
+"""
 DONE = Done()
 
 
@@ -50,7 +54,10 @@ def set_namespace(store: Store, command: SetNamespace) -> Applied:
 
 
 def _initial_tokens(store: Store, known: NamespaceRecord | None, changed: NamespaceRecord) -> int:
-    """Carry over the token bucket's level, so that updating a namespace cannot bypass its rate limit."""
+    """Return the number of rate limit tokens that a namespace has after its settings change.
+
+    The previous number is carried over, so that a client cannot refill the bucket by updating the namespace.
+    """
     full = changed.burst * TOKEN
     return full if known is None or not known.rate else min(full, _tokens(store, known))
 

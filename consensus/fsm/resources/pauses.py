@@ -1,7 +1,7 @@
 """Pausing the cluster, a namespace, a queue, a handler or a peer.
 
-Invariant: a pause blocks only new claims. Running attempts, session renewals and submissions continue. A pause lasts
-until it is explicitly resumed.
+Invariant: a pause only keeps new attempts from starting. Running attempts, session renewals and submissions continue. A
+pause lasts until it is explicitly resumed.
 """
 
 from quorate.consensus.fsm.records.core import PeerSession
@@ -17,7 +17,10 @@ DONE = Done()
 
 
 def pause(store: Store, command: Pause) -> Applied:
-    """Create a pause, or update the reason of an existing one. A drain request also resets the drain deadline."""
+    """Pause the start of new tasks in the given scope, or update the reason if that scope is already paused.
+
+    If the command drains a peer, it also sets a new deadline for that peer's running attempts to finish.
+    """
     if bool(command.name) == (command.kind == "cluster"):
         return reject("malformed.pause_name", field="name")
     if command.drain_ms is not None and command.kind != "peer":
@@ -55,7 +58,11 @@ def blocking_reason(store: Store, task: Task, session: PeerSession | None) -> st
 
 
 def blocking_pauses(store: Store, task: Task) -> tuple[PauseRecord, ...]:
-    """Return the pauses that block a task on every peer. Peer pauses are listed only if no broader pause applies."""
+    """Return the pauses that keep a task from starting on any peer.
+
+    These are the pauses of the cluster and of the task's namespace, queue and handler. If there are none, but every
+    peer that could run the task is paused, the pauses of those peers are returned.
+    """
     pauses = store.pauses.records
     wide = [pauses[key] for key in _keys(task) if key in pauses]
     return tuple(wide or _pauses_of_all_peers(store, task))
@@ -71,7 +78,7 @@ def _keys(task: Task) -> tuple[tuple[str, str], ...]:
 
 
 def _pauses_of_all_peers(store: Store, task: Task) -> list[PauseRecord]:
-    """Return the pauses of the peers that could run the task, or an empty list if one of them is not paused."""
+    """If every peer that could run the task is paused, return their pause records. Otherwise return an empty list."""
     pauses, sessions = store.pauses.records, store.sessions.records
     if not any(("peer", peer) in pauses for peer in sessions):
         return []

@@ -1,8 +1,8 @@
 """Priority boosts from dependents, deadlines and failed attempts.
 
 Invariants:
-- `TaskRuntime.boost_ms` is computed when a task becomes ready and when its dependents change. It is stored because its
-  inputs change over time.
+- `TaskRuntime.boost_ms` is computed when a task becomes ready and when its dependents change. It is stored because it
+  depends on the time of that computation and so cannot be recomputed from a snapshot.
 - A task passes its priority, deadline and expected run time on to its dependencies. One submission updates at most
   `MAX_VISITS` existing tasks, and small changes are not propagated.
 
@@ -31,7 +31,7 @@ RUNNING = State.RUNNING
 MAX_VISITS = 1_000
 """Maximum number of existing tasks to which one command propagates priorities and deadlines."""
 STEP_MS = 1_000
-"""A change to an inherited deadline or run time is not passed on to dependencies if it is smaller than this."""
+"""The smallest change in a task's deadline or expected run time that is passed on to the tasks it depends on."""
 FRACTION_BITS = 8
 """Number of fractional bits in a fixed-point mean run time."""
 MAX_RUN_MS = 31 * 24 * 3600 * 1000
@@ -115,7 +115,7 @@ def effective_priority(task: Task) -> int:
 
 
 class Urgency(msgspec.Struct, frozen=True, gc=False):
-    """The scheduling inputs that a task passes on to its dependencies."""
+    """The priority, expected run time and latest start time that a task passes on to the tasks it depends on."""
 
     priority: int
     tail_ms: int
@@ -123,10 +123,10 @@ class Urgency(msgspec.Struct, frozen=True, gc=False):
 
 
 def propagate_urgency(store: Store, waiting: list[Task], first: int) -> None:
-    """Propagate the priorities and deadlines of the `waiting` tasks to their dependencies.
+    """Pass the priorities and deadlines of the `waiting` tasks on to the tasks that they depend on.
 
-    Tasks with `seq >= first` belong to the same submission. Dependents are processed first, so each task propagates
-    only once.
+    `first` is the sequence number of the first task in the submission that is being applied. Each task is processed
+    before its dependencies, so that one pass is enough.
     """
     budget = MAX_VISITS
     for task in _dependents_first(waiting):

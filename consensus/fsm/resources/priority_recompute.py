@@ -3,7 +3,7 @@
 Invariants:
 - A task inherits priorities and deadlines only from the dependents that still wait for it. As in `priority.py`, very
   small time differences are ignored. Changes propagate to its own dependencies.
-- One entry visits at most `MAX_VISITS` tasks. A task with more than `MAX_DEPENDENTS` dependents keeps its inherited
+- One log entry visits at most `MAX_VISITS` tasks. A task with more than `MAX_DEPENDENTS` dependents keeps its inherited
   values, so cancelling them one by one does not take quadratic time.
 - All changes in one log entry are processed together, so a shared dependency is recomputed once.
 """
@@ -21,7 +21,7 @@ from quorate.scheduling.model.task import State, Task, TaskRuntime
 
 MAX_DEPENDENTS = 100
 MAX_VISITS = 10_000
-"""Maximum number of tasks visited per log entry, which takes about 10 ms."""
+"""Maximum number of tasks examined per log entry to recompute priorities. Examining this many takes about 10 ms."""
 
 
 def recompute_priorities(store: Store) -> None:

@@ -26,11 +26,11 @@ from quorate.scheduling.model.task import Task, TaskRuntime
 TEXT_CHARS = 500
 DONE = Done()
 EXCLUSIVE_KINDS = ("strategy", "policy")
-"""Kinds of rollout of which only one can exist at a time, because two would change the same setting."""
+"""The cluster can have only one rollout of each of these kinds, because two would compete for one setting."""
 PER_PEER_KINDS = ("handler", "flag")
-"""Kinds of rollout that can be limited to certain peers.
+"""The kinds of rollout that can be limited to certain peers.
 
-The others take effect before a task is assigned to a peer.
+Rollouts of placement strategies and priority policies cannot, because they apply before a task has a peer.
 """
 
 
@@ -105,7 +105,7 @@ APPLY: dict[type, Callable[[Store, Any], Applied]] = {
 
 
 def assign_variants(store: Store, task: Task) -> None:
-    """Pin the handler version and rollout variants of an attempt that is starting."""
+    """Record which handler version a starting attempt uses, and which rollouts give it their new variant."""
     version = version_for(store, task, task.peer)
     names = [other.name for other in store.rollouts.records.values() if _covers(other, task) and _is_new(other, task)]
     if task.runtime is None:
@@ -130,7 +130,10 @@ def _is_new(rollout: RolloutRecord, task: Task) -> bool:
 
 
 def record_outcome(store: Store, task: Task, outcome: Literal["succeeded", "failed", "lost"]) -> None:
-    """Count an attempt's outcome in each rollout that covers it. Call this while `task.peer` is still set."""
+    """Add an attempt's outcome to the statistics of each rollout that applies to its task.
+
+    Call this before `task.peer` is cleared.
+    """
     uses_new = task.runtime.rollouts if task.runtime is not None else ()
     for name in sorted(store.rollouts.records):
         rollout = store.rollouts.records[name]

@@ -52,7 +52,10 @@ class ResourceUsage:
 
 
 def _required(task: Task) -> Iterator[tuple[str, int]]:
-    """Yield the task's resource requests. Skip zero amounts, since `release` deletes entries that reach zero."""
+    """Yield (resource name, amount) for each resource that the task requires.
+
+    Zero amounts are skipped, because `ResourceUsage` keeps a counter only for resources that are in use.
+    """
     if task.options is not None:
         yield from ((name, amount) for name, amount in task.options.requires.items() if amount)
 
@@ -63,7 +66,10 @@ def has_requirements(task: Task) -> bool:
 
 
 def is_suitable(session: "PeerSession", task: Task) -> bool:
-    """Return whether a peer satisfies the task's constraints and has enough total capacity. Ignore handlers."""
+    """Return whether a peer satisfies the task's constraints and would have enough resources for it when idle.
+
+    This does not check whether the peer has the task's handler.
+    """
     options = task.options
     if options is None:
         return True
@@ -81,7 +87,10 @@ def has_capacity(store: "Store", session: "PeerSession", task: Task) -> bool:
 
 
 def blocking_reason(store: "Store", task: Task, session: "PeerSession | None") -> str:
-    """Return why constraints or resources block the task on a peer (on all peers if None), or ""."""
+    """Return why placement constraints or resources keep a task from starting on a peer, or "" if they do not.
+
+    If `session` is None, return a reason only if no peer can start the task.
+    """
     if session is None:
         return _cluster_blocking_reason(store, task, store.sessions.records.values())
     if not has_requirements(task):

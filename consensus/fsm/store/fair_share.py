@@ -10,8 +10,8 @@ Invariants:
 - An active member that could not be served, for example because no peer had its handlers, can catch up by at most
   `MAX_LAG`.
 
-Virtual times and the clock are stored as integers, and everything else is derived. Nothing is charged while only one
-member is active.
+Virtual times and the clock are stored as integers, and everything else is derived. Virtual times do not advance while
+only one member is active.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -23,9 +23,9 @@ from quorate.consensus.fsm.records.sorted_index import SortedIndex
 from quorate.consensus.fsm.store.tables import StateTable
 
 SCALE = 1_000_000
-"""The virtual time charged for starting one task of a namespace or queue with weight 1.
+"""The amount that starting one task adds to the usage counter (virtual time) of a namespace or queue.
 
-It is large enough to keep rounding errors small for weights up to 1,000.
+The amount is divided by the weight. It is large enough to keep rounding errors small for weights up to 1,000.
 """
 MAX_LAG = 4 * SCALE
 IDLE_DROP_BATCH = 16
@@ -56,7 +56,10 @@ class FairScheduler(Generic[C]):
         self.members: dict[str, C] = {}
         """The namespaces or queues that have ready tasks, by name."""
         self._active: SortedIndex[tuple[int, str]] = SortedIndex()
-        """(virtual time, name) of each namespace or queue with ready tasks. Empty unless at least two compete."""
+        """The namespaces or queues that have ready tasks, as (virtual time, name), least served first.
+
+        The index stays empty while only one has ready tasks, because there is nothing to choose between.
+        """
         self._idle: SortedIndex[tuple[int, str]] = SortedIndex()
         """(virtual time, name) of each idle namespace or queue that has recently used more than its share."""
 

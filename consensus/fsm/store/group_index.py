@@ -27,13 +27,13 @@ class GroupIndex:
         self.uncompensated: dict[TaskId, SortedInts] = {}
         """For each saga, the completion sequence numbers of the steps that a rollback would compensate."""
         self.by_end: dict[int, TaskId] = {}
-        """Task IDs of uncompensated steps, by `end_seq`."""
+        """Maps the completion sequence number (`end_seq`) of each saga step that may need undoing to its task ID."""
         self.results: dict[TaskId, SortedInts] = {}
         """For each saga, the numbers of the steps whose results are retained."""
         self.waiting: dict[TaskId, SortedInts] = {}
-        """For each work queue, the numbers of the items that no worker holds."""
+        """For each group with a work queue, the IDs of the items that are waiting for a worker."""
         self.taken: dict[TaskId, int] = {}
-        """Number of the item that each worker holds."""
+        """Maps each worker task to the ID of the work queue item that it is processing."""
         self.due: SortedInts = SortedIndex()
         """Sequence numbers of the groups that have pending housekeeping work."""
         self._due: set[int] = set()
@@ -41,7 +41,7 @@ class GroupIndex:
         """Ended groups, sorted by end time and then by `seq`."""
         self.ended_members = 0
         self.ended_with_items: SortedInts = SortedIndex()
-        """The subset of `ended` whose work queues still contain items."""
+        """The ended groups whose work queues still contain unprocessed items."""
 
     def live_of(self, group: TaskId) -> SortedInts:
         return self.live.get(group, NO_MEMBERS)
@@ -149,7 +149,7 @@ class GroupIndex:
         return (self.by_seq[seq] for seq in self.seqs.irange(None, below - 1, reverse=True))
 
     def refresh(self, group: GroupRecord) -> None:
-        """Update whether a group has pending work.
+        """Add a group to the housekeeping queue if it needs an action, and remove it otherwise.
 
         Call this after any change to the group or its unfinished members.
         """
@@ -167,7 +167,11 @@ class GroupIndex:
             self.refresh(group)
 
     def next_action(self, group: GroupRecord) -> str:
-        """Return the group's next step: `cancel` a member, `compensate` a step, `end`, `drop` a result, or ""."""
+        """Return what housekeeping must do next for a group, or "" if there is nothing to do.
+
+        `cancel` cancels one member, `compensate` undoes one saga step, `end` ends the group, and `drop` deletes one
+        step result that an ended saga no longer needs.
+        """
         match group.phase:
             case "ended":
                 return "drop" if group.id in self.results else ""

@@ -1,8 +1,9 @@
-"""A replicated bitmap of history rows that were purged or superseded by a manual retry.
+"""A replicated bitmap that marks the task history rows to delete, with one bit per finished task.
 
-Invariant: every peer's history follows this bitmap, which has one bit per finished task. A peer that was offline,
-restarted or installed a snapshot therefore removes the same rows and never reports an outdated outcome. Rows that
-retention has already dropped need no bit.
+A row is marked when its task is purged, or when a manual retry makes the recorded outcome obsolete.
+
+Invariant: every peer deletes the marked rows from its local task history. Even a peer that was offline, restarted or
+installed a snapshot therefore never reports an outdated outcome. Rows past the retention limit need no bit.
 """
 
 from collections.abc import Iterable, Iterator
@@ -30,7 +31,7 @@ def mark_purged(store: Store, end_seq: int) -> None:
 
 
 def _drop_old(store: Store) -> None:
-    """Delete blocks that lie entirely outside history retention, which bounds the size of the bitmap."""
+    """Delete the bitmap blocks that cover only expired task history rows, so that the bitmap does not grow forever."""
     floor = store.now.end_seq - store.bounds.history_rows
     for number in sorted(store.purged.records):
         if (number + 1) * PURGED_BLOCK_SIZE > floor:
@@ -50,7 +51,7 @@ def is_purged(store: Store, end_seq: int) -> bool:
 
 
 def purged_spans(store: Store) -> Iterator[Span]:
-    """Iterate over the purged ranges in ascending order."""
+    """Iterate over the completion sequence numbers of the purged tasks, as ascending inclusive ranges."""
     return spans_of(end for number in sorted(store.purged.records) for end in _ends_in(store, number))
 
 

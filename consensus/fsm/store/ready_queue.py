@@ -1,4 +1,4 @@
-"""The ready queue, which determines the order in which tasks are granted.
+"""The ready queue, which determines the order in which tasks start.
 
 Tasks are organized by namespace, queue and scheduling class. A scheduling class holds the tasks with the same handler,
 resource requests and constraints.
@@ -20,17 +20,20 @@ from quorate.consensus.fsm.store.fair_share import FairScheduler, Shares
 from quorate.scheduling.model.task import Task
 
 MAX_CACHED_CLASSES = 4_096
-"""Empty scheduling classes are kept for reuse unless there are more classes than this."""
+"""Up to this many `SchedulingClass` objects are cached. Above this number, one is deleted when it becomes empty."""
 
 ClassKey = tuple[object, ...]
 ClassFilter = Callable[[SortedInts], Iterable[int] | None]
-"""Given the sort keys of a scheduling class, returns those to include, or None to skip the class."""
+"""A function that selects from a set of ready tasks that have identical handlers and requirements.
+
+It receives their sort keys, and returns the keys to include or None to skip all of them.
+"""
 WeightLookup = Callable[[str, str], int]
 """Returns the weight of (namespace, queue), or of the namespace itself if the queue is ""."""
 
 
 class QueueNode:
-    """The scheduling classes of one task queue."""
+    """The ready tasks of one queue, grouped by handler and requirements."""
 
     __slots__ = ("by_handler", "count", "name", "parent", "virtual_time")
 
@@ -42,7 +45,7 @@ class QueueNode:
         self.by_handler: dict[str, list[SchedulingClass]] = {}
 
     def keys(self, handlers: Collection[str], select: ClassFilter) -> Iterator[int]:
-        """Iterate over the selected sort keys in ascending order."""
+        """Yield, in ascending order, the sort keys of the ready tasks for `handlers` that pass the filter `select`."""
         by_handler = self.by_handler
         if len(handlers) <= len(by_handler):
             classes = [task_class for name in handlers for task_class in by_handler.get(name, ())]
@@ -81,7 +84,7 @@ class NamespaceNode:
         self.count = 0
         self.scheduler: FairScheduler[QueueNode] = FairScheduler(shares, name)
         self.queues: dict[str, QueueNode] = {}
-        """Queues that have at least one scheduling class, even an empty one."""
+        """The namespace's queues by name, including cached queues that currently have no ready tasks."""
 
     def keys(self, handlers: Collection[str], select: ClassFilter, weight_of: WeightLookup) -> Iterator[int]:
         return self.scheduler.iter_keys(
@@ -184,9 +187,9 @@ class ReadyQueue:
         parent.scheduler.charge(queue, self._weight_of(parent.name, queue.name))
 
     def iter_seqs(self, handlers: Collection[str], select: ClassFilter) -> Iterator[int]:
-        """Yield the sequence numbers of the selected tasks in the order in which they should start.
+        """Yield the sequence numbers of the ready tasks for `handlers`, in the order in which they should start.
 
-        This costs one filter call per `SchedulingClass`, plus O(log n) per task.
+        The filter `select` is called once per set of tasks with identical requirements. Each task costs O(log n).
         """
         offered = dict.fromkeys(handlers)
         weight_of = self._weight_of
@@ -196,16 +199,19 @@ class ReadyQueue:
         return (key & SEQ_MASK for key in keys)
 
     def head(self, handlers: Collection[str], limit: int, select: ClassFilter) -> list[int]:
-        """Return the `seq` of the first `limit` selected tasks."""
+        """Return the sequence numbers of the first `limit` ready tasks for `handlers` that pass `select`."""
         return list(islice(self.iter_seqs(handlers, select), limit))
 
     def ahead_of(self, task: Task, key: int) -> int:
-        """Count the ready tasks in the same queue that sort before `key`."""
+        """Count the ready tasks in the queue of `task` whose sort key is lower than `key`."""
         classes = self._classes[_class_key(task)].queue.by_handler.values()
         return sum([task_class.keys.bisect_left(key) for handler_classes in classes for task_class in handler_classes])
 
     def class_heads(self) -> Iterator[tuple[int, int]]:
-        """Yield (`seq` of the first task, task count) for each non-empty scheduling class."""
+        """Yield (first task's sequence number, task count) for each set of interchangeable ready tasks.
+
+        The tasks of a set share their queue, handler, resource requests and constraints.
+        """
         return (
             (task_class.keys.head[0] & SEQ_MASK, len(task_class.keys))
             for task_class in self._classes.values()

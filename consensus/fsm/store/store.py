@@ -42,7 +42,7 @@ SCHEDULED = State.SCHEDULED
 
 
 class NamespaceCounts(msgspec.Struct, gc=False):
-    """The number of live and running tasks in a namespace."""
+    """The number of unfinished tasks in a namespace, and how many of them are running."""
 
     live: int = 0
     running: int = 0
@@ -80,7 +80,7 @@ class Store(Tables):
         self.schedule_index = ScheduleIndex()
         self.live_bytes = 0
         self.tombstone_expiry: deque[tuple[int, TaskId, int]] = deque()
-        """(expiry time, task ID, `end_seq`) of tombstones, in expiry order."""
+        """(expiry time, task ID, completion number) for each ended task that is still stored, in expiry order."""
         self.notify_queue: deque[tuple[TaskId, int]] = deque()
         """(task ID, `end_seq`) of ended tasks whose dependents are not all notified yet, oldest first."""
         self.value_index = KvIndex()
@@ -93,22 +93,24 @@ class Store(Tables):
         self.idempotency_expiry: deque[tuple[int, int, str]] = deque()
         """(number, expiry time, key) of each idempotency record, oldest first."""
         self.limiter_expiry: UniqueSortedIndex[tuple[int, tuple[str, str]]] = UniqueSortedIndex()
-        """Rate limiters, ordered by the time at which they become idle."""
+        """Rate limiters, ordered by the time at which they are fully refilled and can be deleted."""
         self.conflict_index = ConflictIndex()
         self.recovering: dict[TaskId, int] = {}
-        """For each lost task that has not restarted yet, the number of the peer failure that interrupted it."""
+        """Maps each task that a peer failure interrupted to the ID of that failure, until the task runs again."""
         # State of the entry being applied.
         self.level: int = OLDEST
-        """The feature level at the start of the entry. Guard any change to the behavior of `apply` with
-        `if store.level >= N`. An entry that raises the level is still applied at the old level, so that older versions
-        compute the same result."""
+        """The cluster's feature level (protocol version) before the current log entry.
+
+        Guard any change to the behavior of `apply` with `if store.level >= N`. The log entry that raises the level is
+        itself applied at the old level, so that old and new releases agree on its result.
+        """
         self.events: list[Event] = []
         self.rows: list[Task] = []
         """The tasks that ended in the current log entry, to be written to history."""
         self.newly_purged: list[int] = []
         """The completion sequence numbers (`end_seq`) purged by the current log entry."""
         self.stale_priorities: dict[TaskId, None] = {}
-        """Tasks whose inherited priority is recomputed at the end of the entry."""
+        """The tasks whose inherited priority must be recomputed once the current log entry has been applied."""
 
     def weight_of(self, namespace: str, queue: str) -> int:
         """Return the fair-share weight of a queue, or of the namespace itself if `queue` is ""."""
@@ -130,7 +132,10 @@ class Store(Tables):
         return wall_ms_of(self.now.stamp)
 
     def attach(self, task: Task) -> None:
-        """Index a new or retried task. Call `enter` afterwards, once its state is set."""
+        """Add a new or retried task to the indexes that do not depend on its state.
+
+        The caller must then set the task's state and call `enter`, which updates the per-state indexes.
+        """
         task.handler, task.namespace, task.queue = intern(task.handler), intern(task.namespace), intern(task.queue)
         self.by_seq[task.seq] = task
         self.seqs.add(task.seq)
@@ -162,7 +167,7 @@ class Store(Tables):
                 insort(waiting, task.seq)
 
     def detach(self, task: Task) -> None:
-        """Remove an ended task from the indexes. Its tombstone keeps the idempotency key reserved."""
+        """Remove an ended task from the indexes, except from the index of idempotency keys."""
         del self.by_seq[task.seq]
         self.seqs.remove(task.seq)
         counts = self.namespace_counts[task.namespace]
@@ -298,7 +303,10 @@ class Store(Tables):
         return lease in self.lock_index.by_lease or lease in self.value_index.by_lease
 
     def orphan(self, lease: str) -> bool:
-        """Queue everything that an ended lease owns for removal. Return False if it owns nothing."""
+        """Queue the locks, barrier arrivals and key-value entries of an ended session or attempt for removal.
+
+        Return False if it owns none.
+        """
         tickets, values = self.lock_index.by_lease.get(lease, ()), self.value_index.by_lease.get(lease, ())
         self.lock_index.orphans.update(tickets)
         self.value_index.orphans.update(values)

@@ -55,10 +55,10 @@ from quorate.scheduling.model.task import Task, TaskId
 HASH_BYTES = 16
 HASH_MODULUS = 1 << (8 * HASH_BYTES)
 MAX_UNHASHED = 1_000
-"""Number of changed records in a table at which the state hash is updated.
+"""The state hash is updated once a table has more than this many changed records.
 
-Hashing is deferred, so a task that is created and deleted between two updates is never hashed. This limit bounds the
-work that remains when the hash is requested.
+Deferring the update saves work, because a task that is created and deleted between two updates is never hashed. The
+limit keeps the backlog small, so that reading the hash stays fast.
 """
 
 K = TypeVar("K", bound=Hashable)
@@ -83,9 +83,9 @@ class StateTable(Generic[K, R]):
         self.touched: dict[K, None] = {}
         """Keys of the records changed since they were last hashed."""
         self.touch: Callable[[K], object] = self.touched.setdefault
-        """Marks a record as about to change.
+        """Call this with a record's key before changing the record, so that the state hash gets updated.
 
-        For speed, this is a bound dict method unless a snapshot is in progress.
+        For speed it is normally a plain dict method. During a snapshot it also saves the record's old value.
         """
         self.hasher = partial(blake2b, digest_size=HASH_BYTES, person=name.encode())
         self._saved: dict[K, bytes] | None = None
@@ -110,12 +110,15 @@ class StateTable(Generic[K, R]):
         return True
 
     def begin_snapshot(self, level: int) -> dict[K, bytes]:
-        """Start saving each record before its first change, and return the dictionary that receives the copies."""
+        """Start copy-on-write for a snapshot, and return the dict that collects the old values of changed records."""
         self._saved, self._level, self.touch = {}, level, self._touch_and_save
         return self._saved
 
     def image(self, record: R) -> bytes:
-        """Encode a record for a snapshot, in a form that every version at the cluster's feature level can read."""
+        """Encode a record for a snapshot, in a format that older releases in the cluster can also read.
+
+        The cluster's feature level determines the format.
+        """
         return levels.encode_state_record(record, self._level)
 
     def end_snapshot(self) -> None:

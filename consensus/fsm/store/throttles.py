@@ -24,14 +24,17 @@ from quorate.scheduling.model.task import NewTask, Task
 MAX_STARTS = 1_000
 """Maximum number of start times stored per throttle. Higher rate limits are capped at this value."""
 MAX_ADMITTED = 100
-"""Maximum number of tasks per throttle in the ready queue. This bounds the work when a limit changes."""
+"""Maximum number of tasks that one throttle lets into the ready queue at a time.
+
+This bounds the number of tasks that must be moved in or out when the throttle's limits change.
+"""
 
 
 THROTTLES_MAX = 100_000
-"""Maximum number of throttles.
+"""Maximum number of distinct throttle keys in the cluster.
 
-Task limits do not bound this number, because a throttle remains after its last task until its rate limit's window has
-passed, which can take days.
+The limit on unfinished tasks is not enough to bound them. A throttle is kept after its last task has ended, until the
+window of its rate limit has passed, which can take days.
 """
 
 
@@ -44,11 +47,12 @@ class ThrottleQueue:
         self.waiting: SortedInts = SortedIndex()
         """Sort keys of the ready tasks."""
         self.admitted = 0
-        """Number of tasks at the front of `waiting` that are also in the ready queue."""
+        """Number of tasks at the front of `waiting` that the throttle allows to start and has put in the ready queue.
+        """
         self.running = 0
         self.live = 0
         self.due: int | None = None
-        """Cluster time (ms) of the throttle's timer, if one is set."""
+        """Cluster monotonic time (ms) at which the throttle's rate limit must be checked again, or None."""
 
 
 class ThrottleIndex:
@@ -60,7 +64,7 @@ class ThrottleIndex:
         self._by_seq = by_seq
         self._queues: dict[ThrottleKey, ThrottleQueue] = {}
         self.timers: SortedIndex[tuple[int, ThrottleKey]] = SortedIndex()
-        """(cluster time in ms, throttle key) for each pending timer."""
+        """(cluster monotonic time in ms, throttle key) for each pending timer."""
         self._loading = False
 
     def check_capacity(self, tasks: Sequence[NewTask]) -> Refused | None:
@@ -75,7 +79,10 @@ class ThrottleIndex:
         return reject("too_many_throttles", field="throttle", count=new_count, limit=THROTTLES_MAX)
 
     def attach(self, task: Task) -> None:
-        """Register an unfinished task. A newly accepted task also sets its throttle's limits."""
+        """Register an unfinished task with its throttle.
+
+        The limits given in the task's options replace the throttle's limits, except while a snapshot is restored.
+        """
         key = key_of(task)
         if key is None or task.options is None or task.options.throttle is None:
             return
@@ -97,7 +104,7 @@ class ThrottleIndex:
                 state.recent.clear()
 
     def detach(self, task: Task) -> None:
-        """Unregister an ended task. `Store.leave` must have been called first."""
+        """Unregister an ended task from its throttle. The caller must have called `Store.leave` for the task."""
         key = key_of(task)
         if key is None:
             return
@@ -173,7 +180,10 @@ class ThrottleIndex:
         return True
 
     def _rebalance(self, key: ThrottleKey, queue: ThrottleQueue) -> None:
-        """Admit as many tasks as the limits allow, update the timer, and delete the throttle if it is unused."""
+        """Put exactly as many of a throttle's tasks in the ready queue as its limits allow to start.
+
+        Also schedule the next check of the rate limit, and delete the throttle if it is no longer in use.
+        """
         if self._loading:
             return
         state = self._table.records[key]
@@ -214,7 +224,7 @@ class ThrottleIndex:
         return sum([len(queue.waiting) - queue.admitted for queue in self._queues.values()])
 
     def dump(self) -> dict[ThrottleKey, tuple[int, int, int, int, int | None]]:
-        """Return (waiting, admitted, running, live, timer) for each throttle, for comparing replicas."""
+        """Return each throttle's task counts and timer, so that replicas can be compared."""
         return {
             key: (len(queue.waiting), queue.admitted, queue.running, queue.live, queue.due)
             for key, queue in self._queues.items()

@@ -17,23 +17,24 @@ class TaskTimers:
 
     def __init__(self) -> None:
         self.attempts: SortedInts = SortedIndex()
-        """Timeouts of running attempts, in cluster time."""
+        """Timeouts of running attempts, in cluster monotonic time."""
         self.retries: SortedInts = SortedIndex()
-        """Delayed retries, in cluster time."""
+        """Delayed retries, in cluster monotonic time."""
         self.starts: SortedInts = SortedIndex()
         """Requested start times (`not_before`), in wall-clock time."""
         self.deadlines: SortedInts = SortedIndex()
-        """Deadlines that have an action, in wall-clock time."""
+        """The deadlines at which a task is cancelled or gets the highest priority, in wall-clock time."""
         self.totals: SortedInts = SortedIndex()
-        """Total timeouts, in cluster time."""
+        """The timeouts that cover all attempts of a task together, in cluster monotonic time."""
         self.quiet_until = 0
-        """Lower bound (cluster time in ms) for the next task timer, tombstone, breaker or session to become due.
+        """Cluster monotonic time (ms) before which no timer is due, so that housekeeping can skip its checks.
 
-        It may be too early, because removing a timer does not update it.
+        It covers task timers, the removal of ended tasks, circuit breakers and peer sessions. It may be earlier than
+        necessary, because removing a timer does not update it.
         """
 
     def expect(self, elapsed: int) -> None:
-        """Make housekeeping check the timers no later than cluster time `elapsed`."""
+        """Make housekeeping check the timers no later than cluster monotonic time `elapsed`."""
         self.quiet_until = min(self.quiet_until, elapsed)
 
     def add(self, task: Task) -> None:
@@ -53,7 +54,7 @@ class TaskTimers:
             self.expect(task.runtime.total_due)
 
     def unwatch(self, task: Task) -> None:
-        """Remove the timers added by `watch`. Call this before changing the record."""
+        """Remove the timers for a task's deadline and total timeout. Call this before changing either."""
         if _has_pending_deadline(task):
             self.deadlines.remove(with_seq(task.deadline_ms, task.seq))
         if task.runtime is not None and task.runtime.total_due:

@@ -20,7 +20,10 @@ if TYPE_CHECKING:
     from quorate.consensus.protocol.commands import PeerDescriptor
 
 SCAN_LIMIT = 500
-"""Number of ready tasks in each of the two ranges that `_scan` searches for a handler version that a peer has."""
+"""Limits the search for ready tasks whose handler version a peer provides.
+
+`_scan` examines this many tasks at the front of the queue, and as many again further back.
+"""
 
 
 def version_for(store: "Store", task: Task, peer: str) -> str:
@@ -43,7 +46,7 @@ def has_version(store: "Store", session: "PeerSession", task: Task) -> bool:
 
 
 def missing_versions(rollout: "RolloutRecord", sessions: "Mapping[str, PeerSession]") -> list[str]:
-    """Return the versions that a rollout assigns to tasks but that no peer in its scope provides."""
+    """Return the handler versions that a rollout needs but that none of the peers it applies to provides."""
     if rollout.kind != "handler":
         return []
     scope = rollout.peers if rollout.state == "in_progress" else ()
@@ -58,7 +61,7 @@ def missing_versions(rollout: "RolloutRecord", sessions: "Mapping[str, PeerSessi
 
 
 def runnable_keys(store: "Store", session: "PeerSession", keys: SortedInts) -> Iterable[int]:
-    """Return the sort keys of the tasks in a scheduling class for which a peer has the required version."""
+    """Filter the sort keys of ready tasks, keeping the tasks whose required handler version the peer provides."""
     by_seq = store.by_seq
     rollout = store.rollouts.records.get(by_seq[keys.head[0] & SEQ_MASK].current_handler)
     if rollout is None or rollout.kind != "handler":
@@ -69,10 +72,10 @@ def runnable_keys(store: "Store", session: "PeerSession", keys: SortedInts) -> I
 
 
 def _scan(store: "Store", keys: SortedInts) -> Iterator[int]:
-    """Yield the sort keys at the front of the queue, then a further range that changes with every log entry.
+    """Yield a bounded sample of the ready tasks: those at the front of the queue, and a batch from further back.
 
-    Tasks whose handler version is unavailable accumulate at the front. The second range lets peers find runnable tasks
-    behind them.
+    Tasks whose handler version is unavailable accumulate at the front. The second batch starts at a different position
+    after every log entry, so that peers eventually find the runnable tasks behind them.
     """
     yield from islice(iter(keys), SCAN_LIMIT)
     remaining = len(keys) - SCAN_LIMIT

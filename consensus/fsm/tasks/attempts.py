@@ -82,9 +82,9 @@ def cancel(store: Store, command: Cancel) -> Applied:
 
 
 def release(store: Store, command: MakeReady) -> Applied:
-    """Let a task that is on hold run.
+    """Release a task from the `held` state so that it can run.
 
-    This also resets its count of peer crashes, in case it was put on hold because it was suspected of causing them.
+    This also resets the number of peer crashes blamed on the task, which may have been the reason for the hold.
     """
     task = store.tasks.records.get(command.task)
     if task is None:

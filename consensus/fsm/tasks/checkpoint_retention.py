@@ -54,7 +54,7 @@ def drop(store: Store, record: TaskCheckpoints) -> None:
 
 
 def describe_resume_point(store: Store, task: TaskId) -> str:
-    """Return the timeline text that names the next attempt's checkpoint, or "" if it starts from scratch."""
+    """Return a note such as "from checkpoint 3" for the task's timeline, or "" if there is no checkpoint to resume."""
     if task not in store.checkpoints.records:
         return ""
     candidates = resume_candidates(store, task)

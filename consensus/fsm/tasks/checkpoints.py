@@ -25,7 +25,10 @@ from quorate.scheduling.model.effects import Checkpoint, SavedCheckpoint, checks
 from quorate.scheduling.model.task import Task, TaskId
 
 EVICTED_MAX = 100
-"""Maximum number of ended tasks whose checkpoints one save may evict. This bounds the work per command."""
+"""Maximum number of ended tasks whose checkpoints are deleted to make room for one new checkpoint.
+
+This bounds the work per command.
+"""
 
 DONE = Done()
 
@@ -108,7 +111,7 @@ def reject_checkpoint(store: Store, command: RejectCheckpoint) -> Applied:
 
 
 def restore_from(store: Store, command: RestoreCheckpoint) -> Applied:
-    """Select the checkpoint from which the next attempt resumes, even if it was rejected earlier."""
+    """Select the checkpoint from which a task's next attempt resumes, even one that an attempt reported as invalid."""
     record = store.checkpoints.records.get(command.task)
     saved = _find(record, command.number)
     if record is None or saved is None:

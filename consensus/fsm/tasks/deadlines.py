@@ -1,7 +1,7 @@
 """Enforcement of task deadlines (wall-clock time) and total timeouts (cluster monotonic time).
 
-Invariant: housekeeping handles one task per step and continues in the next entry if its budget runs out. A manual retry
-does not reset a deadline, so a deadline in the past applies again immediately.
+Invariant: housekeeping handles one task per step and continues in the next log entry if its budget runs out. A manual
+retry does not reset a deadline, so a deadline in the past applies again immediately.
 """
 
 from quorate.consensus.fsm.store.store import Store
@@ -26,7 +26,10 @@ def start_total_timeout(store: Store, task: Task) -> None:
 
 
 def restart_total_timeout(store: Store, task: Task) -> None:
-    """Restart a task's total timeout when an operator releases the task from a hold caused by that timeout."""
+    """Give a task a fresh total timeout if the previous one expired and caused the task to be put on hold.
+
+    This is called when an operator releases the task.
+    """
     if task.runtime is None or task.runtime.total_due or is_in_failure_handler(task):
         return
     store.timers.unwatch(task)
@@ -35,7 +38,7 @@ def restart_total_timeout(store: Store, task: Task) -> None:
 
 
 def enforce_one_total_timeout(store: Store) -> bool:
-    """Fail the next task whose total timeout has expired, in any state. Return False if none is due."""
+    """Fail one task whose total timeout has expired, whether it is running or waiting. Return False if none has."""
     seq = due_seq(store.timers.totals, store.now.elapsed)
     if seq is None:
         return False
@@ -47,7 +50,10 @@ def enforce_one_total_timeout(store: Store) -> bool:
 
 
 def enforce_one_deadline(store: Store) -> bool:
-    """Cancel or escalate the next task that has reached its deadline. Return False if none is due."""
+    """Cancel one task that has reached its deadline, or give it the highest priority, as its options specify.
+
+    Return False if no deadline has been reached.
+    """
     seq = due_seq(store.timers.deadlines, store.wall_ms)
     if seq is None:
         return False

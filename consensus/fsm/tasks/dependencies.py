@@ -1,7 +1,8 @@
-"""Notification of dependent tasks when a dependency ends.
+"""Notification of dependent tasks when the task that they wait for ends.
 
-Invariant: housekeeping notifies dependents one at a time in `seq` order and stores its progress in the dependency's
-tombstone. A large fan-out therefore cannot stall the log, and a restored state resumes at the same point.
+Invariant: dependent tasks are notified one at a time in submission order, and the progress is stored in the ended
+task's record. The work can thus be spread over several log entries, so a task with many dependents cannot stall the
+state machine. A peer that restores a snapshot continues from the stored progress.
 """
 
 from bisect import bisect_right
@@ -37,10 +38,10 @@ def notify_one(store: Store) -> bool:
 
 
 def _next_tombstone(store: Store) -> Tombstone | None:
-    """Return the record of the next ended task whose dependents must be notified, or None.
+    """Return the record of the next ended task whose dependent tasks must be notified, or None.
 
-    Outdated queue items are skipped without counting as housekeeping steps. A peer that was restored from a snapshot
-    does not have these items, so counting them would make the replicas diverge.
+    Queue items for tasks that have since been retried are skipped, without using up the log entry's work budget. A peer
+    that was restored from a snapshot does not have these items, so charging for them would make replicas diverge.
     """
     while store.notify_queue:
         ended, end_seq = store.notify_queue[0]
@@ -79,7 +80,7 @@ _OUTCOME_TEXT = {State.FAILED: "has failed", State.CANCELLED: "was cancelled"}
 
 
 def retract_notifications(store: Store, ended: Tombstone) -> None:
-    """Make dependents that are still blocked wait again for a dependency that is being retried."""
+    """Mark a manually retried task as pending again for the dependent tasks that are still blocked."""
     waiting = store.dependents.get(ended.id, [])
     notified = len(waiting) if ended.notify_state is NotifyState.COMPLETE else bisect_right(waiting, ended.notified_seq)
     for seq in waiting[:notified]:

@@ -2,9 +2,9 @@
 
 A staged side effect is a change that a handler requests while it runs, such as a key-value write or a new task.
 
-Invariant: all effects are validated before any is applied. If one is rejected, none is applied and the attempt fails
-with a `StagedRefused` error. The exception is `stale_lookup`, which rejects the whole command and leaves the attempt
-running, so that the peer can repeat its outdated lookup in the task history.
+Invariant: all side effects are validated before any is applied. If one is rejected, none is applied and the attempt
+fails with a `StagedRefused` error. The exception is `stale_lookup`, which rejects the whole command and leaves the
+attempt running, so that the peer can repeat its outdated lookup in the task history.
 """
 
 from typing import NamedTuple
@@ -36,7 +36,7 @@ Operation = StageTasks | Effect
 
 
 class ValidatedEffects(msgspec.Struct):
-    """Staged side effects that passed validation. `lease` identifies the attempt that owns the locks."""
+    """The side effects that an attempt staged, validated and ready to commit. `lease` identifies the attempt."""
 
     lease: str
     tasks: SubmissionPlan | None = None
@@ -50,15 +50,15 @@ class ValidatedEffects(msgspec.Struct):
 
 class RejectedEffect(NamedTuple):
     kind: str
-    """The kind of effect, such as `submission` or `checkpoint`."""
+    """The kind of staged side effect that was rejected, such as `submission` or `checkpoint`."""
     rejection: Refused
 
 
 def commit(store: Store, task: Task, staged: list[Operation]) -> Refused | TaskError | None:
-    """Apply all staged side effects or none.
+    """Apply all side effects that an attempt staged, or none of them.
 
-    Return None on success, a `TaskError` if the attempt must fail, or a rejection if the peer must repeat its history
-    lookup.
+    Return None on success, or a `TaskError` if a side effect is invalid and the attempt must fail. Return a rejection
+    if the peer checked the staged tasks against an outdated task history and must check them again.
     """
     validated = validate_all(store, attempt_lease(task), staged)
     if isinstance(validated, RejectedEffect):

@@ -1,7 +1,7 @@
-"""Eligibility checks that decide whether a ready task may be granted. Claims, planners and metrics all use them.
+"""Checks that decide whether a ready task may start. Task claims, task assignment and metrics all use them.
 
-Invariant: checks do not change the state. They run in a fixed order, and the first that fails supplies the blocking
-reason. Users see this code as the task's `reason`, so it must stay stable.
+Invariant: the checks do not change the state. They run in a fixed order, and the first that fails returns a reason such
+as `paused`. Users see these strings in the task's `reason` field, so they must not be renamed.
 """
 
 from collections.abc import Callable
@@ -13,9 +13,9 @@ from quorate.consensus.fsm.store.store import Store
 from quorate.scheduling.model.task import Task
 
 EligibilityCheck = Callable[[Store, Task, PeerSession | None], str]
-"""Returns the reason why a ready task cannot be granted to a peer, or "" if it can.
+"""A function that returns why a ready task cannot start on a peer, or "" if it can.
 
-With no session, it returns the reason that applies to all peers.
+If the peer's session is given as None, it returns a reason only if no peer can start the task.
 """
 
 
@@ -33,7 +33,10 @@ _CHECKS: tuple[EligibilityCheck, ...] = (
 
 
 def blocking_reason(store: Store, task: Task, session: PeerSession | None) -> str:
-    """Return why a ready task cannot be granted to `session` (to any peer if None), or "" if it can."""
+    """Return why a ready task cannot start on the peer with this session, or "" if it can.
+
+    If `session` is None, return a reason only if no peer can start the task.
+    """
     reason = class_blocking_reason(store, task, session)
     if reason or session is None or versions.has_version(store, session, task):
         return reason
@@ -41,9 +44,9 @@ def blocking_reason(store: Store, task: Task, session: PeerSession | None) -> st
 
 
 def class_blocking_reason(store: Store, task: Task, session: PeerSession | None) -> str:
-    """Run the checks whose result is the same for all tasks with the same queue, handler and requirements.
+    """Return why a ready task cannot start, or "", without checking the handler version.
 
-    These are all the eligibility checks except the one for the handler version.
+    Unlike the version check, the result holds for all tasks that share this task's queue, handler and requirements.
     """
     if task.options is None and session is not None:
         is_unrestricted = not (store.pauses.records or store.namespaces.records or store.breaker_index.tripped)
@@ -56,7 +59,7 @@ def class_blocking_reason(store: Store, task: Task, session: PeerSession | None)
 
 
 def _plain_blocking_reason(store: Store, task: Task, session: PeerSession) -> str:
-    """Run only the checks that can block a task without options (fast path)."""
+    """Check only pauses, quotas and circuit breakers, as a fast path for a task that has no optional settings."""
     reason = pauses.blocking_reason(store, task, session) if store.pauses.records else ""
     if not reason and store.namespaces.records:
         reason = namespaces.blocking_reason(store, task, session)
@@ -66,10 +69,10 @@ def _plain_blocking_reason(store: Store, task: Task, session: PeerSession) -> st
 
 
 def count_by_blocking_reason(store: Store) -> dict[str, int]:
-    """Count ready tasks by the reason that blocks them on every peer. Eligible tasks are counted under "".
+    """Count the ready tasks by the reason why no peer can start them. Startable tasks have the key "".
 
-    Of the tasks with the same queue, handler and requirements, only the first is checked. Throttled tasks are counted
-    separately.
+    For speed, one task is checked on behalf of all that share its queue, handler and requirements. Tasks that a
+    throttle holds back are counted under `throttled`.
     """
     counts: dict[str, int] = {}
     for seq, count in store.ready.class_heads():

@@ -1,11 +1,11 @@
 """Failure handling for tasks: retries, failure handlers, holds and snoozes.
 
 Invariants:
-- A recovery decision in the command is applied as given. Without one, the default policy uses the remaining retries,
-  then runs the failure handler, then fails the task.
+- If the peer that reports a failure includes a recovery strategy's decision, that decision is applied. Otherwise the
+  default policy uses the remaining retries, then runs the failure handler, then fails the task.
 - A failure handler runs as further attempts of the same task, each with its own fencing token. The task always ends
-  `failed` with its original error. The handler's result or error is stored separately.
-- Each failure adds a recovery plan to the task, which later records the outcome.
+  `failed` with its original error. The failure handler's result or error is stored separately.
+- The task keeps a record (recovery plan) of what was decided after each failure and whether it worked.
 """
 
 from quorate.consensus.fsm.resources import breakers, rollouts
@@ -21,7 +21,7 @@ from quorate.scheduling.policy.retry import next_failure_handler_retry_ms, next_
 
 
 def succeed(store: Store, task: Task, result: bytes) -> None:
-    """Apply a successful attempt of the task's handler or failure handler."""
+    """Record that an attempt succeeded. If it ran the task's failure handler, the task still ends as `failed`."""
     if store.breakers.records:
         breakers.record_success(store, task)
     if store.rollouts.records:
@@ -42,7 +42,10 @@ def succeed(store: Store, task: Task, result: bytes) -> None:
 def fail_attempt(
     store: Store, task: Task, error: TaskError, retry_ms: int | None, planned: PlannedRecovery | None
 ) -> None:
-    """Count a failed attempt, and apply the recovery decision in `planned` or, without one, the default policy."""
+    """Record a failed attempt, and then retry, hold or fail the task.
+
+    `planned` is the decision of a recovery strategy. If it is None, the default policy decides.
+    """
     failures = task.failures + 1
     if task.options is not None and task.options.group:
         record_member_failure(store, task, error)
@@ -102,7 +105,10 @@ def fail_task(store: Store, task: Task, error: TaskError, reason: str, failure: 
 
 
 def recover_lost_attempt(store: Store, task: Task, failure: FailureType, detail: str) -> None:
-    """Requeue or quarantine a task whose peer was lost, unless a precomputed recovery decision overrides this."""
+    """Requeue a task whose peer failed, or put it on hold if it is suspected of crashing peers.
+
+    If a recovery strategy chose another action for this case when the task was submitted, that action is taken instead.
+    """
     store.tasks.touch(task.id)
     close_plan(task, "failed again")
     planned = decision_for(task, failure, "hold" if failure == "poison" else "retry")
@@ -118,7 +124,7 @@ def recover_lost_attempt(store: Store, task: Task, failure: FailureType, detail:
 
 
 def decision_for(task: Task, failure: FailureType, default_action: RecoveryAction) -> PlannedRecovery:
-    """Return the precomputed recovery decision for a failure type, or else the default action."""
+    """Return the recovery action that was chosen at submission for this type of failure, or else `default_action`."""
     if task.options is not None and not is_in_failure_handler(task):
         for decision in task.options.precomputed_recovery:
             if decision.failure == failure:
@@ -151,7 +157,7 @@ def is_in_failure_handler(task: Task) -> bool:
 
 
 def reset_for_retry(task: Task) -> None:
-    """Clear the task's failure state for a manual retry, keeping its earlier recovery plans."""
+    """Clear a task's failure state for a manual retry, but keep the record of its past recovery decisions."""
     runtime = task.runtime
     if runtime is not None:
         runtime.failing, runtime.main_failures, runtime.snoozes = False, 0, 0

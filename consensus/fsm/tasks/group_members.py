@@ -22,14 +22,20 @@ SUCCEEDED, FAILED, CANCELLED = State.SUCCEEDED, State.FAILED, State.CANCELLED
 
 ERROR_CHARS = 300
 STAGE_OF_CHILD = "child"
-"""The `stage` of a task that a group member's handler submitted. Such a task can join even a closed group."""
+"""The `stage` (role in the group) of a task that was submitted by the handler of another group member.
+
+Such a task can join the group even if clients can no longer add tasks to it.
+"""
 AMBIGUOUS_ERRORS = frozenset({"TimeoutError", "TotalTimeout", "StagedRefused", "ProcessDied"})
 """Errors that interrupt a handler from outside, so that it is unknown which of its side effects occurred."""
 _OUTCOMES: dict[State, MemberOutcome] = {SUCCEEDED: "succeeded", FAILED: "failed", CANCELLED: "cancelled"}
 
 
 def validate_members(store: Store, tasks: Iterable[NewTask], opening: TaskId) -> Refused | None:
-    """Check that the tasks' groups accept new members. `opening` is the group being created with them, if any."""
+    """Return a rejection if any of the tasks names a group that it cannot join.
+
+    `opening` is the ID of a group that this request creates, if any. That group is not checked.
+    """
     joining: dict[TaskId, int] = {}
     for task in tasks:
         options = task.options
@@ -75,7 +81,7 @@ def join(store: Store, task: Task) -> None:
 
 
 def activate_member(store: Store, task: Task) -> None:
-    """Update a group's pending work after one of its members becomes live."""
+    """Recheck what a group must do next, after one of its tasks has been submitted or retried."""
     assert task.options is not None
     group = store.groups.records.get(TaskId(task.options.group))
     if group is not None:
@@ -144,8 +150,8 @@ _OUTCOME_TEXT = {"failed": "has failed", "cancelled": "was cancelled"}
 def may_have_effects(task: Task) -> bool:
     """Return whether an ended saga step may have had side effects that need compensation.
 
-    A handler that raises its own error is assumed to have left no effects. An interrupted or lost attempt may have left
-    some.
+    This is true if the step succeeded or was interrupted, for example by a timeout or a peer failure. A handler that
+    raised an exception itself is assumed to have left no side effects.
     """
     if task.state is SUCCEEDED:
         return True
@@ -220,7 +226,7 @@ def validate_member_retry(store: Store, task: Task) -> Refused | None:
 
 
 def is_being_evicted(group: GroupRecord) -> bool:
-    """Return whether an ended group is being evicted early, so that some of its records may be missing."""
+    """Return whether an ended group is being deleted to free memory, in which case its records may be incomplete."""
     return group.phase == "ended" and not group.ended_elapsed
 
 
@@ -238,7 +244,7 @@ def record_member_failure(store: Store, task: Task, error: TaskError) -> None:
 
 
 def record_failover(store: Store, task: Task) -> None:
-    """Count an attempt that a group lost to a peer failure."""
+    """Increment the failover count of the task's group, after a peer failure has interrupted the task."""
     assert task.options is not None
     group = store.groups.records.get(TaskId(task.options.group))
     if group is not None:

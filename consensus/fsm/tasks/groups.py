@@ -31,12 +31,15 @@ from quorate.scheduling.model.task import NewTask, Retry, State, TaskId, TaskOpt
 
 CAUSE_CHARS = 300
 MAX_ENDED_GROUPS = 10_000
-"""Maximum number of ended groups retained. They also expire with history retention."""
+"""Maximum number of ended groups that are stored. A group is also deleted after the history retention period."""
 MAX_ENDED_MEMBERS = 200_000
 """Maximum total number of members in retained ended groups."""
 
 MAX_LIVE_GROUPS = 100_000
-"""Maximum number of unfinished groups. Task limits do not bound these, because a group can stay open without tasks."""
+"""Maximum number of unfinished groups.
+
+The limit on unfinished tasks is not enough to bound them, because a group can stay open after its tasks have ended.
+"""
 MAX_LIVE_MEMBERS = 2_000_000
 """Maximum total number of members in unfinished groups."""
 
@@ -296,7 +299,7 @@ def _compensate_one(store: Store, group: GroupRecord) -> None:
 
 
 def _restore_result(store: Store, dependency: TaskId) -> None:
-    """Recreate a step's tombstone from its member record, so that a compensation can read its result."""
+    """Restore the result of a saga step from the group's copy, so that a compensation task can read it."""
     if dependency in store.tasks.records or dependency in store.tombstones.records:
         return
     member: GroupMember | None = store.members.records.get(dependency)
@@ -344,9 +347,9 @@ def purge_one(store: Store) -> bool:
 
 
 def next_purge(store: Store) -> int | None:
-    """Return the cluster time (ms) at which the next group is purged, or None.
+    """Return the cluster monotonic time (ms) at which the next ended group is deleted, or None.
 
-    Return 0, meaning now, if a storage limit is exceeded.
+    Return 0, meaning now, if the ended groups exceed their count or memory limits.
     """
     index = store.group_index
     if not index.ended.head:

@@ -1,9 +1,9 @@
 """Peer sessions and lease expiry. A peer's session is the lease for all of its running attempts.
 
 Invariants:
-- Sessions expire by cluster monotonic time only, and a new leader's first entry renews all of them for a full TTL.
-- When a session ends, its attempts are requeued in the same log entry. A session cannot hold more attempts than one
-  entry may requeue.
+- Sessions expire by cluster monotonic time only, and a new leader's first log entry renews all of them for a full TTL.
+- When a session ends, its attempts are requeued in the same log entry. A peer's number of attempts is limited so that
+  this work always fits in one log entry.
 """
 
 from operator import attrgetter
@@ -65,7 +65,10 @@ def open_session(store: Store, command: OpenSession) -> Applied:
 
 
 def _extract_declarations(store: Store, info: PeerDescriptor) -> PeerDescriptor:
-    """Move handler declarations into the handler table. If peers disagree, as during an upgrade, the latest wins."""
+    """Store the handler signatures and defaults that a peer published, and return `info` without them.
+
+    If peers declare a handler differently, as during an upgrade, the most recently published declaration is used.
+    """
     served = frozenset(info.handlers)
     for declared in info.declared:
         handler = store.handlers.records.get(declared.name)
@@ -108,7 +111,7 @@ def close(store: Store, command: CloseSession) -> Applied:
 
 
 def renew_all(store: Store) -> None:
-    """Renew all sessions after an election, so that time without a leader does not count against them."""
+    """Renew all peer and client sessions after a Raft election, because nobody can renew while there is no leader."""
     for peer, session in store.sessions.records.items():
         store.sessions.touch(peer)
         session.expires_elapsed = store.now.elapsed + session.ttl_ms
@@ -124,9 +127,10 @@ def first_to_expire(store: Store) -> PeerSession | None:
 
 
 def expire_one(store: Store, budget: int) -> int:
-    """Expire the first overdue peer session, and return the number of housekeeping steps that this took.
+    """Expire one overdue peer session, and return the work done: one step, plus one per running attempt.
 
-    Return 0 if no session is overdue or if requeueing its attempts would take more than `budget` steps.
+    `budget` is the number of steps left for the current log entry. Do nothing and return 0 if it is too small or if no
+    session is overdue.
     """
     session = first_to_expire(store)
     if session is None or session.expires_elapsed > store.now.elapsed:

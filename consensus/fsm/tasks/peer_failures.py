@@ -1,4 +1,4 @@
-"""Reports on peer failures, tracked from detection until every lost task has restarted or ended.
+"""Reports on peer failures, tracked from detection until every interrupted task has restarted or ended.
 
 Invariants:
 - Reports are derived only from the log, so they are identical on all peers.
@@ -25,7 +25,10 @@ MAX_UNSERVED = 16
 def assess(
     store: Store, session: PeerSession, kind: PeerFailureKind, lost: Sequence[Task], *, correlated: bool
 ) -> None:
-    """Record a peer failure. The session must already be removed and the `lost` tasks requeued, held or ended."""
+    """Create the report on a peer failure. `lost` lists the tasks that the peer was running.
+
+    The caller must already have removed the peer's session, and requeued, held or failed those tasks.
+    """
     if len(store.failures.records) >= MAX_RECORDS:
         _drop_oldest(store)
     store.now.failures += 1
@@ -55,7 +58,7 @@ def assess(
 
 
 def record_recovery(store: Store, task: Task) -> None:
-    """Record that a lost task has restarted or ended."""
+    """Update a peer failure report when one of the tasks that the failure interrupted restarts or ends."""
     number = store.recovering.pop(task.id, 0)
     if not number:
         return

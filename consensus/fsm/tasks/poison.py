@@ -1,12 +1,14 @@
 """Detection of poison tasks, which crash the peers that run them.
 
-Invariant: only an isolated peer failure counts towards a task's `poison_limit`. A failure is counted when it is
-detected. The count is reverted if another peer then fails without having applied any operation in between, because both
-may have had the same cause, such as a power loss. Further failures in such a correlated group are not counted.
+When a peer fails, each task that it was running is blamed. A task that is blamed `poison_limit` times is put on hold.
 
-Correlation uses log order only. No time window would suit both peers that restart within a second and sessions that
-expire after five. A poison task that crashes a second peer is still counted twice, because claiming the task proves
-that this peer was alive.
+Invariant: tasks are not blamed when several peers fail together, as in a power loss. Two peers count as failing
+together if the log contains no operation from the second peer between the two failures. The blame for the first failure
+is then withdrawn.
+
+The rule uses log order instead of a time window, because detection times vary: a restart is noticed within a second,
+but a session takes five seconds to expire. A task that crashes two peers in turn is still blamed twice, because the
+second peer's claim of the task appears in the log between the failures.
 """
 
 from quorate.consensus.fsm.records.core import PeerLoss, PeerSession

@@ -1,7 +1,7 @@
-"""Recovery plans, which record the decision made after each failure of a task and its outcome.
+"""Recovery plans, which record what was decided after each failure of a task and whether it worked.
 
-Invariant: only the last plan of a task can be without an outcome. Callers must mark the task as changed with `touch`
-before they set that outcome.
+Invariant: only a task's latest plan can still be waiting for its outcome. Before setting that outcome, callers must
+call `store.tasks.touch` to mark the task as changed.
 """
 
 import msgspec
@@ -48,7 +48,7 @@ def _add(
 
 
 def close_plan(task: Task, outcome: str) -> None:
-    """Set the outcome of the task's latest recovery plan, if that plan has no outcome yet."""
+    """Record whether the action taken after the task's latest failure worked, unless that is already recorded."""
     if task.runtime is None or not task.runtime.plans or task.runtime.plans[-1].outcome:
         return
     last = msgspec.structs.replace(task.runtime.plans[-1], outcome=outcome)

@@ -1,8 +1,8 @@
 """Commands that create, pause, fire and trigger cron and interval schedules.
 
-Invariant: each occurrence is decided once, by compare-and-set on the schedule's generation and next occurrence, and
-creates at most one task. The state machine applies the overlap policy, but never evaluates cron expressions or time
-zones. The command supplies the next occurrence.
+Invariant: each occurrence (scheduled run) creates at most one task, because firing it is a compare-and-set on the
+schedule's version and next run time. The state machine decides what happens if the previous run is unfinished, but it
+never evaluates cron expressions or time zones. The `FireSchedule` command carries the next run time instead.
 """
 
 from collections.abc import Callable, Iterable
@@ -35,7 +35,10 @@ from quorate.scheduling.model.types import MAX_MS
 
 MAX_SCHEDULES = 10_000
 MAX_LIVE = 100
-"""Maximum number of unfinished tasks per schedule. This bounds the work of the `replace` overlap policy."""
+"""Maximum number of unfinished tasks per schedule.
+
+This bounds the number of tasks that a new run must cancel if the schedule's overlap policy is `replace`.
+"""
 MAX_WAITING = 100
 MAX_RECENT_KEYS = 32
 DONE = Done()
@@ -102,7 +105,7 @@ def resume_schedule(store: Store, command: ResumeSchedule) -> Applied:
 
 
 def fire(store: Store, command: FireSchedule) -> Applied:
-    """Fire the schedule's next occurrence. Reject a command that refers to any other occurrence."""
+    """Start a schedule's due run and advance to the following one. Reject a duplicate or outdated command."""
     schedule = store.schedules.records.get((command.namespace, command.name))
     if schedule is None:
         return _not_found(command.namespace, command.name)
@@ -152,7 +155,7 @@ def trigger(store: Store, command: TriggerSchedule) -> Applied:
 
 
 def _check_overlap(store: Store, schedule: ScheduleRecord) -> Refused | None:
-    """Reject a manual trigger in the cases where a regular occurrence would be skipped."""
+    """Reject a manual run of a schedule if its overlap policy or its limits allow no further run at the moment."""
     live = store.schedule_index.live.get(schedule.full_name, {})
     if schedule.spec.overlap == "skip" and live:
         oldest = _oldest_first(store, live)[0]
@@ -236,7 +239,7 @@ def _task_of(store: Store, schedule: ScheduleRecord, occurrence: QueuedOccurrenc
 
 
 def validate_next(store: Store, schedule: ScheduleRecord) -> Refused | None:
-    """Return the rejection that prevents a due occurrence from creating its task, or None."""
+    """Return why the task for a schedule's due run would be rejected, or None if it would not or no run is due."""
     if schedule.paused or not 0 < schedule.next_ms <= store.wall_ms:
         return None
     task = _task_of(store, schedule, QueuedOccurrence(schedule.next_ms, NO_TASK, 0))
@@ -245,9 +248,9 @@ def validate_next(store: Store, schedule: ScheduleRecord) -> Refused | None:
 
 
 def release_one(store: Store) -> bool:
-    """Submit one queued occurrence whose predecessor has ended. Return False if there is none.
+    """Submit one scheduled run that was queued behind an earlier run, now that the earlier run has ended.
 
-    If the submission is rejected, the occurrence counts as skipped and the queue continues.
+    Return False if there is none. If the task is rejected, the run counts as skipped and the next queued run follows.
     """
     releasable = store.schedule_index.releasable.head
     if not releasable:

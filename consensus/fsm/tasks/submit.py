@@ -34,7 +34,7 @@ CANCELLED = State.CANCELLED
 NO_GROUP = TaskId("")
 
 MAX_EVENT_COUNT = 1 << 32
-"""Upper bound on a plausible task's event count, used to validate records supplied in commands."""
+"""A task record in a command is rejected as corrupt if it claims to have this many timeline events or more."""
 STALE_LOOKUP = reject("stale_lookup")
 
 
@@ -42,15 +42,15 @@ class SubmissionPlan(msgspec.Struct):
     """A validated submission that can be applied atomically."""
 
     ids: list[str] = []
-    """Task IDs in request order. A duplicate is represented by the ID of the original task."""
+    """Task IDs in request order. If a task repeats an idempotency key, the existing task's ID is listed instead."""
     new: dict[TaskId, NewTask] = {}
     with_options: list[NewTask] = []
-    """The new tasks that have options."""
+    """The new tasks that have optional settings (`TaskOptions`) and therefore need additional validation."""
     after: dict[TaskId, tuple[TaskId, ...]] = {}
-    """Dependencies of each new task, with the IDs of duplicates replaced by those of the originals."""
+    """Dependencies of each new task. One that repeats an idempotency key is replaced by the existing task."""
     aliases: dict[TaskId, TaskId] = {}
     found: dict[TaskId, FinishedDependency] = {}
-    """Ended dependencies that exist only in history."""
+    """Dependencies that have ended and left the replicated state, as found in the proposing peer's task history."""
 
 
 def submit(store: Store, command: Submit) -> Applied:
@@ -68,7 +68,7 @@ def plan_submission(
     found: tuple[FinishedDependency, ...],
     opening: TaskId = NO_GROUP,
 ) -> SubmissionPlan | Refused:
-    """Validate tasks without changing the state. `opening` is the group being created with them, if any."""
+    """Validate new tasks without changing the state. `opening` is the group that the request creates, if any."""
     plan = SubmissionPlan()
     stale = lookup_index < store.now.lookup_floor
     return (
@@ -118,7 +118,11 @@ def _first_with_key(
 def _resolve_dependencies(
     store: Store, plan: SubmissionPlan, found: dict[TaskId, FinishedDependency], stale: bool
 ) -> Refused | None:
-    """Resolve dependencies. Search for cycles only if a task references itself or a later task in the request."""
+    """Check that every dependency of the new tasks exists and that the dependencies form no cycle.
+
+    A cycle is possible only if a task depends on itself or on a later task of the request, so the search is skipped
+    otherwise.
+    """
     earlier: set[TaskId] = set()
     forward = False
     for task in plan.new.values():
@@ -199,7 +203,7 @@ def apply_submission(store: Store, plan: SubmissionPlan) -> None:
 
 
 def restore_tombstone(store: Store, found: FinishedDependency) -> None:
-    """Recreate a tombstone for a dependency found in history. It remains while an unfinished task depends on it."""
+    """Put an ended task's state and result back into the replicated state, for as long as a task depends on it."""
     if found.id in store.tombstones.records:
         return
     size = len(found.result or b"")
@@ -237,8 +241,8 @@ def _new_record(store: Store, new: NewTask, args: bytes, after: tuple[TaskId, ..
 def _begin(store: Store, task: Task, held: bool, kind: str) -> Tombstone | None:
     """Add a new or retried task to the unfinished tasks.
 
-    If one of its dependencies has already ended unsuccessfully and the caller must therefore fail the task, return that
-    dependency.
+    Normally return None. If the task cannot run because a dependency has already failed or been cancelled, return that
+    dependency's record. The caller must then fail the task.
     """
     failed_dependency = None
     for dependency in task.after:
@@ -262,9 +266,10 @@ def _begin(store: Store, task: Task, held: bool, kind: str) -> Tombstone | None:
 
 
 def _fail_immediately(store: Store, task: Task, failed_dependency: Tombstone) -> None:
-    """Fail a new task because one of its dependencies has already ended unsuccessfully.
+    """Fail a new task because one of its dependencies has already failed or been cancelled.
 
-    The dependency stops counting as pending, in case a recovery strategy puts the task on hold instead of failing it.
+    A recovery strategy may put the task on hold instead. The count of pending dependencies is therefore decremented, so
+    that the task does not wait for this dependency forever once it is released.
     """
     store.tasks.touch(task.id)
     task.pending_dependencies -= 1
@@ -294,7 +299,7 @@ def _retry(store: Store, command: RetryTask, allowed: tuple[State, ...]) -> Appl
 
 
 def _from_history(store: Store, command: RetryTask) -> Task | Refused:
-    """Decode and validate the history record supplied with a retry command."""
+    """Decode and validate the ended task that the proposing peer copied from its task history into a retry command."""
     if not command.record:
         return reject("not_found.task", task=command.task)
     if command.lookup_index < store.now.lookup_floor:
@@ -320,7 +325,10 @@ def unpack_untrusted(record: bytes) -> Task | None:
 
 
 def is_plausible(store: Store, task: Task) -> bool:
-    """Return whether a supplied record of an ended task is consistent with this cluster's counters."""
+    """Return whether a task record in a command could have come from this cluster.
+
+    For example, its sequence number and fencing token must not be higher than the latest that the cluster has issued.
+    """
     now = store.now
     is_past = 0 < task.seq <= now.seq and task.attempt <= task.fence <= now.fence and task.event_count < MAX_EVENT_COUNT
     return is_past and task.seq not in store.by_seq
@@ -349,7 +357,7 @@ def _readmit(store: Store, command: RetryTask, task: Task, tombstone: Tombstone 
 
 
 def revive_task(store: Store, task: Task, tombstone: Tombstone | None) -> None:
-    """Reset an ended task so that it can become live again, and delete its tombstone if it has one."""
+    """Clear an ended task's outcome so that it can run again, and delete the stored records of that outcome."""
     if tombstone is not None:
         retract_notifications(store, tombstone)
         store.tombstones.drop(tombstone.id)
@@ -358,7 +366,8 @@ def revive_task(store: Store, task: Task, tombstone: Tombstone | None) -> None:
     if task.options is not None and task.options.group:
         revive_member(store, task)
     if is_retained(store, task.end_seq):
-        mark_purged(store, task.end_seq)  # A peer that misses the next outcome must not report this one.
+        # Delete the old outcome from the task history, so that a peer that misses the retry cannot report it.
+        mark_purged(store, task.end_seq)
     task.failures = task.peer_failures = task.pending_dependencies = 0
     reset_for_retry(task)
     task.peer, task.incarnation, task.result, task.error = "", 0, None, None

@@ -1,9 +1,10 @@
-"""Expiry of the tombstones of ended tasks.
+"""Expiry of tombstones, the records of recently ended tasks.
 
 A tombstone keeps an ended task in the replicated state until every peer can find the task in its local history.
 
 Invariant: a tombstone is deleted only when it has expired, no unfinished task depends on it, and all dependents have
-been notified. Deleting it raises `lookup_floor`, which invalidates history lookups made before the task ended.
+been notified. A peer that searched its history before the task ended would then miss the task entirely, so the deletion
+raises `lookup_floor`, and commands based on such a search are rejected.
 """
 
 from quorate.consensus.fsm.records.core import NotifyState, Tombstone
@@ -12,10 +13,11 @@ from quorate.scheduling.model.task import TaskId
 
 
 def next_expiry(store: Store) -> int | None:
-    """Return the cluster time (ms) at which the next tombstone expires, or None.
+    """Return the cluster monotonic time (ms) at which the next tombstone (record of an ended task) expires.
 
-    Leftover expiry times of retried or purged tasks are skipped. A peer that was restored from a snapshot does not have
-    them, and all peers must compute the same result.
+    Return None if there is none. The expiry queue can still list tasks that have since been retried or purged. These
+    are skipped, because a peer that was restored from a snapshot does not list them, and all peers must agree on the
+    time.
     """
     while store.tombstone_expiry:
         until, task, end_seq = store.tombstone_expiry[0]
@@ -27,7 +29,7 @@ def next_expiry(store: Store) -> int | None:
 
 
 def drop_if_unused(store: Store, task: TaskId) -> None:
-    """Delete the task's tombstone if it has expired and is no longer needed."""
+    """Delete an ended task's record (tombstone) if it has expired and no dependent task needs it."""
     tombstone = store.tombstones.records.get(task)
     if tombstone is not None and is_unused(store, tombstone):
         drop(store, tombstone)

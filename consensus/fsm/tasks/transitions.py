@@ -1,6 +1,7 @@
 """Task state transitions.
 
-Two special cases are elsewhere: release from quarantine (`poison`) and offline results (`reconciliation.adoption`).
+Two transitions are implemented elsewhere. `poison` releases a task that was wrongly suspected of crashing peers, and
+`reconciliation.adoption` applies results from a minority partition.
 
 Invariant: each transition is allowed by `scheduling.model.lifecycle`, appends one event to the task's timeline and
 emits one `TaskEvent`.
@@ -31,9 +32,12 @@ NEEDS_INTERVENTION = "needs_intervention"
 CUSTOM_EVENT = "event"
 """Event kind of the custom events that handlers emit."""
 TOMBSTONE_MS = 15_000
-"""Tombstone lifetime. It exceeds every request deadline, so a request in flight still finds a task that just ended."""
+"""How long an ended task stays in the replicated state.
+
+This is longer than any request timeout, so a request in flight still finds a task that has just ended.
+"""
 TOMBSTONE_STEP_MS = 1_000
-"""Tombstone expiry is rounded up to this interval, so that one log entry expires many of them."""
+"""The removal times of ended tasks are rounded up to this interval, so that one log entry removes many tasks."""
 
 HELD, SCHEDULED, BLOCKED, READY, RUNNING, SUCCEEDED, FAILED, CANCELLED = State
 
@@ -46,9 +50,9 @@ def record_custom_event(store: Store, task: Task, name: str, data: str) -> None:
 
 
 def record_event(store: Store, task: Task, kind: str, detail: str = "") -> None:
-    """Append an event to the task's timeline and emit it.
+    """Append an event to the task's timeline and publish it to the event stream.
 
-    Long details are truncated, except in custom events, whose size is checked when they are staged.
+    A long `detail` is truncated. Events that handlers emit are exempt, because their size has already been checked.
     """
     stamp = store.now.stamp
     if len(detail) > DETAIL_CHARS and kind != CUSTOM_EVENT:
@@ -151,7 +155,10 @@ def adjust_running(store: Store, peer: str, change: int) -> None:
 
 
 def stop(store: Store, task: Task) -> None:
-    """Take a task out of its current state and release what its attempt holds. `task.peer` is left unchanged."""
+    """Prepare a task for a state change by removing it from the indexes of its current state.
+
+    If it is running, also release its worker slot, locks and work queue item. `task.peer` is not cleared.
+    """
     store.tasks.touch(task.id)
     store.leave(task)
     if task.state is RUNNING:
@@ -166,7 +173,7 @@ def stop(store: Store, task: Task) -> None:
 
 
 def requeue(store: Store, task: Task, kind: str, detail: str) -> None:
-    """Return a running task to its previous position in the ready queue."""
+    """Put a running task back in the ready queue, at the position that it had before it started."""
     stop(store, task)
     task.state = READY
     store.enter(task)
@@ -238,7 +245,7 @@ def succeed(store: Store, task: Task, result: bytes) -> None:
 
 
 def fail(store: Store, task: Task, error: TaskError, reason: str) -> None:
-    """Fail a task permanently, from any live state."""
+    """Fail an unfinished task permanently, whether it is running or waiting."""
     stop(store, task)
     task.error, task.reason = error, reason
     _end(store, task, FAILED, reason or error.type)
@@ -251,7 +258,7 @@ def cancel(store: Store, task: Task, reason: str) -> None:
 
 
 def _end(store: Store, task: Task, state: State, detail: str) -> None:
-    """Replace an unfinished task with a tombstone, and queue its final record for history."""
+    """Move a task to a terminal state, and queue its final record to be written to the task history."""
     now = store.now
     now.end_seq += 1
     if task.runtime is not None:
@@ -281,7 +288,7 @@ def _end(store: Store, task: Task, state: State, detail: str) -> None:
 
 
 def tombstone_of(task: Task, index: int, until_elapsed: int) -> Tombstone:
-    """Build the tombstone of an ended task."""
+    """Build the compact record (tombstone) that stays in the replicated state for a while after a task ends."""
     result, task.result = task.result, None
     packed = encode(task)
     task.result = result

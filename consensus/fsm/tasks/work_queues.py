@@ -57,7 +57,10 @@ def enqueue_items(store: Store, group: GroupRecord, items: tuple[bytes, ...]) ->
 
 
 def take_item(store: Store, command: TakeItem) -> Applied:
-    """Complete the worker's previous item and give it the next one. A repeated request returns the same item."""
+    """Mark a worker's previous item as done and give the worker the next one.
+
+    If the request is a retry, return the item that the worker already holds.
+    """
     task = check_fence(store, command.task, command.fence)
     if isinstance(task, Refused):
         return task
@@ -98,7 +101,7 @@ def finish_item(store: Store, task: Task) -> None:
 
 
 def requeue_item(store: Store, task: Task) -> None:
-    """Return the item held by the task's attempt, if any, to its original queue position."""
+    """Put the item that a worker task was processing, if any, back at its original position in the work queue."""
     item = _held_item(store, task)
     if item is None:
         return
