@@ -42,7 +42,11 @@ def run_seed(profile: str, seed: int) -> JobResult:
 
 @pytest.mark.parametrize(
     ("profile", "seed"),
-    [profile_param(profile, seed, slow=seed > 0) for profile in SEEDS for seed in range(SEEDS[profile])],
+    [
+        profile_param(profile, seed, slow=seed > 0 or profile not in ESSENTIAL)
+        for profile in SEEDS
+        for seed in range(SEEDS[profile])
+    ],
 )
 def test_seed_passes_all_checkers(profile: str, seed: int) -> None:
     result = run_seed(profile, seed)
