@@ -17,6 +17,7 @@ may have different versions of cronsim and of the time zone database.
 """
 
 import re
+from bisect import bisect_right
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta, tzinfo
 from enum import StrEnum
@@ -52,6 +53,10 @@ class Cron(NamedTuple):
     """A valid cron expression, normalized for cronsim."""
 
     expression: str
+    times_of_day: tuple[int, ...]
+    """The matching local times in ascending order, in minutes since midnight."""
+    parsed: CronSim
+    """The parsed fields. This object is shared, so it must not be iterated."""
 
 
 class Interval(NamedTuple):
@@ -90,7 +95,10 @@ def next_ms(rule: ScheduleRule, zone: tzinfo, after_ms: int) -> int | None:
     if isinstance(rule, Interval):
         every_ms = rule.every_s * 1000
         return max(rule.anchor_ms, rule.anchor_ms + ((after_ms - rule.anchor_ms) // every_ms + 1) * every_ms)
-    for match in _matches(rule, datetime.fromtimestamp(after_ms // 1000, zone)):
+    after = datetime.fromtimestamp(after_ms // 1000, zone)
+    if (at_s := _next_within_a_day(rule, after)) is not None:
+        return at_s * 1000
+    for match in _matches(rule, after):
         # During the second pass of a repeated hour, cronsim also yields times from the first pass.
         if (at_ms := int(match.timestamp()) * 1000) > after_ms:
             return at_ms
@@ -128,6 +136,21 @@ def jitter_ms(schedule: str, occurrence_ms: int, max_ms: int) -> int:
     """Return the delay of an occurrence, from 0 to `max_ms`. Every peer computes the same value."""
     digest = blake2b(f"{schedule} {occurrence_ms}".encode(), digest_size=8).digest()
     return int.from_bytes(digest, "big") % (max_ms + 1)
+
+
+def _next_within_a_day(cron: Cron, after: datetime) -> int | None:
+    """Return the next occurrence in Unix seconds if it is within a day and no clock change affects it, or else None.
+
+    After an outage, the leader counts thousands of missed occurrences between two heartbeats. Searching for each one
+    with cronsim is up to 100 times slower than this lookup and could cause an election.
+    """
+    now = after.hour * 60 + after.minute
+    days_ahead, index = divmod(bisect_right(cron.times_of_day, now), len(cron.times_of_day))
+    at_s = int(after.timestamp()) - after.second + (days_ahead * 24 * 60 + cron.times_of_day[index] - now) * 60
+    at = datetime.fromtimestamp(at_s, after.tzinfo)
+    if after.fold or at.utcoffset() != after.utcoffset():
+        return None
+    return at_s if at.month in cron.parsed.months and cron.parsed.match_day(at.date()) else None
 
 
 def _matches(cron: Cron, after: datetime) -> Iterator[datetime]:
@@ -181,4 +204,5 @@ def _parse_cron(text: str) -> Cron:
         fields[1] = "*"
     else:
         fields[0], fields[1] = fields[0].replace("*", "0-59"), fields[1].replace("*", "0-23")
-    return Cron(" ".join(fields))
+    times_of_day = tuple(sorted(hour * 60 + minute for hour in parsed.hours for minute in parsed.minutes))
+    return Cron(" ".join(fields), times_of_day, parsed)

@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 from quorate.scheduling.cron import calendar
 from quorate.scheduling.cron.calendar import DstAnomaly, parse_rule
 from quorate.scheduling.model import hlc
+from tests.steps import steps_of
 
 CHANGES = {
     "Europe/Berlin": ("2026-03-29T01:00:00Z", "2026-10-25T01:00:00Z"),
@@ -266,3 +267,10 @@ def test_jitter_is_bounded_and_deterministic(schedule: str, at_ms: int, max_ms: 
 )
 def test_next_occurrence_is_correct_in_calendar_edge_cases(rule: str, zone: str, after: str, expected: str) -> None:
     assert local_occurrences(rule, zone, after, 1)[0][0] == expected
+
+
+@pytest.mark.parametrize("rule", ["* * * * *", "0 * * * *", "30 2 * * *"])
+def test_frequent_rule_takes_few_lines_of_python_per_occurrence(rule: str) -> None:
+    """The leader computes occurrences on the event loop that also sends Raft heartbeats."""
+    parsed, start_ms = parse_rule(rule), hlc.parse_rfc3339("2026-01-01T00:00:00Z")
+    assert steps_of(lambda: calendar.first_occurrences(parsed, ZoneInfo("Europe/Berlin"), start_ms, 1_000)) < 40_000
