@@ -30,18 +30,19 @@ class Counterexample(msgspec.Struct, frozen=True):
     """A subhistory that is not linearizable.
 
     Attributes:
-        operations: The operations in call order. Those that start before the subhistory or end after it have an unknown
-            outcome.
+        operations: The operations in call order. An operation that lies only partly within the selected time range
+            is treated as having an unknown outcome.
         order: The longest valid order before `stuck`.
         state: Description of the object's state after `order`.
-        stuck: The first operation that cannot be linearized, or None if the budget ran out.
+        stuck: The first operation that cannot be linearized, or None if the search for that operation exhausted its
+            `SearchBudget`.
     """
 
     operations: tuple[HistoryOperation, ...]
     from_any_state: bool
     """Whether these operations are non-linearizable regardless of the object's state before the first of them."""
     is_minimal: bool
-    """False if the budget ran out during minimization."""
+    """False if the `SearchBudget` was exhausted before the subhistory was fully minimized."""
     order: tuple[HistoryOperation, ...] = ()
     state: str = ""
     stuck: HistoryOperation | None = None

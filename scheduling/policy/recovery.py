@@ -4,8 +4,9 @@ Invariant: a recovery strategy runs on one peer and sees only a `FailureContext`
 data.
 
 For a handler failure, the peer that ran the attempt calls the strategy. The state machine detects lost peers, failed
-dependencies and total timeouts, and it cannot call plugins. The peer that receives the submission therefore makes those
-decisions in advance and stores them in the task's options. `DefaultRecovery` applies when no strategy is configured.
+dependencies and total timeouts, but it cannot call a strategy, because strategies are plugins and may differ between
+peers. For these three failures, the peer that receives the submission calls the strategy in advance and stores its
+decisions in the task's options. `DefaultRecovery` applies when no strategy is configured.
 """
 
 from collections.abc import Mapping

@@ -58,7 +58,7 @@ async def _renew_after_open(service: HttpService, session: str, deadline: float)
         if problem.status == HTTPStatus.NOT_FOUND:
             raise
         raise problem_from_outcome(
-            Unknown("the cluster created the session but did not confirm in time that it is still alive")
+            Unknown("the session was created, but its first keepalive timed out; retry with the same idempotency key")
         ) from problem
 
 

@@ -199,7 +199,11 @@ async def resolve_conflict(service: HttpService, request: HttpRequest) -> web.St
 
 
 def _encode_conflict(service: HttpService, request: HttpRequest, number: int) -> bytes:
-    """Encode a conflict. Raise `ProblemError` if it does not exist or the caller may not access it."""
+    """Look up a reconciliation conflict and return it as JSON.
+
+    Raises:
+        ProblemError: The conflict does not exist, or the caller may not access it.
+    """
     records = service.peer.machine.reconciliation
     conflict = records.conflict(number)
     if conflict is None:

@@ -164,7 +164,7 @@ def test_vote_from_peer_with_unknown_disk_id_is_not_counted() -> None:
         (Hello(1, "lab", "", "x", "d", 1, {}, 0), "'x' is not a member of this cluster"),
         (Hello(1, "lab", "", "a", "d", 1, {}, 0), "also has the ID 'a'"),
         (Hello(1, "lab", "another bootstrap ID", "b", "disk of b", 2, {}, 0), "different cluster with the same name"),
-        (Hello(1, "lab", "", "b", "disk of b", 0, {}, 0), "incarnation 0"),
+        (Hello(1, "lab", "", "b", "disk of b", 0, {}, 0), "restart counter 0 < 1"),
     ],
 )
 def test_invalid_handshake_is_rejected_with_reason(hello: Hello, reason: str) -> None:

@@ -221,7 +221,7 @@ def test_missing_newest_wal_segment_is_rejected(recording: DiskRecorder) -> None
 
 
 def test_truncated_identity_file_is_rejected(recording: DiskRecorder) -> None:
-    """Truncate the file to every possible length, including the one at which an empty payload passes the checksum."""
+    """Truncate the file to every possible length. A checksum alone would accept a file with an empty payload."""
     files = flushed_files(recording)
     for length in range(len(files["identity"])):
         with pytest.raises(ForeignDataDirError):

@@ -145,7 +145,7 @@ def test_certificate_directory_is_derived_from_paths_in_tls_config(tmp_path: Pat
     ],
 )
 def test_parse_identity_requires_exactly_one_valid_uri(uris: list[str]) -> None:
-    with pytest.raises(UntrustedCertificateError, match="expected"):
+    with pytest.raises(UntrustedCertificateError, match=r"expected|must contain exactly one URI"):
         parse_identity(uris, "shop")
 
 
