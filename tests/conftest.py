@@ -4,6 +4,7 @@ Property tests use a fixed seed, except in `make soak`. Tests run in parallel, b
 serially, so that clusters do not compete for CPU.
 """
 
+import resource
 import signal
 import sys
 
@@ -14,6 +15,10 @@ from hypothesis import HealthCheck, settings
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     # Shells ignore SIGINT in background jobs and their children, but some tests need to send it.
     signal.signal(signal.SIGINT, signal.default_int_handler)
+
+# The connection flood tests need more than the 1,024 open files that most login sessions allow by default.
+_soft_limit, _hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
+resource.setrlimit(resource.RLIMIT_NOFILE, (max(_soft_limit, min(_hard_limit, 16_384)), _hard_limit))
 
 settings.register_profile(
     "repeatable",

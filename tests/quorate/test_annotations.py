@@ -24,6 +24,6 @@ def ship(order: Order) -> Order:
 def test_handler_annotation_may_use_type_checking_import(tmp_path: Path) -> None:
     (tmp_path / "shipping.py").write_text(MODULE)
     handler = runpy.run_path(str(tmp_path / "shipping.py"))["ship"].handler
-    handler.check({"order": 1})
+    handler.check_arguments({"order": 1})
     with pytest.raises(BadArguments, match="missing a required argument: 'order'"):
-        handler.check({})
+        handler.check_arguments({})

@@ -42,9 +42,9 @@ def test_simulation_trace_is_independent_of_python_hash_seed() -> None:
 @pytest.mark.parametrize("python", OTHERS)
 def test_simulation_trace_is_independent_of_python_version(python: str) -> None:
     found = shutil.which(python)
-    needed = [found or python, "-c", "import msgspec, pysyncobj, sortedcontainers"]
+    needed = [found or python, "-c", "import cronsim, msgspec, pysyncobj, sortedcontainers, yaml"]
     if found is None or subprocess.run(needed, capture_output=True, check=False).returncode:
-        pytest.skip(f"no {python} with msgspec, pysyncobj and sortedcontainers here")
+        pytest.skip(f"{python} or the dependencies of the simulator are not installed")
     env = {**os.environ, "PYTHONPATH": os.getcwd()}
     done = subprocess.run([found, "-c", PROGRAM], env=env, capture_output=True, text=True, check=True, timeout=100)
     assert done.stdout.strip() == run(7, SHORT).digest
