@@ -53,6 +53,7 @@ nav:
   - How-to guides:
       - guide/index.md
       - Running tasks:
+          - guide/hooks.md
           - guide/retries.md
           - guide/timeouts.md
           - guide/priorities.md

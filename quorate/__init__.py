@@ -20,6 +20,7 @@ from quorate.errors import (
     TaskFailedError,
 )
 from quorate.scheduling.model.breaker import BreakerRule as Breaker
+from quorate.scheduling.model.hooks import attempt_middleware, on_worker_start, on_worker_stop, submit_middleware
 from quorate.scheduling.model.outcomes import Fail, RetryAfter, Snooze
 from quorate.scheduling.model.task import Retry, State
 from quorate.tasks import TaskFunction, task
@@ -103,11 +104,15 @@ __all__ = [
     "TaskInfo",
     "VoteInfo",
     "as_completed",
+    "attempt_middleware",
     "current",
     "gather",
+    "on_worker_start",
+    "on_worker_stop",
     "owner_of",
     "standby",
     "step",
+    "submit_middleware",
     "task",
 ]
 

@@ -38,10 +38,12 @@ from quorate.node.system.clock import THREAD_CLOCK
 from quorate.scheduling.model.barrier import BarrierStyle, OnDeath
 from quorate.scheduling.model.effects import Effect
 from quorate.scheduling.model.handler import Arguments, Handler
+from quorate.scheduling.model.hooks import Hooks
 from quorate.scheduling.model.limits import PrimitiveKind
 from quorate.scheduling.model.task import Attempt, NewTask, TaskError, TaskId
 
 NULL_CHANNEL = NullChannel()
+NO_HOOKS = Hooks()
 
 
 class NoContextError(QuorateError, RuntimeError):
@@ -90,6 +92,7 @@ class Context:
         "cancelled",
         "channel",
         "definition",
+        "hooks",
         "lost",
         "notifier",
         "started_at",
@@ -113,6 +116,8 @@ class Context:
         """Internal RPC channel to the peer, set by the worker pool."""
         self.definition: Handler | None = None
         """The handler's `@quorate.task` definition, set just before the handler is called."""
+        self.hooks = NO_HOOKS
+        """The worker's hooks, set before the handler is called."""
         self.notifier = SignalNotifier()
         self.cancelled = CancellationSignal(self.notifier)
         self.lost = CancellationSignal(self.notifier)

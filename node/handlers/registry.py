@@ -15,7 +15,11 @@ from types import ModuleType
 from quorate.errors import QuorateError
 from quorate.scheduling.model.declaration import Declaration, declare
 from quorate.scheduling.model.handler import Handler, HandlerDefinition
+from quorate.scheduling.model.hooks import Hook, Hooks
 from quorate.scheduling.model.rollout import FIRST_VERSION, oldest_version
+
+Definition = Handler | HandlerDefinition | Hook
+"""An object that can be registered: a handler or a hook."""
 
 _PACKAGE_ROOT = str(Path(__file__).parents[2])
 """Traceback frames under this directory belong to Quorate, not to user code."""
@@ -37,20 +41,24 @@ class DuplicateHandlerError(QuorateError, ValueError):
 
 
 class HandlerRegistry:
-    def __init__(self, handlers: Iterable[Handler | HandlerDefinition] = ()) -> None:
+    def __init__(self, handlers: Iterable[Definition] = ()) -> None:
+        self.hooks = Hooks()
         self._handlers: dict[str, dict[str, Handler]] = {}
         """Handlers by name and then by version."""
         for handler in handlers:
             self.add(handler)
 
-    def add(self, handler: Handler | HandlerDefinition) -> None:
-        """Register a handler. Registering the same object twice has no effect.
+    def add(self, handler: Definition) -> None:
+        """Register a handler or a hook. Registering the same object twice has no effect.
 
         Raises:
             DuplicateHandlerError: Another handler has the same name and version.
             ValueError: The handler uses process isolation but is not importable.
             TypeError: The object is not a handler.
         """
+        if isinstance(handler, Hook):
+            self.hooks.add(handler)
+            return
         added = handler.handler if isinstance(handler, HandlerDefinition) else handler
         if not isinstance(added, Handler):
             raise TypeError(
@@ -65,10 +73,10 @@ class HandlerRegistry:
             )
 
     def load(self, module: str) -> None:
-        """Import a module and register the handlers in it and in the submodules that it imports.
+        """Import a module and register the handlers and hooks in it and in the submodules that it imports.
 
         Raises:
-            HandlerModuleError: The import failed, or no handlers were found.
+            HandlerModuleError: The import failed, or no handlers or hooks were found.
             DuplicateHandlerError: Two handlers have the same name and version.
         """
         found = list(_find_handlers(_import_module(module)))
@@ -149,11 +157,12 @@ def _module_error(module: str, error: BaseException) -> HandlerModuleError:
     return HandlerModuleError(module, problem, user_frames[-1].filename, user_frames[-1].lineno or 0)
 
 
-def _find_handlers(module: ModuleType) -> Iterator[HandlerDefinition]:
+def _find_handlers(module: ModuleType) -> Iterator[HandlerDefinition | Hook]:
     prefix = f"{module.__name__}."
     for name, loaded in sorted(sys.modules.items()):
         if name != module.__name__ and not name.startswith(prefix):
             continue
         for value in vars(loaded).values():
-            if isinstance(value, HandlerDefinition):
+            # `isinstance` would evaluate lazy proxy objects, such as Django's settings.
+            if issubclass(type(value), HandlerDefinition | Hook):
                 yield value

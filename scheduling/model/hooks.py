@@ -1,0 +1,136 @@
+"""Hooks: user functions that run when a worker starts or stops, around attempts and around submissions.
+
+Invariant: like handlers, hooks have no global registry. A worker finds them by scanning its handler modules.
+"""
+
+import contextlib
+import functools
+import inspect
+from collections.abc import AsyncIterator, Callable, Iterator
+from dataclasses import dataclass, field
+from typing import Any, Literal
+
+from quorate.scheduling.model.handler import signature_of
+
+HookKind = Literal["on_worker_start", "on_worker_stop", "attempt_middleware", "submit_middleware"]
+
+
+class Hook:
+    """A function decorated as a hook. Calling a middleware hook returns a context manager."""
+
+    def __init__(self, kind: HookKind, function: Callable[..., Any], parameters: tuple[str, ...]) -> None:
+        functools.update_wrapper(self, function)
+        self.kind = kind
+        self.name: str = getattr(function, "__qualname__", repr(function))
+        self.is_async = inspect.iscoroutinefunction(function) or inspect.isasyncgenfunction(function)
+        is_generator = inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function)
+        is_middleware = kind.endswith("middleware")
+        if not callable(function) or is_generator != is_middleware:
+            expected = "a generator function that yields once" if is_middleware else "a function that does not yield"
+            raise TypeError(f"@quorate.{kind} cannot decorate {self.name}: expected {expected}")
+        try:
+            signature_of(function).bind(*parameters)
+        except TypeError as error:
+            call = f"{self.name}({', '.join(parameters)})"
+            raise TypeError(f"@quorate.{kind} cannot decorate {self.name}: it is called as {call}: {error}") from None
+        self._function = function
+        if is_middleware:
+            wrap: Any = contextlib.asynccontextmanager if self.is_async else contextlib.contextmanager
+            self._function = wrap(function)
+
+    def __call__(self, *args: Any) -> Any:
+        return self._function(*args)
+
+    def __repr__(self) -> str:
+        return f"<{self.kind} hook {self.name}>"
+
+
+@dataclass(slots=True)
+class Hooks:
+    """The hooks of one worker by kind, in the order in which they were found."""
+
+    on_worker_start: list[Hook] = field(default_factory=list)
+    on_worker_stop: list[Hook] = field(default_factory=list)
+    attempt_middleware: list[Hook] = field(default_factory=list)
+    submit_middleware: list[Hook] = field(default_factory=list)
+
+    def add(self, hook: Hook) -> None:
+        """Register a hook. Registering the same hook twice has no effect."""
+        hooks: list[Hook] = getattr(self, hook.kind)
+        if hook not in hooks:
+            hooks.append(hook)
+
+
+def on_worker_start(function: Callable[[], object]) -> Hook:
+    """Run a function once in each worker, before its first attempt.
+
+    An `async def` function runs on the event loop that the worker's async handlers share. If the function raises, the
+    worker does not start.
+
+    Args:
+        function: A regular or `async def` function without parameters.
+
+    Returns:
+        The hook. Assign it to a name in a handler module, as the decorator syntax does.
+
+    Raises:
+        TypeError: The function is a generator or requires arguments.
+    """
+    return Hook("on_worker_start", function, ())
+
+
+def on_worker_stop(function: Callable[[], object]) -> Hook:
+    """Run a function once in each worker that stops gracefully, after its last attempt.
+
+    Stop hooks run in the reverse order of their definition. An exception is logged, and the remaining hooks still run.
+
+    Args:
+        function: A regular or `async def` function without parameters.
+
+    Returns:
+        The hook.
+
+    Raises:
+        TypeError: The function is a generator or requires arguments.
+    """
+    return Hook("on_worker_stop", function, ())
+
+
+def attempt_middleware(function: Callable[[Any], Iterator[None] | AsyncIterator[None]]) -> Hook:
+    """Run a generator around each attempt, in the thread or asyncio task of the handler.
+
+    The generator receives the attempt's `Context` and yields once, as with `contextlib.contextmanager`. The handler
+    runs at the `yield`, where its exception is raised. A regular generator wraps every attempt, and an async generator
+    wraps only the attempts of `async def` handlers. The middleware that is defined first is the outermost.
+
+    Args:
+        function: A generator function with one parameter.
+
+    Returns:
+        The hook.
+
+    Raises:
+        TypeError: The function is not a generator or does not accept one argument.
+    """
+    return Hook("attempt_middleware", function, ("context",))
+
+
+def submit_middleware(function: Callable[[dict[str, Any]], Iterator[None]]) -> Hook:
+    """Run a generator around each submission.
+
+    The generator receives the task request as a dictionary, which it may modify, and yields once. In a handler module,
+    it applies to the tasks that handlers submit. Pass it to `Client(middleware=[...])` to apply it to a client.
+
+    Args:
+        function: A regular generator function with one parameter.
+
+    Returns:
+        The hook.
+
+    Raises:
+        TypeError: The function is not a regular generator or does not accept one argument.
+    """
+    hook = Hook("submit_middleware", function, ("request",))
+    if hook.is_async:
+        raise TypeError(f"@quorate.submit_middleware cannot decorate {hook.name}: expected `def`, not `async def`")
+    return hook
