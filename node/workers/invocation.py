@@ -8,21 +8,17 @@ import asyncio
 from collections.abc import Mapping
 from typing import Any
 
-import msgspec
-
 from quorate.node.handlers.context import Context, reset_current, set_current
-from quorate.node.workers import arguments
+from quorate.node.workers.arguments import encode_result, prepare_arguments
 from quorate.node.workers.errors import exception_class_names, sanitize, to_task_error
-from quorate.scheduling.model.handler import BadArguments, Handler
+from quorate.scheduling.model.handler import Handler
 from quorate.scheduling.model.outcomes import Fail, RetryAfter, Snooze
 from quorate.scheduling.model.task import Attempt, AttemptOutcome, Failed, Returned, Snoozed, Succeeded, TaskError
-from quorate.scheduling.policy.graph import MissingResult, NestingTooDeepError
 
 OWN_FILES = frozenset({__file__, asyncio.runners.__file__, asyncio.base_events.__file__})
 
 SNOOZE_REASON_MAX = 200
 """Maximum number of characters recorded from the reason that a handler gives when it postpones its task."""
-ENCODER = msgspec.json.Encoder()
 
 
 def invoke_handler(handler: Handler, attempt: Attempt, context: Context, result_max_bytes: int) -> AttemptOutcome:
@@ -33,11 +29,12 @@ def invoke_handler(handler: Handler, attempt: Attempt, context: Context, result_
     context.definition = handler
     token = set_current(context)
     try:
-        argument_error = _prepare_arguments(handler, attempt, context)
-        if argument_error is not None:
-            return Failed(argument_error, context.elapsed_ms)
+        arguments = prepare_arguments(attempt, handler)
+        if isinstance(arguments, TaskError):
+            return Failed(arguments, context.elapsed_ms)
+        context.args = arguments
         value = _call(handler, context)
-        result = _encode_result(value, handler, result_max_bytes)
+        result = encode_result(value, handler, result_max_bytes)
     # Also catch SystemExit and similar exceptions, because the worker must survive.
     except BaseException as exception:  # noqa: BLE001
         if context.stop_reason:
@@ -60,18 +57,6 @@ def _outcome_from_exception(exception: BaseException, elapsed_ms: int) -> Attemp
     if isinstance(exception, RetryAfter):
         return Failed(error, elapsed_ms, class_names, "retry", round(exception.seconds * 1000))
     return Failed(error, elapsed_ms, class_names)
-
-
-def _prepare_arguments(handler: Handler, attempt: Attempt, context: Context) -> TaskError | None:
-    """Set `context.args`, or return an error if the arguments are invalid."""
-    try:
-        context.args = arguments.decode_arguments(attempt.args, attempt.results)
-        handler.check_arguments(context.args)
-    except MissingResult as error:
-        return TaskError("MissingResult", str(error))
-    except (BadArguments, NestingTooDeepError, msgspec.DecodeError, RecursionError) as error:
-        return TaskError("BadArguments", str(error))
-    return None
 
 
 def _call(handler: Handler, context: Context) -> Any:
@@ -103,16 +88,3 @@ def _call_async(handler: Handler, context: Context) -> Any:
 
     with asyncio.Runner(loop_factory=context.loop_factory) as runner:
         return runner.run(main())
-
-
-def _encode_result(value: Any, handler: Handler, max_bytes: int) -> bytes | TaskError:
-    try:
-        result = ENCODER.encode(value)
-    # Encoding a user-defined value can raise anything.
-    except Exception as error:  # noqa: BLE001
-        problem = f"{handler.name} returned a {type(value).__name__} that is not JSON-serializable: {error}"
-        return TaskError("ResultNotSerializable", problem[:500].encode("utf-8", "backslashreplace").decode())
-    if len(result) > max_bytes:
-        problem = f"the result of {handler.name} is {len(result)} bytes as JSON (limit {max_bytes})"
-        return TaskError("ResultTooLarge", f"{problem}; store it externally and return a reference")
-    return result

@@ -101,9 +101,25 @@ class ArgumentMismatch(msgspec.Struct, frozen=True):
     problem: str
 
 
+def accepts_arguments(declaration: Declaration, args: bytes) -> bool:
+    """Return whether a handler with this declaration may accept a task's JSON arguments.
+
+    False means that the handler would certainly reject them. The function is deterministic and never raises.
+    """
+    if declaration.signature is None:
+        return True
+    try:
+        decoded = msgspec.json.decode(args) if args else {}
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+        return False
+    return isinstance(decoded, dict | list) and find_mismatch(declaration.signature, decoded) is None
+
+
 def find_mismatch(signature: Signature, args: Sequence[Any] | Mapping[str, Any]) -> ArgumentMismatch | None:
     """Return the first mismatch between `args` and the signature, or None if the arguments are valid."""
     if isinstance(args, Mapping):
+        if "$result" in args or "$results" in args:
+            return None  # The arguments are another task's result, which is not known yet.
         return _find_keyword_mismatch(signature, args)
     given = len(args)
     if given > len(signature.positional) and not signature.var_positional:

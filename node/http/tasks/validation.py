@@ -17,9 +17,6 @@ BUILTIN_HANDLERS: Final = frozenset({"builtin.echo", "builtin.sleep", "builtin.f
 """Handlers that every peer provides. `builtin.shell` is excluded because it is disabled by default."""
 
 
-RESULT: Final = "$result"
-
-
 class InvalidTask(NamedTuple):
     """A validation error for the task at `position` in a request."""
 
@@ -105,8 +102,6 @@ def _check_signature(
     service: HttpService, handler: str, args: Sequence[Any] | Mapping[str, Any]
 ) -> tuple[str, str] | None:
     """Check a task's arguments against its handler's signature. On a mismatch, return the field and a message."""
-    if isinstance(args, Mapping) and RESULT in args:
-        return None  # The arguments are another task's result, which is not known yet.
     declaration = service.find_declaration(handler)
     if declaration is None or declaration.signature is None:
         return None

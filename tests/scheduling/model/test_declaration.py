@@ -6,7 +6,7 @@ from typing import Any
 from hypothesis import given
 from hypothesis import strategies as st
 
-from quorate.scheduling.model.declaration import declare, find_mismatch
+from quorate.scheduling.model.declaration import accepts_arguments, declare, find_mismatch
 from quorate.scheduling.model.handler import Handler
 
 
@@ -48,3 +48,13 @@ def test_handler_declaration_omits_signature_with_too_many_parameters() -> None:
     kind = inspect.Parameter.POSITIONAL_OR_KEYWORD
     wide.__signature__ = inspect.Signature([inspect.Parameter(f"p{n}", kind) for n in range(100)])  # type: ignore[attr-defined]
     assert declare(Handler("h", wide)).signature is None
+
+
+@pytest.mark.parametrize(
+    ("args", "accepted"),
+    [(b'{"order":"o-1"}', True), (b'["o-1"]', True), (b'{"$result":"x"}', True), (b"", False), (b"{", False)],
+)
+def test_accepts_arguments_checks_json_against_the_signature(args: bytes, accepted: bool) -> None:
+    def ship(order: str) -> None: ...
+
+    assert accepts_arguments(declare(Handler("h", ship)), args) is accepted
