@@ -5,11 +5,14 @@ Invariants:
 - Arguments without `$result` references are not searched for them.
 """
 
+from collections.abc import Mapping
+from typing import cast
+
 import msgspec
 
 from quorate.scheduling.model.handler import Arguments, BadArguments, Handler
-from quorate.scheduling.model.task import Attempt, TaskError
-from quorate.scheduling.policy.graph import MissingResult, NestingTooDeepError
+from quorate.scheduling.model.task import Attempt, TaskError, TaskId
+from quorate.scheduling.policy.graph import MissingResult, NestingTooDeepError, fill_results
 
 RESULT_MARKER = b'"$result'
 """Bytes that show whether JSON arguments may contain a `$result` reference.
@@ -43,3 +46,13 @@ def encode_result(value: object, handler: Handler, max_bytes: int) -> bytes | Ta
         problem = f"the result of {handler.name} is {len(result)} bytes as JSON (limit {max_bytes})"
         return TaskError("ResultTooLarge", f"{problem}; store it externally and return a reference")
     return result
+
+
+def decode_arguments(args: bytes, results: Mapping[TaskId, bytes]) -> Arguments:
+    """Decode arguments and substitute dependency results. Raises if they are not a JSON object or array."""
+    value = msgspec.json.decode(args) if args else {}
+    if RESULT_MARKER in args:
+        value = fill_results(value, {task: msgspec.json.decode(result) for task, result in results.items()})
+    if not isinstance(value, dict | list):
+        raise BadArguments(f"args: expected a JSON object or array, got {type(value).__name__}")
+    return cast("Arguments", value)
