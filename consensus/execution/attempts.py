@@ -65,7 +65,7 @@ def can_run_offline(task: NewTask) -> bool:
     options = task.options
     if options is None or options.island is None or not options.island.run:
         return False
-    if task.held or task.after or task.not_before_ms:
+    if task.held or task.after or task.not_before_ms or task.delay_ms:
         return False
     return not (options.requires or options.where or options.throttle is not None or options.group)
 
@@ -267,7 +267,7 @@ class AttemptManager:
             self._claim(claims, self._replica.propose)
 
     def _can_claim_immediately(self, task: NewTask, session: PeerSession) -> bool:
-        waits = task.held or task.not_before_ms or task.after
+        waits = task.held or task.not_before_ms or task.delay_ms or task.after
         return (
             not waits
             and task.handler in session.info.handlers

@@ -247,6 +247,8 @@ def build_task(
     island = _build_island_options(request, task, context, effective)
     not_before_ms = to_epoch_ms(request.not_before, "not_before")
     deadline_ms = to_epoch_ms(request.deadline, "deadline")
+    if not_before_ms and request.delay:
+        raise invalid_field("delay", "`delay` and `not_before` both set the start time; remove one of them")
     return NewTask(
         id=task,
         handler=request.handler,
@@ -267,6 +269,7 @@ def build_task(
         principal=context.principal,
         trace=context.trace,
         options=_build_options(request, context, island),
+        delay_ms=round(request.delay * 1000),
     )
 
 
@@ -496,6 +499,7 @@ def _compute_digest(request: TaskRequest, not_before_ms: int, deadline_ms: int) 
         request.total_timeout,
         request.throttle,
         request.config,
+        request.delay,
     )
     partition_options = (request.on_partition, request.island, request.on_conflict, request.merge, request.compensate)
     encoded = _canonical((*contents, partition_options) if any(partition_options) else contents)

@@ -12,6 +12,7 @@ Invariants:
 import itertools
 import re
 from collections.abc import Callable, Mapping, Sequence
+from datetime import timedelta
 from typing import Any, Protocol
 
 import msgspec
@@ -324,6 +325,8 @@ def check_version(expect: Any) -> None:
 def _encode_request(request: dict[str, Any], namespace: str) -> bytes:
     """Encode a task as an HTTP request body, replacing handles in `after` with their IDs."""
     body = {"namespace": namespace, **request}
+    if isinstance(delay := body.get("delay"), timedelta):
+        body["delay"] = delay.total_seconds()
     if "after" in body:
         body["after"] = [getattr(name, "id", name) for name in body["after"]]
     try:

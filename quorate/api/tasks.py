@@ -34,6 +34,7 @@ from quorate.scheduling.placement.constraints import ATTRIBUTE_DESCRIPTION
 from quorate.scheduling.placement.resources import AMOUNT_DESCRIPTION, MAX_RESOURCES, NAME_PATTERN
 
 MAX_RETRY_ERRORS: Final = 50
+MAX_DELAY_S: Final = 3_650 * 24 * 3600
 MAX_THROTTLE_STARTS: Final = 1_000
 MAX_THROTTLE_PERIOD_S: Final = 7 * 24 * 3600
 MAX_FILTER_LABELS: Final = 16
@@ -171,6 +172,8 @@ class TaskRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_on
         priority: Higher priorities run first. Defaults to the handler's priority, then to 0.
         deadline: Time by which the task should finish.
         not_before: Earliest start time.
+        delay: Seconds from the commit of the submission to the earliest start time, on the cluster's clock. It cannot
+            be combined with `not_before`.
         timeout: Timeout of each attempt, in seconds. Defaults to the handler's timeout, then to the cluster's.
         at_deadline: Action at the deadline: do nothing, cancel the task, or escalate it to the highest priority.
         total_timeout: Seconds allowed from submission to completion, including all attempts and delays.
@@ -206,6 +209,7 @@ class TaskRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_on
     priority: Priority | UnsetType = UNSET
     deadline: Timestamp | None = None
     not_before: Timestamp | None = None
+    delay: Annotated[float, Meta(ge=0, le=MAX_DELAY_S, description=f"seconds, 0 to {MAX_DELAY_S:,}")] = 0.0
     timeout: AttemptSeconds | None = None
     at_deadline: DeadlineAction = "nothing"
     total_timeout: Annotated[float, Meta(ge=0, le=MAX_TIMEOUT_S, description="seconds; 0 for no limit")] = 0.0

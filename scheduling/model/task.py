@@ -101,6 +101,8 @@ class NewTask(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, 
     trace: str = ""
     """The submitter's W3C `traceparent`."""
     options: TaskOptions | None = None
+    delay_ms: Ms = 0
+    """If not 0, the start time is this long after the timestamp of the log entry that accepts the task."""
 
 
 class Task(msgspec.Struct, array_like=True, gc=False):

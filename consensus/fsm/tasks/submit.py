@@ -26,6 +26,7 @@ from quorate.consensus.fsm.tasks.group_members import (
 from quorate.consensus.fsm.tasks.transitions import enqueue, submit_held
 from quorate.consensus.protocol.commands import Applied, Done, FinishedDependency, Refused, RetryTask, Submit, reject
 from quorate.scheduling.model.task import TERMINAL_STATES, NewTask, State, Task, TaskId, total_args_bytes
+from quorate.scheduling.model.types import MAX_MS
 from quorate.scheduling.policy.graph import find_cycle
 
 NOTIFIED = NotifyState.COMPLETE
@@ -223,7 +224,7 @@ def _new_record(store: Store, new: NewTask, args: bytes, after: tuple[TaskId, ..
         new.priority,
         new.key,
         new.digest,
-        new.not_before_ms,
+        min(store.wall_ms + new.delay_ms, MAX_MS) if new.delay_ms else new.not_before_ms,
         new.deadline_ms,
         new.timeout_ms,
         after,

@@ -48,6 +48,12 @@ def _parse_throttle(_ctx: click.Context, _param: click.Parameter, given: str | N
     help="Whether the task fails or runs if a dependency fails.",
 )
 @click.option("--not-before", metavar="TIME", help="Earliest start time, such as 2026-11-20T18:00:00Z.")
+@click.option(
+    "--delay",
+    type=click.FloatRange(min=0),
+    metavar="SECONDS",
+    help="Start no earlier than this long after the cluster accepts the task.",
+)
 @click.option("--deadline", metavar="TIME", help="Time by which the task should finish.")
 @click.option("--retry-preset", type=click.Choice(["online", "on-premises"]), help="Use a predefined retry schedule.")
 @click.option("--retry-on", metavar="ERRORS", help="Retry only these errors, such as 'GatewayDown:503;Timeout'.")

@@ -6,7 +6,7 @@ from typing import Any, Protocol, TypedDict, runtime_checkable
 import msgspec
 
 from quorate.api.groups import GroupInfo, GroupMemberInfo
-from quorate.client.protocol.tasks import build_compensation, encode_tasks
+from quorate.client.protocol.tasks import build_compensation, convert_durations, encode_tasks
 from quorate.errors import QuorateError
 
 TaskObject = Mapping[str, Any]
@@ -89,9 +89,7 @@ def build_template(task: TaskTemplate) -> dict[str, Any]:
     """Build the task template for a group that runs one task per input item, with the item as an argument."""
     if isinstance(task, str):
         return {"handler": task}
-    if isinstance(task, HasTemplate):
-        return task.template()
-    return dict(task)
+    return dict(convert_durations(task.template() if isinstance(task, HasTemplate) else task))
 
 
 def build_group_request(mode: str, fields: Mapping[str, Any], options: GroupOptions) -> dict[str, Any]:

@@ -7,7 +7,7 @@ import itertools
 import os
 import secrets
 from collections.abc import Iterable, Mapping, Sequence
-from datetime import datetime
+from datetime import datetime, timedelta
 from typing import Any, ParamSpec, Protocol, TypedDict, TypeVar
 
 import msgspec
@@ -35,6 +35,8 @@ class TaskOptions(TypedDict, total=False):
         priority: Priority from -100 to 100. Higher priorities run first.
         deadline: Time by which the task should finish, with a time zone.
         not_before: Earliest start time, with a time zone.
+        delay: Seconds or a `timedelta` to wait before the task may start. The cluster measures the delay from the time
+            at which it commits the task, so the submitter's clock does not matter.
         at_deadline: Action to take when the deadline passes.
         total_timeout: Seconds allowed for all attempts together.
         timeout: Seconds allowed per attempt, or 0 for no limit.
@@ -64,6 +66,7 @@ class TaskOptions(TypedDict, total=False):
     priority: int
     deadline: datetime | str
     not_before: datetime | str
+    delay: float | timedelta
     at_deadline: str
     total_timeout: float
     timeout: float
@@ -130,8 +133,15 @@ def encode_tasks(tasks: Iterable[Mapping[str, Any]]) -> list[bytes]:
     return lines
 
 
+def convert_durations(task: Mapping[str, Any]) -> Mapping[str, Any]:
+    """Return a task request whose `timedelta` options are replaced with seconds."""
+    delay = task.get("delay")
+    return {**task, "delay": delay.total_seconds()} if isinstance(delay, timedelta) else task
+
+
 def _normalize(task: Mapping[str, Any]) -> Mapping[str, Any]:
-    """Convert handles, `Retry` objects and nested task requests to their wire form."""
+    """Convert handles, durations, `Retry` objects and nested task requests to their wire form."""
+    task = convert_durations(task)
     after, retry = task.get("after"), task.get("retry")
     on_failure, compensation = task.get("on_failure"), task.get("compensate")
     if not after and on_failure is None and compensation is None and not isinstance(retry, Retry):

@@ -17,6 +17,7 @@ from quorate.consensus.protocol.commands import (
     Submit,
 )
 from quorate.scheduling.model.task import State, TaskId
+from quorate.scheduling.model.types import MAX_MS
 from tests.consensus.fsm.harness import START_MS, LogHarness, check_invariants, id_of, new
 
 
@@ -32,6 +33,26 @@ def test_initial_state_follows_task_options() -> None:
     log.submit(new(1, held=True), new(2, not_before_ms=START_MS + 60_000), new(3, after=(1,)), new(4))
     assert [log.state(number) for number in (1, 2, 3, 4)] == ["held", "scheduled", "blocked", "ready"]
     assert log.machine.counts() == {"default": {State.HELD: 1, State.SCHEDULED: 1, State.BLOCKED: 1, State.READY: 1}}
+    check_invariants(log.machine)
+
+
+def test_delay_starts_at_the_commit_and_a_repeated_request_does_not_move_it() -> None:
+    log = LogHarness()
+    log.wait(7_000)
+    log.submit(new(1, key="k", digest=b"x", delay_ms=5_000))
+    start_ms = log.wall_ms + 5_000
+    log.wait(3_000)
+    assert log.submit(new(2, key="k", digest=b"x", delay_ms=5_000)) == [id_of(1)]
+    assert log.task(1).not_before_ms == start_ms
+    log.wait(start_ms - log.wall_ms - 2)
+    assert log.state(1) == "scheduled"
+    log.wait(0)
+    assert log.state(1) == "ready"
+
+
+def test_largest_delay_keeps_the_state_restorable() -> None:
+    log = LogHarness()
+    log.submit(new(1, delay_ms=MAX_MS))
     check_invariants(log.machine)
 
 

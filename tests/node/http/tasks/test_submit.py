@@ -36,6 +36,7 @@ FULL: dict[str, Any] = {
     "priority": -7,
     "deadline": "2036-01-02T03:04:05.678+01:00",
     "not_before": "2035-01-02T03:04:05Z",
+    "delay": 0,
     "timeout": 12.5,
     "held": False,
     "after": [],
