@@ -37,6 +37,7 @@ from quorate.consensus.protocol.events import Event, TaskEvent
 from quorate.consensus.replica.lookup import look_up_submission
 from quorate.consensus.replica.proposer import Reply
 from quorate.consensus.replica.replica import Replica
+from quorate.scheduling.model.hlc import clock_offset_ms
 from quorate.scheduling.model.options import OnPartition
 from quorate.scheduling.model.task import (
     Attempt,
@@ -70,8 +71,8 @@ def can_run_offline(task: NewTask) -> bool:
     return not (options.requires or options.where or options.throttle is not None or options.group)
 
 
-def build_attempt(machine: StateMachine, task: Task, fence: int) -> Attempt:
-    """Build the description that the workers need to run a claimed task."""
+def build_attempt(machine: StateMachine, task: Task, fence: int, now: float) -> Attempt:
+    """Build the description that the workers need to run a task whose claim was applied at the monotonic time `now`."""
     options = task.options
     return Attempt(
         task=task.id,
@@ -100,6 +101,7 @@ def build_attempt(machine: StateMachine, task: Task, fence: int) -> Attempt:
         on_partition=on_partition(task),
         version="" if task.runtime is None else task.runtime.version,
         rollouts=() if task.runtime is None else task.runtime.rollouts,
+        clock_offset_ms=clock_offset_ms(machine.stamp, now),
     )
 
 
@@ -333,7 +335,7 @@ class AttemptManager:
             return
         self._hit("work.start")
         self._held[task.id] = fence
-        self._ports.work.start(build_attempt(self._replica.machine, task, fence))
+        self._ports.work.start(build_attempt(self._replica.machine, task, fence, self._replica.now()))
 
     def on_work_done(self, task: TaskId, fence: int, result: AttemptOutcome) -> None:
         """Commit the outcome of an attempt. The workers call this exactly once per started attempt."""

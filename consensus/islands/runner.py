@@ -15,6 +15,7 @@ import msgspec
 from quorate.consensus.protocol.commands import FinishOp, SetError, SetResult, StageTasks
 from quorate.consensus.protocol.commands.reconciliation import ATTEMPTS_MAX, OfflineResult
 from quorate.consensus.protocol.ports import PeerId, Ports
+from quorate.scheduling.model.hlc import clock_offset_ms
 from quorate.scheduling.model.task import (
     Attempt,
     AttemptOutcome,
@@ -140,7 +141,8 @@ class OfflineRunner:
         self.running += 1
         job.started_stamp = job.started_stamp or self._island.stamp()
         number = job.attempt.attempt if job.attempts == 1 else job.attempt.attempt + 1
-        job.attempt = msgspec.structs.replace(job.attempt, attempt=number)
+        offset_ms = clock_offset_ms(self._island.stamp(), self._island.ports.clock.monotonic())
+        job.attempt = msgspec.structs.replace(job.attempt, attempt=number, clock_offset_ms=offset_ms)
         self._island.ports.work.start(job.attempt)
 
     def on_work_done(self, task: TaskId, outcome: AttemptOutcome) -> None:

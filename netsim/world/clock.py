@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import Any
 
 WALL_START_MS = 1_750_000_000_000
-"""An arbitrary fixed Unix time at which all wall clocks start."""
+"""The Unix time at which all wall clocks start by default."""
 
 
 class VirtualClock:
@@ -47,7 +47,7 @@ class VirtualClock:
         return self._from_own + (self._world.now - self._from_world) * self._rate
 
     def wall_ms(self) -> int:
-        return WALL_START_MS + self._offset_ms + int(self.monotonic() * 1000)
+        return self._world.wall_start_ms + self._offset_ms + int(self.monotonic() * 1000)
 
     def furthest_ms(self) -> int:
         """Return what the wall clock would read now if its largest forward jump were still in effect."""
@@ -62,6 +62,8 @@ class TimeSource:
     """Provides the current simulation time, in seconds."""
 
     now: float = 0.0
+    wall_start_ms: int = WALL_START_MS
+    """The Unix time that corresponds to simulation time 0."""
 
 
 class SeededEntropy:

@@ -34,7 +34,7 @@ from quorate.node.handlers.locks import AttemptLock, HeldLock, LockOptions, Sema
 from quorate.node.handlers.rpc import NullChannel, OperationTimeoutError, RpcChannel, expect_success, expect_value
 from quorate.node.handlers.signals import CancellationSignal, Deadline, SignalNotifier
 from quorate.node.handlers.work_queue import iter_work_items
-from quorate.node.system.clock import THREAD_CLOCK
+from quorate.node.system.clock import BOOT_CLOCK, THREAD_CLOCK
 from quorate.scheduling.model.barrier import BarrierStyle, OnDeath
 from quorate.scheduling.model.effects import Effect
 from quorate.scheduling.model.handler import Arguments, Handler
@@ -100,6 +100,8 @@ class Context:
 
     loop_factory: Callable[[], asyncio.AbstractEventLoop] | None = None
     """Event loop factory for `async def` handlers. None selects the asyncio default."""
+    peer_clock: Clock = BOOT_CLOCK
+    """The host clock that the peer uses, to which `Attempt.clock_offset_ms` refers."""
 
     def __init__(self, attempt: Attempt, settings: StagingSettings, clock: Clock = THREAD_CLOCK) -> None:
         self._attempt = attempt
@@ -214,11 +216,26 @@ class Context:
         at_ms = self._attempt.occurrence_ms
         return datetime.fromtimestamp(at_ms / 1000, UTC) if at_ms else None
 
+    def now(self) -> datetime:
+        """Get the cluster's current time, which is the clock that `not_before`, deadlines and schedules follow.
+
+        The time continues from the timestamp that the leader gave to the start of this attempt, so a wrong clock on
+        this host does not affect it. In the pytest fixture, it is the simulated time.
+
+        Returns:
+            A timezone-aware time in UTC with millisecond precision. It never decreases during an attempt.
+        """
+        return datetime.fromtimestamp(self._now_ms() / 1000, UTC)
+
+    def _now_ms(self) -> int:
+        clock, offset_ms = self.peer_clock, self._attempt.clock_offset_ms
+        return clock.wall_ms() if offset_ms is None else offset_ms + int(clock.monotonic() * 1000)
+
     @property
     def deadline(self) -> Deadline:
         """The time by which this attempt must finish."""
         if self._deadline is None:
-            self._deadline = Deadline(self._attempt, self.started_at, self._clock)
+            self._deadline = Deadline(self._attempt, self.started_at, self._clock, self._now_ms())
         return self._deadline
 
     @property

@@ -1,7 +1,7 @@
 """Deadlines and cancellation signals for running handlers.
 
 Invariants:
-- Remaining time is measured with the monotonic clock. The wall clock is read once, when the deadline is created.
+- Remaining time is measured with the monotonic clock. The cluster's time is read once, when the deadline is created.
 - A signal is set at most once, by the runtime, and is never cleared. Setting it does not block, and any thread can
   read it.
 """
@@ -21,8 +21,8 @@ class Deadline:
 
     __slots__ = ("_clock", "_ends_at", "_ends_wall_ms")
 
-    def __init__(self, attempt: Attempt, started_at: float, clock: Clock) -> None:
-        wall_ms, now = clock.wall_ms(), clock.monotonic()
+    def __init__(self, attempt: Attempt, started_at: float, clock: Clock, wall_ms: int) -> None:
+        now = clock.monotonic()
         limits_ms = [attempt.timeout_ms] if attempt.timeout_ms else []
         if attempt.deadline_ms:
             limits_ms.append(attempt.deadline_ms - wall_ms + round((now - started_at) * 1000))
@@ -37,7 +37,7 @@ class Deadline:
 
     @property
     def at(self) -> datetime | None:
-        """The deadline in UTC according to this host's clock, or None if there is no limit."""
+        """The deadline in UTC according to the cluster's clock, or None if there is no limit."""
         return None if self._ends_at == NO_LIMIT_S else datetime.fromtimestamp(self._ends_wall_ms / 1000, UTC)
 
 

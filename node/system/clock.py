@@ -34,6 +34,7 @@ class ThreadClock:
         return time.time_ns() // 1_000_000
 
 
+BOOT_CLOCK = BootClock()
 THREAD_CLOCK = ThreadClock()
 
 

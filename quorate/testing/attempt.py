@@ -5,6 +5,7 @@ Whenever the handler waits or checks for a change through that context, it pause
 """
 
 from collections.abc import Callable
+from datetime import datetime
 from typing import Any, Protocol
 
 from quorate.consensus.protocol.handler_rpc import RpcRequest, RpcResponse
@@ -117,11 +118,12 @@ class VirtualSignal(CancellationSignal):
 
 
 class VirtualContext(Context):
-    __slots__ = ("_scheduler",)
+    __slots__ = ("_scheduler", "peer_clock")
 
     def __init__(self, attempt: Attempt, scheduler: HandlerScheduler) -> None:
         super().__init__(attempt, DEFAULT_STAGING, scheduler.clock)
         self._scheduler = scheduler
+        self.peer_clock = scheduler.clock
         self.notifier = VirtualWaker(scheduler)
         self.channel = VirtualChannel(self.notifier, scheduler)
         self.cancelled = VirtualSignal(self.notifier, scheduler)
@@ -144,6 +146,10 @@ class VirtualContext(Context):
 
     def loop_factory(self) -> VirtualLoop:
         return VirtualLoop(self._scheduler.clock, self._scheduler.pause_loop)
+
+    def now(self) -> datetime:
+        self._scheduler.pause(0.0)
+        return super().now()
 
     def submit(self, handler: str | TaskRequestBuilder, /, *args: Any, **kwargs: Any) -> StagedHandle:
         self._scheduler.pause(0.0)

@@ -8,6 +8,7 @@ Invariants:
 
 import random
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from datetime import UTC, datetime
 from types import ModuleType, TracebackType
 from typing import Any, ParamSpec, TypeVar
 
@@ -24,6 +25,7 @@ from quorate.netsim.world.workers import SLOTS, WorkObserver
 from quorate.netsim.world.world import AttemptCallback, World
 from quorate.node.handlers import builtin
 from quorate.node.handlers.registry import HandlerRegistry
+from quorate.node.system.zones import load_zone
 from quorate.scheduling.model.handler import Handler, HandlerDefinition
 from quorate.scheduling.model.task import TaskId
 from quorate.testing.chaos import DEFAULT_KINDS, ChaosInjector
@@ -42,6 +44,7 @@ P = ParamSpec("P")
 R = TypeVar("R")
 
 STARTUP_TIMEOUT_S = 15.0
+START_YEARS = range(1971, 2200)
 CRASH_KINDS = frozenset({"kill", "power"})
 RUN_MAX_S = 100_000.0
 """The most virtual seconds that one `run` call accepts. A larger value was probably meant as milliseconds."""
@@ -55,12 +58,14 @@ class Cluster(Submitter):
     Args:
         seed: Seed for all randomness in the simulation.
         peers: Number of peers, from 1 to 9.
+        start: Simulated date and time at which the cluster starts. It must have a time zone. Defaults to
+            2025-06-15 15:06:40 UTC.
 
     Raises:
-        ValueError: `peers` is out of range.
+        ValueError: `peers` or `start` is invalid.
     """
 
-    def __init__(self, seed: int = 0, *, peers: int = 3) -> None:
+    def __init__(self, seed: int = 0, *, peers: int = 3, start: datetime | None = None) -> None:
         if not 1 <= peers <= MAX_PEERS:
             raise ValueError(f"peers: got {peers}, expected 1 to {MAX_PEERS}")
         self.seed = seed
@@ -68,6 +73,10 @@ class Cluster(Submitter):
         """A seeded random number generator for tests and handlers."""
         self._trace = Trace(keep=True)
         self._world = World(seed, conditions=Conditions(peers=peers), trace=self._trace)
+        if start is not None:
+            self._world.wall_start_ms = _start_ms(start)
+        for host in self._world.hosts.values():
+            host.zones = load_zone
         self._registry = HandlerRegistry(_builtin_handlers())
         self._workers: list[LockstepWorkers] = []
         self._world.make_work = self._make_workers
@@ -200,6 +209,11 @@ class Cluster(Submitter):
     def now(self) -> float:
         """Virtual seconds since the simulation started."""
         return self._world.now
+
+    @property
+    def wall_time(self) -> datetime:
+        """The simulated date and time in UTC. Handlers read it with `quorate.current().now()`."""
+        return datetime.fromtimestamp((self._world.wall_start_ms + int(self.now * 1000)) / 1000, UTC)
 
     def run(self, seconds: float) -> None:
         """Advance virtual time.
@@ -571,6 +585,15 @@ class Cluster(Submitter):
         self._trace.record(
             effect.at, "effect", effect.peer, name=effect.name, what=details, task=effect.task, fence=effect.fence
         )
+
+
+def _start_ms(start: object) -> int:
+    if not isinstance(start, datetime) or start.utcoffset() is None or start.year not in START_YEARS:
+        raise ValueError(
+            f"start: got {start!r}, expected a datetime with a time zone in the years {START_YEARS[0]} to "
+            f"{START_YEARS[-1]}, such as datetime(2030, 1, 1, tzinfo=UTC)"
+        )
+    return round(start.timestamp() * 1000)
 
 
 def _never() -> bool:

@@ -27,7 +27,7 @@ SEEDS_MAX = 1_000_000
 PEERS_MAX = 9
 
 MARK = "quorate"
-MARK_OPTIONS = {"peers", "seeds", "check"}
+MARK_OPTIONS = {"peers", "seeds", "check", "start"}
 SEEDED_TEST_ID = re.compile(r"::(\w+)\[(?:.*-)?seed=(\d+)\]$")
 """Matches a test ID with a seed, so that an ID copied from a failure report selects that seed."""
 
@@ -50,8 +50,9 @@ def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line(
         "markers",
         (
-            f"{MARK}(peers=3, seeds=1, check=True): configure the `cluster` fixture with the number of peers, "
-            "the number of seeds, and whether to check the cluster's guarantees after the test"
+            f"{MARK}(peers=3, seeds=1, check=True, start=None): configure the `cluster` fixture with the number of "
+            "peers, the number of seeds, whether to check the cluster's guarantees after the test, and the "
+            "simulated start date"
         ),
     )
 
@@ -89,7 +90,8 @@ def cluster(request: pytest.FixtureRequest, quorate_seed: int) -> "Iterator[Clus
     state = random.getstate()
     random.seed(quorate_seed)  # also make handlers that use the global generator deterministic
     try:
-        simulated = Cluster(quorate_seed, peers=_marker_options(request.node).get("peers", 3))
+        options = _marker_options(request.node)
+        simulated = Cluster(quorate_seed, peers=options.get("peers", 3), start=options.get("start"))
         request.node.stash[CLUSTER] = simulated
         try:
             yield simulated

@@ -52,3 +52,8 @@ def parse_rfc3339(text: str) -> int:
     if wall_ms < 0:
         raise ValueError(f"{text!r} is before 1970")
     return wall_ms
+
+
+def clock_offset_ms(stamp: HlcTimestamp, monotonic_s: float) -> int:
+    """Return the value to add to a monotonic clock, which now reads `monotonic_s`, to continue from `stamp`."""
+    return wall_ms_of(stamp) - int(monotonic_s * 1000)

@@ -249,6 +249,8 @@ class Attempt(msgspec.Struct, frozen=True):
     """The handler version. If empty, the peer uses its oldest version."""
     rollouts: tuple[str, ...] = ()
     """Names of the rollouts that assign this attempt to their new variant, including feature flags that are on."""
+    clock_offset_ms: int | None = None
+    """The cluster's Unix time minus the monotonic clock of the peer's host, or None if no peer started the attempt."""
 
     @property
     def owner_id(self) -> str:

@@ -18,7 +18,6 @@ from quorate.consensus.protocol.commands import (
 from quorate.consensus.protocol.events import TaskEvent
 from quorate.netsim.checkers.core.ledger import Ledger, LedgerChecker, LedgerEntry
 from quorate.netsim.scenario.violation import Violation
-from quorate.netsim.world.clock import WALL_START_MS
 from quorate.netsim.world.world import World
 from quorate.scheduling.cron.schedule import MAX_MISSED_COUNT, MISFIRE_GRACE_MS, ScheduleSpec
 
@@ -142,7 +141,7 @@ class OccurrenceOnce(LedgerChecker):
     def _on_delete(self, name: str, schedule: ScheduleModel) -> None:
         now_s = self._world.now
         if not schedule.paused and (now_s - self._world.healed_at) * 1000 > DECIDED_WITHIN_MS:
-            late_ms = WALL_START_MS + now_s * 1000 - schedule.next_ms
+            late_ms = self._world.wall_start_ms + now_s * 1000 - schedule.next_ms
             if late_ms > DECIDED_WITHIN_MS + schedule.every_ms:
                 raise Violation(
                     self.name,

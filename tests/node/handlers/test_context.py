@@ -6,11 +6,13 @@ import time
 from datetime import UTC, datetime
 from typing import Any
 
+import msgspec
 import pytest
 
 from quorate.node.handlers import context as handlers_context
 from quorate.node.handlers.context import Context, NoContextError, current
 from quorate.node.handlers.effects import STAGED_MAX_BYTES, InvalidEffectError, StagingSettings
+from quorate.node.system.clock import BootClock
 from tests.node.workers.handlers import add
 from tests.node.workers.harness import make_attempt
 
@@ -74,6 +76,13 @@ def test_context_sleep_wakes_on_cancellation_or_lease_loss(context: Context, sig
     timer.start()
     assert not context.sleep(3600)
     timer.join()
+
+
+def test_now_continues_from_cluster_time_on_the_clock_of_the_peer() -> None:
+    cluster_time = datetime(2040, 1, 1, tzinfo=UTC)
+    offset_ms = round((cluster_time.timestamp() - BootClock().monotonic()) * 1000)
+    attempt = msgspec.structs.replace(make_attempt("t.add"), clock_offset_ms=offset_ms)
+    assert -0.002 <= (Context(attempt, StagingSettings()).now() - cluster_time).total_seconds() < 60
 
 
 def test_context_deadline_is_earlier_of_attempt_timeout_and_task_deadline() -> None:

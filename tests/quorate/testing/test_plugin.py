@@ -95,7 +95,11 @@ def test_command_line_options_override_peers_and_seeds_set_by_pytest_marker(suit
 
 @pytest.mark.parametrize(
     ("mark", "message"),
-    [("peer=5", "takes check, peers, seeds; got peer"), ("peers=0", "expected 1 to 9"), ("check=1", "True or False")],
+    [
+        ("peer=5", "takes check, peers, seeds, start; got peer"),
+        ("peers=0", "expected 1 to 9"),
+        ("check=1", "True or False"),
+    ],
 )
 def test_invalid_marker_is_rejected(suite: pytest.Pytester, mark: str, message: str) -> None:
     suite.makepyfile(f"import pytest\n@pytest.mark.quorate({mark})\ndef test_it(cluster): cluster.run(0)")
