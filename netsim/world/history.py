@@ -3,7 +3,7 @@
 Only its observable behavior is simulated: rows are readable at once and become durable in order after a delay.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 
 from quorate.scheduling.model.task import Task, TaskId
 
@@ -94,6 +94,10 @@ class SimHistory:
             if limit_bytes <= 0:
                 break
         return rows
+
+    def latest_rows(self) -> Iterable[Task]:
+        """Return the latest row of each finished task."""
+        return self._by_id.values()
 
     def last_end(self) -> int:
         return self._complete_to

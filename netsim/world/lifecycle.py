@@ -7,6 +7,7 @@ Invariants:
 
 from abc import abstractmethod
 from collections import Counter
+from collections.abc import Callable
 
 from quorate.consensus.peer import Peer
 from quorate.consensus.protocol.ports import PeerId
@@ -34,6 +35,8 @@ class ProcessLifecycle(Timeline):
     trace: Trace
     injected: Counter[str]
     """The number of injected faults, by kind."""
+    stop_watchers: list[Callable[[SimHost], None]]
+    """Functions that are called after a process has stopped."""
 
     @abstractmethod
     def _open(self, host: SimHost, bootstrap: bool) -> None:
@@ -139,6 +142,8 @@ class ProcessLifecycle(Timeline):
         host.held_inputs.clear()
         host.freezes = 0
         self.network.drop_all(host.id)
+        for watcher in self.stop_watchers:
+            watcher(host)
 
     def install(self, peer_id: PeerId, newest_level: int) -> None:
         """Kill a peer and simulate installing a release whose highest protocol version is `newest_level`."""

@@ -91,6 +91,7 @@ class World(ProcessLifecycle, FaultInjector):
         self.make_work: WorkerFactory = self._simulated_work
         """Creates the workers for each new process."""
         self.watchers: list[Callable[[SimHost], None]] = []
+        self.stop_watchers = []
         self.hosts = {peer: SimHost(self, peer) for peer in self.ids}
         self.network = SimNetwork(self)
         self._apply_conditions()

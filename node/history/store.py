@@ -184,7 +184,7 @@ class SqliteHistory:
         # Read the pending state before the database. A row that commits in between is then seen at least once, and a
         # purged row is never seen, because its purge stays pending until the deletion has committed.
         purged = merge_spans(list(self._pending_purges))
-        buffered = [row for row in self._buffer.rows() if _matches(row, task_filter, window, floor)]
+        buffered = [row for row in self._buffer.rows() if row_matches(row, task_filter, window, floor)]
         durable: list[Task] = []
         with self._report_errors(), self._borrow_reader() as reader:
             rest = window
@@ -355,7 +355,8 @@ class SqliteHistory:
         self._idle_readers.put(reader)
 
 
-def _matches(row: Task, task_filter: TaskFilter, window: SeqRange, floor: RetentionFloor) -> bool:
+def row_matches(row: Task, task_filter: TaskFilter, window: SeqRange, floor: RetentionFloor) -> bool:
+    """Return whether a listing includes a finished task. This is the in-memory form of `build_list_query`."""
     return (
         window.above < row.seq < window.below
         and row.end_seq > floor[0]

@@ -108,15 +108,18 @@ class HttpServer:
 
     async def start(self, host: str, port: int, tls: ssl.SSLContext | None) -> int:
         """Start listening and return the bound port. Port 0 selects a free one. Raise `OSError` on failure."""
-        limits = self._settings.limits
-
-        def connection(slot: ConnectionSlot) -> HttpConnection:
-            return HttpConnection(self._server, self._loop, slot, self._limiter, limits, self._service.responses)
-
-        self._listener = HttpListener(self._loop, self._limiter, connection, tls, limits.pre_auth_s)
+        self._listener = HttpListener(self._loop, self._limiter, self._protocol, tls, self._settings.limits.pre_auth_s)
         bound = await self._listener.listen(host, port)
         self._sweep()
         return bound
+
+    def create_connection(self, address: str) -> HttpConnection:
+        """Create the protocol object of a connection that has no socket, such as one in a simulated cluster."""
+        return self._protocol(self._limiter.admit(address, self._loop.time()))
+
+    def _protocol(self, slot: ConnectionSlot) -> HttpConnection:
+        limits = self._settings.limits
+        return HttpConnection(self._server, self._loop, slot, self._limiter, limits, self._service.responses)
 
     async def stop(self, timeout_s: float) -> None:
         """Stop accepting connections, end long polls and streams, and give other requests `timeout_s` to finish."""

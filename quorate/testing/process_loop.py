@@ -1,0 +1,115 @@
+"""The asyncio event loop of a simulated peer process.
+
+Invariants:
+- The loop has no thread and no selector. The simulation runs its callbacks, and its timers follow the host's clock.
+- No callback runs while the host is frozen.
+- An exception in a callback propagates to the simulation instead of being logged.
+"""
+
+import asyncio
+from collections import deque
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from contextvars import Context
+from typing import Any, TypeVar, TypeVarTuple
+
+from quorate.netsim.world.host import SimHost
+from quorate.netsim.world.world import World
+
+T = TypeVar("T")
+Ts = TypeVarTuple("Ts")
+
+
+class ProcessLoop(asyncio.BaseEventLoop):
+    def __init__(self, world: World, host: SimHost) -> None:
+        super().__init__()
+        self.set_debug(False)
+        self._world = world
+        self._host = host
+        self._callbacks: deque[asyncio.Handle] = deque()
+        self._is_scheduled = False
+        self._is_stopped = False
+        self._error: BaseException | None = None
+
+    def time(self) -> float:
+        return self._host.clock.monotonic()
+
+    def call_soon(
+        self, callback: Callable[[*Ts], object], *args: *Ts, context: Context | None = None
+    ) -> asyncio.Handle:
+        handle = asyncio.Handle(callback, args, self, context)
+        self._enqueue(handle)
+        return handle
+
+    def call_at(
+        self, when: float, callback: Callable[[*Ts], object], *args: *Ts, context: Context | None = None
+    ) -> asyncio.TimerHandle:
+        handle = asyncio.TimerHandle(when, callback, args, self, context)
+        if not self._is_stopped:
+            self._world.after(self._host.clock.world_time(when) - self._world.now, self._enqueue, handle)
+        return handle
+
+    def call_exception_handler(self, context: dict[str, Any]) -> None:
+        if "handle" in context:
+            self._error = self._error or context["exception"]
+        elif not self._is_stopped:
+            super().call_exception_handler(context)
+
+    def is_running(self) -> bool:
+        return asyncio._get_running_loop() is self
+
+    def is_closed(self) -> bool:
+        return self._is_stopped
+
+    def close(self) -> None:
+        """Cancel all tasks and let them finish now, so that the garbage collector does not run their cleanup later."""
+        if self._is_stopped:
+            return
+        self._is_stopped = True
+        for task in asyncio.all_tasks(self):
+            task.cancel()
+        self._run_callbacks()
+
+    @contextmanager
+    def running(self) -> Iterator[None]:
+        """Make this the thread's running loop. If the test is itself a coroutine, suspend its loop and task."""
+        outer_loop = asyncio._get_running_loop()
+        outer_task = None if outer_loop is None else asyncio.current_task()
+        if outer_loop is not None and outer_task is not None:
+            asyncio._leave_task(outer_loop, outer_task)
+        asyncio._set_running_loop(self)
+        try:
+            yield
+        finally:
+            asyncio._set_running_loop(outer_loop)
+            if outer_loop is not None and outer_task is not None:
+                asyncio._enter_task(outer_loop, outer_task)
+
+    def _enqueue(self, handle: asyncio.Handle) -> None:
+        if handle.cancelled():
+            return
+        self._callbacks.append(handle)
+        if not self._is_scheduled and not self._is_stopped:
+            self._is_scheduled = True
+            self._world.after(0.0, self._step)
+
+    def _step(self) -> None:
+        if self._is_stopped:
+            return
+        if self._host.frozen:
+            self._host.held_inputs.append((lambda _peer: self._step(), self._host.boot_id))
+            return
+        self._run_callbacks()
+        self._is_scheduled = bool(self._callbacks)
+        if self._callbacks:
+            self._world.after(0.0, self._step)
+        error, self._error = self._error, None
+        if error is not None:
+            raise error
+
+    def _run_callbacks(self) -> None:
+        with self.running():
+            while self._callbacks and (self._error is None or self._is_stopped):
+                handle = self._callbacks.popleft()
+                if not handle.cancelled():
+                    handle._run()

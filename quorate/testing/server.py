@@ -1,0 +1,230 @@
+"""The HTTP servers of the simulated peers.
+
+Each peer serves the production HTTP API. Its connections are in memory, and its event loop runs in virtual time.
+
+Invariants:
+- A frozen peer accepts connections, but reads and writes nothing until it resumes.
+- A stopped peer refuses connections, and a peer that crashes resets the open ones.
+- Faults of the network between the peers do not affect the connections of clients.
+"""
+
+import asyncio
+from collections import deque
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from typing import Any
+
+from multidict import CIMultiDict
+from prometheus_client import CollectorRegistry
+
+from quorate.consensus.fsm import SeqRange, TaskFilter
+from quorate.netsim.world.failpoints import Killed
+from quorate.netsim.world.host import SimHost
+from quorate.netsim.world.world import World
+from quorate.node.history.store import row_matches
+from quorate.node.http import HttpSettings, create_server
+from quorate.node.http.ports import RetentionFloor
+from quorate.node.security.tokens import hash_token
+from quorate.scheduling.model.declaration import Declaration
+from quorate.scheduling.model.task import Task
+from quorate.testing.process_loop import ProcessLoop
+
+PRINCIPAL = "test"
+"""The principal of all clients of a simulated cluster."""
+TOKEN = "simulated"
+LATENCY_S = 0.0002
+"""One-way latency between a client and a peer."""
+
+
+class Exchange:
+    """The client's view of one HTTP request and its response.
+
+    Attributes:
+        status: The response status, or 0 until the headers have arrived.
+        headers: The response headers.
+        chunks: The parts of the response body that have arrived and that the client has not consumed yet.
+        is_complete: Whether the whole response has arrived.
+        error: The reason why the connection failed, if it did.
+    """
+
+    def __init__(self, on_change: Callable[[], None]) -> None:
+        self.status = 0
+        self.headers: CIMultiDict[str] = CIMultiDict()
+        self.chunks: deque[bytes] = deque()
+        self.is_complete = False
+        self.error: ConnectionError | None = None
+        self.close: Callable[[], None] = lambda: None
+        """Closes the connection, which cancels the request's handler if it is still running."""
+        self._on_change = on_change
+        self._head = b""
+
+    def on_data(self, data: bytes) -> None:
+        if not self.status:
+            self._head += data
+            head, separator, data = self._head.partition(b"\r\n\r\n")
+            if not separator:
+                return
+            status_line, *lines = head.decode().split("\r\n")
+            self.status = int(status_line.split()[1])
+            self.headers.extend((name, value.strip()) for name, _, value in (line.partition(":") for line in lines))
+        if data:
+            self.chunks.append(data)
+        self._on_change()
+
+    def on_end(self, error: ConnectionError | None) -> None:
+        if error is None and not self.status:
+            error = ConnectionResetError("the peer closed the connection without a response")
+        self.is_complete, self.error = error is None, error
+        self._on_change()
+
+
+class SimulatedServers:
+    """The HTTP servers of all peers. A peer's server starts with the first request to its current process."""
+
+    def __init__(self, world: World) -> None:
+        self.declarations: dict[str, Declaration] = {}
+        """The handlers of every peer, by name."""
+        self._world = world
+        self._servers: dict[str, _PeerServer] = {}
+        world.stop_watchers.append(self._on_stop)
+
+    def send(
+        self,
+        peer: str,
+        method: str,
+        target: str,
+        headers: Mapping[str, str],
+        body: bytes,
+        on_change: Callable[[], None],
+    ) -> Exchange:
+        """Send a request on a new connection. `on_change` is called whenever the returned exchange changes."""
+        fields = {**headers, "Host": "localhost", "Authorization": f"Bearer {TOKEN}", "Content-Length": len(body)}
+        lines = "".join(f"{name}: {value}\r\n" for name, value in fields.items())
+        # An HTTP/1.0 response has no chunked encoding, and it ends when the connection closes.
+        data = f"{method} {target} HTTP/1.0\r\n{lines}\r\n".encode() + body
+        exchange = Exchange(on_change)
+        transport = _ServerTransport(self._world, exchange)
+        exchange.close = partial(self._world.after, LATENCY_S, transport.on_client_closed)
+        self._world.after(LATENCY_S, self._connect, self._world.hosts[peer], transport, data)
+        return exchange
+
+    def close(self) -> None:
+        while self._servers:
+            self._servers.popitem()[1].stop()
+
+    def _connect(self, host: SimHost, transport: "_ServerTransport", data: bytes) -> None:
+        if host.peer is None:
+            transport.end(ConnectionRefusedError("the peer is not running"))
+            return
+        if host.id not in self._servers:
+            self._servers[host.id] = _PeerServer(self._world, host, self.declarations)
+        self._servers[host.id].accept(transport, data)
+
+    def _on_stop(self, host: SimHost) -> None:
+        server = self._servers.pop(host.id, None)
+        if server is not None:
+            server.stop()
+
+
+class _PeerServer:
+    """The HTTP server of one peer process."""
+
+    def __init__(self, world: World, host: SimHost, declarations: Mapping[str, Declaration]) -> None:
+        assert host.peer is not None
+        self._world = world
+        self._host = host
+        self._loop = ProcessLoop(world, host)
+        self._transports: dict[_ServerTransport, None] = {}
+        with self._loop.running():
+            self._http = create_server(
+                host.peer,
+                HttpSettings(handlers=declarations, tokens={hash_token(TOKEN): PRINCIPAL}),
+                self._list_history,
+                wake=self._wake,
+                registry=CollectorRegistry(),
+                certificate_principal=lambda _certificate: None,
+                extra_checks=dict,
+            )
+
+    def accept(self, transport: "_ServerTransport", data: bytes) -> None:
+        protocol = self._http.create_connection("127.0.0.1")
+        self._transports[transport] = None
+        transport.on_closed = partial(self._loop.call_soon, self._on_closed, transport, protocol)
+        self._loop.call_soon(self._on_connected, transport, protocol, data)
+
+    def stop(self) -> None:
+        for transport in list(self._transports):
+            transport.abort()
+        self._loop.close()
+
+    def _on_connected(self, transport: "_ServerTransport", protocol: asyncio.Protocol, data: bytes) -> None:
+        others = asyncio.all_tasks(self._loop)
+        protocol.connection_made(transport)
+        for task in asyncio.all_tasks(self._loop) - others:
+            task.add_done_callback(_raise_if_killed)
+        protocol.data_received(data)
+
+    def _on_closed(self, transport: "_ServerTransport", protocol: asyncio.Protocol) -> None:
+        del self._transports[transport]
+        protocol.connection_lost(None)
+
+    def _wake(self) -> None:
+        if not self._loop.is_closed():
+            self._world.wake(self._host.id)
+
+    async def _list_history(
+        self, task_filter: TaskFilter, window: SeqRange, limit: int, floor: RetentionFloor
+    ) -> Sequence[Task]:
+        rows = [row for row in self._host.history.latest_rows() if row_matches(row, task_filter, window, floor)]
+        return sorted(rows, key=lambda row: row.seq, reverse=window.order == "newest")[:limit]
+
+
+def _raise_if_killed(task: asyncio.Task[Any]) -> None:
+    """Pass a crash at a failpoint on to the simulation, because asyncio only stores it in the connection's task."""
+    if not task.cancelled() and isinstance(error := task.exception(), Killed):
+        raise error
+
+
+class _ServerTransport(asyncio.Transport):
+    """The peer's end of a connection. The client reads without delay, so there is no flow control."""
+
+    def __init__(self, world: World, exchange: Exchange) -> None:
+        super().__init__()
+        self.on_closed: Callable[[], object] = lambda: None
+        self._world = world
+        self._exchange = exchange
+        self._is_closing = False
+
+    def write(self, data: bytes | bytearray | memoryview) -> None:
+        if not self._is_closing:
+            self._world.after(LATENCY_S, self._exchange.on_data, bytes(data))
+
+    def end(self, error: ConnectionError | None) -> None:
+        if not self._is_closing:
+            self._is_closing = True
+            self._world.after(LATENCY_S, self._exchange.on_end, error)
+            self.on_closed()
+
+    def close(self) -> None:
+        self.end(None)
+
+    def abort(self) -> None:
+        self.end(ConnectionResetError("the peer reset the connection"))
+
+    def on_client_closed(self) -> None:
+        self.end(ConnectionAbortedError("the client closed the connection"))
+
+    def is_closing(self) -> bool:
+        return self._is_closing
+
+    def get_write_buffer_size(self) -> int:
+        return 0
+
+    def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
+        """Do nothing."""
+
+    def pause_reading(self) -> None:
+        """Do nothing."""
+
+    def resume_reading(self) -> None:
+        """Do nothing."""
