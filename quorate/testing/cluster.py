@@ -24,9 +24,9 @@ from quorate.netsim.world.host import SimHost
 from quorate.netsim.world.workers import SLOTS, WorkObserver
 from quorate.netsim.world.world import AttemptCallback, World
 from quorate.node.handlers import builtin
-from quorate.node.handlers.registry import HandlerRegistry
+from quorate.node.handlers.registry import Definition, HandlerRegistry
 from quorate.node.system.zones import load_zone
-from quorate.scheduling.model.handler import Handler, HandlerDefinition
+from quorate.scheduling.model.handler import Handler
 from quorate.scheduling.model.task import TaskId
 from quorate.testing.chaos import DEFAULT_KINDS, ChaosInjector
 from quorate.testing.client import FixtureClient
@@ -35,6 +35,7 @@ from quorate.testing.fault import InjectedFault
 from quorate.testing.groups import SimulatedGroups
 from quorate.testing.guarantees import GuaranteeChecker
 from quorate.testing.handle import DEFAULT_TIMEOUT_S, Handle
+from quorate.testing.hooks import HookRunner
 from quorate.testing.ledger import Ledger
 from quorate.testing.submitter import Submitter
 from quorate.testing.transcript import format_transcript
@@ -78,6 +79,7 @@ class Cluster(Submitter):
         for host in self._world.hosts.values():
             host.zones = load_zone
         self._registry = HandlerRegistry(_builtin_handlers())
+        self._hooks = HookRunner(self._registry.hooks)
         self._workers: list[LockstepWorkers] = []
         self._world.make_work = self._make_workers
         self._advertise_handlers()
@@ -93,11 +95,14 @@ class Cluster(Submitter):
         self._is_started = False
         super().__init__(self, {}, None)
 
-    def register(self, *handlers: HandlerDefinition | Handler | ModuleType) -> None:
-        """Register handlers on every peer. `builtin.echo`, `noop`, `sleep` and `fail` are always available.
+    def register(self, *handlers: Definition | ModuleType) -> None:
+        """Register handlers and hooks on every peer. `builtin.echo`, `noop`, `sleep` and `fail` are always available.
+
+        Start hooks run once, when the cluster starts or, if it is already running, in this call. Stop hooks run in
+        `close`.
 
         Args:
-            *handlers: Functions decorated with `@quorate.task`, or modules that contain them.
+            *handlers: Functions decorated with `@quorate.task` or as hooks, or modules that contain them.
 
         Raises:
             DuplicateHandlerError: Two handlers have the same name and version.
@@ -107,6 +112,8 @@ class Cluster(Submitter):
                 self._registry.load(handler.__name__)
             else:
                 self._registry.add(handler)
+        if self._is_started:
+            self._hooks.start()
         self._advertise_handlers()
 
     def _advertise_handlers(self) -> None:
@@ -257,6 +264,7 @@ class Cluster(Submitter):
     def _ensure_started(self) -> None:
         if self._is_started:
             return
+        self._hooks.start()
         self._is_started = True
         for peer in self._world.ids:
             self._world.start(peer)
@@ -538,14 +546,17 @@ class Cluster(Submitter):
             self._guarantees.check()
 
     def close(self) -> None:
-        """Stop all running handlers.
+        """Stop all running handlers, and then run the stop hooks.
 
         Raises:
             HandlerStuckError: A handler could not be stopped.
         """
         pools, self._workers = self._workers, []
-        for workers in pools:
-            workers.kill_all()
+        try:
+            for workers in pools:
+                workers.kill_all()
+        finally:
+            self._hooks.stop()
 
     @property
     def digest(self) -> str:

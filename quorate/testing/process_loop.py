@@ -70,21 +70,6 @@ class ProcessLoop(asyncio.BaseEventLoop):
             task.cancel()
         self._run_callbacks()
 
-    @contextmanager
-    def running(self) -> Iterator[None]:
-        """Make this the thread's running loop. If the test is itself a coroutine, suspend its loop and task."""
-        outer_loop = asyncio._get_running_loop()
-        outer_task = None if outer_loop is None else asyncio.current_task()
-        if outer_loop is not None and outer_task is not None:
-            asyncio._leave_task(outer_loop, outer_task)
-        asyncio._set_running_loop(self)
-        try:
-            yield
-        finally:
-            asyncio._set_running_loop(outer_loop)
-            if outer_loop is not None and outer_task is not None:
-                asyncio._enter_task(outer_loop, outer_task)
-
     def _enqueue(self, handle: asyncio.Handle) -> None:
         if handle.cancelled():
             return
@@ -108,8 +93,24 @@ class ProcessLoop(asyncio.BaseEventLoop):
             raise error
 
     def _run_callbacks(self) -> None:
-        with self.running():
+        with switch_loop(self):
             while self._callbacks and (self._error is None or self._is_stopped):
                 handle = self._callbacks.popleft()
                 if not handle.cancelled():
                     handle._run()
+
+
+@contextmanager
+def switch_loop(loop: asyncio.AbstractEventLoop | None) -> Iterator[None]:
+    """Replace the thread's running loop. If the test is itself a coroutine, this suspends its loop and its task."""
+    outer_loop = asyncio._get_running_loop()
+    outer_task = None if outer_loop is None else asyncio.current_task()
+    if outer_loop is not None and outer_task is not None:
+        asyncio._leave_task(outer_loop, outer_task)
+    asyncio._set_running_loop(loop)
+    try:
+        yield
+    finally:
+        asyncio._set_running_loop(outer_loop)
+        if outer_loop is not None and outer_task is not None:
+            asyncio._enter_task(outer_loop, outer_task)

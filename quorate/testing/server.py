@@ -27,7 +27,7 @@ from quorate.node.http.ports import RetentionFloor
 from quorate.node.security.tokens import hash_token
 from quorate.scheduling.model.declaration import Declaration
 from quorate.scheduling.model.task import Task
-from quorate.testing.process_loop import ProcessLoop
+from quorate.testing.process_loop import ProcessLoop, switch_loop
 
 PRINCIPAL = "test"
 """The principal of all clients of a simulated cluster."""
@@ -135,7 +135,7 @@ class _PeerServer:
         self._host = host
         self._loop = ProcessLoop(world, host)
         self._transports: dict[_ServerTransport, None] = {}
-        with self._loop.running():
+        with switch_loop(self._loop):
             self._http = create_server(
                 host.peer,
                 HttpSettings(handlers=declarations, tokens={hash_token(TOKEN): PRINCIPAL}),
