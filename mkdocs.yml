@@ -56,6 +56,7 @@ nav:
           - guide/hooks.md
           - guide/retries.md
           - guide/timeouts.md
+          - guide/unique-tasks.md
           - guide/priorities.md
           - guide/schedules.md
           - guide/placement.md

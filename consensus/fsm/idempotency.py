@@ -1,11 +1,14 @@
 """Idempotency keys for commands. Task and group submissions store their keys in their own records.
 
+A submission that returns an existing task because of its unique key creates no task, so its key is stored here.
+
 Invariant: while its record is retained, a command is applied once, no matter how often or through which peer it is
 sent. Only successful results are recorded. They are retained for `RETENTION_MS` unless the table is full.
 """
 
 from collections.abc import Callable
 from hashlib import blake2b
+from typing import NamedTuple
 
 import msgspec
 
@@ -14,6 +17,7 @@ from quorate.consensus.fsm.records.core import IdempotencyRecord
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.protocol.commands import Applied, Done, RetryTask, reject
 from quorate.consensus.protocol.commands.idempotency import IdempotentCommand
+from quorate.scheduling.model.task import NewTask, TaskId
 
 RETENTION_MS = 3_600_000
 MAX_RECORDS = 100_000
@@ -29,9 +33,36 @@ def apply_once(store: Store, command: IdempotentCommand, apply_command: Callable
             return known.result
         return reject("key_reused", field="Idempotency-Key")
     outcome = apply_command(command.command)
-    if isinstance(outcome, Done):
+    if isinstance(outcome, Done) and command.key not in store.idempotency.records:
         _store_result(store, command.key, digest, outcome)
     return outcome
+
+
+class KeyUse(NamedTuple):
+    """The task that the first submission with an idempotency key returned, and the request hash of that submission."""
+
+    id: TaskId
+    digest: bytes
+
+
+def record_duplicate(store: Store, duplicate: NewTask, existing: TaskId) -> None:
+    """Record that a submission returned `existing`, so that its retry does the same even after that task has ended."""
+    key = _submission_key(duplicate)
+    if key not in store.idempotency.records:
+        _store_result(store, key, duplicate.digest, Done([existing]))
+
+
+def find_duplicate(store: Store, task: NewTask) -> KeyUse | None:
+    """Return what `record_duplicate` stored for a task's idempotency key, or None."""
+    known = store.idempotency.records.get(_submission_key(task)) if store.idempotency.records else None
+    if known is None or not known.result.value:
+        return None
+    return KeyUse(TaskId(known.result.value[0]), known.digest)
+
+
+def _submission_key(task: NewTask) -> str:
+    """Build a record key. The keys of other commands start with a principal, which has no control characters."""
+    return f"\0{task.namespace}/{task.key}"
 
 
 def _without_lookup(data: bytes) -> bytes:

@@ -12,6 +12,7 @@ import msgspec
 from quorate.consensus.fsm.codec import read_entry
 from quorate.consensus.fsm.dispatch import apply_command
 from quorate.consensus.fsm.housekeeping import Housekeeper
+from quorate.consensus.fsm.idempotency import KeyUse, find_duplicate
 from quorate.consensus.fsm.proposal_dedup import ACKNOWLEDGED, ProposalDedup
 from quorate.consensus.fsm.queries import kv, reservations, tasks
 from quorate.consensus.fsm.queries.coordination import CoordinationQueries
@@ -43,7 +44,7 @@ from quorate.consensus.protocol.commands import Applied, Limits, Op
 from quorate.consensus.protocol.events import Event
 from quorate.scheduling.model.configs import TaskConfigRecord
 from quorate.scheduling.model.hlc import wall_ms_of
-from quorate.scheduling.model.task import State, Task, TaskId
+from quorate.scheduling.model.task import NewTask, State, Task, TaskId
 
 SCAN_LIMIT = 10_000
 
@@ -289,6 +290,10 @@ class StateMachine:
     def by_key(self, namespace: str, key: str) -> TaskId | None:
         """Return the ID of the unfinished or recently ended task that has this idempotency key, or None."""
         return self._store.keys.get((namespace, key))
+
+    def find_duplicate(self, task: NewTask) -> KeyUse | None:
+        """Return the task that an earlier submission with this idempotency key returned because of its unique key."""
+        return find_duplicate(self._store, task)
 
     def dependents_of(self, task: TaskId) -> Iterator[Task]:
         """Iterate over the unfinished tasks that depend on `task`, in submission order."""

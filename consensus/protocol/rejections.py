@@ -87,7 +87,7 @@ MESSAGES: Final[Mapping[str, str]] = {
     ),
     "malformed.group_id": "a group ID must be a ULID",
     "malformed.group_items": "only a worker_pool group can have work items",
-    "malformed.group_keys": "members of a group cannot have their own idempotency keys",
+    "malformed.group_keys": "members of a group cannot have their own idempotency keys or unique keys",
     "malformed.group_reference": "every task of a group must reference that group",
     "malformed.group_size": "a group must have 1 to {limit} tasks",
     "malformed.group_throttle": "members of a group with max_parallel cannot have their own throttle",
@@ -221,6 +221,10 @@ MESSAGES: Final[Mapping[str, str]] = {
     "too_many_values": "namespace {namespace!r} would exceed the limit of {limit} keys; delete unused keys",
     "too_many_votes": "the limit of {limit} votes is reached; retry later",
     "too_many_waiting": "{name!r} has reached the limit of {limit} waiters; retry later",
+    "unique_key_taken": (
+        "cannot retry task {task} because the unfinished task {holder} has the same unique key; wait for that task or "
+        "cancel it"
+    ),
     "unknown_checkpoint": "task {task} has no checkpoint {number} (available: [{available}])",
     "unknown_config": "config {name!r} does not exist; create it with `quorate config set`",
     "unknown_dependency": "dependency {task} does not exist",

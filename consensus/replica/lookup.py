@@ -19,7 +19,7 @@ class SubmissionLookup(NamedTuple):
     """The result of checking a submission against the history."""
 
     new_tasks: tuple[NewTask, ...]
-    """The tasks that do not repeat the idempotency key of a finished task."""
+    """The tasks whose idempotency key belongs neither to a finished task nor to a deduplicated submission."""
     duplicates: dict[TaskId, TaskId]
     """The ID of the original task for each duplicate."""
     found: tuple[FinishedDependency, ...]
@@ -31,7 +31,7 @@ def look_up_submission(replica: Replica, tasks: Sequence[NewTask]) -> Submission
     """Look up the idempotency keys and dependencies of tasks. Reject a key that was used for a different request."""
     duplicates: dict[TaskId, TaskId] = {}
     for task in tasks:
-        first = _find_by_key(replica, task)
+        first = (_find_by_key(replica, task) or replica.machine.find_duplicate(task)) if task.key else None
         if first is None:
             continue
         if first.digest != task.digest:

@@ -30,6 +30,7 @@ YIELD_EVERY: Final = 200
 """Number of tasks to build before yielding to the event loop."""
 PREVIOUS: Final = "previous"
 """The name that a step of a group uses in `{"$result": "previous"}` to receive the result of the preceding step."""
+NO_UNIQUE_MEMBERS: Final = "a task in a group cannot have a unique key; remove it, or submit the task outside the group"
 _canonical: Final = msgspec.json.Encoder(order="sorted").encode
 _DEFAULTS: Final = {field.name: field.default for field in msgspec.structs.fields(GroupRequest)}
 
@@ -132,6 +133,8 @@ def _check_template(request: GroupRequest, path: str, template: TaskRequest) -> 
         raise invalid_field(
             f"{path}.key", "a task in a group cannot have its own idempotency key; set `key` on the group"
         )
+    if template.unique_key is not None:
+        raise invalid_field(f"{path}.unique_key", NO_UNIQUE_MEMBERS)
     if template.config is not None:
         raise invalid_field(
             f"{path}.config", "a group member cannot have its own task config; set `config` on the group"

@@ -317,6 +317,8 @@ def _build_options(
     fields = _collect_options(request, context.region)
     if island is not None:
         fields["island"] = island
+    if request.unique_key is not None:
+        fields["unique_key"] = request.unique_key
     if request.on_failure is not None:
         fields["on_failure"] = _build_failure_handler(request.on_failure, context)
     return TaskOptions(**fields) if fields else None
@@ -500,6 +502,7 @@ def _compute_digest(request: TaskRequest, not_before_ms: int, deadline_ms: int) 
         request.throttle,
         request.config,
         request.delay,
+        request.unique_key,
     )
     partition_options = (request.on_partition, request.island, request.on_conflict, request.merge, request.compensate)
     encoded = _canonical((*contents, partition_options) if any(partition_options) else contents)

@@ -57,7 +57,8 @@ class StagedHandle:
     """A reference to a staged task, which is created when the submitting attempt succeeds.
 
     Attributes:
-        id: The ID that the task will have.
+        id: The ID that the task will have. If the task repeats an idempotency key or a unique key, it is not created,
+            and other staged tasks that list this ID in `after` depend on the existing task instead.
     """
 
     __slots__ = ("id",)

@@ -124,6 +124,8 @@ def _add_options(info: TaskInfo, options: TaskOptions) -> None:
         info.where = dump_constraints(options.where)
     if options.prefer:
         info.prefer = dump_constraints(options.prefer)
+    if options.unique_key:
+        info.unique_key = options.unique_key
     if options.strategy:
         info.strategy = options.strategy
     if options.at_deadline != "nothing":

@@ -167,6 +167,8 @@ class TaskRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_on
             replaced by the result of a task listed in `after`.
         key: Idempotency key. Repeating the request returns the first task. Reusing the key with a different body fails
             with 422.
+        unique_key: While an unfinished task has the same namespace, handler and unique key, the submission returns that
+            task instead of creating one, even if the arguments differ.
         namespace: Namespace name.
         queue: Queue name. Defaults to the handler's queue, then to `default`.
         priority: Higher priorities run first. Defaults to the handler's priority, then to 0.
@@ -204,6 +206,7 @@ class TaskRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_on
     handler: HandlerName
     args: Annotated[dict[str, Any] | list[Any], Meta(description="an object or an array")] = {}
     key: Key | None = None
+    unique_key: Key | None = None
     namespace: Identifier = "default"
     queue: Identifier | UnsetType = UNSET
     priority: Priority | UnsetType = UNSET
@@ -426,6 +429,7 @@ class TaskInfo(msgspec.Struct):
         merge: Handler that combines the two results when `on_conflict` is `merge`.
         config: The task config that was applied, as `name@version`.
         version: Handler version that a rollout selected for the latest attempt.
+        unique_key: Key that prevents duplicates of the task while it is unfinished.
     """
 
     id: str
@@ -476,6 +480,7 @@ class TaskInfo(msgspec.Struct):
     merge: str | None = None
     config: str = ""
     version: str = ""
+    unique_key: str | None = None
 
     @property
     def has_ended(self) -> bool:
@@ -513,7 +518,7 @@ class AcceptedLineInfo(msgspec.Struct):
         status: HTTP status code for this line.
         id: Task ID.
         state: State of the task.
-        replayed: Whether the idempotency key matched an existing task.
+        replayed: Whether the idempotency key or the unique key matched an existing task.
     """
 
     line: int

@@ -140,6 +140,8 @@ class TaskOptions(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknow
     island: IslandOptions | None = None
     precomputed_recovery: tuple[PrecomputedRecovery, ...] = ()
     """What to do if the task's peer fails, a dependency fails or the total timeout expires, decided at submission."""
+    unique_key: str = ""
+    """While the task is unfinished, it replaces submissions with the same namespace, handler and unique key."""
 
 
 class RecoveryPlan(msgspec.Struct, frozen=True, array_like=True, gc=False):

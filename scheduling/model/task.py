@@ -48,7 +48,9 @@ __all__ = [
     "TaskOptions",
     "TaskRuntime",
     "TimelineEvent",
+    "UniqueKey",
     "total_args_bytes",
+    "unique_key_of",
 ]
 
 
@@ -191,6 +193,16 @@ def total_args_bytes(task: "Task | NewTask") -> int:
         return len(task.args)
     calls = (options.on_failure, options.compensate)
     return len(task.args) + sum([len(call.args) for call in calls if call is not None])
+
+
+UniqueKey = tuple[str, str, str]
+"""A namespace, a handler name and a `unique_key` option."""
+
+
+def unique_key_of(task: "Task | NewTask") -> UniqueKey | None:
+    """Return a task's unique key together with its scope, or None if the task has no unique key."""
+    options = task.options
+    return (task.namespace, task.handler, options.unique_key) if options is not None and options.unique_key else None
 
 
 class TimelineEvent(msgspec.Struct, frozen=True, array_like=True, gc=False):

@@ -34,7 +34,7 @@ from quorate.consensus.protocol.commands import Limits
 from quorate.consensus.protocol.events import Event
 from quorate.consensus.protocol.levels import OLDEST
 from quorate.scheduling.model.hlc import wall_ms_of
-from quorate.scheduling.model.task import State, Task, TaskId, total_args_bytes
+from quorate.scheduling.model.task import State, Task, TaskId, UniqueKey, total_args_bytes, unique_key_of
 
 READY = State.READY
 RUNNING = State.RUNNING
@@ -51,7 +51,7 @@ class NamespaceCounts(msgspec.Struct, gc=False):
 class Store(Tables):
     """The replicated tables together with their indexes."""
 
-    def __init__(self) -> None:
+    def __init__(self) -> None:  # noqa: PLR0915 - one statement for each index
         super().__init__()
         self.now = StateCounters()
         """The current log position, times and sequence numbers. This is the single record of the `counters` table."""
@@ -63,6 +63,12 @@ class Store(Tables):
         self.by_seq: dict[int, Task] = {}
         self.seqs: SortedInts = SortedIndex()
         self.keys: dict[tuple[str, str], TaskId] = {}
+        self.unique_keys: dict[UniqueKey, list[int]] = {}
+        """For each unique key, the sorted `seq` of the unfinished tasks that have it.
+
+        A key has two tasks while a handler's result replaces its own task, or if a result from a minority partition
+        revives an ended task.
+        """
         self.dependents: dict[TaskId, list[int]] = {}
         """For each task, the sorted `seq` of the unfinished tasks that depend on it."""
         self.running: dict[str, dict[TaskId, Task]] = {}
@@ -151,6 +157,8 @@ class Store(Tables):
             self.live_bytes += total_args_bytes(task)
             self.throttle_index.attach(task)
             self.timers.watch(task)
+            if (unique_key := unique_key_of(task)) is not None:
+                insort(self.unique_keys.setdefault(unique_key, []), task.seq)
             if task.options.schedule:
                 self.schedule_index.begin(task, task.options.schedule, self.schedules.records)
             if task.options.group:
@@ -180,6 +188,10 @@ class Store(Tables):
             self.live_bytes -= total_args_bytes(task)
             self.throttle_index.detach(task)
             self.timers.unwatch(task)
+            if (unique_key := unique_key_of(task)) is not None:
+                self.unique_keys[unique_key].remove(task.seq)
+                if not self.unique_keys[unique_key]:
+                    del self.unique_keys[unique_key]
             if task.options.schedule:
                 self.schedule_index.end(task, task.options.schedule, self.schedules.records)
             if task.options.group:

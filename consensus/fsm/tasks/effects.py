@@ -18,7 +18,7 @@ from quorate.consensus.fsm.resources import kv
 from quorate.consensus.fsm.store.quotes import summarize
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks import checkpoints, transitions
-from quorate.consensus.fsm.tasks.submit import SubmissionPlan, apply_submission, plan_submission
+from quorate.consensus.fsm.tasks.submit import NO_TASK, SubmissionPlan, apply_submission, plan_submission
 from quorate.consensus.protocol.commands import Arrive, Refused, StageTasks, reject
 from quorate.scheduling.model.effects import (
     Checkpoint,
@@ -30,7 +30,7 @@ from quorate.scheduling.model.effects import (
     StagedArrival,
     StagedRelease,
 )
-from quorate.scheduling.model.task import Task, TaskError
+from quorate.scheduling.model.task import Task, TaskError, TaskId
 
 Operation = StageTasks | Effect
 
@@ -39,6 +39,7 @@ class ValidatedEffects(msgspec.Struct):
     """The side effects that an attempt staged, validated and ready to commit. `lease` identifies the attempt."""
 
     lease: str
+    task: TaskId
     tasks: SubmissionPlan | None = None
     changes: kv.KvChanges | None = None
     checkpoint: Checkpoint | None = None
@@ -60,7 +61,7 @@ def commit(store: Store, task: Task, staged: list[Operation]) -> Refused | TaskE
     Return None on success, or a `TaskError` if a side effect is invalid and the attempt must fail. Return a rejection
     if the peer checked the staged tasks against an outdated task history and must check them again.
     """
-    validated = validate_all(store, attempt_lease(task), staged)
+    validated = validate_all(store, attempt_lease(task), staged, task.id)
     if isinstance(validated, RejectedEffect):
         rejection = validated.rejection
         return rejection if rejection.reason == "stale_lookup" else error_of(validated)
@@ -68,9 +69,11 @@ def commit(store: Store, task: Task, staged: list[Operation]) -> Refused | TaskE
     return None
 
 
-def validate_all(store: Store, lease: str, staged: list[Operation]) -> ValidatedEffects | RejectedEffect:
-    """Validate the staged side effects of the attempt identified by `lease`, without changing the state."""
-    validated = ValidatedEffects(lease)
+def validate_all(
+    store: Store, lease: str, staged: list[Operation], task: TaskId = NO_TASK
+) -> ValidatedEffects | RejectedEffect:
+    """Validate the staged side effects of the attempt of `task` identified by `lease`, without changing the state."""
+    validated = ValidatedEffects(lease, task)
     for kind, step in _STEPS:
         rejection = step(store, staged, validated)
         if rejection is not None:
@@ -85,7 +88,7 @@ def _validate_tasks(store: Store, staged: list[Operation], validated: ValidatedE
         return None
     tasks = tuple([new for stage in stages for new in stage.tasks])
     found = tuple([op for stage in stages for op in stage.found])
-    plan = plan_submission(store, tasks, min([stage.lookup_index for stage in stages]), found)
+    plan = plan_submission(store, tasks, min([stage.lookup_index for stage in stages]), found, ending=validated.task)
     if isinstance(plan, Refused):
         return plan
     validated.tasks = plan

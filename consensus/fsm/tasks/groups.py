@@ -27,7 +27,7 @@ from quorate.consensus.protocol.commands import Applied, Done, FinishedDependenc
 from quorate.consensus.protocol.commands.groups import CancelGroup, CloseGroup, ResumeSaga, RetryGroup, SubmitGroup
 from quorate.scheduling.model import ulid
 from quorate.scheduling.model.group import COMPENSATION_STAGE, MEMBERS_MAX, NewGroup, exceeds_tolerance, first_task_key
-from quorate.scheduling.model.task import NewTask, Retry, State, TaskId, TaskOptions
+from quorate.scheduling.model.task import NewTask, Retry, State, TaskId, TaskOptions, unique_key_of
 
 CAUSE_CHARS = 300
 MAX_ENDED_GROUPS = 10_000
@@ -84,7 +84,7 @@ def _validate(store: Store, command: SubmitGroup) -> Refused | None:
     if new.max_parallel and any(task.options is not None and task.options.throttle for task in command.tasks):
         return reject("malformed.group_throttle", field="tasks")
     first, rest = command.tasks[0], command.tasks[1:]
-    if first.key != first_task_key(new.key) or any(task.key for task in rest):
+    if first.key != first_task_key(new.key) or any(task.key for task in rest) or any(map(unique_key_of, command.tasks)):
         return reject("malformed.group_keys", field="tasks")
     if first.key and (first.digest, first.namespace) != (new.digest, new.namespace):
         return reject("malformed.group_digest", field="tasks")

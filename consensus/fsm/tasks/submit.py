@@ -1,10 +1,14 @@
-"""Admission of tasks from submissions, staged side effects and manual retries, including idempotency key checks.
+"""Admission of tasks from submissions, staged side effects and manual retries, including the checks of their keys.
 
-Invariant: a request is validated completely before any change, so it is either accepted whole or changes nothing.
+Invariants:
+- A request is validated completely before any change, so it is either accepted whole or changes nothing.
+- No submission or manual retry adds a second unfinished task with the same unique key.
+- The idempotency key takes precedence over the unique key, so a repeated request always returns the same task.
 """
 
 import msgspec
 
+from quorate.consensus.fsm.idempotency import KeyUse, find_duplicate, record_duplicate
 from quorate.consensus.fsm.records.core import NotifyState, Tombstone, unpack_task
 from quorate.consensus.fsm.resources import namespaces
 from quorate.consensus.fsm.resources.configs import validate_task_configs
@@ -25,14 +29,23 @@ from quorate.consensus.fsm.tasks.group_members import (
 )
 from quorate.consensus.fsm.tasks.transitions import enqueue, submit_held
 from quorate.consensus.protocol.commands import Applied, Done, FinishedDependency, Refused, RetryTask, Submit, reject
-from quorate.scheduling.model.task import TERMINAL_STATES, NewTask, State, Task, TaskId, total_args_bytes
+from quorate.scheduling.model.task import (
+    TERMINAL_STATES,
+    NewTask,
+    State,
+    Task,
+    TaskId,
+    UniqueKey,
+    total_args_bytes,
+    unique_key_of,
+)
 from quorate.scheduling.model.types import MAX_MS
 from quorate.scheduling.policy.graph import find_cycle
 
 NOTIFIED = NotifyState.COMPLETE
 FAILED = State.FAILED
 CANCELLED = State.CANCELLED
-NO_GROUP = TaskId("")
+NO_GROUP = NO_TASK = TaskId("")
 
 MAX_EVENT_COUNT = 1 << 32
 """A task record in a command is rejected as corrupt if it claims to have this many timeline events or more."""
@@ -43,13 +56,15 @@ class SubmissionPlan(msgspec.Struct):
     """A validated submission that can be applied atomically."""
 
     ids: list[str] = []
-    """Task IDs in request order. If a task repeats an idempotency key, the existing task's ID is listed instead."""
+    """Task IDs in request order. If a task repeats an idempotency or unique key, the existing task is listed."""
     new: dict[TaskId, NewTask] = {}
     with_options: list[NewTask] = []
     """The new tasks that have optional settings (`TaskOptions`) and therefore need additional validation."""
     after: dict[TaskId, tuple[TaskId, ...]] = {}
-    """Dependencies of each new task. One that repeats an idempotency key is replaced by the existing task."""
+    """Dependencies of each new task. One that repeats a key is replaced by the existing task."""
     aliases: dict[TaskId, TaskId] = {}
+    duplicates: list[NewTask] = []
+    """The tasks that repeat a unique key and have a new idempotency key, which must be recorded."""
     found: dict[TaskId, FinishedDependency] = {}
     """Dependencies that have ended and left the replicated state, as found in the proposing peer's task history."""
 
@@ -68,12 +83,18 @@ def plan_submission(
     lookup_index: int,
     found: tuple[FinishedDependency, ...],
     opening: TaskId = NO_GROUP,
+    *,
+    ending: TaskId = NO_TASK,
 ) -> SubmissionPlan | Refused:
-    """Validate new tasks without changing the state. `opening` is the group that the request creates, if any."""
+    """Validate new tasks without changing the state.
+
+    `opening` is the group that the request creates, if any. `ending` is the task whose result is committed together
+    with the new tasks, if any. Its unique key counts as free.
+    """
     plan = SubmissionPlan()
     stale = lookup_index < store.now.lookup_floor
     return (
-        _deduplicate(store, plan, tasks, stale)
+        _deduplicate(store, plan, tasks, stale, ending)
         or _resolve_dependencies(store, plan, {finished.id: finished for finished in found}, stale)
         or _check_limits(store, plan)
         or (plan.with_options and validate_members(store, plan.with_options, opening))
@@ -82,16 +103,18 @@ def plan_submission(
     )
 
 
-def _deduplicate(store: Store, plan: SubmissionPlan, tasks: tuple[NewTask, ...], stale: bool) -> Refused | None:
-    """Separate new tasks from duplicates by idempotency key."""
-    keys: dict[tuple[str, str], NewTask] = {}
+def _deduplicate(
+    store: Store, plan: SubmissionPlan, tasks: tuple[NewTask, ...], stale: bool, ending: TaskId
+) -> Refused | None:
+    """Separate new tasks from duplicates, first by idempotency key and then by unique key."""
+    keys: dict[tuple[str, str], NewTask | KeyUse] = {}
+    unique_keys: dict[UniqueKey, TaskId] = {}
     for task in tasks:
         first = _first_with_key(store, keys, task) if task.key else None
         if first is not None:
             if first.digest != task.digest:
                 return reject("key_reused.task", field="key", key=task.key, task=first.id)
-            plan.aliases[task.id] = first.id
-            plan.ids.append(first.id)
+            _add_alias(plan, task, first.id)
             continue
         if task.id in plan.new or task.id in store.tasks.records or task.id in store.tombstones.records:
             return reject("duplicate_id.task", field="id", task=task.id)
@@ -99,21 +122,52 @@ def _deduplicate(store: Store, plan: SubmissionPlan, tasks: tuple[NewTask, ...],
             if stale:
                 return STALE_LOOKUP
             keys[task.namespace, task.key] = task
-        plan.new[task.id] = task
         if task.options is not None:
+            existing = _first_with_unique_key(store, unique_keys, task, ending)
+            if existing is not None:
+                _add_alias(plan, task, existing)
+                if task.key:
+                    keys[task.namespace, task.key] = KeyUse(existing, task.digest)
+                    plan.duplicates.append(task)
+                continue
             plan.with_options.append(task)
+        plan.new[task.id] = task
         plan.ids.append(task.id)
     return None
 
 
+def _add_alias(plan: SubmissionPlan, duplicate: NewTask, existing: TaskId) -> None:
+    plan.aliases[duplicate.id] = existing
+    plan.ids.append(existing)
+
+
 def _first_with_key(
-    store: Store, request_keys: dict[tuple[str, str], NewTask], task: NewTask
-) -> Task | Tombstone | NewTask | None:
+    store: Store, request_keys: dict[tuple[str, str], NewTask | KeyUse], task: NewTask
+) -> Task | Tombstone | NewTask | KeyUse | None:
     key = (task.namespace, task.key)
     known = store.keys.get(key)
     if known is None:
-        return request_keys.get(key)
+        return request_keys.get(key) or find_duplicate(store, task)
     return store.tasks.records.get(known) or store.tombstones.records[known]
+
+
+def _first_with_unique_key(
+    store: Store, request_keys: dict[UniqueKey, TaskId], task: NewTask, ending: TaskId
+) -> TaskId | None:
+    """Return the task that has the unique key of `task`. If the key is free, reserve it in `request_keys`."""
+    key = unique_key_of(task)
+    if key is None:
+        return None
+    existing = _holder_of(store, key, ending) or request_keys.get(key)
+    if existing is None:
+        request_keys[key] = task.id
+    return existing
+
+
+def _holder_of(store: Store, key: UniqueKey, ending: TaskId = NO_TASK) -> TaskId | None:
+    """Return the oldest unfinished task other than `ending` that has a unique key, or None."""
+    holders = (store.by_seq[seq].id for seq in store.unique_keys.get(key, ()))
+    return next((holder for holder in holders if holder != ending), None)
 
 
 def _resolve_dependencies(
@@ -178,6 +232,8 @@ def apply_submission(store: Store, plan: SubmissionPlan) -> None:
         namespaces.consume_tokens(store, plan.new.values())
     for found in plan.found.values():
         restore_tombstone(store, found)
+    for duplicate in plan.duplicates:
+        record_duplicate(store, duplicate, plan.aliases[duplicate.id])
     failing: list[tuple[Task, Tombstone]] = []
     waiting: list[Task] = []
     first = store.now.seq + 1
@@ -296,7 +352,18 @@ def _retry(store: Store, command: RetryTask, allowed: tuple[State, ...]) -> Appl
         return task
     if task.state not in allowed:
         return reject("not_failed", task=task.id, state=task.state)
-    return validate_member_retry(store, task) or _readmit(store, command, task, tombstone)
+    return (
+        validate_member_retry(store, task)
+        or _check_unique_key(store, task)
+        or _readmit(store, command, task, tombstone)
+    )
+
+
+def _check_unique_key(store: Store, task: Task) -> Refused | None:
+    """Reject a manual retry if another unfinished task has taken the unique key since the task ended."""
+    key = unique_key_of(task)
+    holder = None if key is None else _holder_of(store, key)
+    return None if holder is None else reject("unique_key_taken", task=task.id, holder=holder)
 
 
 def _from_history(store: Store, command: RetryTask) -> Task | Refused:

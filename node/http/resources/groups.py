@@ -16,7 +16,7 @@ from quorate.node.admission import groups
 from quorate.node.admission.decode import decode
 from quorate.node.admission.defaults import find_active_config, require_config
 from quorate.node.admission.errors import ProblemError, invalid_field
-from quorate.node.admission.groups import encode_items
+from quorate.node.admission.groups import NO_UNIQUE_MEMBERS, encode_items
 from quorate.node.admission.tasks import admit_batch
 from quorate.node.http.consistency import prepare_read
 from quorate.node.http.pagination import invalid_cursor, parse_limit
@@ -90,6 +90,8 @@ async def add_tasks(service: HttpService, request: HttpRequest) -> web.StreamRes
                 f"tasks[{n}].key",
                 "a task in a group cannot have its own idempotency key; use the Idempotency-Key header",
             )
+        if task.unique_key is not None:
+            raise invalid_field(f"tasks[{n}].unique_key", NO_UNIQUE_MEMBERS)
     await service.gateway.read_index(timeout_s)
     group = _find(service, request)
     for n, task in enumerate(body.tasks):

@@ -49,7 +49,16 @@ from quorate.scheduling.model.configs import ConfigOverride
 from quorate.scheduling.model.task import NewTask, TaskId
 
 MAX_OCCURRENCES: Final = 1_000
-FORBIDDEN_TEMPLATE_FIELDS: Final = ("key", "ref", "after", "not_before", "delay", "deadline", "compensate")
+FORBIDDEN_TEMPLATE_FIELDS: Final = (
+    "key",
+    "unique_key",
+    "ref",
+    "after",
+    "not_before",
+    "delay",
+    "deadline",
+    "compensate",
+)
 PLACEHOLDER_DEADLINE: Final = datetime(2000, 1, 1, tzinfo=UTC)
 """A dummy deadline for validating a schedule's task template, because `at_deadline` requires a deadline.
 

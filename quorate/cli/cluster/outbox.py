@@ -9,7 +9,7 @@ from quorate.cli.common.arguments import parse_args
 from quorate.cli.common.connection import CliConnection, with_connection
 from quorate.cli.common.help import examples
 from quorate.cli.common.options import KEY, with_options
-from quorate.cli.common.task_options import PARTITION_OPTIONS
+from quorate.cli.common.task_options import DELAY, PARTITION_OPTIONS, UNIQUE_KEY
 
 COLUMNS = ("number", "state", "accepted_at", "ids", "committed_ids", "offline_results", "reason")
 
@@ -26,6 +26,8 @@ def outbox() -> None:
 @click.argument("handler")
 @click.argument("args", nargs=-1, metavar="[NAME=VALUE...]")
 @KEY
+@UNIQUE_KEY
+@DELAY
 @with_options(PARTITION_OPTIONS)
 @with_connection
 def put(connection: CliConnection, handler: str, args: tuple[str, ...], **fields: Any) -> None:

@@ -20,6 +20,17 @@ def parse_handler_call(_ctx: click.Context, _param: click.Parameter, given: str 
         raise click.BadParameter(f"the arguments of {handler} are not JSON: {error}") from None
 
 
+UNIQUE_KEY = click.option(
+    "--unique-key",
+    metavar="KEY",
+    help="If an unfinished task of this handler has the same KEY, use that task instead of creating another.",
+)
+DELAY = click.option(
+    "--delay",
+    type=click.FloatRange(min=0),
+    metavar="SECONDS",
+    help="Start no earlier than this long after the cluster accepts the task.",
+)
 PARTITION_OPTIONS = (
     click.option(
         "--on-partition",

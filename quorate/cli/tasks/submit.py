@@ -12,7 +12,7 @@ from quorate.cli.common.filters import parse_labels
 from quorate.cli.common.help import examples
 from quorate.cli.common.options import KEY, with_options
 from quorate.cli.common.output import to_dict
-from quorate.cli.common.task_options import PARTITION_OPTIONS, TASK_OPTIONS, parse_handler_call
+from quorate.cli.common.task_options import DELAY, PARTITION_OPTIONS, TASK_OPTIONS, UNIQUE_KEY, parse_handler_call
 from quorate.cli.tasks.placement import parse_amounts, parse_constraint_options
 from quorate.cli.tasks.wait import WAIT_TIMEOUT, print_results, wait_for_tasks
 from quorate.client.protocol.tasks import KeyGenerator
@@ -40,6 +40,7 @@ def _parse_throttle(_ctx: click.Context, _param: click.Parameter, given: str | N
 @click.option("--wait", is_flag=True, help="Wait for the result. Exit with code 7 unless the task succeeds.")
 @WAIT_TIMEOUT
 @KEY
+@UNIQUE_KEY
 @with_options(TASK_OPTIONS)
 @click.option("--after", multiple=True, metavar="ID", help="Start only after this task has finished. Repeatable.")
 @click.option(
@@ -48,12 +49,7 @@ def _parse_throttle(_ctx: click.Context, _param: click.Parameter, given: str | N
     help="Whether the task fails or runs if a dependency fails.",
 )
 @click.option("--not-before", metavar="TIME", help="Earliest start time, such as 2026-11-20T18:00:00Z.")
-@click.option(
-    "--delay",
-    type=click.FloatRange(min=0),
-    metavar="SECONDS",
-    help="Start no earlier than this long after the cluster accepts the task.",
-)
+@DELAY
 @click.option("--deadline", metavar="TIME", help="Time by which the task should finish.")
 @click.option("--retry-preset", type=click.Choice(["online", "on-premises"]), help="Use a predefined retry schedule.")
 @click.option("--retry-on", metavar="ERRORS", help="Retry only these errors, such as 'GatewayDown:503;Timeout'.")

@@ -30,6 +30,8 @@ class TaskOptions(TypedDict, total=False):
 
     Attributes:
         key: Idempotency key. Generated if omitted.
+        unique_key: While an unfinished task of the same handler has this key, return that task instead of creating
+            another. Unlike `key`, it is free again when the task finishes.
         namespace: Namespace (tenant) of the task.
         queue: Queue within the namespace.
         priority: Priority from -100 to 100. Higher priorities run first.
@@ -61,6 +63,7 @@ class TaskOptions(TypedDict, total=False):
     """
 
     key: str
+    unique_key: str
     namespace: str
     queue: str
     priority: int

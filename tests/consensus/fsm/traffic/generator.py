@@ -170,6 +170,7 @@ class Traffic:
             on_failure=failures.on_failure(rng),
             precomputed_recovery=failures.precomputed_recovery(rng),
             throttle=throttle(rng),
+            unique_key="u" if self.last % 3 == 0 else "",
             **requirements(rng),
         )
         return {"deadline_ms": rng.choice((0, self.log.wall_ms + rng.randrange(4_000))), "options": options}

@@ -31,6 +31,7 @@ FULL: dict[str, Any] = {
     "handler": "shop.ship",
     "args": [1, "zwei", {"drei": [None, True, 1.5, 12345678901234567890123]}],
     "key": "order-1",
+    "unique_key": "order-1-shipment",
     "namespace": "team.a",
     "queue": "vip",
     "priority": -7,
@@ -74,6 +75,7 @@ async def test_every_task_field_is_stored_and_returned(site: Site) -> None:
     assert data["not_before"] == "2035-01-02T03:04:05.000Z"
     for name in (
         "key",
+        "unique_key",
         "namespace",
         "queue",
         "priority",
