@@ -12,7 +12,7 @@ from quorate.cli.common.errors import ExitCode, describe_error
 from quorate.cli.common.help import LazyGroup
 
 SECTIONS = {
-    "Run peers": ("cluster.up", "cluster.peer"),
+    "Run peers": ("cluster.init", "cluster.dev", "cluster.up", "cluster.peer"),
     "Tasks": (
         "tasks.submit",
         "tasks.task",

@@ -72,8 +72,8 @@ def _describe_cluster_error(error: QuorateError) -> ErrorReport:
             return ErrorReport(message, f"`quorate events {error.task}` shows its timeline.", ExitCode.FAILED)
         case ConnectError():
             hint = (
-                "Start the peers with `quorate up FILE`, or set their addresses with --endpoints or "
-                "QUORATE_ENDPOINTS. For a TLS cluster, --cluster FILE provides addresses and "
+                "Start the peers with `quorate dev MODULE` or `quorate up FILE`, or set their addresses with "
+                "--endpoints or QUORATE_ENDPOINTS. For a TLS cluster, --cluster FILE provides addresses and "
                 "certificates."
             )
             return ErrorReport(message, hint, ExitCode.CANNOT_CONNECT)

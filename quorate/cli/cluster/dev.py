@@ -1,0 +1,191 @@
+"""The `quorate dev` command, which runs a temporary one-peer cluster and restarts it when source files change.
+
+Invariants:
+- This process never imports user code, so an error in that code cannot stop it.
+- Every restart uses the same data directory, so tasks and results survive a reload.
+- The peer and the data directory do not outlive the command.
+"""
+
+import contextlib
+import importlib.machinery
+import importlib.util
+import os
+import signal
+import socket
+import subprocess
+import sys
+import tempfile
+import threading
+from collections.abc import Iterable, Iterator, Sequence
+from pathlib import Path
+from urllib.parse import urlsplit
+
+import click
+
+from quorate.cli.common.errors import CommandError, ExitCode
+from quorate.cli.common.help import examples
+from quorate.client.protocol.settings import DEFAULT_ENDPOINTS
+from quorate.launcher import ProcessLauncher
+
+HOST = "127.0.0.1"
+DEFAULT_PORT = urlsplit(DEFAULT_ENDPOINTS[0]).port
+PEER = "dev"
+KILL_AFTER_S = 10.0
+"""Seconds to wait for the peer to stop before killing it."""
+POLL_INTERVAL_MS = 200
+
+
+class DevServer:
+    """Runs the peer as a child process and replaces it after each change to a Python file."""
+
+    def __init__(self, modules: Sequence[str], import_path: Sequence[Path], port: int, data: Path) -> None:
+        # With -P, a file such as `queue.py` in the project cannot replace a module that the peer itself imports.
+        self._command = [sys.executable, "-P", "-m", "quorate.cli.cluster.dev_peer", str(data), str(port), *modules]
+        self._command += [f"--path={directory}" for directory in import_path]
+        self._processes = ProcessLauncher()
+        self._forwarder: threading.Thread | None = None
+
+    def run(self, watched: Sequence[Path]) -> int:
+        """Watch the directories until a signal arrives, and return the exit code."""
+        # A shell starts background commands with SIGINT ignored, so that handler must be installed too.
+        for number in (signal.SIGINT, signal.SIGTERM):
+            signal.signal(number, signal.default_int_handler)
+        if signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:  # Respect `nohup`.
+            signal.signal(signal.SIGHUP, signal.default_int_handler)
+        with self._processes:
+            with contextlib.suppress(KeyboardInterrupt):
+                self._supervise(_watch(watched))
+            _report("Stopping. Press Ctrl-C again to kill the peer.")
+            self._stop_peer()
+        return ExitCode.SUCCESS
+
+    def _supervise(self, changes: Iterator[list[str]]) -> None:
+        next(changes)  # Activate the watcher first, so that it sees the changes made while the peer starts.
+        self._start_peer()
+        for changed in changes:
+            if changed:
+                _report(f"Reloading, because {', '.join(map(os.path.relpath, changed))} changed.")
+                self._stop_peer()
+                remove_bytecode(changed)
+                self._start_peer()
+            elif self._forwarder is not None and (code := self._processes.exit_code(PEER)) is not None:
+                self._stop_peer()
+                _report(f"The peer exited with code {code}. It will start again when you save a Python file.")
+
+    def _start_peer(self) -> None:
+        process = self._processes.start(PEER, self._command, env={**os.environ, "PYTHONUNBUFFERED": "1"})
+        self._forwarder = threading.Thread(target=_forward_output, args=(process,), daemon=True)
+        self._forwarder.start()
+
+    def _stop_peer(self) -> None:
+        if not self._processes.terminate_all(KILL_AFTER_S):
+            self._processes.kill(PEER)
+        forwarder, self._forwarder = self._forwarder, None
+        if forwarder is not None:
+            forwarder.join(1.0)  # A process that a handler started can keep the pipe open.
+
+
+def _forward_output(process: subprocess.Popen[bytes]) -> None:
+    assert process.stdout is not None
+    with process.stdout:
+        for line in process.stdout:
+            with contextlib.suppress(OSError):  # Keep reading after the terminal closes, or the peer would block.
+                click.echo(line, nl=False, err=True)
+
+
+def _report(text: str) -> None:
+    with contextlib.suppress(OSError):
+        click.secho(text, err=True, bold=True)
+
+
+def _watch(directories: Sequence[Path]) -> Iterator[list[str]]:
+    """Yield the paths of the changed Python files, or an empty list after each poll interval without a change."""
+    import watchfiles
+
+    environment = Path(sys.prefix)
+    nested = any(directory in environment.parents for directory in directories)
+    for changes in watchfiles.watch(
+        *directories,
+        watch_filter=watchfiles.PythonFilter(ignore_paths=[f"{environment}{os.sep}"] if nested else []),
+        rust_timeout=POLL_INTERVAL_MS,
+        yield_on_timeout=True,
+        ignore_permission_denied=True,
+    ):
+        yield sorted({path for _, path in changes})
+
+
+def remove_bytecode(sources: Iterable[str]) -> None:
+    """Delete cached bytecode, which Python would reuse after an edit that keeps the size within the same second."""
+    for source in sources:
+        with contextlib.suppress(OSError):
+            os.unlink(importlib.util.cache_from_source(source))
+
+
+def resolve_module(argument: str) -> tuple[str, Path]:
+    """Convert a module name or a path to a module name and the directory from which to import it."""
+    module, root = argument, Path.cwd()
+    if argument.endswith(".py") or os.sep in argument:
+        path = Path(os.path.abspath(argument))
+        if not path.exists():
+            raise click.BadParameter(f"{argument} does not exist", param_hint="MODULE")
+        path = path.parent if path.name == "__init__.py" else path.with_suffix("")
+        root = next(parent for parent in path.parents if not (parent / "__init__.py").exists())
+        module = ".".join(path.relative_to(root).parts)
+    if not all(part.isidentifier() for part in module.split(".")):
+        raise click.BadParameter(
+            f"{module!r} is not a valid module name; use a name such as shop.tasks or a file such as shop.py",
+            param_hint="MODULE",
+        )
+    return module, root
+
+
+def watched_directories(modules: Iterable[str], import_path: Sequence[Path]) -> list[Path]:
+    """Return the project directories and the directories of modules that are installed elsewhere.
+
+    Raises:
+        CommandError: The top-level package of a module does not exist.
+    """
+    directories = set(import_path)
+    for package in {module.partition(".")[0] for module in modules} - {"quorate"}:
+        spec = importlib.machinery.PathFinder.find_spec(package, [str(directory) for directory in import_path])
+        spec = spec or importlib.util.find_spec(package)
+        if spec is None:
+            hint = "Run the command in the directory that contains the module, or create a project with `quorate init`."
+            raise CommandError(f"cannot find module {package!r} in {Path.cwd()}", hint, ExitCode.REJECTED)
+        directories.update(map(Path, spec.submodule_search_locations or ()))
+        if spec.has_location and spec.origin:
+            directories.add(Path(spec.origin).parent)
+    return sorted(path for path in directories if path.is_dir() and directories.isdisjoint(path.parents))
+
+
+def _check_port(port: int) -> None:
+    try:
+        socket.create_server((HOST, port)).close()
+    except OSError as error:
+        hint = "Stop the program that uses the port, such as another `quorate dev`, or choose another one with --port."
+        reason = os.strerror(error.errno) if error.errno else str(error)
+        raise CommandError(f"cannot listen on {HOST}:{port}: {reason}", hint, ExitCode.REJECTED) from error
+
+
+@click.command(epilog=examples("dev shop", "dev shop.py", "dev shop.tasks billing.tasks"))
+@click.argument("modules", metavar="MODULE...", nargs=-1, required=True)
+@click.option(
+    "--port",
+    type=click.IntRange(1, 65535),
+    default=DEFAULT_PORT,
+    metavar="PORT",
+    help=f"HTTP port on {HOST} (default: {DEFAULT_PORT}, which clients use by default).",
+)
+def dev(modules: tuple[str, ...], port: int) -> int:
+    """Run a development cluster that reloads on changes.
+
+    MODULE is the name or the file of a Python module that defines handlers. The cluster has one peer and needs no
+    cluster file. It restarts when a Python file changes. Tasks and results survive these restarts, and are deleted when
+    the command exits.
+    """
+    names, roots = zip(*map(resolve_module, modules), strict=True)
+    import_path = list(dict.fromkeys([*roots, Path.cwd()]))
+    watched = watched_directories(names, import_path)
+    _check_port(port)
+    with tempfile.TemporaryDirectory(prefix="quorate-dev-", ignore_cleanup_errors=True) as data:
+        return DevServer(names, import_path, port, Path(data)).run(watched)

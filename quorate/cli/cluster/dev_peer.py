@@ -1,0 +1,63 @@
+"""The peer process that `quorate dev` starts. It builds its configuration from its arguments instead of a file."""
+
+import argparse
+import http.client
+import sys
+import threading
+import time
+from pathlib import Path
+
+import click
+
+from quorate.cli.cluster.dev import DEFAULT_PORT, HOST, PEER
+from quorate.cli.common.errors import ExitCode
+from quorate.node.config import Address, ClusterConfig, PeerConfig, TimeoutsConfig
+from quorate.node.process import StartupError, run
+from quorate.node.system.logs import configure_logging
+
+TIMEOUTS = TimeoutsConfig(heartbeat_ms=50, election_min_ms=200, election_max_ms=400, shutdown_s=3.0)
+"""Short timeouts make reloads quick. A single peer cannot lose an election."""
+POLL_INTERVAL_S = 0.05
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser()
+    parser.add_argument("data", type=Path)
+    parser.add_argument("port", type=int)
+    parser.add_argument("modules", nargs="+")
+    parser.add_argument("--path", action="append", default=[])
+    arguments = parser.parse_args()
+
+    sys.path[:0] = arguments.path
+    # No other peer connects to the Raft port, so the kernel may choose it.
+    peer = PeerConfig(PEER, raft=Address(HOST, 0), http=Address(HOST, arguments.port), data=arguments.data)
+    config = ClusterConfig(cluster=PEER, peers=(peer,), modules=tuple(arguments.modules), timeouts=TIMEOUTS)
+    configure_logging("text")
+    threading.Thread(target=_announce_when_ready, args=(arguments.port,), daemon=True).start()
+    try:
+        return run(config, PEER)
+    except StartupError as error:
+        click.echo(f"Error: {error}", err=True)
+        return ExitCode.REJECTED
+
+
+def _announce_when_ready(port: int) -> None:
+    while not _is_ready(port):
+        time.sleep(POLL_INTERVAL_S)
+    hint = "" if port == DEFAULT_PORT else f" Clients need QUORATE_ENDPOINTS={HOST}:{port}."
+    click.echo(f"Ready at http://{HOST}:{port}. Watching for changes; press Ctrl-C to stop.{hint}", err=True)
+
+
+def _is_ready(port: int) -> bool:
+    connection = http.client.HTTPConnection(HOST, port, timeout=5)
+    try:
+        connection.request("GET", "/readyz")
+        return connection.getresponse().status == http.client.OK
+    except (OSError, http.client.HTTPException):
+        return False
+    finally:
+        connection.close()
+
+
+if __name__ == "__main__":
+    sys.exit(main())
