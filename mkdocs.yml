@@ -62,6 +62,8 @@ nav:
           - guide/placement.md
           - guide/circuit-breakers.md
           - guide/task-configs.md
+      - Web frameworks:
+          - guide/fastapi.md
       - Workflows:
           - guide/groups.md
           - guide/sagas.md

@@ -11,10 +11,20 @@ from os import PathLike
 from pathlib import Path
 from types import TracebackType
 
+import structlog
+
 from quorate.node.config import ClusterConfig, load, validate
+from quorate.node.disk.lock import DirectoryInUseError, DirectoryLock
 from quorate.node.server import Node
 from quorate.node.system.logs import configure_embedded_logging
 from quorate.scheduling.model.handler import Handler, HandlerDefinition
+
+HOST_LOCK_DIRECTORY = "host"
+"""Subdirectory of the data directory whose lock selects the process that hosts a shared peer."""
+TAKEOVER_INTERVAL_S = 0.2
+TAKEOVER_RETRY_S = 2.0
+
+log = structlog.get_logger("quorate.peer")
 
 
 class Peer:
@@ -31,6 +41,8 @@ class Peer:
         peer_id: ID of this peer in the cluster file.
         handlers: `@quorate.task` functions to serve in addition to those in the file's `modules`.
         bootstrap: Form a new cluster without waiting for every listed peer.
+        shared: Let several processes on this machine, such as the workers of a web server, start the same peer. One of
+            them hosts it. In the others, `start` returns immediately, and one takes over when the host stops or dies.
 
     Raises:
         ConfigError: The configuration is invalid.
@@ -49,11 +61,15 @@ class Peer:
         handlers: Iterable[Handler | HandlerDefinition] = (),
         *,
         bootstrap: bool = False,
+        shared: bool = False,
     ) -> None:
         self.config = validate(config, peer_id) if isinstance(config, ClusterConfig) else load(Path(config), peer_id)
         self.id = peer_id
         self._handlers = tuple(handlers)
         self._bootstrap = bootstrap
+        self._shared = shared
+        self._host_lock: DirectoryLock | None = None
+        self._takeover: asyncio.Task[None] | None = None
         self._node: Node | None = None
         self._thread: threading.Thread | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
@@ -65,6 +81,11 @@ class Peer:
     def url(self) -> str:
         """The base URL of this peer's HTTP API, for use with `quorate.Client`."""
         return f"{self.config.http_scheme}://{self.config.peer(self.id).http}"
+
+    @property
+    def is_host(self) -> bool:
+        """Whether the peer is running in this process. With `shared=True`, it may be running in another one."""
+        return self._node is not None
 
     # --- On the application's event loop ---
 
@@ -80,17 +101,64 @@ class Peer:
             PluginError: An installed plugin is invalid.
         """
         configure_embedded_logging()
-        self._node = Node(self.config, self.id, self._handlers, bootstrap=self._bootstrap)
-        await self._node.start()
+        if not self._shared:
+            await self._start_node()
+        elif not await self._try_to_host():
+            self._takeover = asyncio.create_task(self._take_over())
+
+    async def _start_node(self) -> None:
+        node = Node(self.config, self.id, self._handlers, bootstrap=self._bootstrap)
+        await node.start()
+        self._node = node
+
+    async def _try_to_host(self) -> bool:
+        """Start the peer unless another process hosts it, and return whether it was started."""
+        data = self.config.peer(self.id).data
+        data.mkdir(mode=0o700, parents=True, exist_ok=True)
+        (data / HOST_LOCK_DIRECTORY).mkdir(exist_ok=True)
+        try:
+            self._host_lock = DirectoryLock(data / HOST_LOCK_DIRECTORY)
+        except DirectoryInUseError:
+            return False
+        try:
+            await self._start_node()
+        except BaseException:
+            self._release_host_lock()
+            raise
+        return True
+
+    async def _take_over(self) -> None:
+        while True:
+            await asyncio.sleep(TAKEOVER_INTERVAL_S)
+            try:
+                if await self._try_to_host():
+                    return
+            # The application is already serving requests, and the cause, such as a port in use, may be temporary.
+            except Exception:
+                log.exception("takeover_failed", peer=self.id, retry_in_s=TAKEOVER_RETRY_S)
+                await asyncio.sleep(TAKEOVER_RETRY_S)
+
+    def _release_host_lock(self) -> None:
+        lock, self._host_lock = self._host_lock, None
+        if lock is not None:
+            lock.release()
 
     async def stop(self) -> None:
         """Shut down gracefully within `timeouts.shutdown_s`. Does nothing if the peer is not running."""
+        takeover, self._takeover = self._takeover, None
+        if takeover is not None and takeover.cancel():
+            await asyncio.wait([takeover])
         node, self._node = self._node, None
         if node is not None:
-            await node.stop()
+            try:
+                await node.stop()
+            finally:
+                self._release_host_lock()
 
     async def wait_for_failure(self) -> BaseException:
         """Wait until the peer hits a fatal error, such as a disk failure.
+
+        A shared peer reports the error only in the process that hosts it.
 
         Returns:
             The fatal error.
@@ -98,6 +166,8 @@ class Peer:
         Raises:
             RuntimeError: The peer is not running.
         """
+        if self._takeover is not None:
+            await asyncio.wait([self._takeover])
         if self._node is None:
             raise RuntimeError("the peer is not running; call start() first")
         return await self._node.wait_for_failure()

@@ -11,11 +11,13 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+import structlog
 
 import quorate
 from quorate.node.config import ConfigError
+from quorate.node.disk.lock import DirectoryLock
 from tests.live.processes import ROOT, LiveCluster
-from tests.polling import eventually
+from tests.polling import eventually, eventually_async
 
 pytestmark = pytest.mark.slow
 
@@ -134,3 +136,37 @@ async def test_two_clusters_on_one_event_loop_are_independent(tmp_path: Path) ->
         with pytest.raises(quorate.NotFoundError):
             await other.task(handle.id)
         assert (await other.cluster()).cluster == "two"
+
+
+async def test_shared_peer_retries_a_failed_takeover(tmp_path: Path) -> None:
+    cluster = LiveCluster(tmp_path, "a")
+    first, second, third = (quorate.Peer(cluster.file, "a", shared=True) for _ in range(3))
+
+    async def takeover_failed() -> bool:
+        return any(entry["event"] == "takeover_failed" for entry in logs)
+
+    async def second_is_host() -> bool:
+        return second.is_host
+
+    async with first, second, quorate.AsyncClient([second.url]) as client:
+        async with third:
+            assert [first.is_host, second.is_host, third.is_host] == [True, False, False]
+        handle = await client.submit("builtin.echo", hello="world")
+        with structlog.testing.capture_logs() as logs:
+            await first.stop()
+            with socket.create_server(("127.0.0.1", cluster.http_port["a"])):
+                await eventually_async(takeover_failed, 30)
+        await eventually_async(second_is_host, 30)
+        assert await handle.result(60) == {"hello": "world"}
+    assert not any(peer.is_host for peer in (first, second, third))
+
+
+def test_shared_peer_reports_a_startup_error_and_releases_its_lock(tmp_path: Path) -> None:
+    cluster = LiveCluster(tmp_path, "a")
+    with (
+        socket.create_server(("127.0.0.1", cluster.http_port["a"])),
+        pytest.raises(OSError, match="in use"),
+        quorate.Peer(cluster.file, "a", shared=True),
+    ):
+        pass
+    DirectoryLock(tmp_path / "data/a/host").release()
