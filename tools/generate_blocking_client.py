@@ -72,9 +72,20 @@ def render_body(method: Method, returns: str) -> list[str]:
     delegate = f"lambda target: target.{method.name}({', '.join(arguments)})"
     if returns.startswith("AsyncStream"):
         return [f"return self._iterate({delegate})"]
-    if isinstance(method, ast.FunctionDef):
-        # A property returns a resource. A plain method constructs a handle from its arguments.
-        return [f"return {blocking_name(returns)}(self._runner, {', '.join(arguments) or returns})"]
+    if isinstance(method, ast.AsyncFunctionDef):
+        return [*render_list_conversions(parameters), *render_call(delegate, returns)]
+    # A property returns a resource. A plain method constructs a handle from its arguments.
+    return [f"return {blocking_name(returns)}(self._runner, {', '.join(arguments) or returns})"]
+
+
+def render_list_conversions(parameters: ast.arguments) -> Iterator[str]:
+    """Consume iterables before the backend's lock is taken, because a generator may block or use the client."""
+    for parameter in parameters.posonlyargs + parameters.args + parameters.kwonlyargs:
+        if parameter.annotation and re.fullmatch(r"Iterable\[.*\]", ast.unparse(parameter.annotation)):
+            yield f"{parameter.arg} = list({parameter.arg})"
+
+
+def render_call(delegate: str, returns: str) -> list[str]:
     if returns == "AsyncGroupHandle":
         return [f"handle = self._call({delegate})", "return GroupHandle(self._runner, handle.id)"]
     if returns == "AsyncHandle[Any] | None":

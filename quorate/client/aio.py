@@ -18,6 +18,7 @@ from quorate.client.protocol.settings import resolve_settings
 from quorate.client.protocol.tasks import RequestFactory, TaskOptions, TypedHandler, build_task_request
 from quorate.client.resources.root import AsyncResources
 from quorate.client.sessions.specs import BarrierSpec, LimiterSpec, LockSpec
+from quorate.client.transport.asyncio_backend import AsyncioBackend
 
 __all__ = ["AsyncClient", "AsyncHandle", "AsyncSubmitter", "as_completed", "gather"]
 
@@ -166,7 +167,9 @@ class AsyncClient(
         connect_timeout: float = CONNECT_TIMEOUT_S,
     ) -> None:
         self._settings = resolve_settings(endpoints, token=token, ca=ca, cert=cert, key=key)
-        AsyncResources.__init__(self, ClientCore(self._settings, timeout, connect_timeout))
+        AsyncResources.__init__(
+            self, ClientCore(AsyncioBackend(self._settings), self._settings, timeout, connect_timeout)
+        )
         AsyncSubmitter.__init__(self, self, {})
 
     @property

@@ -27,13 +27,15 @@ class AsyncHandle(Generic[R]):
         key: Idempotency key of the submission.
     """
 
-    __slots__ = ("__weakref__", "_batch", "_core", "_future", "id", "key")
+    __slots__ = ("__weakref__", "_batch", "_core", "_future", "_pid", "id", "key")
 
     def __init__(self, core: ClientCore, task: str, key: str) -> None:
         self.id = task
         self.key = key
         self._core = core
         self._future: asyncio.Future[TaskInfo] | None = None
+        self._pid = 0
+        """The process that polls for `_future`."""
         self._batch: Sequence[weakref.ref[AsyncHandle[Any]]] = ()
 
     @property
@@ -152,14 +154,16 @@ def watch_all(handles: Iterable[AsyncHandle[Any]]) -> None:
     loop = asyncio.get_running_loop()
     for handle in handles:
         if _needs_watch(handle):
-            handle._future = loop.create_future()
+            handle._future, handle._pid = loop.create_future(), handle._core.pid
             handle._core.watch([(handle.id, handle._future)])
 
 
 def _needs_watch(handle: AsyncHandle[Any]) -> bool:
-    """Return whether to start polling for a task's result: either no poll has started, or the last one failed."""
+    """Return whether to start polling for a task's result: no poll has started in this process, or the last failed."""
     future = handle._future
-    return future is None or (future.done() and (future.cancelled() or future.exception() is not None))
+    if future is None or handle._pid != handle._core.pid:
+        return True
+    return future.done() and (future.cancelled() or future.exception() is not None)
 
 
 async def as_completed(

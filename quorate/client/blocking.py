@@ -150,6 +150,7 @@ class GroupHandle(BlockingWrapper[AsyncGroupHandle]):
         Raises:
             ConflictError: The group is not open.
         """
+        tasks = list(tasks)
         return self._call(lambda target: target.add(tasks))
 
     def add_items(self, items: Iterable[Any]) -> GroupInfo:
@@ -165,6 +166,7 @@ class GroupHandle(BlockingWrapper[AsyncGroupHandle]):
             ConflictError: The group is not open.
             OutcomeUnknownError: The items may have been added. Calling this method again may add them twice.
         """
+        items = list(items)
         return self._call(lambda target: target.add_items(items))
 
     def close(self) -> GroupInfo:
@@ -411,6 +413,7 @@ class Groups(BlockingWrapper[AsyncGroups]):
         Returns:
             A handle for the group.
         """
+        steps = list(steps)
         handle = self._call(lambda target: target.sequential(steps, **options))
         return GroupHandle(self._runner, handle.id)
 
@@ -424,6 +427,7 @@ class Groups(BlockingWrapper[AsyncGroups]):
         Returns:
             A handle for the group.
         """
+        tasks = list(tasks)
         handle = self._call(lambda target: target.parallel(tasks, **options))
         return GroupHandle(self._runner, handle.id)
 
@@ -437,6 +441,7 @@ class Groups(BlockingWrapper[AsyncGroups]):
         Returns:
             A handle for the group.
         """
+        steps = list(steps)
         handle = self._call(lambda target: target.saga(steps, **options))
         return GroupHandle(self._runner, handle.id)
 
@@ -454,6 +459,7 @@ class Groups(BlockingWrapper[AsyncGroups]):
         Returns:
             A handle for the group.
         """
+        items = list(items)
         handle = self._call(lambda target: target.pipelined(items, stages, buffer=buffer, **options))
         return GroupHandle(self._runner, handle.id)
 
@@ -480,6 +486,7 @@ class Groups(BlockingWrapper[AsyncGroups]):
         Returns:
             A handle for the group.
         """
+        items = list(items)
         handle = self._call(
             lambda target: target.map_reduce(items, map=map, reduce=reduce, combine=combine, chunk=chunk, **options)
         )
@@ -499,6 +506,7 @@ class Groups(BlockingWrapper[AsyncGroups]):
         Returns:
             A handle for the group.
         """
+        items = list(items)
         handle = self._call(lambda target: target.worker_pool(worker, items, workers=workers, **options))
         return GroupHandle(self._runner, handle.id)
 

@@ -4,10 +4,11 @@ Every task is sent with an idempotency key, so a retried submission never create
 """
 
 import asyncio
-import time
+import os
 import weakref
 from collections.abc import Iterable, Mapping, Sequence
-from concurrent.futures import Future
+from concurrent.futures import Future, InvalidStateError
+from contextlib import suppress
 from typing import Any
 
 from quorate.api import tasks as tasks_api
@@ -19,8 +20,9 @@ from quorate.client.protocol.responses import decode_submit_line, line_error
 from quorate.client.protocol.settings import ConnectionSettings
 from quorate.client.protocol.tasks import encode_tasks, ensure_key, resolve_refs
 from quorate.client.sessions.session import SessionPool
+from quorate.client.transport.backend import Backend
 from quorate.client.transport.http import LONG_POLL_S, REOPEN_PAUSE_S, HttpTransport
-from quorate.client.transport.waiter import TaskWaiter, WaitOutcome
+from quorate.client.transport.waiter import MAX_STREAMS, TaskWaiter, WaitOutcome
 from quorate.errors import OutcomeUnknownError, QuorateError
 
 TIMEOUT_S = 30.0
@@ -50,15 +52,35 @@ class PreparedTasks:
 class ClientCore:
     """Holds a client's HTTP transport, its polls for task results and its lock sessions. Not thread-safe."""
 
-    def __init__(self, settings: ConnectionSettings, timeout_s: float, connect_s: float) -> None:
-        self.transport = HttpTransport(settings, timeout_s, connect_s)
+    def __init__(self, backend: Backend, settings: ConnectionSettings, timeout_s: float, connect_s: float) -> None:
+        self.backend = backend
+        self.transport = HttpTransport(backend, settings, timeout_s, connect_s)
+        self._reset()
+        _cores.add(self)
+
+    def _reset(self) -> None:
+        self.pid = os.getpid()
         self.waiter = TaskWaiter(self.transport)
         self.sessions = SessionPool(self.transport)
+        self._direct_waits = 0
+
+    def detect_fork(self) -> None:
+        """In a forked child, start afresh without any effect on the parent's connections, sessions and locks.
+
+        This runs automatically after `os.fork`. The blocking client also calls it before each operation, because some
+        servers, such as uWSGI, fork without running Python's hooks.
+        """
+        if self.pid != os.getpid():
+            self.sessions.disown()
+            self.transport.after_fork()
+            self._reset()
 
     async def close(self) -> None:
-        await self.sessions.close()
-        await self.waiter.close()
-        await self.transport.close()
+        try:
+            await self.sessions.close()
+        finally:
+            await self.waiter.close()
+            await self.transport.close()
 
     async def submit(self, prepared: PreparedTasks) -> list[str]:
         """Submit 1 to `MAX_BATCH_SIZE` tasks atomically and return their IDs in order."""
@@ -92,7 +114,7 @@ class ClientCore:
 
     async def _submit_lines(self, bodies: Sequence[bytes], offset: int) -> list[str]:
         request = build_request(tasks_api.SUBMIT, body=b"\n".join(bodies) + b"\n", content_type=NDJSON)
-        deadline = time.monotonic() + self.transport.timeout_s
+        deadline = self.backend.now() + self.transport.timeout_s
         pause_s = REOPEN_PAUSE_S
         while True:
             response = await self.transport.send(request)
@@ -101,7 +123,7 @@ class ClientCore:
             if len(ids) == len(bodies):
                 return ids
             rejected = next((line for line in lines if isinstance(line, RejectedLineInfo)), None)
-            is_last_try = time.monotonic() + pause_s > deadline
+            is_last_try = self.backend.now() + pause_s > deadline
             if rejected is None or rejected.status in UNKNOWN_STATUSES:
                 if is_last_try:
                     raise OutcomeUnknownError(
@@ -111,23 +133,55 @@ class ClientCore:
             elif is_last_try or rejected.status not in TRANSIENT_STATUSES:
                 raise line_error(rejected, offset)
             # Resend every line, because a line may refer to an earlier one. The keys prevent duplicates.
-            await asyncio.sleep(pause_s)
+            await self.backend.sleep(pause_s)
             pause_s = min(2 * pause_s, MAX_BACKOFF_S)
 
     async def run(self, prepared: PreparedTasks) -> TaskInfo:
         """Submit one task and wait for it to finish. If it finishes quickly, one HTTP request does both."""
-        call, wait = self.transport.call, format_seconds(LONG_POLL_S)
-        task = await call(
-            tasks_api.SUBMIT, body=prepared.bodies[0], headers={"Prefer": f"wait={wait}"}, wait_s=LONG_POLL_S
-        )
-        while not task.has_ended:
-            task = await call(tasks_api.GET, task.id, query={"wait": wait}, wait_s=LONG_POLL_S)
-        return task
+        headers = {"Prefer": f"wait={format_seconds(LONG_POLL_S)}"}
+        task = await self.transport.call(tasks_api.SUBMIT, body=prepared.bodies[0], headers=headers, wait_s=LONG_POLL_S)
+        return task if task.has_ended else await self._poll(task.id)
+
+    async def wait_directly(self, task: str, timeout_s: float | None) -> TaskInfo | None:
+        """Wait for one task with a long poll of its own, which avoids the cost of a background task.
+
+        Returns:
+            The finished task, or None at once if too many callers are doing this. They should use `watch` instead.
+
+        Raises:
+            TimeoutError: The task did not finish in time.
+        """
+        if self._direct_waits >= MAX_STREAMS:
+            return None
+        self._direct_waits += 1
+        try:
+            async with self.backend.timeout(timeout_s):
+                return await self._poll(task)
+        finally:
+            self._direct_waits -= 1
+
+    async def _poll(self, task: str) -> TaskInfo:
+        query = {"wait": format_seconds(LONG_POLL_S)}
+        while True:
+            info = await self.transport.call(tasks_api.GET, task, query=query, wait_s=LONG_POLL_S)
+            if info.has_ended:
+                return info
 
     def watch(self, futures: Sequence[tuple[str, AnyFuture]]) -> None:
         """Start polling for the given tasks, and resolve each task's future when it finishes or when polling fails."""
         for task, future in futures:
             self.waiter.watch(task, _FutureListener(future))
+
+
+_cores: weakref.WeakSet[ClientCore] = weakref.WeakSet()
+
+
+def _reset_after_fork() -> None:
+    for core in list(_cores):
+        core.detect_fork()
+
+
+os.register_at_fork(after_in_child=_reset_after_fork)
 
 
 class AsyncResource:
@@ -136,6 +190,7 @@ class AsyncResource:
     def __init__(self, core: ClientCore) -> None:
         self._core = core
         self._transport = core.transport
+        self._backend = core.backend
 
 
 class _FutureListener:
@@ -158,7 +213,8 @@ class _FutureListener:
         future = self._future()
         if future is None or future.done():
             return
-        if isinstance(outcome, QuorateError):
-            future.set_exception(outcome)
-        else:
-            future.set_result(outcome)
+        with suppress(InvalidStateError):  # another thread has just cancelled the future
+            if isinstance(outcome, QuorateError):
+                future.set_exception(outcome)
+            else:
+                future.set_result(outcome)

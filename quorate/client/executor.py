@@ -1,5 +1,6 @@
 """A `concurrent.futures.Executor` that runs tasks on a cluster."""
 
+import os
 import threading
 import time
 from collections.abc import Coroutine, Iterable, Iterator
@@ -24,6 +25,8 @@ R = TypeVar("R")
 class TaskFuture(Future[R]):
     """A standard future for a task's result.
 
+    It completes only in the process that submitted the task. A forked child can wait on `handle` instead.
+
     Attributes:
         handle: Handle of the task.
     """
@@ -31,6 +34,7 @@ class TaskFuture(Future[R]):
     def __init__(self, handle: Handle[R]) -> None:
         super().__init__()
         self.handle = handle
+        self._pid = os.getpid()
 
     def cancel(self) -> bool:
         """Cancel the task in the cluster.
@@ -138,7 +142,7 @@ class Executor(BaseExecutor):
         """
         with self._lock:
             self._open = False
-            pending = list(self._pending)
+            pending = _own(self._pending)
         if cancel_futures:
             for future in pending:
                 future.cancel()
@@ -171,5 +175,11 @@ def _results(futures: list[TaskFuture[Any]], deadline: float | None) -> Iterator
         for future in futures:
             yield future.result(None if deadline is None else max(0.0, deadline - time.monotonic()))
     finally:
-        for future in futures:
+        for future in _own(futures):
             future.cancel()
+
+
+def _own(futures: Iterable[TaskFuture[Any]]) -> list[TaskFuture[Any]]:
+    """Exclude the futures of the parent process, which a forked child must neither cancel nor wait for."""
+    pid = os.getpid()
+    return [future for future in futures if future._pid == pid]

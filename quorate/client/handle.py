@@ -4,6 +4,7 @@ A handle holds a task ID and an idempotency key but no connection, so it works t
 state of the task. If waiting fails, for example with a connection error, the caller can wait again.
 """
 
+import os
 import time
 import weakref
 from collections.abc import Iterable, Iterator, Sequence
@@ -22,6 +23,9 @@ from quorate.scheduling.model.task import State
 
 R = TypeVar("R")
 
+MIN_DIRECT_WAIT_S = 1.0
+"""Shorter waits use a poll that continues in the background, so that a caller who repeats them eventually succeeds."""
+
 
 class Handle(Generic[R]):
     """A thread-safe reference to a task submitted through a `Client`.
@@ -31,13 +35,16 @@ class Handle(Generic[R]):
         key: Idempotency key of the submission.
     """
 
-    __slots__ = ("__weakref__", "_batch", "_future", "_runner", "id", "key")
+    __slots__ = ("__weakref__", "_batch", "_future", "_info", "_pid", "_runner", "id", "key")
 
     def __init__(self, runner: BlockingRunner, task: str, key: str) -> None:
         self.id = task
         self.key = key
         self._runner = runner
         self._future: Future[TaskInfo] | None = None
+        self._pid = 0
+        """The process that polls for `_future`."""
+        self._info: TaskInfo | None = None
         self._batch: Sequence[weakref.ref[Handle[Any]]] = ()
 
     @property
@@ -125,13 +132,22 @@ class Handle(Generic[R]):
 
     def _wait(self, timeout: float | None) -> TaskInfo:
         try:
-            return self.future().result(timeout)
+            if self._info is None and self._can_wait_directly(timeout):
+                self._info = self._runner.run(lambda core: core.wait_directly(self.id, timeout))
+            if self._info is None:
+                self._info = self.future().result(timeout)
+            return self._info
         except TimeoutError:
             raise TimeoutError(f"task {self.id} did not finish within {timeout} s") from None
 
+    def _can_wait_directly(self, timeout: float | None) -> bool:
+        return len(self._batch) <= 1 and (timeout is None or timeout >= MIN_DIRECT_WAIT_S) and _needs_watch(self)
+
     def _cached_info(self) -> TaskInfo | None:
         future = self._future
-        return future.result() if future is not None and future.done() and future.exception() is None else None
+        if self._info is None and future is not None and not _needs_watch(self) and future.done():
+            self._info = None if future.exception() else future.result()
+        return self._info
 
     def __repr__(self) -> str:
         return f"<handle of task {self.id}>"
@@ -154,16 +170,22 @@ def watch_all(handles: Iterable[Handle[Any]]) -> None:
     by_runner: dict[BlockingRunner, list[tuple[str, Future[TaskInfo]]]] = {}
     for handle in handles:
         if _needs_watch(handle):
-            handle._future = Future()
-            by_runner.setdefault(handle._runner, []).append((handle.id, handle._future))
+            future = Future[TaskInfo]()
+            handle._future, handle._pid = future, os.getpid()
+            if handle._info is None:
+                by_runner.setdefault(handle._runner, []).append((handle.id, future))
+            else:
+                future.set_result(handle._info)
     for runner, futures in by_runner.items():
         runner.watch(futures)
 
 
 def _needs_watch(handle: Handle[Any]) -> bool:
-    """Return whether to start polling for a task's result: either no poll has started, or the last one failed."""
+    """Return whether to start polling for a task's result: no poll has started in this process, or the last failed."""
     future = handle._future
-    return future is None or (future.done() and future.exception() is not None)
+    if future is None or handle._pid != os.getpid():
+        return True
+    return future.done() and (future.cancelled() or future.exception() is not None)
 
 
 def as_completed(handles: Iterable[Handle[R]], timeout: float | None = None) -> Iterator[Handle[R]]:

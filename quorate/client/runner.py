@@ -1,11 +1,9 @@
-"""Run the async client code on a background event loop, on behalf of the blocking client.
+"""Run the client's coroutines on behalf of the blocking client, and close the client when it is no longer used."""
 
-The loop starts with the first call and stops when the runner is closed or garbage-collected. A forked child starts its
-own loop and connections.
-"""
-
-import os
-import threading
+import _thread
+import atexit
+import contextlib
+import sys
 import weakref
 from collections.abc import AsyncGenerator, Callable, Coroutine, Iterator, Sequence
 from concurrent.futures import Future
@@ -13,88 +11,102 @@ from typing import Any, Generic, TypeVar
 
 from quorate.api.tasks import TaskInfo
 from quorate.client.core import ClientCore
-from quorate.client.transport.http import HttpTransport
-from quorate.client.transport.loop_thread import LoopThread
+from quorate.client.transport.blocking_backend import BlockingBackend
 from quorate.client.transport.streams import AsyncStream
 
 T = TypeVar("T")
 TargetT_co = TypeVar("TargetT_co", covariant=True)
 
+JOIN_S = 0.5
+"""Seconds that `close` waits for background threads. Only a thread that is still connecting needs longer to exit."""
+
+_open_cores: dict[ClientCore, BlockingBackend] = {}
+
 
 class BlockingRunner:
-    """Owns a `ClientCore` and the thread that runs it. Thread-safe."""
+    """Runs the operations of a `ClientCore` in the calling thread. Thread-safe.
 
-    def __init__(self, make_core: Callable[[], ClientCore]) -> None:
-        self._make_core = make_core
-        self._lock = threading.Lock()
-        self._runtime: _Runtime | None = None
+    Args:
+        core: The core, which the runner closes when the runner is closed or garbage-collected.
+        backend: The core's backend.
+    """
+
+    def __init__(self, core: ClientCore, backend: BlockingBackend) -> None:
+        self.core = core
+        self._backend = backend
         self._is_closed = False
-
-    @property
-    def transport(self) -> HttpTransport | None:
-        """The HTTP transport that was used last, or None if no request has been made. It remains set after `close`."""
-        return None if self._runtime is None else self._runtime.core.transport
+        _open_cores[core] = backend
+        # A finalizer can run at any point in any thread, so it must not block. `Thread.start` would.
+        self._finalizer = weakref.finalize(self, _thread.start_new_thread, _close, (core, backend))
+        self._finalizer.atexit = False
 
     def run(self, operation: Callable[[ClientCore], Coroutine[Any, Any, T]]) -> T:
-        """Run an async operation on the background event loop, and block until it returns.
-
-        `operation` is called in the caller's thread to create the coroutine.
-        """
-        runtime = self._start()
-        return runtime.thread.run(operation(runtime.core))
+        """Run an operation and block until it returns."""
+        if self._is_closed:
+            raise RuntimeError("the client is closed; create a new one")
+        self.core.detect_fork()
+        return self._backend.run(operation(self.core))
 
     def iterate(self, open_stream: Callable[[ClientCore], AsyncStream[T]]) -> Iterator[T]:
         """Yield the items of an async stream, fetching one batch at a time."""
-        batches = open_stream(self._start().core).batches
+        batches = open_stream(self.core).batches
 
         async def fetch(_: ClientCore) -> Sequence[T] | None:
             return await anext(batches, None)
+
+        async def close() -> None:
+            if isinstance(batches, AsyncGenerator):
+                await batches.aclose()
 
         try:
             while (batch := self.run(fetch)) is not None:
                 yield from batch
         finally:
-            if isinstance(batches, AsyncGenerator) and not self._is_closed:
-                self.run(lambda _: batches.aclose())
+            if not sys.is_finalizing():  # a daemon thread may have been stopped while it held the backend's lock
+                self._backend.run(close())
 
     def watch(self, futures: Sequence[tuple[str, Future[TaskInfo]]]) -> None:
         """Resolve each future when its task finishes. This call does not block."""
-        runtime = self._start()
-        runtime.thread.call(lambda: runtime.core.watch(futures))
+
+        async def watch(core: ClientCore) -> None:
+            core.watch(futures)
+
+        self.run(watch)
 
     def close(self) -> None:
-        with self._lock:
-            self._is_closed = True
-        if self._runtime is not None:
-            self._runtime.finalizer()
-
-    def _start(self) -> "_Runtime":
-        runtime = self._runtime
-        if runtime is not None and runtime.pid == os.getpid() and not self._is_closed:
-            return runtime
-        with self._lock:
-            if self._is_closed:
-                raise RuntimeError("the client is closed; create a new one")
-            if self._runtime is None or self._runtime.pid != os.getpid():
-                self._runtime = _Runtime(self, self._make_core())
-            return self._runtime
+        self._is_closed = True
+        if self._finalizer.detach():
+            _close(self.core, self._backend)
+            self._backend.join(JOIN_S)
 
 
-class _Runtime:
-    """The event loop and the client core of one process."""
+def _close(core: ClientCore, backend: BlockingBackend) -> None:
+    async def close() -> None:
+        try:
+            await core.close()
+        finally:
+            backend.is_closed = True
 
-    def __init__(self, owner: BlockingRunner, core: ClientCore) -> None:
-        self.pid = os.getpid()
-        self.core = core
-        self.thread = LoopThread("quorate-client")
-        self.finalizer = weakref.finalize(owner, self.thread.stop, core.close)
+    core.detect_fork()
+    try:
+        backend.run(close())
+    finally:
+        _open_cores.pop(core, None)
+
+
+@atexit.register
+def _release_at_exit() -> None:
+    """Release the locks of all open clients. The clients remain usable by exit handlers that run later."""
+    for core, backend in list(_open_cores.items()):
+        core.detect_fork()
+        with contextlib.suppress(RuntimeError):  # some Python versions cannot start threads at this point
+            backend.run(core.close())
 
 
 class BlockingWrapper(Generic[TargetT_co]):
     """The base class of blocking objects that delegate each method call to an async object.
 
-    The async object is not cached: `bind` creates a new one for each call. After a fork, the child process therefore
-    uses its own event loop and connections instead of the parent's.
+    `bind` creates the async object for each call, in the calling thread.
     """
 
     def __init__(self, runner: BlockingRunner, bind: Callable[[ClientCore], TargetT_co]) -> None:

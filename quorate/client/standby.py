@@ -17,9 +17,8 @@ from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, contextmanager, suppress
 from pathlib import Path
 from types import TracebackType
-from typing import Any, Concatenate, Final, ParamSpec, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Concatenate, Final, ParamSpec, TypeVar, overload
 
-from quorate.client.aio import AsyncClient
 from quorate.client.coordination.aio_locks import AsyncElection
 from quorate.client.coordination.grants import AsyncLeadership, Leadership
 from quorate.client.coordination.locks import Election
@@ -28,6 +27,9 @@ from quorate.client.sessions.specs import task_owner, thread_owner
 from quorate.client.sync import Client
 from quorate.errors import ConnectError, LeaseLostError, NoQuorumError, OutcomeUnknownError
 from quorate.supervise.settings import INTERVAL_S, StandbySettings, parse_settings
+
+if TYPE_CHECKING:
+    from quorate.client.aio import AsyncClient
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -64,7 +66,7 @@ class Standby:
     Use it with `with` or `async with`, or as a decorator on a function or coroutine function.
     """
 
-    def __init__(self, settings: StandbySettings, namespace: str, client: Client | AsyncClient | None) -> None:
+    def __init__(self, settings: StandbySettings, namespace: str, client: "Client | AsyncClient | None") -> None:
         self._settings = settings
         self._options: dict[str, Any] = {
             "value": process_label(Path(sys.argv[0]).name),
@@ -140,6 +142,8 @@ class Standby:
 
     @asynccontextmanager
     async def _election_async(self) -> AsyncIterator[AsyncElection]:
+        from quorate.client.aio import AsyncClient  # blocking programs do not need aiohttp
+
         async with AsyncExitStack() as stack:
             client = await stack.enter_async_context(AsyncClient()) if self._client is None else self._client
             if not isinstance(client, AsyncClient):
@@ -282,7 +286,7 @@ def standby(
     heartbeat_frequency: float | None = None,
     liveness_check_interval: float = INTERVAL_S,
     namespace: str = "default",
-    client: Client | AsyncClient | None = None,
+    client: "Client | AsyncClient | None" = None,
 ) -> Standby:
     """Run code on only one of several instances, with automatic failover.
 

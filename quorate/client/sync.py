@@ -1,7 +1,6 @@
 """The blocking client."""
 
 from collections.abc import Coroutine, Iterable, Iterator, Mapping, Sequence
-from functools import partial
 from types import TracebackType
 from typing import Any, ParamSpec, Self, TypeVar, Unpack, overload
 
@@ -16,11 +15,12 @@ from quorate.client.core import CONNECT_TIMEOUT_S, TIMEOUT_S, ClientCore, Prepar
 from quorate.client.handle import Handle, make_batch_handles
 from quorate.client.protocol import completion_token
 from quorate.client.protocol.responses import task_result
-from quorate.client.protocol.settings import resolve_settings
+from quorate.client.protocol.settings import ConnectionSettings, resolve_settings
 from quorate.client.protocol.tasks import RequestFactory, TaskOptions, TypedHandler, build_task_request
 from quorate.client.resources.root import AsyncResources
 from quorate.client.runner import BlockingRunner
 from quorate.client.sessions.specs import BarrierSpec, LimiterSpec, LockSpec
+from quorate.client.transport.blocking_backend import BlockingBackend
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -151,15 +151,15 @@ class Client(
         connect_timeout: float = CONNECT_TIMEOUT_S,
     ) -> None:
         self._settings = resolve_settings(endpoints, token=token, ca=ca, cert=cert, key=key)
-        self._settings.ssl_context()  # report unusable TLS files now instead of at the first call
-        runner = BlockingRunner(partial(ClientCore, self._settings, timeout, connect_timeout))
+        backend = self._make_backend(self._settings)
+        runner = BlockingRunner(ClientCore(backend, self._settings, timeout, connect_timeout), backend)
         Resources.__init__(self, runner, AsyncResources)
         Submitter.__init__(self, self, {})
 
     @property
     def endpoints(self) -> tuple[str, ...]:
         """The URLs of the configured peers, followed by those of the discovered ones."""
-        return (self._runner.transport or self._settings).endpoints
+        return self._runner.core.transport.endpoints
 
     @property
     def island(self) -> tuple[str, ...]:
@@ -168,8 +168,7 @@ class Client(
         If the responding peer had no quorum, this lists the peers on its side of the network partition. Otherwise it is
         empty.
         """
-        transport = self._runner.transport
-        return () if transport is None else transport.island
+        return self._runner.core.transport.island
 
     def options(self, **options: Unpack[TaskOptions]) -> Submitter:
         """Set task options, as in `client.options(priority=5, after=[first]).submit(...)`.
@@ -284,6 +283,9 @@ class Client(
 
     def __repr__(self) -> str:
         return f"<client of {', '.join(self.endpoints)}>"
+
+    def _make_backend(self, settings: ConnectionSettings) -> BlockingBackend:
+        return BlockingBackend(settings)
 
     def _make_lock(self, spec: LockSpec, wait: float | None) -> Lock[Grant]:
         return Lock(self._runner, spec, wait, Grant)

@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 
 import quorate
-from quorate.client.transport.loop_thread import LoopThread
 from quorate.netsim.live.network.links import ProxyMesh, both_directions
 from quorate.netsim.live.network.proxy import HoldTraffic
+from tests.live.loop_thread import LoopThread
 from tests.live.processes import LiveCluster
 from tests.polling import eventually
 

@@ -6,11 +6,11 @@ Invariant: all requests for one arrival at a barrier carry the same idempotency 
 once, even if the client polls repeatedly or fails over.
 """
 
-import asyncio
 import contextlib
 import math
 import secrets
 from collections.abc import Mapping
+from functools import partial
 from http import HTTPStatus
 from types import TracebackType
 from typing import Any, Literal
@@ -21,8 +21,8 @@ from quorate.api.endpoint import Endpoint
 from quorate.client.core import AsyncResource, ClientCore
 from quorate.client.protocol.messages import ClientResponse, build_request
 from quorate.client.protocol.tasks import new_key
-from quorate.client.sessions.session import KeepaliveSession, boottime_s
-from quorate.client.sessions.specs import BarrierSpec, Slot, task_owner
+from quorate.client.sessions.session import KeepaliveSession
+from quorate.client.sessions.specs import BarrierSpec, Slot, party_name, task_owner
 from quorate.client.transport.http import LONG_POLL_S
 from quorate.errors import LeaseLostError, NotFoundError, QuorateError, RequestRejectedError
 
@@ -31,8 +31,6 @@ MIN_POLL_S = 0.5
 
 The client keeps polling because only the cluster can declare that the barrier has timed out.
 """
-
-_background_tasks: set[asyncio.Task[None]] = set()
 
 
 class _Participation:
@@ -43,14 +41,14 @@ class _Participation:
 
     def __init__(self, session: KeepaliveSession) -> None:
         self.key = secrets.token_urlsafe(16)
-        self._session = session
+        self.session = session
         session.attach(self)
 
     def end(self) -> None:
         """Do nothing, because the cluster decides how the loss of the session affects the barrier."""
 
     def detach(self) -> None:
-        self._session.detach(self)
+        self.session.detach(self)
 
 
 class AsyncBarrierBase(AsyncResource):
@@ -102,7 +100,7 @@ class AsyncBarrier(AsyncBarrierBase):
         super().__init__(core, spec)
         self._party = party
         self._timeout_s = timeout
-        self._suffix = secrets.token_hex(4)  # makes default party names unique across processes
+        self._suffix = secrets.token_hex(4)
         self._entered: dict[str, _Participation] = {}
 
     async def wait(self, timeout: float | None = None) -> GenerationInfo:  # noqa: ASYNC109
@@ -148,16 +146,19 @@ class AsyncBarrier(AsyncBarrierBase):
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
         party = self._party_name()
+        participation = self._entered.pop(party, None)
+        if participation is None or participation.session.is_inherited:
+            return  # the parent of this process entered the barrier, and must also leave it
         try:
             if error is None:
                 await self.leave()
             else:
-                await asyncio.shield(self._abandon(party))
+                await self._backend.shield(self._abandon(party))
         finally:
-            self._entered.pop(party).detach()
+            participation.detach()
 
     def _party_name(self) -> str:
-        return self._party or f"{task_owner()} {self._suffix}"
+        return self._party or party_name(task_owner(), self._suffix)
 
     async def _arrive(self, timeout_s: float | None) -> tuple[GenerationInfo, _Participation]:
         party, ttl_s = self._party_name(), self._spec.ttl_s
@@ -172,9 +173,7 @@ class AsyncBarrier(AsyncBarrierBase):
                 session.mark_ended()
                 raise LeaseLostError(f"the session of party {party!r} expired: no keepalive for {ttl_s:g} s") from None
             if not isinstance(error, RequestRejectedError):
-                task = asyncio.create_task(self._abandon(party))
-                _background_tasks.add(task)
-                task.add_done_callback(_background_tasks.discard)
+                session.run_in_background(partial(self._abandon, party))
             raise
 
     async def _poll(
@@ -182,9 +181,9 @@ class AsyncBarrier(AsyncBarrierBase):
     ) -> GenerationInfo:
         """Repeat a long-poll request until the barrier lets its waiters pass, breaks or times out."""
         timeout_s = self._timeout_s if timeout_s is None else timeout_s
-        deadline = boottime_s() + timeout_s
+        deadline = self._backend.now() + timeout_s
         while True:
-            wait_s = min(LONG_POLL_S, max(MIN_POLL_S, deadline - boottime_s()))
+            wait_s = min(LONG_POLL_S, max(MIN_POLL_S, deadline - self._backend.now()))
             response = await self._post(endpoint, {**body, "timeout": timeout_s}, key, wait_s)
             if response.status != HTTPStatus.ACCEPTED:
                 return endpoint.decode(response.body)
@@ -224,9 +223,9 @@ class AsyncLatch(AsyncBarrierBase):
         Raises:
             ConflictError: The latch expired or was broken by an operator.
         """
-        deadline = math.inf if timeout is None else boottime_s() + timeout
+        deadline = math.inf if timeout is None else self._backend.now() + timeout
         while True:
-            wait_s = max(0.0, min(LONG_POLL_S, deadline - boottime_s()))
+            wait_s = max(0.0, min(LONG_POLL_S, deadline - self._backend.now()))
             response = await self._post(barriers_api.WAIT_LATCH, self._spec.options, new_key(), wait_s)
             if response.status != HTTPStatus.ACCEPTED:
                 return True

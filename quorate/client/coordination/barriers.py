@@ -4,7 +4,6 @@ Each thread counts as a separate participant (a "party"), unless the caller supp
 """
 
 import secrets
-import threading
 from collections.abc import Callable
 from types import TracebackType
 from typing import Literal, TypeVar
@@ -13,7 +12,7 @@ from quorate.api.barriers import BarrierInfo, GenerationInfo
 from quorate.client.coordination.aio_barriers import AsyncBarrier, AsyncBarrierBase, AsyncLatch
 from quorate.client.core import ClientCore
 from quorate.client.runner import BlockingRunner, BlockingWrapper
-from quorate.client.sessions.specs import BarrierSpec, thread_owner
+from quorate.client.sessions.specs import BarrierSpec, party_name, thread_owner
 
 B = TypeVar("B", bound=AsyncBarrierBase)
 
@@ -53,11 +52,11 @@ class Barrier(BarrierBase[AsyncBarrier]):
     """
 
     def __init__(self, runner: BlockingRunner, spec: BarrierSpec, party: str, timeout: float) -> None:
-        suffix = secrets.token_hex(4)  # makes default party names unique across processes
+        suffix = secrets.token_hex(4)
         super().__init__(
-            runner, spec, lambda core: AsyncBarrier(core, spec, party or f"{thread_owner()} {suffix}", timeout)
+            runner, spec, lambda core: AsyncBarrier(core, spec, party or party_name(thread_owner(), suffix), timeout)
         )
-        self._entered = threading.local()
+        self._entered: dict[str, AsyncBarrier] = {}
 
     def wait(self, timeout: float | None = None) -> GenerationInfo:
         """Arrive at the barrier and wait for all other parties.
@@ -96,13 +95,13 @@ class Barrier(BarrierBase[AsyncBarrier]):
         async def enter(barrier: AsyncBarrier) -> tuple[GenerationInfo, AsyncBarrier]:
             return await barrier.__aenter__(), barrier
 
-        generation, self._entered.barrier = self._call(enter)
+        generation, self._entered[thread_owner()] = self._call(enter)
         return generation
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        barrier: AsyncBarrier = self._entered.barrier
+        barrier = self._entered.pop(thread_owner())
         self._runner.run(lambda _: barrier.__aexit__(kind, error, traceback))
 
 

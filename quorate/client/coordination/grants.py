@@ -2,6 +2,8 @@
 
 `lost` and `trusted_until` use only the local clock, so they are correct even during a network partition or just after
 the process was frozen.
+
+A grant belongs to the process that acquired it. In a forked child it is `lost`, and releasing it has no effect.
 """
 
 from collections.abc import Mapping
@@ -53,7 +55,7 @@ class GrantBase:
     @property
     def has_ended(self) -> bool:
         """Whether the lock was released, or the cluster has confirmed that this client lost it."""
-        return self._acquisition.has_ended
+        return self._acquisition.has_ended or self._acquisition.session.is_inherited
 
     def __repr__(self) -> str:
         return f"<{self._acquisition.spec}, fence {self.fence}>"
@@ -85,6 +87,8 @@ class AsyncLeadership(AsyncGrant):
             ConflictError: The leadership or membership has ended.
         """
         session, spec = self._acquisition.session, self._acquisition.spec
+        if session.is_inherited:
+            raise LeaseLostError(f"{self!r} belongs to the parent of this process; acquire it again after a fork")
         body = ProclaimRequest(
             session=session.id,
             owner=self._acquisition.owner,

@@ -1,9 +1,8 @@
 """Locks, semaphores, rings, elections and memberships for `Client`.
 
-A lock is owned by the thread that acquired it.
+A lock is owned by the thread or greenlet that acquired it.
 """
 
-import threading
 from collections.abc import Callable, Iterator
 from types import TracebackType
 from typing import Generic, TypeVar
@@ -40,7 +39,7 @@ class Lock(BlockingWrapper[AsyncLock[AsyncGrant]], Generic[G]):
         self._wait = wait
         self._make_grant = make_grant
         self._owner = owner
-        self._entered = threading.local()
+        self._entered: dict[str, list[G]] = {}
 
     def acquire(self, wait: float | None = None) -> G:
         """Wait until the lock is held.
@@ -82,16 +81,19 @@ class Lock(BlockingWrapper[AsyncLock[AsyncGrant]], Generic[G]):
 
     def __enter__(self) -> G:
         grant = self.acquire()
-        if not hasattr(self._entered, "grants"):
-            self._entered.grants = []
-        self._entered.grants.append(grant)
+        self._entered.setdefault(thread_owner(), []).append(grant)
         return grant
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
+        owner = thread_owner()
+        grants = self._entered[owner]
+        grant = grants.pop()
+        if not grants:
+            del self._entered[owner]
         try:
-            self._entered.grants.pop().release()
+            grant.release()
         except LeaseLostError:
             if error is None:
                 raise

@@ -14,7 +14,6 @@ from quorate.api.barriers import DAY_S, MINUTE_S
 from quorate.api.votes import BallotRequest, ProposalRequest, VoteInfo
 from quorate.client.core import AsyncResource, ClientCore
 from quorate.client.protocol.messages import format_seconds
-from quorate.client.sessions.session import boottime_s
 from quorate.client.transport.http import LONG_POLL_S
 from quorate.scheduling.policy.votes import Choice, VoteRule
 
@@ -95,9 +94,9 @@ class AsyncVoteHandle(AsyncResource):
             TimeoutError: The vote is still open.
             NotFoundError: The vote does not exist, or its result has expired.
         """
-        deadline = math.inf if timeout is None else boottime_s() + timeout
+        deadline = math.inf if timeout is None else self._backend.now() + timeout
         while True:
-            wait_s = max(0.0, min(LONG_POLL_S, deadline - boottime_s()))
+            wait_s = max(0.0, min(LONG_POLL_S, deadline - self._backend.now()))
             query = {**self._query, "wait": format_seconds(wait_s)}
             vote = await self._transport.call(votes_api.GET, self._name, query=query, wait_s=wait_s)
             if vote.state != "open":

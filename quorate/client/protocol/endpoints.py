@@ -6,6 +6,7 @@ Invariants:
 """
 
 from collections.abc import Iterable
+from urllib.parse import urlsplit
 
 MAX_DISCOVERED = 16
 """The maximum number of discovered peer addresses that a client keeps for failover."""
@@ -18,11 +19,17 @@ class EndpointPool:
         self._configured = configured
         self._discovered: tuple[str, ...] = ()
         self._order = configured
+        self._discovery_enabled = len(configured) > 1 and not any(
+            urlsplit(url).path.startswith("/") for url in configured
+        )
 
     @property
     def discovery_enabled(self) -> bool:
-        """Whether to discover other members. A client configured with one endpoint uses only that peer."""
-        return len(self._configured) > 1
+        """Whether to discover other members.
+
+        A client with one endpoint uses only that peer, and an endpoint with a path prefix can only be a proxy.
+        """
+        return self._discovery_enabled
 
     @property
     def endpoints(self) -> tuple[str, ...]:

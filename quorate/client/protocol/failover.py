@@ -5,6 +5,7 @@ Invariants:
 - A peer is not contacted again before its `Retry-After` time.
 - If an unanswered attempt may have taken effect, reaching the deadline raises `OutcomeUnknownError`, even if later
   attempts were rejected.
+- A proxy's 5xx response counts as an unanswered attempt, because the proxy may have forwarded the request.
 """
 
 import random
@@ -13,7 +14,7 @@ from typing import NamedTuple
 from quorate.api.endpoint import RetrySafety
 from quorate.client.protocol.endpoints import EndpointPool
 from quorate.client.protocol.messages import ClientRequest, ClientResponse
-from quorate.errors import ConnectError, OutcomeUnknownError, QuorateError
+from quorate.errors import ConnectError, InvalidResponseError, OutcomeUnknownError, QuorateError
 
 PEER_TIMEOUT_S = 5.0
 """Seconds to wait for a peer's response before trying the next peer. A long poll's duration is added to this."""
@@ -27,7 +28,7 @@ MIN_UPLOAD_BYTES_PER_S = 1_000_000.0
 """The slowest expected upload speed. A request's timeout is extended by the time that its body takes at this speed."""
 INITIAL_BACKOFF_S = 0.05
 MAX_BACKOFF_S = 1.0
-TRANSIENT_STATUSES = frozenset({408, 429, 502, 503})
+TRANSIENT_STATUSES = frozenset({408, 429, 503})
 """HTTP statuses which mean that the request had no effect, and may succeed later or on another peer."""
 UNKNOWN_STATUSES = frozenset({500, 504})
 
@@ -110,23 +111,53 @@ class Failover:
         Raise an exception if the peer rejected the request and a retry would not help.
         """
         self._reached = True
+        if response.is_success:
+            self._pool.mark_healthy(endpoint)
+            return True
+        is_from_peer = response.is_peer_error
+        if response.status in UNKNOWN_STATUSES or (response.status >= 500 and not is_from_peer):
+            self.on_no_response(endpoint, response.to_error().detail, now)
+            self._retry_at[endpoint] = max(self._retry_at[endpoint], now + response.retry_after_s)
+            return False
         if response.status in TRANSIENT_STATUSES:
             self._last_error = response.to_error()
             self._back_off(endpoint, now, response.retry_after_s)
             return False
-        if response.status in UNKNOWN_STATUSES:
-            self.on_no_response(endpoint, str(response.problem()["detail"]), now)
-            self._retry_at[endpoint] = max(self._retry_at[endpoint], now + response.retry_after_s)
-            return False
+        if not is_from_peer:
+            self._pool.mark_failed(endpoint)
+            raise self._proxy_error(endpoint, response)
         self._pool.mark_healthy(endpoint)
-        if response.status < 400:
-            return True
         if response.status in {409, 412} and self._in_doubt and self._request.retry is RetrySafety.NOT_IDEMPOTENT:
             raise OutcomeUnknownError(
                 f"an earlier attempt may have succeeded ({self._in_doubt}); the retry was rejected: "
                 f"{response.to_error()}"
             )
         raise response.to_error()
+
+    def closed_error(self) -> QuorateError:
+        """Return the error for a request that was interrupted because the client was closed."""
+        if self._in_doubt:
+            return OutcomeUnknownError(
+                "the client was closed during a request, which may have been applied; retrying with the same "
+                "idempotency key is safe"
+            )
+        return ConnectError("the client was closed while waiting for a response")
+
+    def _proxy_error(self, endpoint: str, response: ClientResponse) -> QuorateError:
+        """Return the error for a response below 500 that no peer has sent."""
+        if response.status < 400:
+            message = (
+                f"invalid response to {self._request.method} {self._request.path}: {endpoint} sent a redirect or a web "
+                f"page (HTTP {response.status}); check that the endpoint leads to a Quorate peer"
+            )
+            is_read = self._request.retry is RetrySafety.READ_ONLY
+            return InvalidResponseError(message) if is_read else OutcomeUnknownError(message)
+        if self._in_doubt:  # unlike a peer, a proxy does not know whether the earlier attempt was applied
+            return OutcomeUnknownError(
+                f"an earlier attempt may have succeeded ({self._in_doubt}); the retry was rejected: "
+                f"{response.to_error()}"
+            )
+        return response.to_error()
 
     def _back_off(self, endpoint: str, now: float, retry_after_s: float) -> None:
         self._pool.mark_failed(endpoint)

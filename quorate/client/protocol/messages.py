@@ -3,6 +3,7 @@
 import math
 from collections.abc import Mapping
 from typing import Any, NamedTuple, TypedDict, Unpack
+from urllib.parse import quote, urlencode
 
 import msgspec
 
@@ -10,6 +11,8 @@ from quorate.api.endpoint import JSON, Endpoint, RetrySafety
 from quorate.errors import RequestRejectedError, make_rejection_error
 
 Query = Mapping[str, str | int | None]
+
+PROBLEM_TYPE_PREFIX = "urn:quorate:problem:"
 
 
 class ClientRequest(NamedTuple):
@@ -24,6 +27,11 @@ class ClientRequest(NamedTuple):
     headers: Mapping[str, str] = {}
     wait_s: float = 0.0
     peer_timeout_s: float = 0.0
+
+    @property
+    def target(self) -> str:
+        """The path and the query string, percent-encoded."""
+        return f"{self.path}?{urlencode(self.query, safe=':/,', quote_via=quote)}" if self.query else self.path
 
 
 class RequestOptions(TypedDict, total=False):
@@ -82,6 +90,16 @@ class ClientResponse(NamedTuple):
     body: bytes
 
     @property
+    def is_success(self) -> bool:
+        """Whether a peer reports success. Redirects and HTML pages, such as login forms, come from proxies."""
+        return self.status < 300 and not self.headers.get("Content-Type", "").startswith("text/html")
+
+    @property
+    def is_peer_error(self) -> bool:
+        """Whether the body is a peer's description of an error, as opposed to the error page of a proxy."""
+        return str(self.problem().get("type", "")).startswith(PROBLEM_TYPE_PREFIX)
+
+    @property
     def retry_after_s(self) -> float:
         """The value of the `Retry-After` header, or 0 if it is missing or invalid."""
         try:
@@ -104,9 +122,11 @@ class ClientResponse(NamedTuple):
             return body
         return {
             "status": self.status,
-            "detail": f"HTTP {self.status} without error details; check that the endpoint is a Quorate peer",
+            "detail": f"HTTP {self.status} without error details; check that the endpoint leads to a Quorate peer",
         }
 
     def to_error(self) -> RequestRejectedError:
         """Convert an error response to an exception."""
-        return make_rejection_error(self.status, self.problem(), self.retry_after_s)
+        # A proxy's 404 must not be taken to mean that a key or a session does not exist.
+        make_error = make_rejection_error if self.is_peer_error else RequestRejectedError
+        return make_error(self.status, self.problem(), self.retry_after_s)

@@ -7,7 +7,7 @@ import os
 import ssl
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
-from urllib.parse import urlsplit
+from urllib.parse import quote, urlsplit
 
 DEFAULT_ENDPOINTS = ("http://127.0.0.1:8101", "http://127.0.0.1:8102", "http://127.0.0.1:8103")
 """The peers of `cluster.example.yaml`."""
@@ -75,7 +75,7 @@ def resolve_settings(
 
 
 def parse_endpoint(name: str, scheme: str) -> str:
-    """Normalize `host:port` or a base URL to `scheme://host:port`, or raise `ValueError`."""
+    """Normalize `host:port` or a base URL to `scheme://host:port[/prefix]`, or raise `ValueError`."""
     url = name if "://" in name else f"{scheme}://{name}"
     try:
         parts = urlsplit(url)
@@ -83,6 +83,6 @@ def parse_endpoint(name: str, scheme: str) -> str:
     except ValueError:
         usable = False
         parts = urlsplit("")
-    if not usable or parts.username or parts.path.strip("/") or parts.query or parts.fragment:
+    if not usable or parts.username or parts.query or parts.fragment:
         raise ValueError(f"endpoints: got {name!r}, expected host:port or a URL such as http://127.0.0.1:8101")
-    return f"{parts.scheme}://{parts.netloc}"
+    return f"{parts.scheme}://{parts.netloc}{quote(parts.path.rstrip('/'), safe='/%:@+=~')}"

@@ -1,8 +1,7 @@
 """Apply one action to all tasks that match a filter."""
 
-import asyncio
-import time
 from collections.abc import Mapping
+from contextlib import aclosing
 from dataclasses import replace
 from typing import Any, Unpack
 
@@ -12,7 +11,7 @@ from quorate.api.endpoint import RetrySafety
 from quorate.client.core import AsyncResource
 from quorate.client.protocol.bulk import BulkFilters, BulkReport, BulkTally, build_bulk_request, decode_bulk_line
 from quorate.client.protocol.messages import build_request
-from quorate.client.transport.http import CONNECTION_ERRORS, REOPEN_PAUSE_S
+from quorate.client.transport.http import REOPEN_PAUSE_S
 
 _PREVIEW = replace(bulk_api.APPLY, retry=RetrySafety.READ_ONLY)
 
@@ -91,7 +90,7 @@ class AsyncBulk(AsyncResource):
         """
         tally = BulkTally()
         limit, cursor = int(body["limit"]), body.get("cursor")
-        deadline = time.monotonic() + self._transport.timeout_s
+        deadline = self._backend.now() + self._transport.timeout_s
         stopped = ""
         while tally.matched < limit:
             request = build_request(
@@ -99,20 +98,21 @@ class AsyncBulk(AsyncResource):
             )
             summary: BulkSummaryInfo | None = None
             try:
-                async for lines in self._transport.stream_lines(request):
-                    for line in map(decode_bulk_line, lines):
-                        if isinstance(line, BulkSummaryInfo):
-                            summary = line
-                            continue
-                        tally.add(line)
-                        cursor, deadline = line.cursor, time.monotonic() + self._transport.timeout_s
-            except CONNECTION_ERRORS as error:
+                async with aclosing(self._transport.stream_lines(request)) as batches:
+                    async for lines in batches:
+                        for line in map(decode_bulk_line, lines):
+                            if isinstance(line, BulkSummaryInfo):
+                                summary = line
+                                continue
+                            tally.add(line)
+                            cursor, deadline = line.cursor, self._backend.now() + self._transport.timeout_s
+            except OSError as error:
                 stopped = f"connection lost: {error}"
             if summary is not None:
                 cursor, stopped = summary.cursor, summary.stopped
                 if cursor is None or stopped == "limit":
                     return tally.report(cursor, stopped)
-            if time.monotonic() > deadline:
+            if self._backend.now() > deadline:
                 return tally.report(cursor, stopped)
-            await asyncio.sleep(REOPEN_PAUSE_S)
+            await self._backend.sleep(REOPEN_PAUSE_S)
         return tally.report(cursor, "limit")

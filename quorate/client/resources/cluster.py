@@ -1,8 +1,8 @@
 """Cluster status, membership, pauses, circuit breakers and maintenance operations."""
 
-import asyncio
-import time
 from collections.abc import Callable, Sequence
+from contextlib import aclosing
+from functools import partial
 from typing import Any, Literal
 
 from quorate.api import breakers as breakers_api
@@ -168,11 +168,11 @@ class AsyncOperations(AsyncResource):
             OutcomeUnknownError: The peer is still draining after the grace period and the client's timeout.
         """
         drain = await self._transport.call(cluster_api.DRAIN, peer, body=DrainRequest(grace_period, reason))
-        deadline = time.monotonic() + grace_period + self._transport.timeout_s
+        deadline = self._backend.now() + grace_period + self._transport.timeout_s
         while drain.state != "drained":
-            if time.monotonic() > deadline:
+            if self._backend.now() > deadline:
                 raise OutcomeUnknownError(f"peer {peer} is still draining, with {drain.running} running tasks")
-            await asyncio.sleep(DRAIN_POLL_INTERVAL_S)
+            await self._backend.sleep(DRAIN_POLL_INTERVAL_S)
             status = await self._transport.call(cluster_api.STATUS)
             member = next(member for member in status.peers if member.id == peer)
             drain = DrainInfo(peer, member.state, member.running)
@@ -187,8 +187,9 @@ class AsyncOperations(AsyncResource):
         Raises:
             ConnectError: The download was interrupted.
         """
-        async for chunk in self._transport.download(build_request(cluster_api.BACKUP)):
-            write(chunk)
+        async with aclosing(self._transport.download(build_request(cluster_api.BACKUP))) as chunks:
+            async for chunk in chunks:
+                await self._backend.call(partial(write, chunk))
 
     async def create_join_token(
         self, *, uses: int = 1, ttl: float = 3600.0, role: MemberRole = "nonvoter"

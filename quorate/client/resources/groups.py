@@ -1,9 +1,8 @@
 """Submit, await and manage task groups."""
 
-import asyncio
 import math
-import time
 from collections.abc import Iterable, Sequence
+from functools import partial
 from typing import Any, Unpack
 
 from quorate.api import groups as groups_api
@@ -62,13 +61,13 @@ class AsyncGroupHandle(AsyncResource):
         Raises:
             TimeoutError: The group is still running.
         """
-        deadline = math.inf if timeout is None else time.monotonic() + timeout
+        deadline = math.inf if timeout is None else self._backend.now() + timeout
         while True:
-            wait_s = max(0.0, min(LONG_POLL_S, deadline - time.monotonic()))
+            wait_s = max(0.0, min(LONG_POLL_S, deadline - self._backend.now()))
             info = await AsyncGroups(self._core).get(self.id, wait_s)
             if info.has_ended or info.phase == "parked":
                 return info
-            if time.monotonic() >= deadline:
+            if self._backend.now() >= deadline:
                 raise TimeoutError(f"group {self.id} did not finish within {timeout} s; it is {info.phase}")
 
     async def result(self, timeout: float | None = None) -> Any:  # noqa: ASYNC109
@@ -89,8 +88,9 @@ class AsyncGroupHandle(AsyncResource):
         if error := group_error(info):
             raise error
         members = select_result_members(info.mode, await self.members())
-        reads = [self._transport.call(tasks_api.GET, member.id) for member in members if member.state == "succeeded"]
-        results = [task.result for task in await asyncio.gather(*reads)]
+        succeeded = [member.id for member in members if member.state == "succeeded"]
+        tasks = await self._backend.gather([partial(self._transport.call, tasks_api.GET, task) for task in succeeded])
+        results = [task.result for task in tasks]
         return results[-1] if info.mode in ("sequential", "saga", "map_reduce") and results else results
 
     async def members(self) -> Sequence[GroupMemberInfo]:

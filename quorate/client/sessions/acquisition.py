@@ -5,9 +5,10 @@ Invariants:
 - `acquire` reports success only while the session's lease is valid.
 """
 
-import asyncio
+import contextlib
 import secrets
 from collections.abc import Iterable
+from functools import partial
 
 import msgspec
 
@@ -16,7 +17,7 @@ from quorate.api.endpoint import RetrySafety
 from quorate.api.locks import MAX_QUEUE_WAIT_S, ReleaseRequest
 from quorate.api.sessions import BatchItemInfo, BatchItemRequest
 from quorate.client.sessions.batcher import STATUS_HELD, STATUS_WAITING
-from quorate.client.sessions.session import KeepaliveSession, SessionPool, boottime_s, withdraw
+from quorate.client.sessions.session import KeepaliveSession, SessionPool, boottime_s, session_ended_error, withdraw
 from quorate.client.sessions.specs import LockSpec, Slot
 from quorate.errors import ConflictError, NotFoundError, QuorateError, RequestRejectedError, make_rejection_error
 from quorate.scheduling.policy.lease import safe_lease_s
@@ -45,7 +46,9 @@ class Acquisition:
         """For a token ring, the `boottime_s` time at which this holder's turn ends. Keepalives do not extend it."""
         self._hold_s = float(spec.options.get("hold", 0))
         self.poll_interval_s = self._hold_s * POLL_HOLD_FRACTION or float("inf")
-        self._granted: asyncio.Future[dict[str, int]] = asyncio.get_running_loop().create_future()
+        self._backend = session.transport.backend
+        self._outcome: dict[str, int] | Exception | None = None
+        self._has_outcome = self._backend.signal()
         self._deadline = 0.0
         self._sent_at = self._not_held_at = boottime_s()
         self._is_queued = False
@@ -63,7 +66,7 @@ class Acquisition:
 
     def end(self) -> None:
         self.has_ended = True
-        self.fail(NotFoundError(404, {"type": "urn:quorate:problem:no_session", "detail": "the session has ended"}))
+        self.fail(session_ended_error())
 
     @property
     def is_trusted(self) -> bool:
@@ -78,10 +81,9 @@ class Acquisition:
         """
         self.session.attach(self)
         self._deadline = deadline
-        timer = asyncio.get_running_loop().call_later(max(0.0, deadline - boottime_s()) + GRACE_S, self._on_deadline)
         try:
             self.session.batcher.add(self)
-            self.fences = await self._granted
+            self.fences = await self._wait_for_grant()
             self.session.mark_held(self)
             if self._hold_s:
                 self.held_until = self._not_held_at + safe_lease_s(self._hold_s)
@@ -93,8 +95,18 @@ class Acquisition:
             if not isinstance(error, RequestRejectedError) or _may_be_queued(error):
                 self.session.run_in_background(self._withdraw)
             raise
-        finally:
-            timer.cancel()
+
+    async def _wait_for_grant(self) -> dict[str, int]:
+        with contextlib.suppress(TimeoutError):
+            async with self._backend.timeout(max(0.0, self._deadline - boottime_s()) + GRACE_S):
+                await self._has_outcome.wait()
+        if self._outcome is None:
+            self._on_deadline()
+            await self._has_outcome.wait()
+        assert self._outcome is not None
+        if isinstance(self._outcome, Exception):
+            raise self._outcome
+        return self._outcome
 
     def build_request(self) -> BatchItemRequest:
         """Build this lock request for sending in a batch.
@@ -115,15 +127,18 @@ class Acquisition:
         elif result.status == STATUS_WAITING:
             self._not_held_at, self._is_queued = self._sent_at, True
         elif result.status == STATUS_HELD:
-            if not self._granted.done():  # a cancelled `acquire` withdraws the request itself
-                self._granted.set_result(result.fences)
+            self._settle(result.fences)
         else:
             self.fail(make_rejection_error(result.status, msgspec.to_builtins(result.problem) or {}))
 
     def fail(self, error: Exception) -> None:
         """Make the pending `acquire` call raise `error`. Do nothing if that call already has an outcome."""
-        if not self._granted.done():
-            self._granted.set_exception(error)
+        self._settle(error)
+
+    def _settle(self, outcome: dict[str, int] | Exception) -> None:
+        if self._outcome is None:
+            self._outcome = outcome
+            self._has_outcome.set()
 
     def _on_deadline(self) -> None:
         if self._is_queued:  # If no peer has responded yet, let the transport raise its own error instead.
@@ -138,12 +153,14 @@ class Acquisition:
         """Release the lock, and return False if it had already been lost, for example because its lease expired.
 
         This method does not raise. If no peer is reachable, the client releases the lock once it has reconnected, or
-        the cluster does so when the session expires.
+        the cluster does so when the session expires. In a forked child, it leaves the lock to the parent.
         """
+        if self.session.is_inherited:
+            return True
         was_trusted, self.was_released = self.is_trusted, True
         released = [True]
         if not self.has_ended:
-            released = await asyncio.gather(*[self._release(*item) for item in self.fences.items()])
+            released = await self._backend.gather([partial(self._release, *item) for item in self.fences.items()])
         self.end()
         self.session.detach(self)
         return was_trusted and all(released)

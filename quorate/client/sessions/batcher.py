@@ -7,7 +7,6 @@ Invariants:
   lock's wait queue if a peer fails.
 """
 
-import asyncio
 from itertools import islice
 from typing import Protocol
 
@@ -15,6 +14,7 @@ from quorate.api import sessions as sessions_api
 from quorate.api.sessions import MAX_BATCH_SIZE, BatchAcquireRequest, BatchItemInfo, BatchItemRequest
 from quorate.client.protocol.failover import PEER_TIMEOUT_S
 from quorate.client.protocol.messages import ClientRequest, build_request
+from quorate.client.transport.backend import BackgroundTask
 from quorate.client.transport.http import LONG_POLL_S, HttpTransport
 from quorate.errors import ConnectError
 
@@ -54,6 +54,7 @@ class BatcherSession(Protocol):
     transport: HttpTransport
     id: str
     ttl_s: float
+    is_inherited: bool
 
 
 class AcquireBatcher:
@@ -63,9 +64,9 @@ class AcquireBatcher:
         self._session = session
         self._queued: dict[str, PendingAcquire] = {}
         """The lock requests to send in the next batch, by idempotency key."""
-        self._requests: dict[asyncio.Task[None], dict[str, PendingAcquire]] = {}
+        self._requests: dict[BackgroundTask, dict[str, PendingAcquire]] = {}
         """The HTTP requests in flight, each with the lock requests that it carries."""
-        self._unanswered: asyncio.Task[None] | None = None
+        self._unanswered: BackgroundTask | None = None
         """The HTTP request to which the server has not yet begun to respond, if any."""
 
     def add(self, waiter: PendingAcquire) -> None:
@@ -76,18 +77,17 @@ class AcquireBatcher:
         closed = ConnectError("the client was closed while waiting for a lock")
         for waiters in (self._queued, *self._requests.values()):
             _fail(waiters, closed)
-        requests = list(self._requests)
-        for request in requests:
-            request.cancel()
-        await asyncio.gather(*requests, return_exceptions=True)
+        requests = {*self._requests, *filter(None, [self._unanswered])}
+        self._unanswered = None
+        await self._session.transport.backend.cancel(requests)
 
     def _flush(self) -> None:
-        if self._unanswered is None and self._queued:
-            self._unanswered = asyncio.get_running_loop().create_task(self._run())
+        if self._unanswered is None and self._queued and not self._session.is_inherited:
+            self._unanswered = self._session.transport.backend.spawn(self._run)
 
     async def _run(self) -> None:
         """Send one batch of lock requests, and pass each result to the caller that is waiting for it."""
-        request = asyncio.current_task()
+        request = self._unanswered
         assert request is not None
         waiters = self._requests[request] = self._collect_batch()
 
@@ -106,7 +106,7 @@ class AcquireBatcher:
             self._queued |= waiters
             self._on_response(request)
 
-    def _on_response(self, request: asyncio.Task[None]) -> None:
+    def _on_response(self, request: BackgroundTask) -> None:
         if self._unanswered is request:
             self._unanswered = None
         self._flush()

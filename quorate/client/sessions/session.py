@@ -6,9 +6,9 @@ Invariants:
   keeps running while the host is suspended.
 - If the cluster lists a lock request for the session that the client does not know, the client withdraws it. This
   happens when a request reaches the cluster after the caller has given up on it.
+- A forked child never renews, uses or closes a session of its parent.
 """
 
-import asyncio
 import contextlib
 import math
 import os
@@ -29,6 +29,7 @@ from quorate.api.sessions import SessionInfo, SessionRequest
 from quorate.client.protocol.messages import RequestOptions
 from quorate.client.sessions.batcher import AcquireBatcher
 from quorate.client.sessions.specs import LockSpec, Slot
+from quorate.client.transport.backend import BackgroundTask
 from quorate.client.transport.http import HttpTransport
 from quorate.errors import NotFoundError, QuorateError
 from quorate.scheduling.model.limits import PrimitiveKind
@@ -68,7 +69,7 @@ class SessionResource(Protocol):
 class KeepaliveSession:
     """A client session (a lease) that renews itself in the background.
 
-    It must be used from the client's event loop. Other threads may only check whether the lease is still valid.
+    Only the client's coroutines may use it. Other code may only check whether the lease is still valid.
     """
 
     def __init__(self, transport: HttpTransport, ttl_s: float, renew_interval_s: float) -> None:
@@ -80,7 +81,10 @@ class KeepaliveSession:
         self.trusted_until = float("-inf")
         """Lease deadline, on the `boottime_s` clock."""
         self.has_ended = False
+        self.is_inherited = False
+        """Whether the session belongs to the parent of this process."""
         self.transport = transport
+        self._backend = transport.backend
         self.batcher = AcquireBatcher(self)
         self._key = secrets.token_urlsafe(16)
         self._resources: dict[str, SessionResource] = {}
@@ -88,9 +92,9 @@ class KeepaliveSession:
         """How many of this session's lock requests refer to each holder or waiter record (`Slot`) in the cluster."""
         self._held: Counter[Slot] = Counter()
         self._idle_since = boottime_s()
-        self._renew_lock = asyncio.Lock()
-        self._keepalive_task: asyncio.Task[None] | None = None
-        self._background_tasks: set[asyncio.Task[None]] = set()
+        self._renew_lock = self._backend.mutex()
+        self._keepalive_task: BackgroundTask | None = None
+        self._background_tasks: set[BackgroundTask] = set()
 
     @property
     def is_trusted(self) -> bool:
@@ -122,6 +126,8 @@ class KeepaliveSession:
         """Open or renew the session until its lease is valid. Raise `NotFoundError` if the session has ended."""
         async with self._renew_lock:
             while not self.is_trusted:  # a late response may carry an already expired lease
+                if self.has_ended:
+                    raise session_ended_error()
                 if self.id:
                     await self._renew()
                 else:
@@ -135,12 +141,15 @@ class KeepaliveSession:
         """
 
         async def run() -> None:
-            with contextlib.suppress(QuorateError):
-                await operation()
+            try:
+                with contextlib.suppress(QuorateError):
+                    await operation()
+            finally:
+                self._background_tasks.discard(task)
 
-        task = asyncio.get_running_loop().create_task(run())
-        self._background_tasks.add(task)
-        task.add_done_callback(self._background_tasks.discard)
+        if not self.is_inherited:
+            task = self._backend.spawn(run)
+            self._background_tasks.add(task)
 
     async def _open(self) -> None:
         body = SessionRequest(self.ttl_s, process_label(Path(sys.argv[0]).name))
@@ -152,7 +161,7 @@ class KeepaliveSession:
                 self.mark_ended()
             raise
         if self._renew_interval_s < math.inf:
-            self._keepalive_task = asyncio.get_running_loop().create_task(self._keep_alive())
+            self._keepalive_task = self._backend.spawn(self._keep_alive)
 
     async def renew(self) -> None:
         """Renew the session now. Raise `NotFoundError` if it has ended."""
@@ -162,10 +171,14 @@ class KeepaliveSession:
     async def close(self) -> None:
         """End the session, releasing everything that it owns."""
         running = [*self._background_tasks, *([self._keepalive_task] if self._keepalive_task else [])]
-        for task in running:
-            task.cancel()
-        await asyncio.gather(*running, self.batcher.close(), return_exceptions=True)
+        await self._backend.cancel(running)
+        await self.batcher.close()
         await self._close()
+
+    def disown(self) -> None:
+        """In a forked child, give up the session and its locks, which remain with the parent."""
+        self.is_inherited = self.has_ended = True
+        self.trusted_until = 0.0
 
     def mark_ended(self) -> None:
         """Record that the session has ended, and mark its locks and pending lock requests as lost."""
@@ -182,19 +195,19 @@ class KeepaliveSession:
         if is_known:
             # If this request fails, the session expires after its TTL.
             with contextlib.suppress(QuorateError, TimeoutError):
-                async with asyncio.timeout(CLOSE_TIMEOUT_S):
+                async with self._backend.timeout(CLOSE_TIMEOUT_S):
                     await self.transport.call(sessions_api.CLOSE, self.id)
 
     async def _keep_alive(self) -> None:
         while not self.has_ended:
-            await asyncio.sleep(self._renew_interval_s)
+            await self._backend.sleep(self._renew_interval_s)
             if not self._resources and boottime_s() > self._idle_since + self.ttl_s * IDLE_TTLS:
                 await self._close()
                 return
             # Give up on a slow keepalive and send a new one. The lease runs from the send time, so a late reply adds
             # little.
             with contextlib.suppress(QuorateError, TimeoutError):
-                async with asyncio.timeout(self.ttl_s / 2):
+                async with self._backend.timeout(self.ttl_s / 2):
                     await self.renew()
 
     async def _renew(self) -> None:
@@ -237,6 +250,10 @@ class KeepaliveSession:
                 if key not in before and key not in self._resources:
                     spec = LockSpec(cast(PrimitiveKind, entry.kind), (entry.name,), entry.namespace, self.ttl_s)
                     await withdraw(self, spec, entry.owner, key)
+
+
+def session_ended_error() -> NotFoundError:
+    return NotFoundError(404, {"type": "urn:quorate:problem:no_session", "detail": "the session has ended"})
 
 
 async def withdraw(session: KeepaliveSession, spec: LockSpec, owner: str, key: str) -> None:
@@ -289,4 +306,9 @@ class SessionPool:
         return next(held, None)
 
     async def close(self) -> None:
-        await asyncio.gather(*[session.close() for session in self._sessions.values()])
+        await self._transport.backend.gather([session.close for session in self._sessions.values()])
+
+    def disown(self) -> None:
+        """In a forked child, give up all sessions, which remain with the parent."""
+        for session in self._sessions.values():
+            session.disown()

@@ -1,10 +1,12 @@
 """Descriptions of the coordination primitives, and the owner names under which they are acquired.
 
-The owner is the calling thread or asyncio task. The cluster uses it for reentrancy and deadlock detection.
+The owner is the calling thread, greenlet or asyncio task. The cluster uses it for reentrancy and deadlock detection.
 """
 
 import asyncio
 import itertools
+import os
+import sys
 import threading
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
@@ -77,6 +79,7 @@ def _sort_names(names: Sequence[str]) -> tuple[str, ...]:
 
 
 _threads = threading.local()
+_greenlets: WeakKeyDictionary[object, str] = WeakKeyDictionary()
 _tasks: "WeakKeyDictionary[asyncio.Task[Any], str]" = WeakKeyDictionary()
 _numbers = itertools.count(1)
 MAX_OWNER_LENGTH = 100
@@ -84,7 +87,16 @@ MAX_PRIORITY = 100
 
 
 def thread_owner() -> str:
-    """Return a unique owner name for the current thread. OS thread IDs are unsuitable because they are reused."""
+    """Return a unique owner name for the current thread or greenlet.
+
+    OS thread IDs are unsuitable because they are reused.
+    """
+    # If gevent patched `threading` after this module was imported, all greenlets of a thread share `_threads`.
+    greenlet = sys.modules["greenlet"].getcurrent() if "greenlet" in sys.modules else None
+    if greenlet is not None and greenlet.parent is not None:
+        if greenlet not in _greenlets:
+            _greenlets[greenlet] = _make_owner(threading.current_thread().name)
+        return _greenlets[greenlet]
     if not hasattr(_threads, "owner"):
         _threads.owner = _make_owner(threading.current_thread().name)
     return str(_threads.owner)
@@ -97,6 +109,14 @@ def task_owner() -> str:
     if task not in _tasks:
         _tasks[task] = _make_owner(task.get_name())
     return _tasks[task]
+
+
+def party_name(owner: str, suffix: str) -> str:
+    """Return the default name of a barrier party.
+
+    The random `suffix` distinguishes hosts, and the process ID distinguishes forked children that share a suffix.
+    """
+    return f"{owner} {os.getpid()}-{suffix}"
 
 
 def _make_owner(name: str) -> str:

@@ -5,20 +5,21 @@ Invariants:
   peer cannot refer the client to a plaintext address.
 - A new address is used only after the peer at that address has confirmed that it is the process named in the member
   list.
+- The client ignores a member list that it received through a proxy, so it never bypasses the proxy.
 - Discovery runs in the background, at most once per `DEBOUNCE_S`, and never delays a request.
 """
 
-import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable
-
-import aiohttp
+from functools import partial
+from urllib.parse import urlsplit
 
 from quorate.api import cluster as cluster_api
 from quorate.api.cluster import PeerAddressInfo, PeerListInfo
 from quorate.client.protocol.endpoints import MAX_DISCOVERED, EndpointPool
 from quorate.client.protocol.messages import ClientRequest, ClientResponse, build_request
 from quorate.client.protocol.settings import parse_endpoint
+from quorate.client.transport.backend import Backend, BackgroundTask
 from quorate.errors import QuorateError
 
 DEBOUNCE_S = 1.0
@@ -36,13 +37,14 @@ SendToPeer = Callable[[str, ClientRequest, float], Awaitable[ClientResponse]]
 class EndpointDiscovery:
     """Keeps the client's list of peer addresses up to date with the cluster's membership. Not thread-safe."""
 
-    def __init__(self, pool: EndpointPool, send: SendToPeer) -> None:
+    def __init__(self, backend: Backend, pool: EndpointPool, send: SendToPeer) -> None:
+        self._backend = backend
         self._pool = pool
         self._send = send
         self._cluster = ""
         self._members_version = ""
-        self._refresh_requested = asyncio.Event()
-        self._task: asyncio.Task[None] | None = None
+        self._refresh_requested = backend.signal()
+        self._task: BackgroundTask | None = None
 
     def on_members_version(self, version: str) -> None:
         """Schedule a refresh of the peer addresses if a response shows that the cluster's membership has changed."""
@@ -52,25 +54,24 @@ class EndpointDiscovery:
 
     def request_refresh(self) -> None:
         """Schedule a background refresh of the peer addresses."""
-        if not self._pool.discovery_enabled:
+        if not self._pool.discovery_enabled or self._backend.is_closed:
             return
         self._refresh_requested.set()
         if self._task is None:
-            self._task = asyncio.get_running_loop().create_task(self._run())
+            self._task = self._backend.spawn(self._run)
 
     async def close(self) -> None:
         if self._task is not None:
-            self._task.cancel()
-            await asyncio.gather(self._task, return_exceptions=True)
+            await self._backend.cancel([self._task])
 
     async def _run(self) -> None:
         pause_s = DEBOUNCE_S
         while True:
-            await asyncio.sleep(DEBOUNCE_S)
+            await self._backend.sleep(DEBOUNCE_S)
             self._refresh_requested.clear()
             pause_s = REFRESH_INTERVAL_S if await self._refresh() else min(2 * pause_s, REFRESH_INTERVAL_S)
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(pause_s):
+                async with self._backend.timeout(pause_s):
                     await self._refresh_requested.wait()
 
     async def _refresh(self) -> bool:
@@ -81,13 +82,31 @@ class EndpointDiscovery:
         """
         for endpoint in self._pool.order():
             view = await self._fetch_members(endpoint)
-            if view is not None and view.ready and self._cluster in ("", view.cluster):
-                self._cluster = view.cluster
-                members = view.peers[:MAX_DISCOVERED]
-                found = await asyncio.gather(*(self._verify_member(member, endpoint) for member in members))
-                self._pool.update_members(filter(None, found))
-                return all(found)
+            if view is None or not view.ready or self._cluster not in ("", view.cluster):
+                continue
+            if await self._is_proxy(endpoint, view):
+                continue
+            self._cluster = view.cluster
+            checks = [partial(self._verify_member, member, endpoint) for member in view.peers[:MAX_DISCOVERED]]
+            found = await self._backend.gather(checks)
+            self._pool.update_members(filter(None, found))
+            return all(found)
         return False
+
+    async def _is_proxy(self, endpoint: str, view: PeerListInfo) -> bool:
+        """Return whether the endpoint differs from the address that the responding peer announces for itself."""
+        announced = next((member.http for member in view.peers if member.id == view.peer), None)
+        if announced is None:
+            return False
+        used = urlsplit(endpoint)
+        try:
+            own = urlsplit(parse_endpoint(announced, used.scheme))
+            if own.port != used.port or own.hostname == used.hostname:
+                return own.port != used.port
+            addresses = [await self._backend.resolve(url.hostname or "") for url in (own, used)]
+        except (ValueError, OSError):
+            return True
+        return not set.intersection(*addresses)
 
     async def _verify_member(self, member: PeerAddressInfo, source: str) -> str:
         """Contact a member at its announced address. Return the URL if the expected peer responds, or else ""."""
@@ -108,5 +127,5 @@ class EndpointDiscovery:
         try:
             response = await self._send(endpoint, MEMBERS, PEER_TIMEOUT_S)
             return cluster_api.PEERS.decode(response.body) if response.status == 200 else None
-        except (QuorateError, aiohttp.ClientError, TimeoutError, OSError):
+        except (QuorateError, OSError):
             return None

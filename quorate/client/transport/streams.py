@@ -19,7 +19,7 @@ class AsyncStream(AsyncIterator[T]):
     """An async iterator over items that arrive in batches. It sends no request before the first iteration.
 
     Attributes:
-        batches: The underlying batches. The blocking client reads these to avoid a thread switch per item.
+        batches: The underlying batches. The blocking client reads these, which is cheaper than one call per item.
     """
 
     def __init__(self, batches: AsyncIterator[Sequence[T]]) -> None:

@@ -1,18 +1,19 @@
 """Wait for many tasks to finish, using only a few long-poll HTTP requests.
 
-Waits that begin in the same event-loop iteration share one request. Once `MAX_STREAMS` requests are open, the one with
+Waits that begin at about the same time share one request. Once `MAX_STREAMS` requests are open, the one with
 the fewest tasks is merged into the next new request, unless that would exceed `MAX_IDS` tasks. If a peer fails, its
 requests are repeated on another peer.
 """
 
-import asyncio
 from collections.abc import Iterable
+from functools import partial
 from typing import Protocol
 
 from quorate.api import tasks as tasks_api
 from quorate.api.tasks import TaskInfo, WaitRequest
 from quorate.client.protocol.messages import build_request
 from quorate.client.protocol.responses import decode_wait_line
+from quorate.client.transport.backend import BackgroundTask
 from quorate.client.transport.http import LONG_POLL_S, HttpTransport
 from quorate.errors import ConnectError, QuorateError
 
@@ -27,7 +28,7 @@ WaitOutcome = TaskInfo | QuorateError
 class CompletionListener(Protocol):
     """A callback that receives the finished task, or the error that ended the wait.
 
-    It is called once, in the event loop, and must neither block nor raise.
+    It is called once and must not raise.
     """
 
     @property
@@ -45,8 +46,9 @@ class TaskWaiter:
         self._transport = transport
         self._listeners: dict[str, list[CompletionListener]] = {}
         self._pending: list[str] = []
-        self._streams: dict[asyncio.Task[None], dict[str, None]] = {}
-        self._flush_scheduled = False
+        self._streams: dict[BackgroundTask, dict[str, None]] = {}
+        self._next_stream: BackgroundTask | None = None
+        """The stream that will take the pending tasks when it starts."""
 
     def watch(self, task: str, listener: CompletionListener) -> None:
         listeners = self._listeners.setdefault(task, [])
@@ -54,34 +56,36 @@ class TaskWaiter:
         if len(listeners) > 1:
             return
         self._pending.append(task)
-        if not self._flush_scheduled:
-            self._flush_scheduled = True
-            asyncio.get_running_loop().call_soon(self._flush)
+        self._flush()
 
     async def close(self) -> None:
-        streams = list(self._streams)
-        for stream in streams:
-            stream.cancel()
-        await asyncio.gather(*streams, return_exceptions=True)
+        streams = [*self._streams, *filter(None, [self._next_stream])]
+        self._pending, self._next_stream = [], None
+        await self._transport.backend.cancel(streams)
         self._fail(list(self._listeners), ConnectError("the client was closed while waiting for this task"))
 
     def _flush(self) -> None:
-        self._flush_scheduled = False
-        ids, self._pending = dict.fromkeys(self._pending), []
-        for offset in range(0, len(ids), MAX_IDS):
-            self._open_stream(dict.fromkeys(list(ids)[offset : offset + MAX_IDS]))
+        if self._pending and self._next_stream is None:
+            self._next_stream = self._transport.backend.spawn(self._run)
 
-    def _open_stream(self, ids: dict[str, None]) -> None:
+    async def _run(self) -> None:
+        stream, self._next_stream = self._next_stream, None
+        assert stream is not None
+        ids = dict.fromkeys(self._pending[:MAX_IDS])
+        del self._pending[:MAX_IDS]
+        self._flush()
         if len(self._streams) >= MAX_STREAMS:
-            smallest = min(self._streams, key=lambda stream: len(self._streams[stream]))
+            smallest = min(self._streams, key=lambda other: len(self._streams[other]))
             if len(self._streams[smallest]) + len(ids) <= MAX_IDS:
                 ids = self._streams.pop(smallest) | ids
                 smallest.cancel()
-        stream = asyncio.get_running_loop().create_task(self._run(ids))
         self._streams[stream] = ids
-        stream.add_done_callback(lambda done: self._streams.pop(done, None))
+        try:
+            await self._poll(ids)
+        finally:
+            self._streams.pop(stream, None)
 
-    async def _run(self, ids: dict[str, None]) -> None:
+    async def _poll(self, ids: dict[str, None]) -> None:
         def on_lines(lines: list[bytes]) -> None:
             for outcome in map(decode_wait_line, lines):
                 if isinstance(outcome, TaskInfo) and not outcome.has_ended:
@@ -102,7 +106,7 @@ class TaskWaiter:
                 self._fail(ids, error)
                 return
             if len(ids) == before:
-                await asyncio.sleep(NO_PROGRESS_PAUSE_S)
+                await self._transport.backend.sleep(NO_PROGRESS_PAUSE_S)
 
     def _drop_inactive(self, ids: dict[str, None]) -> None:
         for task in list(ids):
@@ -119,4 +123,4 @@ class TaskWaiter:
 
     def _notify(self, task: str, outcome: WaitOutcome) -> None:
         for listener in self._listeners.pop(task, ()):
-            listener(outcome)
+            self._transport.backend.notify(partial(listener, outcome))

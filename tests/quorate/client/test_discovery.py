@@ -9,8 +9,10 @@ import pytest
 from quorate.client.aio import AsyncClient
 from quorate.client.protocol.endpoints import MAX_DISCOVERED, EndpointPool
 from quorate.client.protocol.messages import ClientRequest, ClientResponse
+from quorate.client.protocol.settings import resolve_settings
 from quorate.client.sync import Client
 from quorate.client.transport import discovery
+from quorate.client.transport.asyncio_backend import AsyncioBackend
 from quorate.client.transport.discovery import EndpointDiscovery
 from quorate.errors import ConnectError
 from tests.polling import eventually, eventually_async
@@ -82,7 +84,7 @@ class FakeNetwork:
     async def discover(self) -> tuple[str, ...]:
         """Run discovery from peers a and b, and return the new endpoints."""
         pool = EndpointPool((A, B))
-        discovery = EndpointDiscovery(pool, self.send)
+        discovery = EndpointDiscovery(AsyncioBackend(resolve_settings()), pool, self.send)
         discovery.request_refresh()
         await eventually_async(self.has_refreshed, 10.0, "a discovery round")
         await discovery.close()

@@ -9,7 +9,7 @@ import pytest
 from quorate.api.endpoint import RetrySafety
 from quorate.client.aio import AsyncClient
 from quorate.client.protocol.messages import ClientRequest
-from quorate.client.transport import http
+from quorate.client.transport import asyncio_backend
 
 ANSWER = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\nContent-Type: application/json\r\n\r\n{}"
 PATIENCE_S = 0.2
@@ -56,7 +56,7 @@ async def test_cancellation_that_coincides_with_timeout_is_not_lost(
 
 
 async def test_long_polls_do_not_starve_short_requests(client: AsyncClient, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(http, "MAX_CONNECTIONS", 2)
+    monkeypatch.setattr(asyncio_backend, "MAX_CONNECTIONS", 2)
     send = client._core.transport.send
     waits = [
         asyncio.create_task(send(ClientRequest("GET", "/never", RetrySafety.READ_ONLY, wait_s=60))) for _ in range(5)

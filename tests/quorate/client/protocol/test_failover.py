@@ -23,6 +23,10 @@ def test_peer_timeout_doubles_after_each_failure() -> None:
     assert timeouts["a"] == timeouts["b"] == [0.3, 0.6, 1.2, 2.4, 4.8, PEER_TIMEOUT_S]
 
 
+def peer_error(status: int) -> ClientResponse:
+    return ClientResponse(status, {}, b'{"type": "urn:quorate:problem:example", "detail": "rejected by a peer"}')
+
+
 def start_failover(effect: RetrySafety) -> Failover:
     failover = Failover(ClientRequest("POST", "/", effect), EndpointPool(("a", "b")), deadline=20.0, connect_by=20.0)
     failover.next_attempt(0.0)
@@ -33,12 +37,12 @@ def test_conflict_on_retry_after_lost_response_is_reported_as_unknown_outcome() 
     failover = start_failover(RetrySafety.NOT_IDEMPOTENT)
     failover.on_no_response("a", "broken", 1.0)
     with pytest.raises(OutcomeUnknownError):
-        failover.on_response("b", ClientResponse(409, {}, b""), 2.0)
+        failover.on_response("b", peer_error(409), 2.0)
 
 
 def test_client_raises_no_quorum_error_when_one_peer_returns_503_and_another_times_out() -> None:
     failover = start_failover(RetrySafety.READ_ONLY)
-    assert not failover.on_response("a", ClientResponse(503, {}, b""), 1.0)
+    assert not failover.on_response("a", peer_error(503), 1.0)
     failover.on_no_response("b", "silent", 2.0)
     with pytest.raises(NoQuorumError):
         failover.next_attempt(20.0)

@@ -28,7 +28,6 @@ def test_address_defaults_to_https_when_ca_is_set() -> None:
         "ftp://a:1",
         "http://",
         "a:port",
-        "http://a:1/path",
         "http://user@a:1",
         "http://a:1?x=y",
         "a:99999",

@@ -9,7 +9,9 @@ import pytest
 
 from quorate.api.sessions import BatchItemInfo, BatchItemRequest
 from quorate.client.protocol.messages import ClientRequest
+from quorate.client.protocol.settings import resolve_settings
 from quorate.client.sessions.batcher import AcquireBatcher
+from quorate.client.transport.asyncio_backend import AsyncioBackend
 from quorate.errors import ConnectError
 
 OnLines = Callable[[list[bytes]], None]
@@ -20,9 +22,11 @@ class FakeSession:
 
     id = "s"
     ttl_s = 10.0
+    is_inherited = False
 
     def __init__(self) -> None:
         self.transport: Any = self
+        self.backend = AsyncioBackend(resolve_settings())
         self.requests: list[list[str]] = []
         """For each request sent, the keys of the lock acquisitions that it contained."""
         self.open: dict[int, tuple[OnLines, asyncio.Future[None]]] = {}

@@ -8,11 +8,13 @@ import pytest
 
 from quorate.api.sessions import BatchItemInfo, SessionDetailInfo
 from quorate.client.protocol.messages import ClientRequest, ClientResponse
+from quorate.client.protocol.settings import resolve_settings
 from quorate.client.sessions import session
 from quorate.client.sessions.acquisition import Acquisition
 from quorate.client.sessions.batcher import STATUS_HELD
 from quorate.client.sessions.session import KeepaliveSession, SessionPool
 from quorate.client.sessions.specs import lock_spec
+from quorate.client.transport.asyncio_backend import AsyncioBackend
 from quorate.client.transport.http import HttpTransport
 from quorate.errors import ConnectError, NotFoundError
 
@@ -27,6 +29,7 @@ class SlowPeer(HttpTransport):
     """A fake transport that applies each request immediately but delays its response."""
 
     def __init__(self) -> None:
+        self.backend = AsyncioBackend(resolve_settings())
         self.now = 1_000.0
         self.latencies_s = [0.0]
         """The latency of each successive response. The last value repeats."""

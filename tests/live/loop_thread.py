@@ -1,4 +1,4 @@
-"""A background event loop for the blocking client."""
+"""A background event loop for blocking tests that need async helpers."""
 
 import asyncio
 import threading
@@ -11,7 +11,7 @@ STOP_S = 2.0
 
 
 class LoopThread:
-    """An event loop in a daemon thread. A forked child does not inherit the thread and must create its own."""
+    """An event loop in a daemon thread."""
 
     def __init__(self, name: str) -> None:
         self._loop = asyncio.new_event_loop()
@@ -20,9 +20,6 @@ class LoopThread:
 
     def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine and return its result. Interrupting the caller (Ctrl-C) cancels the coroutine."""
-        if threading.current_thread() is self._thread:
-            coroutine.close()
-            raise RuntimeError("cannot make a blocking call from the client's own event loop; use AsyncClient there")
         future = asyncio.run_coroutine_threadsafe(coroutine, self._loop)
         try:
             return future.result()
@@ -30,18 +27,13 @@ class LoopThread:
             future.cancel()
             raise
 
-    def call(self, function: Callable[[], None]) -> None:
-        """Schedule a function on the loop without waiting for it."""
-        self._loop.call_soon_threadsafe(function)
-
     def stop(self, cleanup: Callable[[], Coroutine[Any, Any, None]]) -> None:
         """Run `cleanup` and stop the loop. Further calls do nothing."""
         if self._loop.is_closed() or not self._thread.is_alive():
             return
         closing = asyncio.run_coroutine_threadsafe(cleanup(), self._loop)
         closing.add_done_callback(lambda _: self._loop.call_soon_threadsafe(self._loop.stop))
-        if threading.current_thread() is not self._thread:  # a finalizer can run on any thread
-            self._thread.join(STOP_S)
+        self._thread.join(STOP_S)
 
     def _run(self) -> None:
         asyncio.set_event_loop(self._loop)

@@ -1,0 +1,140 @@
+"""The backend of `AsyncClient`, which uses asyncio and aiohttp."""
+
+import asyncio
+import socket
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
+from typing import Any, TypeVar, cast
+
+import aiohttp
+from yarl import URL
+
+from quorate.client.protocol.messages import ClientRequest
+from quorate.client.protocol.settings import ConnectionSettings
+from quorate.client.transport.backend import (
+    CONNECT_S,
+    IDLE_CONNECTION_S,
+    MAX_CONNECTIONS,
+    Backend,
+    BackgroundTask,
+    ResponseStream,
+    UnreachableError,
+)
+
+T = TypeVar("T")
+
+# aiohttp's own total timeout swallows a cancellation that coincides with it, so callers use asyncio's.
+_TIMEOUTS = aiohttp.ClientTimeout(total=None, sock_connect=CONNECT_S)
+
+_inherited: list[object] = []
+"""The connections and tasks that this process inherited through a fork.
+
+They are kept alive because their finalizers would unregister sockets from the epoll instance shared with the parent.
+"""
+
+
+class AsyncioBackend(Backend):
+    """Runs a client on the current event loop."""
+
+    def __init__(self, settings: ConnectionSettings) -> None:
+        self._ssl = settings.ssl_context()
+        self._sessions: dict[int, aiohttp.ClientSession] = {}
+        """The aiohttp sessions, keyed by their maximum number of connections (0 means unlimited)."""
+        self._tasks: set[asyncio.Task[None]] = set()
+
+    async def sleep(self, seconds: float) -> None:
+        await asyncio.sleep(seconds)
+
+    async def open(self, endpoint: str, request: ClientRequest) -> ResponseStream:
+        try:
+            response = await self._session(0 if request.wait_s else MAX_CONNECTIONS).request(
+                request.method,
+                URL(endpoint + request.target, encoded=True),  # do not normalize names such as `..`
+                data=request.body or None,
+                headers=request.headers,
+                timeout=_TIMEOUTS,
+                allow_redirects=False,
+            )
+        except aiohttp.ClientConnectorError as error:
+            # Report the OS error, because aiohttp's message lists irrelevant connector settings.
+            raise UnreachableError(error.os_error.strerror or str(error.os_error)) from error
+        except aiohttp.ConnectionTimeoutError as error:
+            raise UnreachableError(f"no connection within {CONNECT_S:g} s") from error
+        except aiohttp.ClientError as error:
+            raise ConnectionError(str(error)) from error
+        return _Response(response)
+
+    async def resolve(self, host: str) -> set[str]:
+        found = await asyncio.get_running_loop().getaddrinfo(host, None, type=socket.SOCK_STREAM)
+        return {str(address[0]) for *_, address in found}
+
+    def timeout(self, seconds: float | None) -> asyncio.Timeout:
+        return asyncio.timeout(seconds)
+
+    def signal(self) -> asyncio.Event:
+        return asyncio.Event()
+
+    def mutex(self) -> asyncio.Lock:
+        return asyncio.Lock()
+
+    def spawn(self, operation: Callable[[], Coroutine[Any, Any, None]]) -> BackgroundTask:
+        # Unlike `create_task`, the constructor never starts the task eagerly, whatever the loop's task factory is.
+        task = asyncio.Task(operation(), loop=asyncio.get_running_loop())
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+        return task
+
+    async def cancel(self, tasks: Iterable[BackgroundTask]) -> None:
+        running = cast("list[asyncio.Task[None]]", list(tasks))
+        for task in running:
+            task.cancel()
+        await asyncio.gather(*running, return_exceptions=True)
+
+    async def gather(self, operations: Sequence[Callable[[], Awaitable[T]]]) -> list[T]:
+        return await asyncio.gather(*(operation() for operation in operations))
+
+    async def shield(self, operation: Coroutine[Any, Any, T]) -> T:
+        return await asyncio.shield(operation)
+
+    async def call(self, function: Callable[[], T]) -> T:
+        return function()
+
+    def notify(self, callback: Callable[[], None]) -> None:
+        callback()
+
+    async def close(self) -> None:
+        await self.cancel(self._tasks)
+        opened, self._sessions = self._sessions, {}
+        for session in opened.values():
+            await session.close()
+
+    def after_fork(self) -> None:
+        _inherited.extend((*self._sessions.values(), *self._tasks))
+        self._sessions, self._tasks = {}, set()
+
+    def _session(self, connections: int) -> aiohttp.ClientSession:
+        session = self._sessions.get(connections)
+        if session is None:
+            connector = aiohttp.TCPConnector(
+                limit=connections, keepalive_timeout=IDLE_CONNECTION_S, ssl=True if self._ssl is None else self._ssl
+            )
+            session = aiohttp.ClientSession(connector=connector, raise_for_status=False)
+            # aiohttp would silently retry PUT and DELETE, hiding that the first attempt may have succeeded.
+            session._retry_connection = False
+            self._sessions[connections] = session
+        return session
+
+
+class _Response:
+    def __init__(self, response: aiohttp.ClientResponse) -> None:
+        self._response = response
+        self.status = response.status
+        self.headers = response.headers
+
+    async def read(self) -> bytes:
+        try:
+            return await self._response.content.readany()
+        except aiohttp.ClientError as error:
+            raise ConnectionError(str(error)) from error
+
+    def close(self) -> None:
+        self._response.close()

@@ -1,0 +1,141 @@
+"""The interface between the client's logic and the way in which it waits.
+
+The client's logic is written once, as coroutines that await only the operations of a `Backend`. `AsyncioBackend`
+implements them with an event loop, and `BlockingBackend` with blocking calls and threads.
+
+Invariant: with either backend, only one coroutine of a client runs at a time, and it runs until its next `await`. The
+client's logic therefore needs no locks around its own state.
+"""
+
+import time
+from abc import ABC, abstractmethod
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager
+from typing import Any, Protocol, TypeVar
+
+from quorate.client.protocol.messages import ClientRequest
+
+T = TypeVar("T")
+
+CONNECT_S = 2.0
+"""Timeout for one connection attempt, including the TLS handshake."""
+MAX_CONNECTIONS = 256
+"""Limit on concurrent short requests, across all peers. Long polls are exempt, so they cannot starve keepalives."""
+IDLE_CONNECTION_S = 30.0
+"""Seconds for which an idle connection is kept open.
+
+This is shorter than the server's idle timeout, so that no request is sent on a connection that the server is closing.
+"""
+
+
+class UnreachableError(OSError):
+    """No connection could be opened, so the request was not sent."""
+
+
+class ResponseStream(Protocol):
+    """An HTTP response whose headers have arrived and whose body has not been read."""
+
+    @property
+    def status(self) -> int: ...
+
+    @property
+    def headers(self) -> Mapping[str, str]: ...
+
+    async def read(self) -> bytes:
+        """Return the next part of the body, or b"" at its end. Raise `OSError` if the connection breaks."""
+        ...
+
+    def close(self) -> None:
+        """Release the connection, which is reused only if the body was read completely."""
+
+
+class Signal(Protocol):
+    """The part of `asyncio.Event` that the client uses."""
+
+    def set(self) -> None: ...
+
+    def clear(self) -> None: ...
+
+    async def wait(self) -> object: ...
+
+
+class BackgroundTask(Protocol):
+    """A coroutine started by `Backend.spawn`."""
+
+    def cancel(self) -> object:
+        """Raise a `BaseException` at the coroutine's current `await`."""
+
+
+class Backend(ABC):
+    """The HTTP library, clock and concurrency primitives of one client.
+
+    Attributes:
+        is_closed: Whether the client must not send any more requests.
+    """
+
+    is_closed = False
+
+    def now(self) -> float:
+        """Return the time of a monotonic clock, in seconds."""
+        return time.monotonic()
+
+    @abstractmethod
+    async def sleep(self, seconds: float) -> None:
+        """Wait for a duration."""
+
+    @abstractmethod
+    async def open(self, endpoint: str, request: ClientRequest) -> ResponseStream:
+        """Send a request once, without following redirects, and wait for the response headers.
+
+        Raises:
+            UnreachableError: The request was not sent.
+            OSError: The request may have been sent, but no response arrived.
+        """
+
+    @abstractmethod
+    async def resolve(self, host: str) -> set[str]:
+        """Return the IP addresses of a host, or raise `OSError`."""
+
+    @abstractmethod
+    def timeout(self, seconds: float | None) -> AbstractAsyncContextManager[object]:
+        """Limit the duration of a block, like `asyncio.timeout`."""
+
+    @abstractmethod
+    def signal(self) -> Signal:
+        """Create an event that coroutines can wait for."""
+
+    @abstractmethod
+    def mutex(self) -> AbstractAsyncContextManager[object]:
+        """Create a lock that a coroutine can hold across an `await`."""
+
+    @abstractmethod
+    def spawn(self, operation: Callable[[], Coroutine[Any, Any, None]]) -> BackgroundTask:
+        """Run a coroutine function in the background. It starts after the caller's next `await`."""
+
+    @abstractmethod
+    async def cancel(self, tasks: Iterable[BackgroundTask]) -> None:
+        """Cancel background tasks. They send no request after this method returns."""
+
+    @abstractmethod
+    async def gather(self, operations: Sequence[Callable[[], Awaitable[T]]]) -> list[T]:
+        """Run coroutine functions concurrently, and return their results in order or raise the first error."""
+
+    @abstractmethod
+    async def shield(self, operation: Coroutine[Any, Any, T]) -> T:
+        """Run a coroutine that continues even if the calling asyncio task is cancelled."""
+
+    @abstractmethod
+    async def call(self, function: Callable[[], T]) -> T:
+        """Call a function of the application, which may block or use the client."""
+
+    @abstractmethod
+    def notify(self, callback: Callable[[], None]) -> None:
+        """Like `call`, but for a callback whose result the caller does not need. It may be called slightly later."""
+
+    @abstractmethod
+    async def close(self) -> None:
+        """Cancel all background tasks and close all connections."""
+
+    @abstractmethod
+    def after_fork(self) -> None:
+        """Forget the parent's tasks and connections in a forked child, without any effect on the parent."""

@@ -1,0 +1,355 @@
+"""The backend of `Client`, which runs the client's coroutines without an event loop.
+
+A coroutine runs in the thread that called the client. To wait, it yields a blocking function, which `run` calls in the
+same thread before it resumes the coroutine. Background work, such as session keepalives, runs in the same way in daemon
+threads. All waiting uses `socket` and `threading`, so it becomes cooperative if gevent has patched these modules.
+
+Invariants:
+- A thread holds the backend's lock while it runs a coroutine, and never while it blocks or runs application code.
+- A task that has been cancelled is resumed with `_Cancelled`, even if the operation that it awaited has succeeded.
+
+To run a client against something other than a network, override `now`, `sleep` and `open`, and pass every blocking
+function to `call`.
+"""
+
+import contextlib
+import math
+import socket
+import threading
+import types
+from collections import deque
+from collections.abc import Awaitable, Callable, Coroutine, Generator, Iterable, Sequence
+from functools import partial
+from typing import Any, TypeVar, cast
+
+from quorate.client.protocol.messages import ClientRequest
+from quorate.client.protocol.settings import ConnectionSettings
+from quorate.client.transport.backend import MAX_CONNECTIONS, Backend, BackgroundTask, ResponseStream, Signal
+from quorate.client.transport.connections import Connection, ConnectionPool
+
+T = TypeVar("T")
+
+MAX_GATHER_THREADS = 8
+
+
+class _Cancelled(BaseException):
+    """Unwinds a background task that has been cancelled."""
+
+
+class _Expired(BaseException):
+    """Unwinds a coroutine to the `timeout` block whose deadline has passed."""
+
+
+class _Task:
+    """The state of one running coroutine."""
+
+    def __init__(self) -> None:
+        self.deadline = math.inf
+        self.is_cancelled = False
+        self.connection: Connection | None = None
+        """The connection on which the task is blocked."""
+        self.wakeup: threading.Lock | None = None
+        """The lock on which the task is blocked."""
+        self.callbacks: deque[Callable[[], None]] = deque()
+
+    def wake(self) -> None:
+        wakeup, self.wakeup = self.wakeup, None
+        if wakeup is not None:
+            wakeup.release()
+
+    def cancel(self) -> None:
+        self.is_cancelled = True
+        self.wake()
+        if self.connection is not None:
+            self.connection.interrupt()
+
+
+@types.coroutine
+def _block(function: Callable[[], T]) -> Generator[Callable[[], T], T, T]:
+    return (yield function)
+
+
+class BlockingBackend(Backend):
+    """Runs a client in the threads that call it."""
+
+    def __init__(self, settings: ConnectionSettings) -> None:
+        self._connections = ConnectionPool(settings)
+        self._current = _Task()
+        """The task of the thread that holds the lock."""
+        self._reset()
+
+    def _reset(self) -> None:
+        # The lock is reentrant because a signal handler or a finalizer may use the client at any point.
+        self._lock = threading.RLock()
+        self._request_slots = _Semaphore(self, MAX_CONNECTIONS)
+        self._background: dict[_Task, threading.Thread] = {}
+        self._unstarted: deque[threading.Thread] = deque()
+
+    def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
+        """Run a coroutine in this thread and return its result. Ctrl-C raises `KeyboardInterrupt` inside it."""
+        return self._drive(coroutine, _Task())
+
+    def join(self, timeout_s: float) -> None:
+        """Wait for the background threads to exit after `close`."""
+        deadline = self.now() + timeout_s
+        for thread in list(self._background.values()):
+            if thread.is_alive() and thread is not threading.current_thread():
+                thread.join(max(0.0, deadline - self.now()))
+
+    def _drive(self, coroutine: Coroutine[Any, Any, T], task: _Task) -> T:
+        value: object = None
+        error: BaseException | None = None
+        try:
+            while True:
+                try:
+                    function = self._resume(coroutine, task, value, error)
+                    self._run_deferred(task)
+                    value, error = function(), None
+                except BaseException as raised:
+                    if coroutine.cr_frame is not None:  # type: ignore[attr-defined]  # it has not finished
+                        value, error = None, raised
+                    elif isinstance(raised, StopIteration):
+                        return cast(T, raised.value)
+                    else:
+                        raise
+        finally:
+            error = None  # avoids a reference cycle through the traceback
+            self._run_deferred(task)
+
+    def _resume(
+        self, coroutine: Coroutine[Any, Any, T], task: _Task, value: object, error: BaseException | None
+    ) -> Callable[[], object]:
+        """Run the coroutine up to its next wait, and return the function that performs that wait."""
+        with self._lock:
+            outer, self._current = self._current, task
+            try:
+                if task.is_cancelled:
+                    error = _Cancelled()
+                elif isinstance(error, OSError) and self.now() >= task.deadline:
+                    error = _Expired()
+                return cast("Callable[[], object]", coroutine.send(value) if error is None else coroutine.throw(error))
+            finally:
+                self._current = outer
+
+    def _run_deferred(self, task: _Task) -> None:
+        """Start the threads and call the callbacks that the coroutine could not while it held the lock."""
+        while self._unstarted:
+            try:
+                thread = self._unstarted.popleft()
+            except IndexError:  # another thread was faster
+                break
+            try:
+                thread.start()
+            except RuntimeError:  # out of threads; the next operation tries again
+                self._unstarted.appendleft(thread)
+                raise
+        while task.callbacks:
+            task.callbacks.popleft()()
+
+    @property
+    def deadline(self) -> float:
+        """The time at which the innermost `timeout` block of the running coroutine expires."""
+        return self._current.deadline
+
+    async def call(self, function: Callable[[], T]) -> T:
+        return await _block(function)
+
+    def notify(self, callback: Callable[[], None]) -> None:
+        self._current.callbacks.append(callback)
+
+    async def sleep(self, seconds: float) -> None:
+        until = self.now() + seconds
+        while self.now() < until:
+            await self._park(until)
+
+    async def _park(self, until: float = math.inf) -> None:
+        """Block the running task until it is woken or the time `until`. It may also resume earlier."""
+        task, now = self._current, self.now()
+        if now >= task.deadline:
+            raise _Expired
+        wakeup = task.wakeup = threading.Lock()
+        wakeup.acquire()
+        timeout_s = min(until, task.deadline) - now
+        await _block(partial(wakeup.acquire, timeout=max(0.0, timeout_s) if timeout_s < threading.TIMEOUT_MAX else -1))
+
+    async def open(self, endpoint: str, request: ClientRequest) -> ResponseStream:
+        async with contextlib.nullcontext() if request.wait_s else self._request_slots:
+            response = _Response(self, self._connections.acquire(endpoint))
+            try:
+                await self._use(response.connection, partial(response.connection.send, request))
+            except BaseException:
+                response.close()
+                raise
+            return response
+
+    async def _use(self, connection: Connection, operation: Callable[[float], T]) -> T:
+        """Run a blocking operation with the task's deadline, in a way that cancellation can interrupt."""
+        task = self._current
+        task.connection = connection
+        if self.is_closed or task.is_cancelled:
+            connection.interrupt()
+        try:
+            return await _block(partial(operation, task.deadline))
+        finally:
+            task.connection = None
+
+    async def resolve(self, host: str) -> set[str]:
+        found = await _block(partial(socket.getaddrinfo, host, None, type=socket.SOCK_STREAM))
+        return {str(address[0]) for *_, address in found}
+
+    def timeout(self, seconds: float | None) -> "_Timeout":
+        return _Timeout(self, math.inf if seconds is None else self.now() + seconds)
+
+    def signal(self) -> Signal:
+        return _Signal(self)
+
+    def mutex(self) -> "_Semaphore":
+        return _Semaphore(self, 1)
+
+    def spawn(self, operation: Callable[[], Coroutine[Any, Any, None]]) -> BackgroundTask:
+        task = _Task()
+
+        def run() -> None:
+            try:
+                with contextlib.suppress(_Cancelled):
+                    self._drive(operation(), task)
+            finally:
+                self._background.pop(task, None)
+
+        thread = self._background[task] = threading.Thread(target=run, name="quorate-client", daemon=True)
+        self._unstarted.append(thread)
+        return task
+
+    async def cancel(self, tasks: Iterable[BackgroundTask]) -> None:
+        for task in list(tasks):
+            task.cancel()
+
+    async def gather(self, operations: Sequence[Callable[[], Awaitable[T]]]) -> list[T]:
+        pending = deque(enumerate(operations))
+        results: dict[int, T] = {}
+        errors: list[Exception] = []
+        finished = self.signal()
+
+        async def work() -> None:
+            while pending:
+                position, operation = pending.popleft()
+                try:
+                    results[position] = await operation()
+                except Exception as error:  # noqa: BLE001  # the caller raises it
+                    errors.append(error)
+                    pending.clear()
+            if errors or len(results) == len(operations):
+                finished.set()
+
+        helpers = [self.spawn(work) for _ in range(min(len(operations), MAX_GATHER_THREADS) - 1)]
+        try:
+            await work()
+            await finished.wait()
+        finally:
+            await self.cancel(helpers)
+        if errors:
+            raise errors[0]
+        return [results[position] for position in range(len(operations))]
+
+    async def shield(self, operation: Coroutine[Any, Any, T]) -> T:
+        return await operation
+
+    async def close(self) -> None:
+        await self.cancel(self._background)
+        self._connections.close()
+
+    def after_fork(self) -> None:
+        self._connections.after_fork()
+        for task in list(self._background):
+            task.is_cancelled = True  # threads do not survive a fork, but gevent's greenlets do
+        self._reset()
+
+
+class _Response:
+    def __init__(self, backend: BlockingBackend, connection: Connection) -> None:
+        self._backend = backend
+        self.connection = connection
+
+    @property
+    def status(self) -> int:
+        return self.connection.status
+
+    @property
+    def headers(self) -> dict[str, str]:
+        return self.connection.headers
+
+    async def read(self) -> bytes:
+        connection = self.connection
+        return b"" if connection.is_complete else await self._backend._use(connection, connection.read)
+
+    def close(self) -> None:
+        # The garbage collector may finalize an abandoned stream in any thread.
+        with self._backend._lock:
+            self._backend._connections.release(self.connection)
+
+
+class _Timeout:
+    def __init__(self, backend: BlockingBackend, deadline: float) -> None:
+        self._task = backend._current
+        self._deadline = deadline
+        self._outer = self._task.deadline
+
+    async def __aenter__(self) -> None:
+        self._task.deadline = min(self._outer, self._deadline)
+
+    async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        self._task.deadline = self._outer
+        if kind is _Expired and self._deadline < self._outer:
+            raise TimeoutError from None
+
+
+class _Signal:
+    def __init__(self, backend: BlockingBackend) -> None:
+        self._backend = backend
+        self._is_set = False
+        self._waiters: list[_Task] = []
+
+    def set(self) -> None:
+        self._is_set = True
+        for task in self._waiters:
+            task.wake()
+
+    def clear(self) -> None:
+        self._is_set = False
+
+    async def wait(self) -> None:
+        task = self._backend._current
+        self._waiters.append(task)
+        try:
+            while not self._is_set:
+                await self._backend._park()
+        finally:
+            self._waiters.remove(task)
+
+
+class _Semaphore:
+    """A semaphore that serves its waiters in order of arrival."""
+
+    def __init__(self, backend: BlockingBackend, permits: int) -> None:
+        self._backend = backend
+        self._permits = permits
+        self._waiters: deque[_Task] = deque()
+
+    async def __aenter__(self) -> None:
+        task = self._backend._current
+        self._waiters.append(task)
+        try:
+            while not self._permits or self._waiters[0] is not task:
+                await self._backend._park()
+            self._permits -= 1
+        finally:
+            self._waiters.remove(task)
+            self._wake_next()
+
+    async def __aexit__(self, *_: object) -> None:
+        self._permits += 1
+        self._wake_next()
+
+    def _wake_next(self) -> None:
+        if self._permits and self._waiters:
+            self._waiters[0].wake()

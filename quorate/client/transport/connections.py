@@ -1,0 +1,265 @@
+"""Blocking HTTP connections, based on `http.client`.
+
+Invariants:
+- Every send and receive observes the caller's deadline, so a peer that responds slowly cannot extend it.
+- Another thread can interrupt a connection, but only the thread that uses it closes it.
+- A forked child never reads from, writes to or shuts down a connection of its parent.
+"""
+
+import contextlib
+import http.client
+import io
+import os
+import socket
+import ssl
+import time
+from collections import defaultdict, deque
+from collections.abc import Callable
+from typing import Any
+from urllib.parse import urlsplit
+
+from quorate.client.protocol.messages import ClientRequest
+from quorate.client.protocol.settings import ConnectionSettings
+from quorate.client.transport.backend import CONNECT_S, IDLE_CONNECTION_S, MAX_CONNECTIONS, UnreachableError
+
+READ_BYTES = 256 * 1024
+MAX_SOCKET_TIMEOUT_S = 3600.0
+"""Longer waits are split, because a socket rejects very large timeouts."""
+
+
+class Connection:
+    """A connection to one endpoint, which carries one request at a time.
+
+    Attributes:
+        status: Status code of the current response.
+        headers: Headers of the current response, with names in title case.
+        is_complete: Whether the current response has been read to its end.
+    """
+
+    def __init__(self, endpoint: str, tls: ssl.SSLContext | None) -> None:
+        self.endpoint = endpoint
+        self.status = 0
+        self.headers: dict[str, str] = {}
+        self.is_complete = False
+        self.idle_since = 0.0
+        url = urlsplit(endpoint)
+        self._prefix = url.path
+        self._http = (
+            http.client.HTTPSConnection(url.netloc, context=tls)
+            if url.scheme == "https"
+            else http.client.HTTPConnection(url.netloc)
+        )
+        self._socket = _DeadlineSocket()
+        self._response: http.client.HTTPResponse | None = None
+
+    def send(self, request: ClientRequest, deadline: float) -> None:
+        """Send a request and read the response headers. Raise `UnreachableError` if the request was not sent."""
+        self.is_complete = False
+        self._socket.deadline = deadline
+        if self._socket.raw is None:
+            self._connect()
+        headers = {name: value.encode() for name, value in request.headers.items()}
+        try:
+            self._http.request(request.method, self._prefix + request.target, request.body or None, headers)
+            # A server may respond to a large request and disconnect without reading all of it.
+            with contextlib.suppress(ConnectionError, ssl.SSLEOFError):
+                self._socket.flush()
+            response = self._response = self._http.getresponse()
+        except http.client.HTTPException as error:
+            raise ConnectionError(f"invalid or missing HTTP response: {error!r:.200}") from error
+        self.status = response.status
+        self.headers = {name.title(): value for name, value in response.headers.raw_items()}
+        self.is_complete = response.length == 0
+
+    def read(self, deadline: float) -> bytes:
+        """Return the next part of the response body, or b"" at its end."""
+        response = self._response
+        assert response is not None
+        self._socket.deadline = deadline
+        try:
+            chunk = response.read1(READ_BYTES)
+        except http.client.HTTPException as error:
+            raise ConnectionError("the connection was closed before the end of the response") from error
+        if not chunk and response.length:
+            raise ConnectionError("the connection was closed before the end of the response")
+        self.is_complete = not chunk or response.length == 0
+        return chunk
+
+    def finish(self) -> bool:
+        """End the current request, and return whether the connection can carry another."""
+        response, self._response = self._response, None
+        if response is None:
+            return False
+        response.close()
+        return self.is_complete and not response.will_close and not self._socket.is_interrupted
+
+    def is_reusable(self) -> bool:
+        """Return whether this idle connection is still open at both ends."""
+        raw = self._socket.raw
+        # A socket that was opened before gevent replaced the socket class would block all greenlets.
+        if not isinstance(raw, socket.socket):
+            return False
+        try:
+            raw.settimeout(0)
+            raw.recv(1)
+        except OSError as error:
+            return isinstance(error, BlockingIOError | ssl.SSLWantReadError)
+        return False
+
+    def interrupt(self) -> None:
+        """Make the current and all later operations fail. Any thread may call this method."""
+        was_interrupted, self._socket.is_interrupted = self._socket.is_interrupted, True
+        if self._socket.raw is None or was_interrupted:
+            return
+        # `SSLSocket.shutdown` discards the TLS state first, so a concurrent write could be sent as plain text.
+        with contextlib.suppress(OSError):
+            plain = socket.socket(fileno=self._socket.raw.fileno())
+            try:
+                plain.shutdown(socket.SHUT_RDWR)
+            finally:
+                plain.detach()
+
+    def disown(self) -> None:
+        """Detach a forked child from this connection, which stays open in the parent."""
+        self._socket.is_interrupted = True
+        # Greenlets survive a fork, so one may be waiting on the descriptor. Closing it would allow its reuse.
+        if self._socket.raw is not None:
+            with contextlib.suppress(OSError), socket.socket(socket.AF_UNIX) as unconnected:
+                os.dup2(unconnected.fileno(), self._socket.raw.fileno(), inheritable=False)
+
+    def close(self) -> None:
+        self._socket.is_interrupted = True
+        if self._socket.raw is not None:
+            self._socket.raw.close()
+
+    def _connect(self) -> None:
+        self._http.timeout = min(CONNECT_S, self._socket.remaining_s())
+        try:
+            self._http.connect()
+        except BaseException as error:
+            self._http.close()
+            if isinstance(error, TimeoutError):
+                raise UnreachableError(f"no connection within {self._http.timeout:.2g} s") from error
+            if isinstance(error, OSError | UnicodeError):
+                raise UnreachableError(getattr(error, "strerror", None) or str(error)) from error
+            raise
+        self._socket.raw, self._http.sock = self._http.sock, self._socket
+
+
+class _DeadlineSocket:
+    """The socket as `http.client` sees it. It applies one deadline to all operations, and combines writes."""
+
+    def __init__(self) -> None:
+        self.raw: socket.socket | None = None
+        self.deadline = 0.0
+        self.is_interrupted = False
+        self._unsent: list[bytes] = []
+
+    def remaining_s(self) -> float:
+        if self.is_interrupted:
+            raise ConnectionAbortedError("the client closed the connection")
+        remaining_s = self.deadline - time.monotonic()
+        if remaining_s <= 0:
+            raise TimeoutError
+        return min(remaining_s, MAX_SOCKET_TIMEOUT_S)
+
+    def sendall(self, data: bytes) -> None:
+        self._unsent.append(data)
+
+    def flush(self) -> None:
+        """Send the headers and the body together, so that the server does not have to wake up twice."""
+        assert self.raw is not None
+        data, self._unsent = memoryview(b"".join(self._unsent)), []
+        while data:
+            data = data[self._transfer(self.raw.send, data) :]
+
+    def recv_into(self, buffer: Any) -> int:
+        assert self.raw is not None
+        count = self._transfer(self.raw.recv_into, buffer)
+        if not count and self.is_interrupted:
+            raise ConnectionAbortedError("the client closed the connection")
+        return count
+
+    def makefile(self, _mode: str) -> io.BufferedReader:
+        return io.BufferedReader(_Reader(self))
+
+    def close(self) -> None:
+        """Do nothing. `http.client` calls this before the body of a `Connection: close` response has been read."""
+
+    def _transfer(self, operation: Callable[[Any], int], buffer: Any) -> int:
+        assert self.raw is not None
+        while True:
+            self.raw.settimeout(self.remaining_s())
+            with contextlib.suppress(TimeoutError):
+                return operation(buffer)
+
+
+class _Reader(io.RawIOBase):
+    def __init__(self, source: _DeadlineSocket) -> None:
+        self._source = source
+
+    def readable(self) -> bool:
+        return True
+
+    def readinto(self, buffer: Any) -> int:
+        return self._source.recv_into(buffer)
+
+
+class ConnectionPool:
+    """The connections of one client. No method blocks. Not thread-safe."""
+
+    def __init__(self, settings: ConnectionSettings) -> None:
+        self._settings = settings
+        self._tls = settings.ssl_context()
+        self._idle: defaultdict[str, deque[Connection]] = defaultdict(deque)
+        """The idle connections of each endpoint, oldest first."""
+        self._busy: set[Connection] = set()
+
+    def acquire(self, endpoint: str) -> Connection:
+        """Return an idle connection to the endpoint, or a new one that connects when it is first used."""
+        self._close_idle(before=time.monotonic() - IDLE_CONNECTION_S)
+        connection = self._pop_idle(endpoint) or Connection(endpoint, self._tls_context())
+        self._busy.add(connection)
+        return connection
+
+    def release(self, connection: Connection) -> None:
+        self._busy.discard(connection)
+        if connection.finish() and len(self._idle[connection.endpoint]) < MAX_CONNECTIONS:
+            connection.idle_since = time.monotonic()
+            self._idle[connection.endpoint].append(connection)
+        else:
+            connection.close()
+
+    def close(self) -> None:
+        """Close the idle connections and interrupt the others."""
+        self._close_idle(before=float("inf"))
+        for connection in list(self._busy):
+            connection.interrupt()
+
+    def after_fork(self) -> None:
+        self._close_idle(before=float("inf"))  # closing a descriptor sends nothing while the parent has a copy
+        for connection in list(self._busy):
+            connection.disown()
+        self._busy.clear()
+
+    def _pop_idle(self, endpoint: str) -> Connection | None:
+        idle = self._idle.get(endpoint)
+        while idle:
+            connection = idle.pop()
+            if connection.is_reusable():
+                return connection
+            connection.close()
+        return None
+
+    def _close_idle(self, before: float) -> None:
+        for endpoint, idle in list(self._idle.items()):
+            while idle and idle[0].idle_since < before:
+                idle.popleft().close()
+            if not idle:
+                self._idle.pop(endpoint, None)
+
+    def _tls_context(self) -> ssl.SSLContext | None:
+        # A context that was created before gevent replaced the class cannot wrap gevent's sockets.
+        if not isinstance(self._tls, ssl.SSLContext):
+            self._tls = self._settings.ssl_context()
+        return self._tls
