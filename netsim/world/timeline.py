@@ -24,6 +24,8 @@ class Timeline(TimeSource):
         self._calls: list[tuple[float, float, Callable[..., None] | None, tuple[Any, ...]]] = []
         """A heap of (time, sequence number, callback, arguments). A callback of None marks the end of a `run` call."""
         self._numbers = count()
+        self._ends: list[float] = []
+        """The end time of each `run` call in progress. A callback or a condition may itself call `run`."""
 
     @abstractmethod
     def _on_killed(self, killed: Killed) -> None:
@@ -47,12 +49,23 @@ class Timeline(TimeSource):
     def _advance(self, condition: Callable[[], bool] | None, within_s: float) -> bool:
         calls, end = self._calls, self.now + within_s
         heappush(calls, (end, LAST_SEQUENCE, None, ()))
+        self._ends.append(end)
+        try:
+            return self._run_calls(condition, end)
+        finally:
+            self._ends.pop()
+            if self._ends and self._ends[-1] <= self.now:
+                # A nested call has passed the end of the enclosing call and consumed its marker.
+                heappush(calls, (self.now, LAST_SEQUENCE, None, ()))
+
+    def _run_calls(self, condition: Callable[[], bool] | None, end: float) -> bool:
+        calls = self._calls
         while condition is None or not condition():
             at, _, call, args = heappop(calls)
             if call is None:
                 if at < end:
                     continue  # This end marker was left by an earlier `run_until` that finished early.
-                self.now = end
+                self.now = max(self.now, end)
                 return condition is not None and condition()
             self.now = at
             try:

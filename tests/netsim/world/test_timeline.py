@@ -55,3 +55,11 @@ def test_simulator_event_loop_continues_after_peer_is_killed_at_failpoint() -> N
     timeline.at(1.0, timeline.note, "the simulation continues")
     timeline.run(2.0)
     assert (timeline.dead, timeline.happened) == (["b"], [(1.0, "the simulation continues")])
+
+
+def test_run_ends_after_nested_run_has_passed_its_end_time() -> None:
+    timeline = _RecordingTimeline()
+    timeline.at(0.5, timeline.run, 2.0)
+    timeline.at(9.0, timeline.note, "later")
+    timeline.run(1.0)
+    assert (timeline.now, timeline.happened) == (2.5, [])
