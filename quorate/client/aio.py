@@ -221,7 +221,7 @@ class AsyncClient(
             ValueError: The batch is empty or too large.
             RequestRejectedError: A task is invalid, so none was accepted.
         """
-        prepared = PreparedTasks(tasks)
+        prepared = PreparedTasks(tasks, self._core.backend)
         ids = await self._core.submit(prepared)
         return make_batch_handles(self._core, ids, prepared.keys)
 
@@ -237,7 +237,7 @@ class AsyncClient(
         Raises:
             RequestRejectedError: A task was rejected. All earlier tasks, and possibly some later ones, were accepted.
         """
-        prepared = PreparedTasks(tasks)
+        prepared = PreparedTasks(tasks, self._core.backend)
         ids = await self._core.submit_stream(prepared)
         return make_batch_handles(self._core, ids, prepared.keys)
 
@@ -254,7 +254,7 @@ class AsyncClient(
             TaskFailedError: The task failed.
             TaskCancelledError: The task was cancelled.
         """
-        prepared = PreparedTasks([task])
+        prepared = PreparedTasks([task], self._core.backend)
         return task_result(await self._core.run(prepared))
 
     def task_handle(self, task: str) -> AsyncHandle[Any]:

@@ -12,7 +12,6 @@ from quorate.api.tasks import CancelRequest, TaskInfo
 from quorate.client.core import ClientCore
 from quorate.client.protocol import completion_token
 from quorate.client.protocol.responses import task_error, task_result
-from quorate.client.protocol.tasks import new_key
 from quorate.errors import ConflictError, TaskCancelledError, TaskFailedError
 from quorate.scheduling.model.task import State
 
@@ -106,7 +105,9 @@ class AsyncHandle(Generic[R]):
             True if the task is now cancelled, or False if it had already succeeded or failed.
         """
         try:
-            await self._core.transport.call(tasks_api.CANCEL, self.id, body=CancelRequest(reason), key=new_key())
+            await self._core.transport.call(
+                tasks_api.CANCEL, self.id, body=CancelRequest(reason), key=self._core.backend.new_key()
+            )
         except ConflictError:
             return False
         return True

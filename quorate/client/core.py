@@ -40,8 +40,8 @@ class PreparedTasks:
 
     __slots__ = ("bodies", "tasks")
 
-    def __init__(self, tasks: Iterable[Mapping[str, Any]]) -> None:
-        self.tasks = [ensure_key(task) for task in tasks]
+    def __init__(self, tasks: Iterable[Mapping[str, Any]], backend: Backend) -> None:
+        self.tasks = [ensure_key(task, backend.new_key) for task in tasks]
         self.bodies = encode_tasks(self.tasks)
 
     @property

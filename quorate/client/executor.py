@@ -2,8 +2,7 @@
 
 import os
 import threading
-import time
-from collections.abc import Coroutine, Iterable, Iterator
+from collections.abc import Callable, Coroutine, Iterable, Iterator
 from concurrent.futures import Executor as BaseExecutor
 from concurrent.futures import Future
 from concurrent.futures import wait as wait_for
@@ -33,6 +32,7 @@ class TaskFuture(Future[R]):
 
     def __init__(self, handle: Handle[R]) -> None:
         super().__init__()
+        handle._runner.prepare_future(self)
         self.handle = handle
         self._pid = os.getpid()
 
@@ -131,7 +131,8 @@ class Executor(BaseExecutor):
         self._check(fn)
         tasks = [build_task_request(fn, args, {}, self._options) for args in zip(*iterables, strict=False)]
         futures = self._make_futures(self._client.submit_stream(tasks)) if tasks else []
-        return _results(futures, None if timeout is None else time.monotonic() + timeout)
+        now = self._client._runner.core.backend.now
+        return _results(futures, None if timeout is None else now() + timeout, now)
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
         """Stop accepting tasks.
@@ -170,10 +171,10 @@ class Executor(BaseExecutor):
             self._pending.discard(cast("TaskFuture[Any]", future))
 
 
-def _results(futures: list[TaskFuture[Any]], deadline: float | None) -> Iterator[Any]:
+def _results(futures: list[TaskFuture[Any]], deadline: float | None, now: Callable[[], float]) -> Iterator[Any]:
     try:
         for future in futures:
-            yield future.result(None if deadline is None else max(0.0, deadline - time.monotonic()))
+            yield future.result(None if deadline is None else max(0.0, deadline - now()))
     finally:
         for future in _own(futures):
             future.cancel()

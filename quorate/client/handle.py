@@ -5,7 +5,6 @@ state of the task. If waiting fails, for example with a connection error, the ca
 """
 
 import os
-import time
 import weakref
 from collections.abc import Iterable, Iterator, Sequence
 from concurrent.futures import Future
@@ -171,6 +170,7 @@ def watch_all(handles: Iterable[Handle[Any]]) -> None:
     for handle in handles:
         if _needs_watch(handle):
             future = Future[TaskInfo]()
+            handle._runner.prepare_future(future)
             handle._future, handle._pid = future, os.getpid()
             if handle._info is None:
                 by_runner.setdefault(handle._runner, []).append((handle.id, future))
@@ -226,5 +226,8 @@ def gather(handles: Iterable[Handle[R]], timeout: float | None = None) -> list[R
     """
     pending = list(handles)
     watch_all(pending)
-    deadline = None if timeout is None else time.monotonic() + timeout
-    return [handle.result(None if deadline is None else max(0.0, deadline - time.monotonic())) for handle in pending]
+    if timeout is None or not pending:
+        return [handle.result() for handle in pending]
+    now = pending[0]._runner.core.backend.now
+    deadline = now() + timeout
+    return [handle.result(max(0.0, deadline - now())) for handle in pending]

@@ -11,6 +11,7 @@ from typing import Any, Generic, TypeVar
 
 from quorate.api.tasks import TaskInfo
 from quorate.client.core import ClientCore
+from quorate.client.sessions.specs import thread_owner
 from quorate.client.transport.blocking_backend import BlockingBackend
 from quorate.client.transport.streams import AsyncStream
 
@@ -45,7 +46,10 @@ class BlockingRunner:
         if self._is_closed:
             raise RuntimeError("the client is closed; create a new one")
         self.core.detect_fork()
-        return self._backend.run(operation(self.core))
+        return self._drive(operation(self.core))
+
+    def _drive(self, coroutine: Coroutine[Any, Any, T]) -> T:
+        return self._backend.run(coroutine)
 
     def iterate(self, open_stream: Callable[[ClientCore], AsyncStream[T]]) -> Iterator[T]:
         """Yield the items of an async stream, fetching one batch at a time."""
@@ -63,7 +67,7 @@ class BlockingRunner:
                 yield from batch
         finally:
             if not sys.is_finalizing():  # a daemon thread may have been stopped while it held the backend's lock
-                self._backend.run(close())
+                self._drive(close())
 
     def watch(self, futures: Sequence[tuple[str, Future[TaskInfo]]]) -> None:
         """Resolve each future when its task finishes. This call does not block."""
@@ -72,6 +76,13 @@ class BlockingRunner:
             core.watch(futures)
 
         self.run(watch)
+
+    def prepare_future(self, future: Future[Any]) -> None:
+        """Do nothing. The runner of a simulated cluster makes a new future wait in virtual time."""
+
+    def thread_owner(self) -> str:
+        """Return the name under which the calling thread owns locks."""
+        return thread_owner()
 
     def close(self) -> None:
         self._is_closed = True

@@ -22,9 +22,9 @@ from typing import TYPE_CHECKING, Any, Concatenate, Final, ParamSpec, TypeVar, o
 from quorate.client.coordination.aio_locks import AsyncElection
 from quorate.client.coordination.grants import AsyncLeadership, Leadership
 from quorate.client.coordination.locks import Election
-from quorate.client.sessions.session import boottime_s, process_label
 from quorate.client.sessions.specs import task_owner, thread_owner
 from quorate.client.sync import Client
+from quorate.client.transport.backend import boottime_s, process_label
 from quorate.errors import ConnectError, LeaseLostError, NoQuorumError, OutcomeUnknownError
 from quorate.supervise.settings import INTERVAL_S, StandbySettings, parse_settings
 

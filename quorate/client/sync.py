@@ -15,7 +15,7 @@ from quorate.client.core import CONNECT_TIMEOUT_S, TIMEOUT_S, ClientCore, Prepar
 from quorate.client.handle import Handle, make_batch_handles
 from quorate.client.protocol import completion_token
 from quorate.client.protocol.responses import task_result
-from quorate.client.protocol.settings import ConnectionSettings, resolve_settings
+from quorate.client.protocol.settings import resolve_settings
 from quorate.client.protocol.tasks import RequestFactory, TaskOptions, TypedHandler, build_task_request
 from quorate.client.resources.root import AsyncResources
 from quorate.client.runner import BlockingRunner
@@ -151,9 +151,7 @@ class Client(
         connect_timeout: float = CONNECT_TIMEOUT_S,
     ) -> None:
         self._settings = resolve_settings(endpoints, token=token, ca=ca, cert=cert, key=key)
-        backend = self._make_backend(self._settings)
-        runner = BlockingRunner(ClientCore(backend, self._settings, timeout, connect_timeout), backend)
-        Resources.__init__(self, runner, AsyncResources)
+        Resources.__init__(self, self._make_runner(timeout, connect_timeout), AsyncResources)
         Submitter.__init__(self, self, {})
 
     @property
@@ -205,7 +203,7 @@ class Client(
             ValueError: The batch is empty or too large.
             RequestRejectedError: A task is invalid, so none was accepted.
         """
-        prepared = PreparedTasks(tasks)
+        prepared = PreparedTasks(tasks, self._runner.core.backend)
         ids = self._runner.run(lambda core: core.submit(prepared))
         return make_batch_handles(self._runner, ids, prepared.keys)
 
@@ -221,7 +219,7 @@ class Client(
         Raises:
             RequestRejectedError: A task was rejected. All earlier tasks, and possibly some later ones, were accepted.
         """
-        prepared = PreparedTasks(tasks)
+        prepared = PreparedTasks(tasks, self._runner.core.backend)
         ids = self._runner.run(lambda core: core.submit_stream(prepared))
         return make_batch_handles(self._runner, ids, prepared.keys)
 
@@ -238,7 +236,7 @@ class Client(
             TaskFailedError: The task failed.
             TaskCancelledError: The task was cancelled.
         """
-        prepared = PreparedTasks([task])
+        prepared = PreparedTasks([task], self._runner.core.backend)
         return task_result(self._runner.run(lambda core: core.run(prepared)))
 
     def task_handle(self, task: str) -> Handle[Any]:
@@ -284,8 +282,9 @@ class Client(
     def __repr__(self) -> str:
         return f"<client of {', '.join(self.endpoints)}>"
 
-    def _make_backend(self, settings: ConnectionSettings) -> BlockingBackend:
-        return BlockingBackend(settings)
+    def _make_runner(self, timeout_s: float, connect_s: float) -> BlockingRunner:
+        backend = BlockingBackend(self._settings)
+        return BlockingRunner(ClientCore(backend, self._settings, timeout_s, connect_s), backend)
 
     def _make_lock(self, spec: LockSpec, wait: float | None) -> Lock[Grant]:
         return Lock(self._runner, spec, wait, Grant)

@@ -113,8 +113,8 @@ def _run_candidate(
     grace_s: float | None,
     namespace: str,
 ) -> int:
-    from quorate.client.sessions.session import process_label
     from quorate.client.standby import retry_during_outage
+    from quorate.client.transport.backend import process_label
 
     try:
         policy = settings.stop_policy(grace_s)

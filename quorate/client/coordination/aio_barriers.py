@@ -7,8 +7,6 @@ once, even if the client polls repeatedly or fails over.
 """
 
 import contextlib
-import math
-import secrets
 from collections.abc import Mapping
 from functools import partial
 from http import HTTPStatus
@@ -20,7 +18,6 @@ from quorate.api.barriers import BarrierInfo, BarrierReleaseRequest, GenerationI
 from quorate.api.endpoint import Endpoint
 from quorate.client.core import AsyncResource, ClientCore
 from quorate.client.protocol.messages import ClientResponse, build_request
-from quorate.client.protocol.tasks import new_key
 from quorate.client.sessions.session import KeepaliveSession
 from quorate.client.sessions.specs import BarrierSpec, Slot, party_name, task_owner
 from quorate.client.transport.http import LONG_POLL_S
@@ -40,7 +37,7 @@ class _Participation:
     slots: tuple[Slot, ...] = ()
 
     def __init__(self, session: KeepaliveSession) -> None:
-        self.key = secrets.token_urlsafe(16)
+        self.key = session.transport.backend.random_token(16)
         self.session = session
         session.attach(self)
 
@@ -100,7 +97,7 @@ class AsyncBarrier(AsyncBarrierBase):
         super().__init__(core, spec)
         self._party = party
         self._timeout_s = timeout
-        self._suffix = secrets.token_hex(4)
+        self._suffix = self._backend.random_token(4)
         self._entered: dict[str, _Participation] = {}
 
     async def wait(self, timeout: float | None = None) -> GenerationInfo:  # noqa: ASYNC109
@@ -136,7 +133,7 @@ class AsyncBarrier(AsyncBarrierBase):
         Raises:
             ConflictError: The barrier timed out (`kind` is "timed_out") or lost a party (`kind` is "broken").
         """
-        return await self._poll(barriers_api.LEAVE, {"party": self._party_name()}, new_key(), timeout)
+        return await self._poll(barriers_api.LEAVE, {"party": self._party_name()}, self._backend.new_key(), timeout)
 
     async def __aenter__(self) -> GenerationInfo:
         generation, self._entered[self._party_name()] = await self._arrive(None)
@@ -158,7 +155,7 @@ class AsyncBarrier(AsyncBarrierBase):
             participation.detach()
 
     def _party_name(self) -> str:
-        return self._party or party_name(task_owner(), self._suffix)
+        return self._party or party_name(task_owner(), self._backend.process_id(), self._suffix)
 
     async def _arrive(self, timeout_s: float | None) -> tuple[GenerationInfo, _Participation]:
         party, ttl_s = self._party_name(), self._spec.ttl_s
@@ -181,7 +178,7 @@ class AsyncBarrier(AsyncBarrierBase):
     ) -> GenerationInfo:
         """Repeat a long-poll request until the barrier lets its waiters pass, breaks or times out."""
         timeout_s = self._timeout_s if timeout_s is None else timeout_s
-        deadline = self._backend.now() + timeout_s
+        deadline = self._backend.deadline_after(timeout_s)
         while True:
             wait_s = min(LONG_POLL_S, max(MIN_POLL_S, deadline - self._backend.now()))
             response = await self._post(endpoint, {**body, "timeout": timeout_s}, key, wait_s)
@@ -191,7 +188,7 @@ class AsyncBarrier(AsyncBarrierBase):
     async def _abandon(self, party: str) -> None:
         """Try to withdraw this participant from the barrier, so that the others no longer count it as present."""
         with contextlib.suppress(QuorateError):
-            await self._post(barriers_api.LEAVE, {"party": party}, new_key(), 0)
+            await self._post(barriers_api.LEAVE, {"party": party}, self._backend.new_key(), 0)
 
 
 class AsyncLatch(AsyncBarrierBase):
@@ -207,7 +204,7 @@ class AsyncLatch(AsyncBarrierBase):
             The state of the latch.
         """
         response = await self._post(
-            barriers_api.COUNT_DOWN, {**self._spec.options, "party": party or None}, new_key(), 0
+            barriers_api.COUNT_DOWN, {**self._spec.options, "party": party or None}, self._backend.new_key(), 0
         )
         return barriers_api.COUNT_DOWN.decode(response.body)
 
@@ -223,10 +220,10 @@ class AsyncLatch(AsyncBarrierBase):
         Raises:
             ConflictError: The latch expired or was broken by an operator.
         """
-        deadline = math.inf if timeout is None else self._backend.now() + timeout
+        deadline = self._backend.deadline_after(timeout)
         while True:
             wait_s = max(0.0, min(LONG_POLL_S, deadline - self._backend.now()))
-            response = await self._post(barriers_api.WAIT_LATCH, self._spec.options, new_key(), wait_s)
+            response = await self._post(barriers_api.WAIT_LATCH, self._spec.options, self._backend.new_key(), wait_s)
             if response.status != HTTPStatus.ACCEPTED:
                 return True
             if not wait_s:

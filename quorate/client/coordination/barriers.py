@@ -3,7 +3,6 @@
 Each thread counts as a separate participant (a "party"), unless the caller supplies a party name.
 """
 
-import secrets
 from collections.abc import Callable
 from types import TracebackType
 from typing import Literal, TypeVar
@@ -12,7 +11,7 @@ from quorate.api.barriers import BarrierInfo, GenerationInfo
 from quorate.client.coordination.aio_barriers import AsyncBarrier, AsyncBarrierBase, AsyncLatch
 from quorate.client.core import ClientCore
 from quorate.client.runner import BlockingRunner, BlockingWrapper
-from quorate.client.sessions.specs import BarrierSpec, party_name, thread_owner
+from quorate.client.sessions.specs import BarrierSpec, party_name
 
 B = TypeVar("B", bound=AsyncBarrierBase)
 
@@ -52,9 +51,14 @@ class Barrier(BarrierBase[AsyncBarrier]):
     """
 
     def __init__(self, runner: BlockingRunner, spec: BarrierSpec, party: str, timeout: float) -> None:
-        suffix = secrets.token_hex(4)
+        backend = runner.core.backend
+        suffix = backend.random_token(4)
         super().__init__(
-            runner, spec, lambda core: AsyncBarrier(core, spec, party or party_name(thread_owner(), suffix), timeout)
+            runner,
+            spec,
+            lambda core: AsyncBarrier(
+                core, spec, party or party_name(runner.thread_owner(), backend.process_id(), suffix), timeout
+            ),
         )
         self._entered: dict[str, AsyncBarrier] = {}
 
@@ -95,13 +99,13 @@ class Barrier(BarrierBase[AsyncBarrier]):
         async def enter(barrier: AsyncBarrier) -> tuple[GenerationInfo, AsyncBarrier]:
             return await barrier.__aenter__(), barrier
 
-        generation, self._entered[thread_owner()] = self._call(enter)
+        generation, self._entered[self._runner.thread_owner()] = self._call(enter)
         return generation
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        barrier = self._entered.pop(thread_owner())
+        barrier = self._entered.pop(self._runner.thread_owner())
         self._runner.run(lambda _: barrier.__aexit__(kind, error, traceback))
 
 

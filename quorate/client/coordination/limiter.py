@@ -7,7 +7,6 @@ it stays valid if a peer fails during the wait.
 from quorate.api import limiters as limiters_api
 from quorate.api.limiters import RateLimitRequest
 from quorate.client.core import AsyncResource, ClientCore
-from quorate.client.protocol.tasks import new_key
 from quorate.client.sessions.specs import LimiterSpec
 
 
@@ -31,5 +30,10 @@ class AsyncRateLimiter(AsyncResource):
         spec = self._spec
         body = RateLimitRequest(spec.rate, spec.per, spec.burst, count, wait)
         await self._transport.call(
-            limiters_api.ACQUIRE, spec.name, body=body, query={"namespace": spec.namespace}, key=new_key(), wait_s=wait
+            limiters_api.ACQUIRE,
+            spec.name,
+            body=body,
+            query={"namespace": spec.namespace},
+            key=self._backend.new_key(),
+            wait_s=wait,
         )

@@ -13,7 +13,7 @@ from quorate.client.coordination.grants import AsyncGrant, AsyncLeadership, Gran
 from quorate.client.coordination.holders import Holders
 from quorate.client.runner import BlockingRunner, BlockingWrapper
 from quorate.client.sessions.acquisition import Acquisition, acquire
-from quorate.client.sessions.specs import LockSpec, thread_owner
+from quorate.client.sessions.specs import LockSpec
 from quorate.errors import LeaseLostError
 
 G = TypeVar("G", bound=Grant)
@@ -53,7 +53,7 @@ class Lock(BlockingWrapper[AsyncLock[AsyncGrant]], Generic[G]):
         Raises:
             ConflictError: The wait timed out (`kind` is "held") or would deadlock (`kind` is "deadlock").
         """
-        owner, wait_s = self._owner or thread_owner(), self._wait if wait is None else wait
+        owner, wait_s = self._owner or self._runner.thread_owner(), self._wait if wait is None else wait
         acquisition = self._runner.run(lambda core: acquire(core.sessions, self._spec, owner, wait_s))
         return self._make_grant(acquisition, self._runner)
 
@@ -81,13 +81,13 @@ class Lock(BlockingWrapper[AsyncLock[AsyncGrant]], Generic[G]):
 
     def __enter__(self) -> G:
         grant = self.acquire()
-        self._entered.setdefault(thread_owner(), []).append(grant)
+        self._entered.setdefault(self._runner.thread_owner(), []).append(grant)
         return grant
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        owner = thread_owner()
+        owner = self._runner.thread_owner()
         grants = self._entered[owner]
         grant = grants.pop()
         if not grants:

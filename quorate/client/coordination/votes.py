@@ -3,7 +3,6 @@
 Unlike a lock, a vote does not depend on a client session. Every operation on a vote is idempotent.
 """
 
-import math
 from collections.abc import Mapping, Sequence
 from typing import Any
 
@@ -94,7 +93,7 @@ class AsyncVoteHandle(AsyncResource):
             TimeoutError: The vote is still open.
             NotFoundError: The vote does not exist, or its result has expired.
         """
-        deadline = math.inf if timeout is None else self._backend.now() + timeout
+        deadline = self._backend.deadline_after(timeout)
         while True:
             wait_s = max(0.0, min(LONG_POLL_S, deadline - self._backend.now()))
             query = {**self._query, "wait": format_seconds(wait_s)}

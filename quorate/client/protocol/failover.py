@@ -9,6 +9,7 @@ Invariants:
 """
 
 import random
+from collections.abc import Callable
 from typing import NamedTuple
 
 from quorate.api.endpoint import RetrySafety
@@ -49,9 +50,18 @@ class Failover:
         pool: The peers to try.
         deadline: Time at which to give up. Time spent in long polls extends it.
         connect_by: Earlier deadline that applies if all peers were tried and none was reachable.
+        jitter: Returns a random number from 0 to 1, which varies the pauses between attempts.
     """
 
-    def __init__(self, request: ClientRequest, pool: EndpointPool, deadline: float, connect_by: float) -> None:
+    def __init__(
+        self,
+        request: ClientRequest,
+        pool: EndpointPool,
+        deadline: float,
+        connect_by: float,
+        jitter: Callable[[], float] = random.random,
+    ) -> None:
+        self._jitter = jitter
         self._request = request
         self._pool = pool
         self._deadline = deadline
@@ -163,7 +173,7 @@ class Failover:
         self._pool.mark_failed(endpoint)
         failures = self._failures[endpoint] = self._failures.get(endpoint, 0) + 1
         pause_s = min(MAX_BACKOFF_S, INITIAL_BACKOFF_S * 2 ** min(failures - 1, 16))
-        self._retry_at[endpoint] = now + max(retry_after_s, pause_s * random.uniform(0.5, 1.0))
+        self._retry_at[endpoint] = now + max(retry_after_s, pause_s * (1 + self._jitter()) / 2)
 
     def _final_error(self) -> QuorateError:
         if self._in_doubt:

@@ -6,7 +6,7 @@ The client checks only that a request can be encoded as JSON. The cluster valida
 import itertools
 import os
 import secrets
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import datetime, timedelta
 from typing import Any, ParamSpec, Protocol, TypedDict, TypeVar
 
@@ -224,6 +224,6 @@ def _resolve_result_refs(value: Any, ids: Mapping[str, str]) -> Any:
 new_key = KeyGenerator()
 
 
-def ensure_key(request: Mapping[str, Any]) -> Mapping[str, Any]:
+def ensure_key(request: Mapping[str, Any], make_key: Callable[[], str]) -> Mapping[str, Any]:
     """Add a generated idempotency key to a task or group request that has none."""
-    return request if request.get("key") else {**request, "key": new_key()}
+    return request if request.get("key") else {**request, "key": make_key()}

@@ -168,7 +168,7 @@ class AsyncOperations(AsyncResource):
             OutcomeUnknownError: The peer is still draining after the grace period and the client's timeout.
         """
         drain = await self._transport.call(cluster_api.DRAIN, peer, body=DrainRequest(grace_period, reason))
-        deadline = self._backend.now() + grace_period + self._transport.timeout_s
+        deadline = self._backend.deadline_after(grace_period + self._transport.timeout_s)
         while drain.state != "drained":
             if self._backend.now() > deadline:
                 raise OutcomeUnknownError(f"peer {peer} is still draining, with {drain.running} running tasks")

@@ -1,6 +1,5 @@
 """Submit, await and manage task groups."""
 
-import math
 from collections.abc import Iterable, Sequence
 from functools import partial
 from typing import Any, Unpack
@@ -22,7 +21,7 @@ from quorate.client.protocol.groups import (
     select_result_members,
 )
 from quorate.client.protocol.messages import build_request, format_seconds
-from quorate.client.protocol.tasks import ensure_key, new_key
+from quorate.client.protocol.tasks import ensure_key
 from quorate.client.transport.http import LONG_POLL_S
 from quorate.client.transport.streams import AsyncStream, collect
 
@@ -61,7 +60,7 @@ class AsyncGroupHandle(AsyncResource):
         Raises:
             TimeoutError: The group is still running.
         """
-        deadline = math.inf if timeout is None else self._backend.now() + timeout
+        deadline = self._backend.deadline_after(timeout)
         while True:
             wait_s = max(0.0, min(LONG_POLL_S, deadline - self._backend.now()))
             info = await AsyncGroups(self._core).get(self.id, wait_s)
@@ -112,7 +111,9 @@ class AsyncGroupHandle(AsyncResource):
         Returns:
             The updated group.
         """
-        return await self._transport.call(groups_api.CANCEL, self.id, body=CancelRequest(reason), key=new_key())
+        return await self._transport.call(
+            groups_api.CANCEL, self.id, body=CancelRequest(reason), key=self._backend.new_key()
+        )
 
     async def add(self, tasks: Iterable[TaskObject]) -> GroupInfo:
         """Add tasks atomically to a group that was created with `open=True` and has not been closed.
@@ -127,7 +128,7 @@ class AsyncGroupHandle(AsyncResource):
             ConflictError: The group is not open.
         """
         body = AddTasksRequest(encode_members(tasks))
-        return await self._transport.call(groups_api.ADD_TASKS, self.id, body=body, key=new_key())
+        return await self._transport.call(groups_api.ADD_TASKS, self.id, body=body, key=self._backend.new_key())
 
     async def add_items(self, items: Iterable[Any]) -> GroupInfo:
         """Add work items atomically to a worker-pool group that was created with `open=True` and is not yet closed.
@@ -143,7 +144,7 @@ class AsyncGroupHandle(AsyncResource):
             OutcomeUnknownError: The items may have been added. Calling this method again may add them twice.
         """
         return await self._transport.call(
-            groups_api.ADD_ITEMS, self.id, body=AddItemsRequest(list(items)), key=new_key()
+            groups_api.ADD_ITEMS, self.id, body=AddItemsRequest(list(items)), key=self._backend.new_key()
         )
 
     async def close(self) -> GroupInfo:
@@ -152,7 +153,7 @@ class AsyncGroupHandle(AsyncResource):
         Returns:
             The updated group.
         """
-        return await self._transport.call(groups_api.CLOSE, self.id, key=new_key())
+        return await self._transport.call(groups_api.CLOSE, self.id, key=self._backend.new_key())
 
     async def retry(self) -> GroupInfo:
         """Retry the group's failed and cancelled tasks. If a saga is stuck at a failed compensation, retry that.
@@ -160,7 +161,7 @@ class AsyncGroupHandle(AsyncResource):
         Returns:
             The updated group.
         """
-        return await self._transport.call(groups_api.RETRY, self.id, key=new_key())
+        return await self._transport.call(groups_api.RETRY, self.id, key=self._backend.new_key())
 
     async def resolve(self) -> GroupInfo:
         """Report that an operator has manually undone the saga step whose compensation failed.
@@ -170,7 +171,7 @@ class AsyncGroupHandle(AsyncResource):
         Returns:
             The updated group.
         """
-        return await self._transport.call(groups_api.RESOLVE, self.id, key=new_key())
+        return await self._transport.call(groups_api.RESOLVE, self.id, key=self._backend.new_key())
 
 
 class AsyncGroups(AsyncResource):
@@ -285,7 +286,9 @@ class AsyncGroups(AsyncResource):
         Returns:
             A handle for the group.
         """
-        return self.handle((await self._transport.call(groups_api.SUBMIT, body=ensure_key(group))).id)
+        return self.handle(
+            (await self._transport.call(groups_api.SUBMIT, body=ensure_key(group, self._backend.new_key))).id
+        )
 
     def handle(self, group: str) -> AsyncGroupHandle:
         """Create a handle for an existing group, without contacting the cluster.

@@ -10,7 +10,6 @@ from quorate.api.kv import IncrementRequest, KeyValueInfo, PreviousVersionInfo
 from quorate.client.core import AsyncResource
 from quorate.client.protocol.filters import DEFAULT_NAMESPACE, Consistency
 from quorate.client.protocol.messages import Query, build_request, format_seconds
-from quorate.client.protocol.tasks import new_key
 from quorate.client.transport.streams import AsyncStream
 
 
@@ -73,7 +72,12 @@ class AsyncKeyValues(AsyncResource):
             "keep_versions": keep_versions or None,
         }
         written = await self._transport.call(
-            kv_api.PUT, key, body=msgspec.json.encode(value), query=query, headers=_precondition(expect), key=new_key()
+            kv_api.PUT,
+            key,
+            body=msgspec.json.encode(value),
+            query=query,
+            headers=_precondition(expect),
+            key=self._backend.new_key(),
         )
         return written.version
 
@@ -89,7 +93,11 @@ class AsyncKeyValues(AsyncResource):
             The new value.
         """
         counter = await self._transport.call(
-            kv_api.INCREMENT, key, body=IncrementRequest(delta), query={"namespace": namespace}, key=new_key()
+            kv_api.INCREMENT,
+            key,
+            body=IncrementRequest(delta),
+            query={"namespace": namespace},
+            key=self._backend.new_key(),
         )
         return counter.value
 
@@ -121,7 +129,11 @@ class AsyncKeyValues(AsyncResource):
             ConflictError: The current version differs from `expect`.
         """
         await self._transport.call(
-            kv_api.DELETE, key, query={"namespace": namespace}, headers=_precondition(expect), key=new_key()
+            kv_api.DELETE,
+            key,
+            query={"namespace": namespace},
+            headers=_precondition(expect),
+            key=self._backend.new_key(),
         )
 
     def list(self, prefix: str = "", *, namespace: str = DEFAULT_NAMESPACE) -> AsyncStream[KeyValueInfo]:

@@ -8,7 +8,7 @@ from quorate.api.schedules import OccurrenceInfo, ScheduleInfo, TriggerRequest
 from quorate.client.aio_handle import AsyncHandle
 from quorate.client.core import AsyncResource
 from quorate.client.protocol.filters import DEFAULT_NAMESPACE
-from quorate.client.protocol.tasks import RequestFactory, new_key
+from quorate.client.protocol.tasks import RequestFactory
 
 
 class ScheduleOptions(TypedDict, total=False):
@@ -154,7 +154,7 @@ class AsyncSchedules(AsyncResource):
             NotFoundError: The schedule does not exist.
             ConflictError: The overlap policy is "skip" and an earlier run has not finished.
         """
-        key = key or new_key()
+        key = key or self._backend.new_key()
         triggered = await self._transport.call(
             schedules_api.TRIGGER, name, body=TriggerRequest(force), query={"namespace": namespace}, key=key
         )

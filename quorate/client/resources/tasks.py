@@ -10,7 +10,6 @@ from quorate.api.tasks import CancelRequest, CheckpointInfo, CheckpointRestoreRe
 from quorate.client.core import AsyncResource
 from quorate.client.protocol.filters import Consistency, StreamFilters, TaskFilters, build_query
 from quorate.client.protocol.sse import Event
-from quorate.client.protocol.tasks import new_key
 from quorate.client.transport.streams import AsyncStream
 
 
@@ -99,7 +98,9 @@ class AsyncTaskMethods(AsyncResource):
             NotFoundError: The task does not exist or has expired from history.
             ConflictError: The task is not held.
         """
-        return await self._transport.call(tasks_api.READY, task, body={"not_before": not_before}, key=new_key())
+        return await self._transport.call(
+            tasks_api.READY, task, body={"not_before": not_before}, key=self._backend.new_key()
+        )
 
     async def cancel(self, task: str, reason: str = "") -> TaskInfo:
         """Cancel a task. Cancelling it again has no effect.
@@ -115,7 +116,9 @@ class AsyncTaskMethods(AsyncResource):
             NotFoundError: The task does not exist or has expired from history.
             ConflictError: The task has already succeeded or failed.
         """
-        return await self._transport.call(tasks_api.CANCEL, task, body=CancelRequest(reason), key=new_key())
+        return await self._transport.call(
+            tasks_api.CANCEL, task, body=CancelRequest(reason), key=self._backend.new_key()
+        )
 
     async def retry(self, task: str) -> TaskInfo:
         """Run a failed task again, with a fresh retry budget.
@@ -130,7 +133,7 @@ class AsyncTaskMethods(AsyncResource):
             NotFoundError: The task does not exist or has expired from history.
             ConflictError: The task has not failed.
         """
-        return await self._transport.call(tasks_api.RETRY, task, key=new_key())
+        return await self._transport.call(tasks_api.RETRY, task, key=self._backend.new_key())
 
     async def checkpoints(self, task: str) -> list[CheckpointInfo]:
         """List the checkpoints that a task has saved.

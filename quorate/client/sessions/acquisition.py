@@ -6,7 +6,6 @@ Invariants:
 """
 
 import contextlib
-import secrets
 from collections.abc import Iterable
 from functools import partial
 
@@ -17,7 +16,7 @@ from quorate.api.endpoint import RetrySafety
 from quorate.api.locks import MAX_QUEUE_WAIT_S, ReleaseRequest
 from quorate.api.sessions import BatchItemInfo, BatchItemRequest
 from quorate.client.sessions.batcher import STATUS_HELD, STATUS_WAITING
-from quorate.client.sessions.session import KeepaliveSession, SessionPool, boottime_s, session_ended_error, withdraw
+from quorate.client.sessions.session import KeepaliveSession, SessionPool, session_ended_error, withdraw
 from quorate.client.sessions.specs import LockSpec, Slot
 from quorate.errors import ConflictError, NotFoundError, QuorateError, RequestRejectedError, make_rejection_error
 from quorate.scheduling.policy.lease import safe_lease_s
@@ -36,21 +35,21 @@ class Acquisition:
     """A pending or granted request for a lock, semaphore, election, membership or ring."""
 
     def __init__(self, session: KeepaliveSession, spec: LockSpec, owner: str) -> None:
-        self.key = secrets.token_urlsafe(16)
+        self.key = session.transport.backend.random_token(16)
         self.session = session
         self.spec = spec
         self.owner = owner
         self.fences: dict[str, int] = {}
         """Fencing tokens by lock name. Empty while the request waits."""
         self.held_until = float("inf")
-        """For a token ring, the `boottime_s` time at which this holder's turn ends. Keepalives do not extend it."""
+        """For a token ring, the `Backend.lease_time` at which this turn ends. Keepalives do not extend it."""
         self._hold_s = float(spec.options.get("hold", 0))
         self.poll_interval_s = self._hold_s * POLL_HOLD_FRACTION or float("inf")
         self._backend = session.transport.backend
         self._outcome: dict[str, int] | Exception | None = None
         self._has_outcome = self._backend.signal()
         self._deadline = 0.0
-        self._sent_at = self._not_held_at = boottime_s()
+        self._sent_at = self._not_held_at = self._backend.lease_time()
         self._is_queued = False
         self.has_ended = False
         """Whether the acquisition was released, abandoned or lost."""
@@ -70,10 +69,10 @@ class Acquisition:
 
     @property
     def is_trusted(self) -> bool:
-        return not self.has_ended and self.session.is_trusted and boottime_s() < self.held_until
+        return not self.has_ended and self.session.is_trusted and self._backend.lease_time() < self.held_until
 
     async def acquire(self, deadline: float) -> None:
-        """Wait until the lock is acquired, or until `deadline` on the `boottime_s` clock.
+        """Wait until the lock is acquired, or until `deadline` on the `Backend.lease_time` clock.
 
         Raises:
             ConflictError: The deadline passed, or waiting would deadlock.
@@ -98,7 +97,7 @@ class Acquisition:
 
     async def _wait_for_grant(self) -> dict[str, int]:
         with contextlib.suppress(TimeoutError):
-            async with self._backend.timeout(max(0.0, self._deadline - boottime_s()) + GRACE_S):
+            async with self._backend.timeout(max(0.0, self._deadline - self._backend.lease_time()) + GRACE_S):
                 await self._has_outcome.wait()
         if self._outcome is None:
             self._on_deadline()
@@ -113,7 +112,7 @@ class Acquisition:
 
         Its wait time is the time left until the caller's deadline.
         """
-        self._sent_at = boottime_s()
+        self._sent_at = self._backend.lease_time()
         spec = self.spec
         name, *also = spec.names
         wait_s = min(max(0.0, self._deadline - self._sent_at), MAX_QUEUE_WAIT_S)
@@ -187,7 +186,7 @@ async def acquire(sessions: SessionPool, spec: LockSpec, owner: str, wait_s: flo
 
     If the client's session expires during the wait, open a new session and rejoin the lock's wait queue at the back.
     """
-    deadline = boottime_s() + (MAX_QUEUE_WAIT_S if wait_s is None else wait_s)
+    deadline = sessions.backend.lease_time() + (MAX_QUEUE_WAIT_S if wait_s is None else wait_s)
     while True:
         session = await sessions.get(spec.ttl_s, spec.renew_interval_s, spec.slots(owner, ""))
         acquisition = Acquisition(session, spec, owner)

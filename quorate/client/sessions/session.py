@@ -11,14 +11,8 @@ Invariants:
 
 import contextlib
 import math
-import os
-import secrets
-import socket
-import sys
-import time
 from collections import Counter
 from collections.abc import Callable, Coroutine, Iterable
-from pathlib import Path
 from typing import Any, Protocol, Unpack, cast
 
 from quorate.api import locks as locks_api
@@ -42,13 +36,6 @@ PEER_TIMEOUT_RANGE_S = 0.1, 2.0
 IDLE_TTLS = 2
 """A session that holds and awaits no locks is closed after it has been idle for this multiple of its TTL."""
 CLOSE_TIMEOUT_S = 1.0
-
-_BOOT_CLOCK = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
-
-
-def boottime_s() -> float:
-    """Return the seconds since boot, including time spent suspended if the platform reports it."""
-    return time.clock_gettime(_BOOT_CLOCK)
 
 
 class SessionResource(Protocol):
@@ -79,26 +66,26 @@ class KeepaliveSession:
         self.ttl_s = ttl_s
         self._renew_interval_s = renew_interval_s
         self.trusted_until = float("-inf")
-        """Lease deadline, on the `boottime_s` clock."""
+        """Lease deadline, on the `Backend.lease_time` clock."""
         self.has_ended = False
         self.is_inherited = False
         """Whether the session belongs to the parent of this process."""
         self.transport = transport
         self._backend = transport.backend
         self.batcher = AcquireBatcher(self)
-        self._key = secrets.token_urlsafe(16)
+        self._key = self._backend.random_token(16)
         self._resources: dict[str, SessionResource] = {}
         self._requested: Counter[Slot] = Counter()
         """How many of this session's lock requests refer to each holder or waiter record (`Slot`) in the cluster."""
         self._held: Counter[Slot] = Counter()
-        self._idle_since = boottime_s()
+        self._idle_since = self._backend.lease_time()
         self._renew_lock = self._backend.mutex()
         self._keepalive_task: BackgroundTask | None = None
         self._background_tasks: set[BackgroundTask] = set()
 
     @property
     def is_trusted(self) -> bool:
-        return not self.has_ended and boottime_s() < self.trusted_until
+        return not self.has_ended and self._backend.lease_time() < self.trusted_until
 
     def attach(self, resource: SessionResource) -> None:
         self._resources[resource.key] = resource
@@ -117,7 +104,7 @@ class KeepaliveSession:
                 if not slots[slot]:
                     del slots[slot]
         if not self._resources:
-            self._idle_since = boottime_s()
+            self._idle_since = self._backend.lease_time()
 
     def holds(self, slot: Slot) -> bool:
         return slot in self._held
@@ -152,7 +139,7 @@ class KeepaliveSession:
             self._background_tasks.add(task)
 
     async def _open(self) -> None:
-        body = SessionRequest(self.ttl_s, process_label(Path(sys.argv[0]).name))
+        body = SessionRequest(self.ttl_s, self._backend.process_label())
         try:
             await self._send_keepalive(sessions_api.OPEN, body=body, key=self._key)
         except NotFoundError as error:
@@ -201,7 +188,7 @@ class KeepaliveSession:
     async def _keep_alive(self) -> None:
         while not self.has_ended:
             await self._backend.sleep(self._renew_interval_s)
-            if not self._resources and boottime_s() > self._idle_since + self.ttl_s * IDLE_TTLS:
+            if not self._resources and self._backend.lease_time() > self._idle_since + self.ttl_s * IDLE_TTLS:
                 await self._close()
                 return
             # Give up on a slow keepalive and send a new one. The lease runs from the send time, so a late reply adds
@@ -224,7 +211,7 @@ class KeepaliveSession:
         # A short per-peer timeout leaves time to try three peers before the lease expires.
         min_s, max_s = PEER_TIMEOUT_RANGE_S
         options["peer_timeout_s"] = max(min_s, min(max_s, self.ttl_s * RENEWAL_TTL_FRACTION))
-        sent_at = boottime_s()
+        sent_at = self._backend.lease_time()
         info = await self.transport.call(endpoint, self.id, **options)
         self.id = info.id
         self.trusted_until = max(self.trusted_until, sent_at + safe_lease_s(self.ttl_s))
@@ -263,16 +250,12 @@ async def withdraw(session: KeepaliveSession, spec: LockSpec, owner: str, key: s
     await session.transport.call(locks_api.RELEASE[spec.kind], name, body=body, query={"namespace": spec.namespace})
 
 
-def process_label(program: str) -> str:
-    """Return a label with the host, process ID and program name, for operators who inspect lock holders."""
-    return f"{socket.gethostname()}:{os.getpid()} {program}"[:256]
-
-
 class SessionPool:
     """The sessions of one client: one for each combination of TTL and renewal interval."""
 
     def __init__(self, transport: HttpTransport) -> None:
         self._transport = transport
+        self.backend = transport.backend
         self._sessions: dict[tuple[float, float], KeepaliveSession] = {}
 
     async def get(
@@ -306,7 +289,7 @@ class SessionPool:
         return next(held, None)
 
     async def close(self) -> None:
-        await self._transport.backend.gather([session.close for session in self._sessions.values()])
+        await self.backend.gather([session.close for session in self._sessions.values()])
 
     def disown(self) -> None:
         """In a forked child, give up all sessions, which remain with the parent."""

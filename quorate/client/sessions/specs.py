@@ -5,7 +5,6 @@ The owner is the calling thread, greenlet or asyncio task. The cluster uses it f
 
 import asyncio
 import itertools
-import os
 import sys
 import threading
 from collections.abc import Mapping, Sequence
@@ -111,12 +110,12 @@ def task_owner() -> str:
     return _tasks[task]
 
 
-def party_name(owner: str, suffix: str) -> str:
+def party_name(owner: str, process_id: int, suffix: str) -> str:
     """Return the default name of a barrier party.
 
     The random `suffix` distinguishes hosts, and the process ID distinguishes forked children that share a suffix.
     """
-    return f"{owner} {os.getpid()}-{suffix}"
+    return f"{owner} {process_id}-{suffix}"
 
 
 def _make_owner(name: str) -> str:

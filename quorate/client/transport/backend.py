@@ -7,13 +7,21 @@ Invariant: with either backend, only one coroutine of a client runs at a time, a
 client's logic therefore needs no locks around its own state.
 """
 
+import math
+import os
+import random
+import secrets
+import socket
+import sys
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
+from pathlib import Path
 from typing import Any, Protocol, TypeVar
 
 from quorate.client.protocol.messages import ClientRequest
+from quorate.client.protocol.tasks import new_key
 
 T = TypeVar("T")
 
@@ -26,6 +34,19 @@ IDLE_CONNECTION_S = 30.0
 
 This is shorter than the server's idle timeout, so that no request is sent on a connection that the server is closing.
 """
+
+
+_BOOT_CLOCK = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
+
+
+def boottime_s() -> float:
+    """Return the seconds since boot, including time spent suspended if the platform reports it."""
+    return time.clock_gettime(_BOOT_CLOCK)
+
+
+def process_label(program: str) -> str:
+    """Return a label with the host, process ID and program name, for operators who inspect lock holders."""
+    return f"{socket.gethostname()}:{os.getpid()} {program}"[:256]
 
 
 class UnreachableError(OSError):
@@ -67,7 +88,9 @@ class BackgroundTask(Protocol):
 
 
 class Backend(ABC):
-    """The HTTP library, clock and concurrency primitives of one client.
+    """The HTTP library, clocks, randomness and concurrency primitives of one client.
+
+    The client's logic gets these only from here, so that `quorate.testing` can run it reproducibly in virtual time.
 
     Attributes:
         is_closed: Whether the client must not send any more requests.
@@ -78,6 +101,34 @@ class Backend(ABC):
     def now(self) -> float:
         """Return the time of a monotonic clock, in seconds."""
         return time.monotonic()
+
+    def deadline_after(self, timeout_s: float | None) -> float:
+        """Return the value of `now` at which a caller's timeout expires. None means never."""
+        return math.inf if timeout_s is None else self.now() + timeout_s
+
+    def lease_time(self) -> float:
+        """Return the time of the clock on which leases expire, in seconds. It advances while the host is suspended."""
+        return boottime_s()
+
+    def new_key(self) -> str:
+        """Return a unique idempotency key."""
+        return new_key()
+
+    def random_token(self, size_bytes: int) -> str:
+        """Return an unpredictable hexadecimal string."""
+        return secrets.token_hex(size_bytes)
+
+    def jitter(self) -> float:
+        """Return a random number from 0 to 1."""
+        return random.random()
+
+    def process_id(self) -> int:
+        """Return the ID of the client's process."""
+        return os.getpid()
+
+    def process_label(self) -> str:
+        """Return the description of the client's process that operators see in lists of lock holders."""
+        return process_label(Path(sys.argv[0]).name)
 
     @abstractmethod
     async def sleep(self, seconds: float) -> None:

@@ -7,9 +7,6 @@ threads. All waiting uses `socket` and `threading`, so it becomes cooperative if
 Invariants:
 - A thread holds the backend's lock while it runs a coroutine, and never while it blocks or runs application code.
 - A task that has been cancelled is resumed with `_Cancelled`, even if the operation that it awaited has succeeded.
-
-To run a client against something other than a network, override `now`, `sleep` and `open`, and pass every blocking
-function to `call`.
 """
 
 import contextlib

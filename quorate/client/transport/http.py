@@ -201,7 +201,7 @@ class HttpTransport:
         self, request: ClientRequest, exchange: Callable[[RequestAttempt], Awaitable[ClientResponse]]
     ) -> ClientResponse:
         now = self.backend.now
-        failover = Failover(request, self._pool, now() + self.timeout_s, now() + self._connect_s)
+        failover = Failover(request, self._pool, now() + self.timeout_s, now() + self._connect_s, self.backend.jitter)
         while not self.backend.is_closed:
             attempt = failover.next_attempt(now())
             if attempt.pause_s > 0:

@@ -14,9 +14,10 @@ from tooz.coordination import OperationTimedOut, ToozConnectionError
 from quorate.client.coordination.grants import Leadership
 from quorate.client.core import ClientCore
 from quorate.client.sessions.acquisition import Acquisition, acquire
-from quorate.client.sessions.session import KeepaliveSession, boottime_s
+from quorate.client.sessions.session import KeepaliveSession
 from quorate.client.sessions.specs import LockSpec
 from quorate.client.sync import Client
+from quorate.client.transport.backend import boottime_s
 from quorate.errors import ConnectError, NoQuorumError, NotFoundError, OutcomeUnknownError, QuorateError
 
 MANUAL_RENEWAL = math.inf

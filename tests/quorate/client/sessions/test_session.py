@@ -9,11 +9,11 @@ import pytest
 from quorate.api.sessions import BatchItemInfo, SessionDetailInfo
 from quorate.client.protocol.messages import ClientRequest, ClientResponse
 from quorate.client.protocol.settings import resolve_settings
-from quorate.client.sessions import session
 from quorate.client.sessions.acquisition import Acquisition
 from quorate.client.sessions.batcher import STATUS_HELD
 from quorate.client.sessions.session import KeepaliveSession, SessionPool
 from quorate.client.sessions.specs import lock_spec
+from quorate.client.transport import backend
 from quorate.client.transport.asyncio_backend import AsyncioBackend
 from quorate.client.transport.http import HttpTransport
 from quorate.errors import ConnectError, NotFoundError
@@ -56,7 +56,7 @@ class SlowPeer(HttpTransport):
 @pytest.fixture
 def peer(monkeypatch: pytest.MonkeyPatch) -> SlowPeer:
     peer = SlowPeer()
-    monkeypatch.setattr(session, "boottime_s", lambda: peer.now)
+    monkeypatch.setattr(backend, "boottime_s", lambda: peer.now)
     return peer
 
 
