@@ -10,6 +10,8 @@ Invariants:
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, get_args
 
+from msgspec.structs import replace
+
 from quorate.consensus.admin.admin import Admin
 from quorate.consensus.execution.drain import enforce_drain_deadline
 from quorate.consensus.execution.execution import Execution
@@ -29,6 +31,7 @@ from quorate.consensus.replica.reads import ReadReply
 from quorate.consensus.replica.replica import Replica
 from quorate.consensus.replica.settings import PeerSettings
 from quorate.consensus.status import PeerStatus, status_of
+from quorate.scheduling.cron.declared import define_schedules
 from quorate.scheduling.model import hlc
 from quorate.scheduling.model.task import TERMINAL_STATES, AttemptOutcome, NewTask, Task, TaskId
 
@@ -179,8 +182,14 @@ class Peer:
             self.execution.attempts.on_work_done(task, fence, outcome)
 
     def describe(self, info: PeerDescriptor) -> None:
-        """Set or update the address, handlers and resources that this peer advertises."""
-        self.execution.proctor.describe(info)
+        """Set or update the address, handlers and resources that this peer advertises.
+
+        The declarations must be complete, because the peer withdraws every schedule that they do not contain.
+        """
+        defaults = self.settings.task_defaults
+        schedules = tuple([schedule for handler in info.declared for schedule in define_schedules(handler, defaults)])
+        declared = tuple([replace(handler, schedules=()) for handler in info.declared])
+        self.execution.proctor.describe(replace(info, declared=declared, schedules=schedules))
 
     def set_slots(self, slots: int) -> None:
         """Set the number of attempts that this peer can hold, including prefetched ones."""

@@ -17,6 +17,7 @@ from quorate.node.security.authorization import PERMISSIONS, Permissions
 from quorate.node.system.host import HostResources
 from quorate.node.system.version import VERSION
 from quorate.node.transport import TransportSettings
+from quorate.scheduling.cron.declared import ClusterDefaults
 from quorate.scheduling.model.declaration import Declaration
 from quorate.scheduling.placement.resources import CPU, MEMORY, SCALE, parse_amount
 from quorate.scheduling.placement.score import Weights
@@ -63,6 +64,7 @@ def peer_settings(
         ),
         replace_voter_after_s=config.voters.replace_after_s,
         limits=config.replicated_limits,
+        task_defaults=ClusterDefaults(round(timeouts.attempt_s * 1000), config.failures.retry.rule, config.queues),
         placement=placement,
         policy=policy,
         policies=policies,

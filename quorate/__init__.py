@@ -6,6 +6,7 @@ loads the consensus engine, and a module that only declares handlers never loads
 
 from typing import TYPE_CHECKING, Any
 
+from quorate.cron import Cron
 from quorate.errors import (
     ConflictError,
     ConnectError,
@@ -68,6 +69,7 @@ __all__ = [
     "ConflictError",
     "ConnectError",
     "Context",
+    "Cron",
     "Event",
     "Executor",
     "Fail",

@@ -3,12 +3,14 @@
 The decorator has no global registry. A peer finds handlers by scanning its configured modules.
 """
 
+import dataclasses
 import functools
 import inspect
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Generic, Literal, ParamSpec, TypeVar, Unpack
 
 from quorate.client.protocol.tasks import TaskOptions
+from quorate.cron import CronOption, declare_schedules
 from quorate.scheduling.model.breaker import BreakerRule as Breaker
 from quorate.scheduling.model.handler import BadArguments, Handler, HandlerDefinition, Isolation
 from quorate.scheduling.model.islands import IslandRule
@@ -144,6 +146,7 @@ def task(  # noqa: PLR0913 - optional keyword arguments
     on_conflict: OnConflict | None = None,
     merge: str | None = None,
     version: str = FIRST_VERSION,
+    cron: CronOption | None = None,
 ) -> Callable[[Callable[P, R_co]], TaskFunction[P, R_co]]:
     """Declare a function as a task handler.
 
@@ -166,6 +169,8 @@ def task(  # noqa: PLR0913 - optional keyword arguments
         on_conflict: How to resolve conflicting outcomes after a network partition heals.
         merge: Name of the handler that merges conflicting results.
         version: Version of the handler. A rollout decides which version each task uses.
+        cron: Run the handler on a schedule: a rule such as "0 9 * * *" (in UTC), a `Cron` with further options, or a
+            list of them. The schedule exists for as long as the code of a peer declares it.
 
     Returns:
         A decorator that wraps the function in a `TaskFunction`.
@@ -194,6 +199,9 @@ def task(  # noqa: PLR0913 - optional keyword arguments
             islands=IslandRule(on_partition, island, on_conflict, merge),
             version=version,
         )
+        if cron is not None:
+            schedules = declare_schedules(declared.name, cron, TaskFunction(function, declared).request)
+            declared = dataclasses.replace(declared, schedules=schedules)
         return TaskFunction(function, declared)
 
     return declare

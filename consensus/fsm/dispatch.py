@@ -15,7 +15,17 @@ from quorate.consensus.fsm.resources import breakers, configs, join_tokens, kv, 
 from quorate.consensus.fsm.resources.namespaces import set_namespace
 from quorate.consensus.fsm.resources.pauses import pause, resume
 from quorate.consensus.fsm.store.store import Store
-from quorate.consensus.fsm.tasks import attempts, checkpoints, claims, groups, leases, schedules, submit, work_queues
+from quorate.consensus.fsm.tasks import (
+    attempts,
+    checkpoints,
+    claims,
+    declared_schedules,
+    groups,
+    leases,
+    schedules,
+    submit,
+    work_queues,
+)
 from quorate.consensus.fsm.tasks.actions import purge, set_priority
 from quorate.consensus.protocol.commands import (
     Applied,
@@ -24,6 +34,7 @@ from quorate.consensus.protocol.commands import (
     Claim,
     CloseSession,
     Done,
+    ExpireDeclarations,
     Finish,
     IdempotentCommand,
     MakeReady,
@@ -92,6 +103,7 @@ APPLY: dict[type, Callable[[Store, Any], Applied]] = {
     RaiseLevel: raise_level,
     IdempotentCommand: _apply_idempotent,
     **schedules.APPLY,
+    ExpireDeclarations: declared_schedules.expire,
     ResetBreaker: breakers.reset,
     ChangeValue: kv.change,
     SaveCheckpoint: checkpoints.save,

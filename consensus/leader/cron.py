@@ -8,6 +8,7 @@ Invariants:
   proposals would be resent to the next leader, which would commit times computed from the wrong clock.
 - There is at most one proposal in flight per schedule, and at most `MAX_IN_FLIGHT` in total.
 - If the next occurrence cannot be computed, the schedule records the problem and stalls until a leader can compute it.
+- The declarations of a peer expire only after this leader has seen it offline for `DECLARATION_GRACE_S`.
 """
 
 from functools import lru_cache
@@ -15,7 +16,7 @@ from functools import lru_cache
 from quorate.consensus.execution.plugins import PriorityOffsets
 from quorate.consensus.fsm.records.schedules import Address, ScheduleRecord
 from quorate.consensus.leader.leader import Leader
-from quorate.consensus.protocol.commands import FireSchedule, Outcome, Refused
+from quorate.consensus.protocol.commands import Done, ExpireDeclarations, FireSchedule, Outcome, Refused
 from quorate.consensus.replica.replica import Replica
 from quorate.scheduling.cron.calendar import ScheduleRule, jitter_ms, parse_rule
 from quorate.scheduling.cron.calendar import next_ms as next_occurrence_ms
@@ -29,6 +30,8 @@ MAX_BACKOFF_S = 60.0
 """The upper bound of the backoff, which doubles after each rejection."""
 STALLED_RETRY_S = 10.0
 """The interval for retrying stalled schedules, such as those with an unknown time zone."""
+DECLARATION_GRACE_S = 60.0
+"""How long a peer can be offline before its outdated schedule declarations expire. A restart takes less time."""
 POLL_S = 0.25
 """The polling interval while a schedule is backing off or the leader cannot rely on its wall clock."""
 
@@ -50,6 +53,8 @@ class CronScheduler:
         """The schedules that have an unanswered proposal."""
         self._backoffs: dict[Address, tuple[float, float]] = {}
         """For each schedule whose last proposal was rejected, the time of the next retry and the current delay."""
+        self._offline_since: dict[tuple[int, str], float] = {}
+        """When this leader first saw each peer offline that has expirable declarations, by Raft term and peer ID."""
         self._poll_at = 0.0
         self._retry_stalled_at = 0.0
         self._now = 0.0
@@ -58,7 +63,11 @@ class CronScheduler:
         self._now = now
         if now >= self._retry_stalled_at and self._replica.raft.leading:
             self._retry_stalled_at = now + STALLED_RETRY_S
-            self._retry_stalled(now)
+            self._compute_next(self._replica.machine.schedules.stalled(), now)
+            self._expire_declarations(now)
+        schedules = self._replica.machine.schedules
+        if schedules.uncomputed and self._replica.raft.leading and now >= self._poll_at:
+            self._compute_next([schedules.records[address] for address in sorted(schedules.uncomputed)], now)
         due_ms = self._replica.machine.schedules.next_ms()
         if due_ms is None or not self._replica.raft.leading or now < self._poll_at:
             return
@@ -89,6 +98,8 @@ class CronScheduler:
         due_ms = self._replica.machine.schedules.next_ms()
         if not self._replica.raft.leading:
             return float("inf")
+        if self._replica.machine.schedules.uncomputed and not self._in_flight:
+            return max(self._now, self._poll_at)
         return min(self._retry_stalled_at, self._next_at(due_ms))
 
     def _next_at(self, due_ms: int | None) -> float:
@@ -122,32 +133,53 @@ class CronScheduler:
 
         self._replica.propose(self._build_command(schedule, wall_ms), now + PROPOSAL_TIMEOUT_S, on_outcome)
 
-    def _retry_stalled(self, now: float) -> None:
-        """Retry the schedules whose next occurrence could not be computed, starting from their last occurrence.
+    def _compute_next(self, schedules: list[ScheduleRecord], now: float) -> None:
+        """Propose the next occurrence of schedules that have none, starting from their last occurrence.
 
         Missed occurrences are caught up as after any outage.
         """
-        for schedule in self._replica.machine.schedules.stalled():
-            next_ms = self._next_after_last(schedule)
-            if next_ms is None or schedule.address in self._in_flight or len(self._in_flight) >= MAX_IN_FLIGHT:
-                continue
+        for schedule in schedules:
             address = schedule.address
+            if address in self._in_flight or len(self._in_flight) >= MAX_IN_FLIGHT:
+                continue
+            next_ms = self._next_after_last(schedule)
+            if next_ms is None and address not in self._replica.machine.schedules.uncomputed:
+                continue
             self._in_flight.add(address)
 
-            def on_outcome(_outcome: Outcome, _index: int, address: Address = address) -> None:
+            def on_outcome(outcome: Outcome, _index: int, address: Address = address) -> None:
                 self._in_flight.discard(address)
+                if not isinstance(outcome, Done):
+                    self._poll_at = self._now + POLL_S
 
-            command = FireSchedule(*address, schedule.generation, 0, 0, next_ms, self._replica.new_id())
+            spec, me = schedule.spec, self._replica.proposer.me
+            problem = "" if next_ms else f"peer {me} cannot evaluate {spec.rule!r} in the time zone {spec.zone!r}"[:500]
+            task = self._replica.new_id()
+            command = FireSchedule(*address, schedule.generation, 0, 0, next_ms or 0, task, problem=problem)
             self._replica.propose(command, now + PROPOSAL_TIMEOUT_S, on_outcome)
 
     def _next_after_last(self, schedule: ScheduleRecord) -> int | None:
-        zone = self._replica.ports.zones(schedule.spec.zone)
+        zone, after_ms = self._replica.ports.zones(schedule.spec.zone), max(schedule.last_ms, schedule.starts_ms)
         try:
-            return (
-                None if zone is None else next_occurrence_ms(_parse_cached(schedule.spec.rule), zone, schedule.last_ms)
-            )
+            return None if zone is None else next_occurrence_ms(_parse_cached(schedule.spec.rule), zone, after_ms)
         except ValueError:
             return None
+
+    def _expire_declarations(self, now: float) -> None:
+        """Drop the declarations of peers that were removed from the cluster, or that missed a schedule's removal."""
+        machine, raft = self._replica.machine, self._replica.raft
+        members = raft.config.members
+        offline = {
+            (raft.term, source.peer)
+            for schedule in machine.schedules.records.values()
+            for source in schedule.sources
+            if source.peer not in machine.sessions
+            and schedule.can_expire(source.peer, is_member=source.peer in members)
+        }
+        self._offline_since = {key: self._offline_since.get(key, now) for key in sorted(offline)}
+        for (_, peer), since in self._offline_since.items():
+            if now - since >= DECLARATION_GRACE_S:
+                self._replica.propose(ExpireDeclarations(peer, peer in members), now + PROPOSAL_TIMEOUT_S, _ignore)
 
     def _build_command(self, schedule: ScheduleRecord, wall_ms: int) -> FireSchedule:
         spec, (namespace, name) = schedule.spec, schedule.address
@@ -176,3 +208,7 @@ class CronScheduler:
             missed=decision.missed,
             priority_offset_ms=self._priority_offsets.for_occurrence(schedule, task, self._replica.machine, wall_ms),
         )
+
+
+def _ignore(_outcome: Outcome, _index: int) -> None:
+    """Ignore the outcome of a proposal that the leader repeats for as long as it is needed."""

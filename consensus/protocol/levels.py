@@ -57,6 +57,7 @@ LEVELS: Mapping[int, FeatureLevel] = {
             commands.ResumeSchedule,
             commands.FireSchedule,
             commands.TriggerSchedule,
+            commands.ExpireDeclarations,
             commands.PurgeTasks,
             commands.ChangeValue,
             commands.SaveCheckpoint,

@@ -32,6 +32,9 @@ MESSAGES: Final[Mapping[str, str]] = {
     "deadlock": "waiting would cause a deadlock: {cycle}",
     "decided.occurrence": "the occurrence is outdated; the next occurrence of {schedule} is at {next_ms} (Unix ms)",
     "decided.vote": "vote {name!r} is already closed with the result {state}",
+    "declared_in_code": (
+        "schedule {schedule} is declared in the code of peer {peer}; change it in the code, or pause it instead"
+    ),
     "duplicate_id.group": "group {group} already exists",
     "duplicate_id.task": "task {task} already exists",
     "exists": "a different vote named {name!r} already exists (state: {state}); use another name",

@@ -9,6 +9,7 @@ from quorate.consensus.protocol.commands import Limits
 from quorate.consensus.protocol.levels import NEWEST, OLDEST
 from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.raft import RaftSettings
+from quorate.scheduling.cron.declared import ClusterDefaults
 from quorate.scheduling.placement.strategies import PlacementPolicy
 from quorate.scheduling.policy.priority import PriorityPolicy
 from quorate.scheduling.policy.recovery import RecoveryStrategy
@@ -68,6 +69,8 @@ class PeerSettings(msgspec.Struct, frozen=True, kw_only=True):
     replace_voter_after_s: float = 0.0
     """The time after which an offline voter is replaced by a nonvoter. 0 disables replacement."""
     limits: Limits = Limits()
+    task_defaults: ClusterDefaults = ClusterDefaults()
+    """The default options for the tasks of schedules that are declared in code."""
     recoveries: Mapping[str, RecoveryStrategy] = MappingProxyType({})
     """Recovery strategies by failure type. Other failure types use the built-in rule."""
 

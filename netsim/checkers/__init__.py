@@ -27,6 +27,7 @@ from quorate.netsim.checkers.raft.timestamps import BoundedTimestamps
 from quorate.netsim.checkers.raft.voters import DiskTracker, VotersCaughtUp, VotersOverlap
 from quorate.netsim.checkers.scheduling.breakers import BreakersEnforced
 from quorate.netsim.checkers.scheduling.deadlines import DeadlinesEnforced
+from quorate.netsim.checkers.scheduling.declared_schedules import DeclaredSchedules
 from quorate.netsim.checkers.scheduling.fairness import NoStarvation
 from quorate.netsim.checkers.scheduling.pauses import PausesEnforced
 from quorate.netsim.checkers.scheduling.placement import PlacementEnforced
@@ -51,6 +52,7 @@ from quorate.netsim.checkers.tasks.retries import RetriesEnforced
 from quorate.netsim.checkers.tasks.sagas import SagaCompensation
 from quorate.netsim.checkers.tasks.streams import EveryEventOnce, WaitResults
 from quorate.netsim.checkers.tasks.submissions import NoDuplicates, RejectedNeverApplied, TaskDurability
+from quorate.netsim.checkers.tasks.unique_keys import DelaysEnforced, UniqueWhilePending
 from quorate.netsim.checkers.tasks.waiters import WaitersWoken
 from quorate.netsim.checkers.tasks.work_queues import WorkItemsOnce
 from quorate.netsim.world.world import World
@@ -126,7 +128,10 @@ def scheduling_checkers(world: World, record: ClientRecord, ledger: Ledger) -> l
         RolloutsEnforced(world, ledger),
         NoStarvation(world, ledger),
         DeadlinesEnforced(ledger),
+        DelaysEnforced(record, ledger),
+        UniqueWhilePending(record, ledger),
         OccurrenceOnce(world, ledger),
+        DeclaredSchedules(ledger),
         FailureHandledOnce(ledger),
         BreakersEnforced(world, ledger),
         RecoveryTracked(ledger),

@@ -97,6 +97,8 @@ CONTROL_TEXT = {
     "pause_schedule": "pause the schedule {key}",
     "resume_schedule": "resume the schedule {key}",
     "trigger": "trigger the schedule {key}",
+    "deploy": "change its declaration of the schedule {key}",
+    "submit_unique": "submit {key} with a unique key",
     "set_namespace": "set the quotas of namespace {key}",
     "prioritize": "change the priority of {key}",
     "group": "submit the group {key}",

@@ -317,6 +317,16 @@ PROFILES = {
             conditions=Conditions(drift=0.005),
         ),
         Profile(
+            name="deploys",
+            faults={**COMMON_FAULTS, "rolling_restart": 1.0, "kill_all": 0.5, "clock_jump": 0.3},
+            always=("kill",),
+            seconds=12.0,
+            rate=(2.0, 4.0),
+            controls={"deploys": 0.5, "unique_keys": 4.0},
+            snapshot_entries=FREQUENT_SNAPSHOTS,
+            keep_entries=(5, 30),
+        ),
+        Profile(
             name="locks",
             faults={**COMMON_FAULTS, "clock_jump": 1.5, "transfer": 0.5, "kill_all": 0.4, "kill_at": 1.0},
             always=("clock_jump",),

@@ -16,6 +16,7 @@ from quorate.netsim.scenario.operations import (
     RATE_BOUND,
     BarrierParams,
     CounterParams,
+    DeployParams,
     GroupParams,
     KvParams,
     LatchParams,
@@ -27,6 +28,7 @@ from quorate.netsim.scenario.operations import (
     RolloutParams,
     ScheduleParams,
     TaskOptionsSpec,
+    UniqueParams,
     VoteParams,
 )
 from quorate.netsim.scenario.scenario import (
@@ -68,6 +70,8 @@ OPERATIONS = (
 )
 PARAMS_TYPES: dict[str, type[msgspec.Struct]] = {
     "set_schedule": ScheduleParams,
+    "deploy": DeployParams,
+    "submit_unique": UniqueParams,
     "set_namespace": NamespaceParams,
     "group": GroupParams,
     "kv_put": KvParams,

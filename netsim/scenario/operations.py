@@ -9,9 +9,9 @@ from typing import Annotated, Literal
 import msgspec
 from msgspec import Meta
 
-from quorate.scheduling.cron.schedule import CatchUp, Overlap
 from quorate.scheduling.model.group import Mode
 from quorate.scheduling.model.options import DeadlineAction, OnConflict, OnPartition
+from quorate.scheduling.model.schedules import CatchUp, Overlap
 
 RATE_BOUND = 0.05
 """The maximum relative clock drift that simulated peers assume. Quorate's guarantees do not cover larger drift."""
@@ -258,8 +258,31 @@ class OutboxParams(StrictSpec, frozen=True, tag="outbox"):
     on_partition: OnPartition = "stop"
 
 
+class UniqueParams(StrictSpec, frozen=True, tag="unique"):
+    """A submission with a unique key.
+
+    Attributes:
+        fails: Whether the first attempt fails. The client then retries the task manually.
+        repeat_after_s: Time from the acknowledgement until the client repeats the request.
+    """
+
+    unique_key: Annotated[str, Meta(min_length=1, max_length=200)] = "u"
+    delay_s: Seconds = 0.0
+    run_s: Seconds = 0.1
+    fails: bool = False
+    repeat_after_s: Seconds = 1.0
+
+
+class DeployParams(StrictSpec, frozen=True, tag="deploy"):
+    """New code for one peer, which declares a schedule in the given version. Version 0 removes the schedule."""
+
+    peer: str = "a"
+    version: NonNegative = 1
+
+
 OperationParams = (
     ScheduleParams | NamespaceParams | GroupParams | KvParams | PriorityParams | RolloutParams
     | LockParams | BarrierParams | LatchParams | VoteParams | RateLimitParams | CounterParams | OutboxParams
+    | UniqueParams | DeployParams
 )  # fmt: skip
 """The type of `Operation.params`."""

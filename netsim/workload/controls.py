@@ -43,6 +43,7 @@ from quorate.netsim.checkers.core.client_record import (
     ObservedRequest,
 )
 from quorate.netsim.scenario.operations import (
+    DeployParams,
     GroupParams,
     KvParams,
     NamespaceParams,
@@ -54,13 +55,16 @@ from quorate.netsim.scenario.scenario import Operation
 from quorate.netsim.workload.dags import RETRY, TIMEOUT_MS
 from quorate.netsim.workload.groups import build_group, group_command
 from quorate.netsim.workload.slow_clients import pick_live_host
+from quorate.netsim.workload.unique_keys import UniqueKeyClient
 from quorate.netsim.world.clock import SeededEntropy
 from quorate.netsim.world.workers import HANDLER, HandlerBehavior
 from quorate.netsim.world.world import World
 from quorate.scheduling.cron.calendar import next_ms, parse_rule
 from quorate.scheduling.cron.schedule import ScheduleSpec
 from quorate.scheduling.model.breaker import BreakerRule
+from quorate.scheduling.model.declaration import Declaration
 from quorate.scheduling.model.effects import DeleteValue, PutValue
+from quorate.scheduling.model.schedules import ScheduleDeclaration
 from quorate.scheduling.model.task import NewTask, TaskId
 
 SCHEDULE_NAMESPACE = "calendar"
@@ -96,6 +100,7 @@ class ControlClient:
         self._groups: dict[str, TaskId] = {}
         self._known: dict[tuple[str, str], tuple[int, int | None]] = {}
         """The last version and value read or written, by (peer, key)."""
+        self._unique = UniqueKeyClient(world, record)
         self._kv_requests = 0
         self._used = self._done = False
         """`_used` is true once this client has sent an operation, and `_done` once its final cleanup has finished."""
@@ -107,6 +112,15 @@ class ControlClient:
 
     def send(self, operation: Operation, tries: int, rng: SeededEntropy) -> None:
         self._used = True
+        if operation.do == "submit_unique":
+            self._unique.submit(operation, rng)
+        elif operation.do == "deploy":
+            params = operation.params if isinstance(operation.params, DeployParams) else DeployParams()
+            self._deploy(params.peer, operation.key, params.version)
+        else:
+            self._send_request(operation, tries, rng)
+
+    def _send_request(self, operation: Operation, tries: int, rng: SeededEntropy) -> None:
         host = pick_live_host(self._world, "any" if tries else operation.via, rng)
         if operation.do == "group":
             self.waiting_for.add(operation.key)
@@ -180,6 +194,25 @@ class ControlClient:
             case _:
                 group = self._groups.get(key)
                 return group_command(group, operation.do) if group is not None else None
+
+    # --- Schedules declared in code
+
+    def _deploy(self, peer: str, name: str, version: int) -> None:
+        """Change a schedule in the code of one host. A running peer advertises the change at once."""
+        host = self._world.hosts.get(peer)
+        if host is None:
+            return
+        schedules = [] if host.deployed is None else [old for old in host.deployed.schedules if old.name != name]
+        if version:
+            schedules.append(_declare_schedule(name, version))
+        host.deployed = Declaration(HANDLER, retry=RETRY, timeout_ms=TIMEOUT_MS, schedules=tuple(schedules))
+        self._world.trace.record(self._world.now, "control", host.id, do="deploy", key=name)
+        self._world.deliver_input(host, lambda running: running.describe(self._world.info_of(peer)))
+
+    def _remove_declarations(self) -> None:
+        for host in self._world.hosts.values():
+            for schedule in () if host.deployed is None else host.deployed.schedules:
+                self._deploy(host.id, schedule.name, 0)
 
     # --- Groups
 
@@ -312,6 +345,8 @@ class ControlClient:
     def _clean_up(self, schedules_at: float, clean_checks: int) -> None:
         leader = self._world.leader()
         commands: list[Command] = []
+        if self._world.now >= schedules_at:
+            self._remove_declarations()
         if leader is not None:
             commands = self._cleanup_commands(leader, schedules=self._world.now >= schedules_at)
             for command in commands:
@@ -363,6 +398,13 @@ def _set_schedule(name: str, params: ScheduleParams, peer: Peer) -> SetSchedule:
     )
     spec = ScheduleSpec(rule, "UTC", task, 0, params.overlap, params.catch_up, params.window_s * 1000)
     return SetSchedule(SCHEDULE_NAMESPACE, name, spec, _next_ms(rule, peer))
+
+
+def _declare_schedule(name: str, version: int) -> ScheduleDeclaration:
+    """Build a version of a schedule. Each version has different arguments, and every second one changes the rule."""
+    args = msgspec.json.encode(HandlerBehavior(version / 10_000, 0))
+    rule = f"every {1 + version // 2 % 2}s"
+    return ScheduleDeclaration(name, rule, SCHEDULE_NAMESPACE, args=args, overlap="allow", catch_up="all")
 
 
 def _resume_schedule(name: str, peer: Peer) -> ResumeSchedule | None:

@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from msgspec.structs import replace
 
 from quorate.netsim.scenario.operations import (
+    DeployParams,
     GroupParams,
     GroupStepParams,
     HandlerScript,
@@ -19,6 +20,7 @@ from quorate.netsim.scenario.operations import (
     RolloutParams,
     ScheduleParams,
     TaskOptionsSpec,
+    UniqueParams,
 )
 from quorate.netsim.scenario.scenario import Conditions, Flow, Operation, Scenario, SequentialFlow, TaskFlow, peer_names
 from quorate.netsim.scenario.streams import GENERATOR_STREAMS
@@ -26,9 +28,9 @@ from quorate.netsim.workload.coordination_generators import COORDINATION_GENERAT
 from quorate.netsim.workload.dags import NAMESPACES
 from quorate.netsim.world.clock import SeededEntropy
 from quorate.netsim.world.workers import HANDLER
-from quorate.scheduling.cron.schedule import CatchUp, Overlap
 from quorate.scheduling.model.group import Mode
 from quorate.scheduling.model.options import DeadlineAction, OnConflict, OnPartition
+from quorate.scheduling.model.schedules import CatchUp, Overlap
 
 THROTTLES = {"two-at-once": (2, 0), "three-a-second": (0, 3), "both": (3, 6)}
 """The concurrency limit and the starts per second of each throttle."""
@@ -144,6 +146,30 @@ def _schedules(rng: SeededEntropy, at: Time, count: int, _conditions: Conditions
     yield Operation(at=at, do=verb, key=key)
     if verb == "pause_schedule":
         yield Operation(at=round(at + rng.random() * MAX_PAUSE_S, 4), do="resume_schedule", key=key)
+
+
+def _deploys(rng: SeededEntropy, at: Time, count: int, conditions: Conditions) -> Iterator[Operation]:
+    """Generate a rolling deploy that adds, changes or removes a declared schedule. Some deploys stop halfway."""
+    key, peers = f"declared{rng.below(2)}", peer_names(conditions.peers)
+    version = 0 if count > 1 and rng.with_probability(0.2) else count + 1
+    for n, peer in enumerate(peers[: 1 + rng.below(len(peers))] if rng.with_probability(0.5) else peers):
+        yield Operation(
+            at=round(at + 0.4 * n, 4), do="deploy", key=key, params=DeployParams(peer=peer, version=version)
+        )
+    if rng.with_probability(0.3):
+        yield Operation(at=round(at + 0.2, 4), do="pause_schedule", key=key)
+        yield Operation(at=round(at + rng.between(0.5, 4.0), 4), do="resume_schedule", key=key)
+
+
+def _unique_keys(rng: SeededEntropy, at: Time, count: int, _conditions: Conditions) -> Iterator[Operation]:
+    params = UniqueParams(
+        unique_key=f"u{rng.below(2)}",
+        delay_s=round(rng.between(0.05, 1.0), 3) if rng.with_probability(0.4) else 0.0,
+        run_s=round(rng.between(0.01, 0.5), 3),
+        fails=rng.with_probability(0.3),
+        repeat_after_s=round(rng.between(0.1, 3.0), 3),
+    )
+    yield Operation(at=at, do="submit_unique", key=f"unique{count}", params=params)
 
 
 def _tenants(rng: SeededEntropy, at: Time, _count: int, _conditions: Conditions) -> Iterator[Operation]:
@@ -296,6 +322,8 @@ def _rollouts(rng: SeededEntropy, at: Time, count: int, _conditions: Conditions)
 GENERATORS: dict[str, OperationGenerator] = {
     "outbox": _outbox,
     "schedules": _schedules,
+    "deploys": _deploys,
+    "unique_keys": _unique_keys,
     "tenants": _tenants,
     "pauses": _pauses,
     "priorities": _priorities,

@@ -17,6 +17,7 @@ from quorate.netsim.world.failpoints import Killed, SimFailpoints
 from quorate.netsim.world.history import SimHistory
 from quorate.netsim.world.network import NetworkPort
 from quorate.netsim.world.workers import FinishedAttempt, ProcessedItem, StartedAttempt
+from quorate.scheduling.model.declaration import Declaration
 from quorate.scheduling.model.task import Attempt, AttemptOutcome, TaskId
 
 if TYPE_CHECKING:
@@ -44,6 +45,8 @@ class SimHost:
         self.history = SimHistory(world.after)
         self.clock = VirtualClock(world)
         self.zones: Zones = only_utc
+        self.deployed: Declaration | None = None
+        """The declaration that `deploy` operations have installed on this host. It survives restarts."""
         """The host's time zone database."""
         self.rates: list[float] = []
         """The speed factor from each source of clock drift. The clock's rate is their product."""

@@ -11,6 +11,8 @@ from collections import Counter
 from collections.abc import Callable
 from typing import Protocol
 
+from msgspec.structs import replace
+
 from quorate.consensus.peer import Peer
 from quorate.consensus.protocol import codec
 from quorate.consensus.protocol.commands import PeerDescriptor
@@ -105,7 +107,9 @@ class World(ProcessLifecycle, FaultInjector):
 
     def info_of(self, peer: PeerId) -> PeerDescriptor:
         """Return the capabilities that a peer advertises, including its region, resources and handler versions."""
-        return peer_config.build_session_info(self.conditions, peer, self.info, self.hosts[peer].newest_level)
+        host = self.hosts[peer]
+        info = peer_config.build_session_info(self.conditions, peer, self.info, host.newest_level)
+        return info if host.deployed is None else replace(info, declared=(*info.declared, host.deployed))
 
     def _simulated_work(self, host: SimHost, done: AttemptCallback, observer: WorkObserver) -> WorkerPort:
         work = SimWorkers(self.after, self.stream(f"work {host.id} {host.boot_id}"), done, observer)

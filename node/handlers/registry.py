@@ -12,11 +12,14 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from types import ModuleType
 
+from msgspec.structs import replace
+
 from quorate.errors import QuorateError
 from quorate.scheduling.model.declaration import Declaration, declare
 from quorate.scheduling.model.handler import Handler, HandlerDefinition
 from quorate.scheduling.model.hooks import Hook, Hooks
 from quorate.scheduling.model.rollout import FIRST_VERSION, oldest_version
+from quorate.scheduling.model.schedules import MAX_DECLARED
 
 Definition = Handler | HandlerDefinition | Hook
 """An object that can be registered: a handler or a hook."""
@@ -65,12 +68,26 @@ class HandlerRegistry:
                 f"cannot register the handler: got {added!r}, expected a function decorated with `@quorate.task(...)`"
             )
         _check_importable(added)
+        if added.schedules:
+            self._check_schedules(added)
         existing = self._handlers.setdefault(added.name, {}).setdefault(added.version, added)
         if existing is not added:
             raise DuplicateHandlerError(
                 f"two handlers are named {added.name!r}: at {existing.source_location} and at "
                 f"{added.source_location}; rename one or give it a different `version`"
             )
+
+    def _check_schedules(self, added: Handler) -> None:
+        owners = {schedule.full_name: handler for handler in self for schedule in handler.schedules}
+        for schedule in added.schedules:
+            owner = owners.setdefault(schedule.full_name, added)
+            if owner.name != added.name:
+                raise DuplicateHandlerError(
+                    f"two handlers declare the schedule {schedule.full_name!r}: at {owner.source_location} and at "
+                    f"{added.source_location}; rename one of the schedules"
+                )
+        if len(owners) > MAX_DECLARED:
+            raise ValueError(f"the handlers declare {len(owners):,} schedules, expected at most {MAX_DECLARED:,}")
 
     def load(self, module: str) -> None:
         """Import a module and register the handlers and hooks in it and in the submodules that it imports.
@@ -102,7 +119,7 @@ class HandlerRegistry:
 
     def declarations(self) -> tuple[Declaration, ...]:
         """Return the `@quorate.task` options that the peer advertises, from the oldest version of each handler."""
-        return tuple(declare(versions[oldest_version(versions)]) for _, versions in sorted(self._handlers.items()))
+        return tuple(_declare_versions(versions) for _, versions in sorted(self._handlers.items()))
 
     def versions(self) -> dict[str, tuple[str, ...]]:
         """Return the versions of each handler, omitting handlers that have only the default version."""
@@ -114,6 +131,14 @@ class HandlerRegistry:
 
     def __len__(self) -> int:
         return len(self._handlers)
+
+
+def _declare_versions(versions: dict[str, Handler]) -> Declaration:
+    """Declare the oldest version of a handler, and add the schedules that only its other versions declare."""
+    oldest = versions[oldest_version(versions)]
+    handlers = [*(versions[version] for version in sorted(versions)), oldest]
+    schedules = {schedule.full_name: schedule for handler in handlers for schedule in handler.schedules}
+    return replace(declare(oldest), schedules=tuple(schedules.values()))
 
 
 def _check_importable(handler: Handler) -> None:

@@ -9,10 +9,7 @@ from msgspec import Meta
 from quorate.api.endpoint import TIMEOUT_HEADERS, Endpoint, RetrySafety
 from quorate.api.tasks import TaskRequest
 from quorate.api.types import MAX_TIMEOUT_S, EmptyRequest
-from quorate.scheduling.cron.schedule import MAX_WINDOW_MS, CatchUp, Overlap
-
-MAX_JITTER_S = 86400
-MAX_WINDOW_S = MAX_WINDOW_MS // 1000
+from quorate.scheduling.model.schedules import MAX_JITTER_S, MAX_WINDOW_S, CatchUp, Overlap
 
 
 class ScheduleRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
@@ -87,6 +84,7 @@ class ScheduleInfo(msgspec.Struct):
         triggered: Number of manual runs.
         problem: Why the schedule cannot fire, if it cannot.
         changed_at: Time of the last change.
+        declared_by: IDs of the peers whose code declares the schedule. Empty if a client created it.
     """
 
     namespace: str
@@ -113,6 +111,7 @@ class ScheduleInfo(msgspec.Struct):
     triggered: int
     problem: str | None
     changed_at: datetime
+    declared_by: list[str] = []
 
 
 class ScheduleListInfo(msgspec.Struct):

@@ -5,17 +5,15 @@ machine accepts it only if that occurrence is still the next one.
 """
 
 from datetime import tzinfo
-from typing import Annotated, Final, Literal, NamedTuple
+from typing import Annotated, Final, NamedTuple
 
 import msgspec
 
 from quorate.scheduling.cron.calendar import Interval, ScheduleRule, next_ms
 from quorate.scheduling.model.configs import NAME_CHARS_MAX, ConfigOverride
 from quorate.scheduling.model.options import PriorityOffset
+from quorate.scheduling.model.schedules import CatchUp, Overlap
 from quorate.scheduling.model.task import Ms, NewTask, TaskId
-
-Overlap = Literal["allow", "skip", "queue", "replace"]
-CatchUp = Literal["none", "last", "all"]
 
 MISFIRE_GRACE_MS: Final = 60_000
 """An occurrence can fire this late without counting as missed, so elections and restarts skip nothing."""
@@ -23,7 +21,6 @@ MAX_MISSED_COUNT: Final = 1_000
 """Maximum number of missed occurrences counted in one decision."""
 MAX_CATCH_UP: Final = 10_080
 """Maximum number of occurrences in a catch-up window: one per minute for a week."""
-MAX_WINDOW_MS: Final = 7 * 24 * 3600 * 1000
 
 
 class ScheduleSpec(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
@@ -43,6 +40,8 @@ class ScheduleSpec(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_
     """Missed occurrences older than this are never run."""
     deadline_after_ms: Ms = 0
     """The deadline of each task, relative to its occurrence. 0 means no deadline."""
+    inherits_retry: bool = False
+    """Whether the namespace's default retry policy, if it has one, replaces that of the template."""
     config: Annotated[str, msgspec.Meta(max_length=NAME_CHARS_MAX)] = ""
     """Name of the task config whose current version is applied to the template at each occurrence."""
     overrides: tuple[ConfigOverride, ...] = ()

@@ -14,6 +14,7 @@ import msgspec
 from quorate.scheduling.model.breaker import BreakerRule
 from quorate.scheduling.model.handler import Handler
 from quorate.scheduling.model.islands import EMPTY_ISLAND_RULE, IslandRule
+from quorate.scheduling.model.schedules import ScheduleDeclaration
 from quorate.scheduling.model.task import Retry
 from quorate.scheduling.model.types import Ms, Priority
 
@@ -52,6 +53,7 @@ class Declaration(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknow
     breaker: BreakerRule | None = None
     idempotent: bool = False
     islands: IslandRule = EMPTY_ISLAND_RULE
+    schedules: tuple[ScheduleDeclaration, ...] = ()
 
 
 def declare(handler: Handler) -> Declaration:
@@ -68,6 +70,7 @@ def declare(handler: Handler) -> Declaration:
         breaker=handler.breaker,
         idempotent=handler.idempotent,
         islands=handler.islands,
+        schedules=handler.schedules,
     )
 
 

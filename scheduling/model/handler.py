@@ -15,6 +15,7 @@ from quorate.errors import QuorateError
 from quorate.scheduling.model.breaker import BreakerRule
 from quorate.scheduling.model.islands import EMPTY_ISLAND_RULE, InvalidIslandRuleError, IslandRule, check_handler_rule
 from quorate.scheduling.model.rollout import FIRST_VERSION, VERSION_DESCRIPTION, VERSION_PATTERN
+from quorate.scheduling.model.schedules import ScheduleDeclaration
 from quorate.scheduling.model.task import Retry
 
 NAME_PATTERN = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.:/-]{0,127}")
@@ -64,6 +65,7 @@ class Handler:
     """How the handler's tasks behave in a minority partition."""
     version: str = FIRST_VERSION
     """A peer can serve several versions of a handler. A rollout selects the version for each task."""
+    schedules: tuple[ScheduleDeclaration, ...] = ()
     is_async: bool = field(init=False, compare=False, repr=False)
     signature: inspect.Signature = field(init=False, compare=False, repr=False)
     _required: frozenset[str] = field(init=False, compare=False, repr=False)

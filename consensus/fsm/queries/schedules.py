@@ -16,6 +16,8 @@ class ScheduleQueries:
         self._store = store
         self.records = store.schedules.records
         """Schedules by (namespace, name)."""
+        self.uncomputed = store.schedule_index.uncomputed
+        """The addresses of the declared schedules whose next occurrence the leader has yet to compute."""
 
     def get(self, namespace: str, name: str) -> ScheduleRecord | None:
         return self._store.schedules.records.get((namespace, name))

@@ -22,6 +22,17 @@ class TriggerRecord(msgspec.Struct, frozen=True, array_like=True, gc=False):
     task: TaskId
 
 
+class ScheduleSource(msgspec.Struct, frozen=True, array_like=True):
+    """The definition of a schedule that one peer last advertised."""
+
+    peer: str
+    spec: ScheduleSpec
+    revision: Count
+    """Orders the definitions of one schedule by the time at which they were deployed."""
+    outdated: bool = False
+    """Whether the peer has been offline since another peer stopped declaring the schedule."""
+
+
 class ScheduleRecord(msgspec.Struct, array_like=True):
     """A schedule and its progress. Field order is the storage format, so only append fields."""
 
@@ -48,6 +59,21 @@ class ScheduleRecord(msgspec.Struct, array_like=True):
     waiting: list[QueuedOccurrence] = []
     triggers: list[TriggerRecord] = []
     """Recent manual triggers, oldest first."""
+    sources: list[ScheduleSource] = []
+    """The peers that declare the schedule in code, sorted by ID. Empty if a client created the schedule."""
+    starts_ms: Ms = 0
+    """When a declaration last set the timing. The leader computes the first occurrence after this time."""
+
+    def source_of(self, peer: str) -> ScheduleSource | None:
+        return next((source for source in self.sources if source.peer == peer), None)
+
+    def can_expire(self, peer: str, *, is_member: bool) -> bool:
+        """Return whether the declaration of an offline peer may be dropped.
+
+        A paused schedule is kept for a member, so that it is still paused if the member returns with the same code.
+        """
+        source = self.source_of(peer)
+        return source is not None and (not is_member or (source.outdated and not self.paused))
 
     @property
     def address(self) -> Address:
@@ -70,6 +96,8 @@ class ScheduleIndex:
         """Unfinished tasks by the full name of their schedule."""
         self.stopped: dict[Address, None] = {}
         """Schedules that are not paused but have no next occurrence."""
+        self.uncomputed: dict[Address, None] = {}
+        """The stopped schedules that are declared in code and wait for the leader to compute their next occurrence."""
 
     def add(self, schedule: ScheduleRecord) -> None:
         """Index a new or changed schedule."""
@@ -77,6 +105,8 @@ class ScheduleIndex:
             self.due.add((schedule.next_ms, *schedule.address))
         elif not schedule.paused:
             self.stopped[schedule.address] = None
+            if schedule.sources and not schedule.problem:
+                self.uncomputed[schedule.address] = None
         if self._is_releasable(schedule):
             self.releasable.add((0, *schedule.address))
 
@@ -86,6 +116,7 @@ class ScheduleIndex:
             self.due.remove((schedule.next_ms, *schedule.address))
         elif not schedule.paused:
             del self.stopped[schedule.address]
+            self.uncomputed.pop(schedule.address, None)
         if self._is_releasable(schedule):
             self.releasable.remove((0, *schedule.address))
 

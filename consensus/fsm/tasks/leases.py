@@ -14,6 +14,7 @@ import msgspec
 from quorate.consensus.fsm.coordination.sessions import renew_all as renew_clients
 from quorate.consensus.fsm.records.core import HandlerRecord, PeerSession
 from quorate.consensus.fsm.store.store import Store
+from quorate.consensus.fsm.tasks import declared_schedules
 from quorate.consensus.fsm.tasks.peer_failures import assess, record_return
 from quorate.consensus.fsm.tasks.poison import record_peer_loss
 from quorate.consensus.fsm.tasks.transitions import requeue
@@ -45,6 +46,9 @@ def open_session(store: Store, command: OpenSession) -> Applied:
     new_handlers = [name for name in dict.fromkeys(command.info.handlers) if name not in store.handlers.records]
     if len(store.handlers.records) + len(new_handlers) > MAX_HANDLERS:
         return reject("too_many_handlers", field="handlers", limit=MAX_HANDLERS)
+    if (rejection := declared_schedules.check_capacity(store, command.info.schedules)) is not None:
+        return rejection
+    declared_schedules.declare(store, command.peer, command.info.schedules)
     for name in new_handlers:
         store.handlers.put(name, HandlerRecord(name))
     info = _extract_declarations(store, command.info)
@@ -75,7 +79,7 @@ def _extract_declarations(store: Store, info: PeerDescriptor) -> PeerDescriptor:
         if handler is not None and declared.name in served and handler.declared != declared:
             store.handlers.touch(declared.name)
             handler.declared = declared
-    return msgspec.structs.replace(info, declared=()) if info.declared else info
+    return msgspec.structs.replace(info, declared=(), schedules=())
 
 
 def _update(store: Store, session: PeerSession, command: OpenSession, info: PeerDescriptor) -> None:

@@ -30,7 +30,7 @@ from quorate.consensus.protocol.commands import (
 from quorate.consensus.protocol.events import OccurrenceEvent
 from quorate.scheduling.cron.schedule import QueuedOccurrence
 from quorate.scheduling.model.configs import apply_config
-from quorate.scheduling.model.task import NewTask, TaskId, TaskOptions
+from quorate.scheduling.model.task import NewTask, Retry, TaskId, TaskOptions
 from quorate.scheduling.model.types import MAX_MS
 
 MAX_SCHEDULES = 10_000
@@ -45,10 +45,14 @@ DONE = Done()
 REPLACED = "replaced by the next occurrence"
 NO_TASK = TaskId("")
 
+_decode_retry = msgspec.msgpack.Decoder(Retry).decode
+
 
 def set_schedule(store: Store, command: SetSchedule) -> Applied:
     address = (command.namespace, command.name)
     old = store.schedules.records.get(address)
+    if old is not None and old.sources:
+        return _declared_in_code(old)
     if old is None and len(store.schedules.records) >= MAX_SCHEDULES:
         return reject("too_many_schedules", limit=MAX_SCHEDULES)
     size = len(command.spec.task.args) - (len(old.spec.task.args) if old is not None else 0)
@@ -73,6 +77,8 @@ def drop_schedule(store: Store, command: DeleteSchedule) -> Applied:
     schedule = store.schedules.records.get((command.namespace, command.name))
     if schedule is None:
         return _not_found(command.namespace, command.name)
+    if schedule.sources:
+        return _declared_in_code(schedule)
     store.detach_schedule(schedule)
     store.schedules.drop(schedule.address)
     return DONE
@@ -229,6 +235,7 @@ def _task_of(store: Store, schedule: ScheduleRecord, occurrence: QueuedOccurrenc
         not_before_ms=occurrence.not_before_ms,
         deadline_ms=min(since_ms + spec.deadline_after_ms, MAX_MS) if spec.deadline_after_ms else 0,
         options=options,
+        retry=(_namespace_retry(store, schedule.namespace) if spec.inherits_retry else None) or spec.task.retry,
     )
     if not spec.config:
         return task
@@ -236,6 +243,14 @@ def _task_of(store: Store, schedule: ScheduleRecord, occurrence: QueuedOccurrenc
     if known is None:  # The submission will be rejected with `unknown_config`.
         return msgspec.structs.replace(task, options=msgspec.structs.replace(options, config=f"{spec.config}@0"))
     return apply_config(task, known, spec.overrides)
+
+
+def _namespace_retry(store: Store, namespace: str) -> Retry | None:
+    known = store.namespaces.records.get(namespace)
+    try:
+        return _decode_retry(known.retry) if known is not None and known.retry else None
+    except (msgspec.MsgspecError, ValueError):
+        return None
 
 
 def validate_next(store: Store, schedule: ScheduleRecord) -> Refused | None:
@@ -283,6 +298,10 @@ def _begin_update(store: Store, schedule: ScheduleRecord) -> None:
 def _is_in_order(command: FireSchedule) -> bool:
     follows = not command.next_ms or command.next_ms > max(command.due_ms, command.fires_ms)
     return follows and (not command.fires_ms or command.fires_ms >= command.due_ms)
+
+
+def _declared_in_code(schedule: ScheduleRecord) -> Refused:
+    return reject("declared_in_code", field="name", schedule=schedule.full_name, peer=schedule.sources[0].peer)
 
 
 def _not_found(namespace: str, name: str) -> Refused:

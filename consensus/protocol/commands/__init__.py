@@ -41,6 +41,7 @@ from quorate.consensus.protocol.commands.reconciliation import (
 from quorate.consensus.protocol.commands.rollouts import DeleteRollout, FinishRollout, SetRollout
 from quorate.consensus.protocol.commands.schedules import (
     DeleteSchedule,
+    ExpireDeclarations,
     FireSchedule,
     PauseSchedule,
     ResumeSchedule,
@@ -81,6 +82,7 @@ Command = (
     OpenSession | RenewSession | CloseSession | Submit | Claim | Finish | MakeReady | Cancel | RetryTask
     | SetLimits | RaiseLevel
     | SetSchedule | DeleteSchedule | PauseSchedule | ResumeSchedule | FireSchedule | TriggerSchedule
+    | ExpireDeclarations
     | PurgeTasks | ChangeValue | SaveCheckpoint | RejectCheckpoint | RestoreCheckpoint
     | PutConfig | DeleteConfig | AddItems | TakeItem
     | SubmitGroup | CancelGroup | CloseGroup | RetryGroup | ResumeSaga
@@ -120,6 +122,7 @@ __all__ = [
     "DeleteSchedule",
     "Depart",
     "Done",
+    "ExpireDeclarations",
     "Finish",
     "FinishOp",
     "FinishRollout",

@@ -6,10 +6,9 @@ import msgspec
 
 from quorate.scheduling.cron.schedule import ScheduleSpec
 from quorate.scheduling.model.options import PriorityOffset
+from quorate.scheduling.model.schedules import NamePart
 from quorate.scheduling.model.task import Count, Ms, TaskId
 
-NamePart = Annotated[str, msgspec.Meta(pattern=r"^[A-Za-z0-9][A-Za-z0-9._-]{0,62}$(?!\n)")]
-"""One part of a schedule's full name, `namespace/name`."""
 Problem = Annotated[str, msgspec.Meta(max_length=500)]
 Key = Annotated[str, msgspec.Meta(max_length=200)]
 
@@ -87,3 +86,14 @@ class TriggerSchedule(msgspec.Struct, frozen=True, array_like=True, forbid_unkno
     key: Key = ""
     priority_offset_ms: PriorityOffset | None = None
     """How far a priority plugin moves the new task forward in its queue, or None if no plugin is used."""
+
+
+class ExpireDeclarations(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="undeclare"):
+    """Drop the schedule declarations of a peer that has been offline for a while.
+
+    If the peer is still a member of the cluster, this affects only schedules that a deploy removed in its absence. The
+    command has no effect if the peer has a session.
+    """
+
+    peer: str
+    is_member: bool

@@ -4,8 +4,10 @@ from typing import Annotated
 
 import msgspec
 
+from quorate.scheduling.cron.declared import DeclaredSchedule
 from quorate.scheduling.model.declaration import Declaration
 from quorate.scheduling.model.options import Amount
+from quorate.scheduling.model.schedules import MAX_DECLARED
 from quorate.scheduling.model.task import Count, Ms
 from quorate.scheduling.placement.candidate import PeerLoad
 from quorate.scheduling.placement.resources import MAX_RESOURCES
@@ -48,6 +50,8 @@ class PeerDescriptor(msgspec.Struct, frozen=True, array_like=True, forbid_unknow
     """The relative cost of running a task on this peer, in thousandths."""
     strategies: Annotated[tuple[Name, ...], msgspec.Meta(max_length=MAX_STRATEGIES)] = ()
     """The placement strategy plugins installed on the peer."""
+    schedules: Annotated[tuple[DeclaredSchedule, ...], msgspec.Meta(max_length=MAX_DECLARED)] = ()
+    """All schedules that the peer's code declares. `Peer.describe` moves them here from `declared`."""
     versions: Annotated[dict[HandlerName, Versions], msgspec.Meta(max_length=10_000)] = {}
     """The available versions of each handler that has a non-default version."""
 

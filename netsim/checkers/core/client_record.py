@@ -148,6 +148,17 @@ class OutboxReceipt(NamedTuple):
     key: str
 
 
+class UniqueResponse(NamedTuple):
+    """The task that a submission with a unique key returned.
+
+    `key` is the idempotency key, and `sent_at` is a log index that was applied before that key was first sent.
+    """
+
+    key: str
+    task: TaskId
+    sent_at: int
+
+
 class ClientRecord:
     def __init__(self) -> None:
         self.streams: list[ObservedStream] = []
@@ -171,6 +182,9 @@ class ClientRecord:
         self.outbox_receipts: list[OutboxReceipt] = []
         self.outbox_keys: dict[TaskId, str] = {}
         """The idempotency key of each task in a peer's outbox, by the task ID under which it was stored there."""
+        self.unique_responses: list[UniqueResponse] = []
+        self.delays_ms: dict[TaskId, int] = {}
+        """The requested delay of each task, by the ID under which it was submitted."""
         self.history: list[ClientHistoryEntry] = []
         """All task operations, in the order in which clients observed them."""
 

@@ -93,6 +93,7 @@ def render_schedule(schedule: ScheduleRecord, schedules: ScheduleQueries) -> Sch
         schedule.triggered,
         schedules.problem_of(schedule) or None,
         format_hlc(schedule.set_stamp),
+        [source.peer for source in schedule.sources],
     )
 
 
@@ -181,8 +182,10 @@ async def put_schedule(service: HttpService, request: HttpRequest) -> web.Stream
         body.catch_up,
         window_ms,
         round(body.deadline_after * 1000),
-        config or "",
-        tuple([field for field in get_args(ConfigOverride) if config and getattr(body.task, field) is not None]),
+        config=config or "",
+        overrides=tuple(
+            [field for field in get_args(ConfigOverride) if config and getattr(body.task, field) is not None]
+        ),
     )
     is_new = service.peer.machine.schedules.get(namespace, name) is None
     index = await service.gateway.propose(SetSchedule(namespace, name, spec, first_ms), request.timeout_s())

@@ -23,6 +23,8 @@ from tests.mutation.mutants import (
     reconciliation,
     replication,
     scheduler,
+    schedules,
+    submissions,
     upgrades,
 )
 from tests.mutation.patch import Patcher
@@ -204,6 +206,13 @@ _ALL = (
     Mutant(scheduler.reset_total_timeout_on_retry, "", (), (("scheduling", 0),)),
     Mutant(scheduler.skip_occurrences_missed_during_election, "", (), (("schedules", 0),)),
     Mutant(scheduler.fire_without_advancing_schedule, "", (), (("schedules", 0),)),
+    Mutant(schedules.apply_declaration_on_every_restart, "", (), (("deploys", 5),)),
+    Mutant(schedules.recreate_schedule_on_restart, "", (), (("deploys", 0),)),
+    Mutant(schedules.keep_undeclared_schedule, "", (), (("deploys", 0),)),
+    Mutant(submissions.ignore_unique_keys, "", (), (("deploys", 0),)),
+    Mutant(submissions.ignore_unique_key_on_manual_retry, "", (), (("deploys", 0),)),
+    Mutant(submissions.skip_record_of_duplicate, "", (), (("deploys", 0),)),
+    Mutant(submissions.ignore_delay, "", (), (("deploys", 0),)),
     Mutant(scheduler.use_failure_handler_result, "", (), (("scheduling", 1),)),
     Mutant(scheduler.fail_without_the_failure_handler, "", (), (("scheduling", 1),)),
     Mutant(scheduler.accept_outdated_task_config, "", ("task_config_changes",)),

@@ -1,9 +1,12 @@
 """Deliberate bugs in cron schedules."""
 
 from quorate.consensus.fsm import dispatch
+from quorate.consensus.fsm.records.schedules import ScheduleRecord, ScheduleSource
 from quorate.consensus.fsm.store.store import Store
-from quorate.consensus.fsm.tasks import schedules
+from quorate.consensus.fsm.tasks import declared_schedules, schedules
 from quorate.consensus.protocol.commands import Applied, FireSchedule
+from quorate.scheduling.cron.schedule import ScheduleSpec
+from tests.mutation.mutants.replication import always
 from tests.mutation.patch import Patcher
 
 
@@ -20,3 +23,32 @@ def fire_occurrence_on_every_proposal(patch: Patcher) -> None:
         return schedules.fire(store, command)
 
     patch.setitem(dispatch.APPLY, FireSchedule, mutated)
+
+
+def apply_declaration_on_every_restart(patch: Patcher) -> None:
+    """Make a peer's definition of a schedule the newest one whenever the peer opens a session."""
+
+    def mutated(store: Store, schedule: ScheduleRecord, peer: str, spec: ScheduleSpec) -> None:
+        others = [source for source in schedule.sources if source.peer != peer]
+        declared_schedules._set_sources(store, schedule, [*others, ScheduleSource(peer, spec, store.now.index)])
+
+    patch.setattr(declared_schedules, "_put_source", mutated)
+
+
+def recreate_schedule_on_restart(patch: Patcher) -> None:
+    """Discard a declared schedule's pause and next run whenever a peer advertises it."""
+    put_source = declared_schedules._put_source
+
+    def mutated(store: Store, schedule: ScheduleRecord, peer: str, spec: ScheduleSpec) -> None:
+        store.schedules.touch(schedule.address)
+        store.detach_schedule(schedule)
+        schedule.paused, schedule.next_ms, schedule.starts_ms = False, 0, store.wall_ms
+        store.attach_schedule(schedule)
+        put_source(store, schedule, peer, spec)
+
+    patch.setattr(declared_schedules, "_put_source", mutated)
+
+
+def keep_undeclared_schedule(patch: Patcher) -> None:
+    """Keep a peer's declaration after its code has stopped declaring the schedule."""
+    patch.setattr(declared_schedules, "_withdraw", always(None))

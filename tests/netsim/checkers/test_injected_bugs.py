@@ -20,7 +20,7 @@ from quorate.netsim.checkers.raft.reads import ReadsSeeAcknowledged
 from quorate.netsim.runner.play import play
 from quorate.netsim.runner.profiles import HETEROGENEOUS_PEERS, PROFILES
 from quorate.netsim.runner.swarm import expand_load, generate_scenario
-from quorate.netsim.scenario.operations import LockParams, OutboxParams
+from quorate.netsim.scenario.operations import DeployParams, LockParams, OutboxParams
 from quorate.netsim.scenario.scenario import (
     COORDINATION_OPERATIONS,
     Conditions,
@@ -47,6 +47,8 @@ from tests.mutation.mutants import (
     membership,
     replication,
     scheduler,
+    schedules,
+    submissions,
 )
 from tests.netsim.checkers import bugs
 
@@ -164,6 +166,16 @@ CALENDAR = Scenario(
     load=Load(rate=5.0, controls={"schedules": 2.0}),
     faults=repeat_fault("kill", "all", (3.0,), 3.5),
 )
+DEPLOYS = Scenario(
+    name="unique keys, and a peer that restarts with old code during a deploy",
+    seconds=10.0,
+    load=Load(rate=1.0, controls={"unique_keys": 5.0}),
+    operations=tuple(
+        Operation(at=at, do="deploy", key="report", params=DeployParams(peer=peer, version=version))
+        for at, peer, version in ((1.0, "a", 1), (1.0, "b", 1), (3.0, "a", 4))
+    ),
+    faults=repeat_fault("kill", "b", (4.0,), 0.5),
+)
 LOCKED = Scenario(
     name="locks, barriers and counters during a leader crash",
     seed=8,
@@ -235,6 +247,7 @@ SCENARIOS = (
     THROTTLED,
     FLOODED,
     CALENDAR,
+    DEPLOYS,
     LOCKED,
     ONE_LOCK,
     ONE_ELECTION,
@@ -308,6 +321,11 @@ INJECTED_BUGS = [
     InjectedBug("kv_linearizable", effects.ignore_expected_kv_version, TASK_OPTIONS),
     InjectedBug("permanent_purge", effects.acknowledge_purge_without_purging, TASK_OPTIONS),
     InjectedBug("permanent_purge", effects.delay_history_purge, TASK_OPTIONS),
+    InjectedBug("declared_schedules", schedules.apply_declaration_on_every_restart, DEPLOYS),
+    InjectedBug("declared_schedules", schedules.keep_undeclared_schedule, DEPLOYS),
+    InjectedBug("unique_while_pending", submissions.ignore_unique_keys, DEPLOYS),
+    InjectedBug("unique_while_pending", submissions.skip_record_of_duplicate, DEPLOYS),
+    InjectedBug("delays_enforced", submissions.ignore_delay, DEPLOYS),
     InjectedBug("occurrence_once", scheduler.fire_without_advancing_schedule, CALENDAR),
     InjectedBug("occurrence_once", scheduler.skip_occurrences_missed_during_election, CALENDAR),
     InjectedBug("bounded_timestamps", scheduler.ignore_leader_clock_skew, CLOCK_AHEAD),

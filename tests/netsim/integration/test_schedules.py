@@ -19,7 +19,8 @@ from quorate.consensus.protocol.commands import (
 from quorate.netsim.world.clock import WALL_START_MS
 from quorate.netsim.world.world import World
 from quorate.scheduling.cron.calendar import next_ms, parse_rule
-from quorate.scheduling.cron.schedule import CatchUp, Overlap, ScheduleSpec
+from quorate.scheduling.cron.schedule import ScheduleSpec
+from quorate.scheduling.model.schedules import CatchUp, Overlap
 from quorate.scheduling.model.task import NewTask, State, Task, TaskId
 from tests.netsim.cluster import (
     ReplyRecorder,

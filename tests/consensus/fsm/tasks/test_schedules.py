@@ -25,8 +25,9 @@ from quorate.consensus.protocol.commands import (
 )
 from quorate.consensus.protocol.commands.configs import PutConfig
 from quorate.consensus.protocol.events import OccurrenceEvent, TaskEvent
-from quorate.scheduling.cron.schedule import Overlap, ScheduleSpec
+from quorate.scheduling.cron.schedule import ScheduleSpec
 from quorate.scheduling.model.configs import TaskConfig
+from quorate.scheduling.model.schedules import Overlap
 from quorate.scheduling.model.task import NewTask, Task, TaskId, TaskOptions
 from quorate.scheduling.model.types import MAX_MS
 from tests.consensus.fsm.harness import START_MS, LogHarness, check_invariants, id_of

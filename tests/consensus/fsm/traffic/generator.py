@@ -34,7 +34,7 @@ from tests.consensus.fsm.traffic.operator_actions import open_capable_session, u
 from tests.consensus.fsm.traffic.placement import load, peer_attributes, requirements
 from tests.consensus.fsm.traffic.reconciliation import reconcile_command
 from tests.consensus.fsm.traffic.rollouts import rollout_command, versions
-from tests.consensus.fsm.traffic.schedules import schedule_command
+from tests.consensus.fsm.traffic.schedules import declared_schedules, schedule_command
 
 PEERS = ("a", "b", "c", "d")
 TTLS = (1_000, 2_000, 5_000)
@@ -103,6 +103,7 @@ class Traffic:
                     self.rng.choice((1, 3, 9)),
                     ("h", "g"),
                     declared=declared,
+                    schedules=declared_schedules(Random(f"{peer} {self.log.machine.index}")),
                     versions=versions(self.rollout_rng),
                     **peer_attributes(self.rng),
                 )

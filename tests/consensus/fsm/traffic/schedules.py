@@ -6,13 +6,16 @@ from quorate.consensus.fsm import StateMachine
 from quorate.consensus.protocol.commands import (
     Command,
     DeleteSchedule,
+    ExpireDeclarations,
     FireSchedule,
     PauseSchedule,
     ResumeSchedule,
     SetSchedule,
     TriggerSchedule,
 )
-from quorate.scheduling.cron.schedule import Overlap, ScheduleSpec
+from quorate.scheduling.cron.declared import DeclaredSchedule
+from quorate.scheduling.cron.schedule import ScheduleSpec
+from quorate.scheduling.model.schedules import Overlap
 from quorate.scheduling.model.task import NewTask, TaskId, TaskOptions
 
 NAMES = ("nightly", "often")
@@ -29,6 +32,8 @@ def schedule_command(rng: Random, machine: StateMachine, wall_ms: int, unused_id
         case "t":
             key = rng.choice(("", "", f"k{rng.randrange(4)}"))
             return TriggerSchedule("default", name, unused_id, rng.random() < 0.3, key)
+        case "d" if wall_ms % 3 == 0:
+            return ExpireDeclarations("abc"[wall_ms // 3 % 3], rng.choice((True, False)))
         case "d":
             return DeleteSchedule("default", rng.choice((name, "unknown")))
         case "p":
@@ -45,6 +50,12 @@ def schedule_command(rng: Random, machine: StateMachine, wall_ms: int, unused_id
     return FireSchedule(
         "default", name, generation, due_ms, fires_ms, next_ms, unused_id, rng.choice((0, wall_ms + 300)), 1
     )
+
+
+def declared_schedules(rng: Random) -> tuple[DeclaredSchedule, ...]:
+    """Return the schedules in a peer's code. Some take over a schedule that a client has created."""
+    names = rng.choice(((), (), (), ("declared",), ("declared",), ("declared", "nightly")))
+    return tuple(DeclaredSchedule("default", name, random_spec(Random(rng.randrange(3)))) for name in names)
 
 
 def random_spec(rng: Random) -> ScheduleSpec:

@@ -1,0 +1,68 @@
+"""Check unique keys and relative delays.
+
+Invariants:
+- After each log entry, at most one unfinished task has a given unique key.
+- A submission never returns a task that had finished before the submission was first sent.
+- All responses to one idempotency key name the same task, even if that task belongs to another request.
+- A delayed task's start time is the time of the log entry that accepted it plus the delay, and it does not run earlier.
+"""
+
+from quorate.netsim.checkers.core.client_record import ClientRecord
+from quorate.netsim.checkers.core.ledger import Ledger, LedgerChecker, LedgerEntry
+from quorate.netsim.scenario.violation import Violation
+from quorate.scheduling.model.task import TERMINAL_STATES, TaskId
+
+
+class UniqueWhilePending(LedgerChecker):
+    name = "unique_while_pending"
+
+    def __init__(self, record: ClientRecord, ledger: Ledger) -> None:
+        super().__init__(ledger)
+        self._record = record
+        self._pending: dict[tuple[str, str, str], dict[TaskId, None]] = {}
+        self._ended_at: dict[TaskId, int] = {}
+
+    def read(self, entry: LedgerEntry) -> None:
+        for event in entry.tasks:
+            options = event.record.options
+            if options is None or not options.unique_key:
+                continue
+            pending = self._pending.setdefault((event.namespace, event.handler, options.unique_key), {})
+            if event.state in TERMINAL_STATES:
+                pending.pop(event.task, None)
+                self._ended_at[event.task] = entry.at
+            else:
+                pending[event.task] = None
+                self._ended_at.pop(event.task, None)
+        for (_, _, key), pending in self._pending.items():
+            if len(pending) > 1:
+                raise Violation(
+                    self.name, f"after log entry {entry.at}, tasks {', '.join(pending)} all have the unique key {key!r}"
+                )
+
+    def end(self) -> None:
+        first: dict[str, TaskId] = {}
+        for key, task, sent_at in self._record.unique_responses:
+            if first.setdefault(key, task) != task:
+                raise Violation(self.name, f"the request {key!r} first returned task {first[key]} and later {task}")
+            if self._ended_at.get(task, sent_at + 1) <= sent_at:
+                raise Violation(self.name, f"the request {key!r} returned task {task}, which had already finished")
+
+
+class DelaysEnforced(LedgerChecker):
+    name = "delays_enforced"
+
+    def __init__(self, record: ClientRecord, ledger: Ledger) -> None:
+        super().__init__(ledger)
+        self._delays_ms = record.delays_ms
+        self._starts_ms: dict[TaskId, int] = {}
+
+    def read(self, entry: LedgerEntry) -> None:
+        for event in entry.tasks:
+            if event.kind == "submitted" and self._delays_ms.get(event.task):
+                expected = self._starts_ms[event.task] = entry.wall_ms + self._delays_ms[event.task]
+                if event.record.not_before_ms != expected:
+                    actual = event.record.not_before_ms
+                    raise Violation(self.name, f"task {event.task} has the start time {actual}, expected {expected}")
+            elif event.kind == "running" and entry.wall_ms < self._starts_ms.get(event.task, 0):
+                raise Violation(self.name, f"log entry {entry.at} starts task {event.task} before its delay has passed")

@@ -1,0 +1,73 @@
+"""Turn the schedules that handlers declare into complete schedule definitions."""
+
+from collections.abc import Mapping
+from types import MappingProxyType
+
+import msgspec
+
+from quorate.scheduling.cron.schedule import ScheduleSpec
+from quorate.scheduling.model.declaration import Declaration
+from quorate.scheduling.model.islands import EMPTY_ISLAND_RULE, IslandRule, resolve_island_options
+from quorate.scheduling.model.schedules import NamePart
+from quorate.scheduling.model.task import NewTask, Retry, TaskId, TaskOptions
+from quorate.scheduling.policy.retry import resolve_retry
+
+PRINCIPAL = "schedule"
+"""The principal of the tasks of declared schedules, which no client has submitted."""
+
+
+class ClusterDefaults(msgspec.Struct, frozen=True):
+    """The task options from the cluster file, which apply where a handler declares none."""
+
+    timeout_ms: int = 300_000
+    retry: Retry | None = None
+    queues: Mapping[str, IslandRule] = MappingProxyType({})
+
+
+class DeclaredSchedule(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+    """A schedule as one peer's code defines it."""
+
+    namespace: NamePart
+    name: NamePart
+    spec: ScheduleSpec
+
+
+def define_schedules(declaration: Declaration, defaults: ClusterDefaults) -> list[DeclaredSchedule]:
+    """Build the definitions of a handler's schedules, with the defaults that a submission of the handler would get."""
+    return [
+        DeclaredSchedule(
+            schedule.namespace,
+            schedule.name,
+            ScheduleSpec(
+                schedule.rule,
+                schedule.zone,
+                _build_template(declaration, schedule.namespace, schedule.args, defaults),
+                schedule.jitter_ms,
+                schedule.overlap,
+                schedule.catch_up,
+                schedule.window_ms,
+                schedule.deadline_after_ms,
+                inherits_retry=declaration.retry is None,
+            ),
+        )
+        for schedule in declaration.schedules
+    ]
+
+
+def _build_template(declaration: Declaration, namespace: str, args: bytes, defaults: ClusterDefaults) -> NewTask:
+    queue = declaration.queue or "default"
+    rules = (declaration.islands, defaults.queues.get(queue, EMPTY_ISLAND_RULE))
+    island = resolve_island_options(EMPTY_ISLAND_RULE, rules, None, idempotent=declaration.idempotent)
+    retry = declaration.retry or defaults.retry
+    return NewTask(
+        TaskId(""),
+        declaration.name,
+        args,
+        namespace,
+        queue,
+        declaration.priority or 0,
+        timeout_ms=defaults.timeout_ms if declaration.timeout_ms is None else declaration.timeout_ms,
+        retry=None if retry is None else resolve_retry(retry),
+        principal=PRINCIPAL,
+        options=None if island is None else TaskOptions(island=island),
+    )
