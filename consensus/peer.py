@@ -35,6 +35,7 @@ from quorate.scheduling.cron.declared import define_schedules
 from quorate.scheduling.model import hlc
 from quorate.scheduling.model.task import TERMINAL_STATES, AttemptOutcome, NewTask, Task, TaskId
 
+NEVER = float("inf")
 MAX_ROUNDS = 4
 """The maximum number of times that one `Peer.step` call runs Raft.
 
@@ -117,13 +118,18 @@ class Peer:
         def on_forward_rejected(_sender: PeerId, message: messages.ForwardRejected) -> None:
             replica.proposer.on_rejected(message.numbers, message.reason, self.now())
 
+        def on_status_reply(sender: PeerId, message: messages.StatusReportReply) -> None:
+            self.execution.meter.record_round_trip(sender, self.now() - message.report_sent_at)
+            leader.on_status_reply(message)
+
         return dict.fromkeys(get_args(messages.RaftMessage), self.raft.receive) | {
             messages.Forward: leader.on_forward,
             messages.ForwardRejected: on_forward_rejected,
             messages.HistoryRequest: replica.backfill.on_request,
             messages.HistoryReply: replica.backfill.on_reply,
             messages.StatusReport: leader.on_status_report,
-            messages.StatusReportReply: lambda _, message: leader.on_status_reply(message),
+            messages.StatusReportReply: on_status_reply,
+            messages.ConfirmClaims: self.execution.attempts.delegated.on_confirmed,
             messages.TransferLeader: transfers.on_request,
             messages.TransferLeaderReply: transfers.on_reply,
             messages.ConfChangeRequest: membership.on_request,
@@ -287,7 +293,7 @@ class Peer:
                 leader.step(now)
             if now >= ticker.due:
                 ticker.begin(now)
-            elif replica.machine.ready_count or attempts.busy:
+            elif replica.machine.ready_count or attempts.busy or attempts.delegated.due != NEVER:
                 attempts.step(now)
             if replica.machine.schedules.records:
                 self.leadership.cron.step(now)
@@ -303,8 +309,8 @@ class Peer:
 
     def wake_at(self) -> float:
         """Return the time at which `step()` must run if no input arrives."""
-        replica = self.replica
-        wake = min(self.raft.wake_at(), self.leadership.leader.due, self.execution.attempts.planner.due)
+        replica, attempts = self.replica, self.execution.attempts
+        wake = min(self.raft.wake_at(), self.leadership.leader.due, attempts.planner.due, attempts.delegated.due)
         if replica.reads.open:
             wake = min(wake, replica.reads.wake_at())
         if replica.proposer.pending:

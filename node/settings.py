@@ -137,6 +137,7 @@ def peer_descriptor(
         cost=round(peer.cost * SCALE),
         strategies=tuple(sorted(strategies)),
         versions=registry.versions(),
+        threads=slots,
     )
 
 

@@ -3,7 +3,7 @@
 Invariants:
 
 - A handler starts only after its claim is applied locally, and only while this peer is sure that its session has not
-  expired.
+  expired. A claim that another peer made on this peer's behalf also needs a confirmation (see `delegation.py`).
 - Each handler outcome becomes one `Finish` command with the attempt's fencing token. The state machine decides whether
   the token is still current.
 - A worker slot counts as free as soon as the attempt's `Finish` is proposed, so that `Finish` and the next claim can
@@ -11,14 +11,15 @@ Invariants:
 """
 
 from collections.abc import Callable, Collection, Mapping, Sequence
-from functools import cache, partial
+from functools import partial
 from typing import Protocol
 
+from quorate.consensus.execution.delegation import NEVER, DelegatedClaims
 from quorate.consensus.execution.load import LoadMeter
 from quorate.consensus.execution.planner import Planner, UrgentQueue
 from quorate.consensus.execution.plugins import RecoveryPlanner, TaskAnnotator
 from quorate.consensus.execution.proctor import Proctor
-from quorate.consensus.fsm import PeerSession, StateMachine
+from quorate.consensus.fsm import StateMachine
 from quorate.consensus.protocol.commands import (
     Claim,
     Command,
@@ -34,6 +35,7 @@ from quorate.consensus.protocol.commands import (
     Unknown,
 )
 from quorate.consensus.protocol.events import Event, TaskEvent
+from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.replica.lookup import look_up_submission
 from quorate.consensus.replica.proposer import Reply
 from quorate.consensus.replica.replica import Replica
@@ -123,6 +125,11 @@ A proposal that times out is sent again, because the task stays in the running s
 TRANSIENT_REJECTIONS = frozenset({"no_quorum", "overloaded"})
 """Rejection codes meaning that the command never reached the log."""
 CLAIM_DEADLINE_S = 5.0
+NEARBY_RTT_MS = 10
+"""The longest round trip to the leader at which a peer gets tasks that it has not claimed itself.
+
+A more distant peer would add wide-area round trips to the latency of each such task.
+"""
 
 ProposeFunction = Callable[[Command, float, Reply], None]
 
@@ -179,6 +186,7 @@ class AttemptManager:
         self._meter = meter
         self._annotator = annotator
         self.planner = Planner(settings.me, settings.steal_delay_s, settings.placement, ports.work.slots_for)
+        self.delegated = DelegatedClaims(replica, self._start_delegated)
         self._urgent = UrgentQueue()
         self._claim_in_flight = False
         """Whether this peer is still waiting for the outcome of its last claim for ready tasks."""
@@ -206,11 +214,13 @@ class AttemptManager:
             return 0
         if not self._proctor.trusted(self._replica.now()):
             return 0
-        local = self.slots - len(self._held)
+        local = self.slots - len(self._held) - len(self.delegated.unconfirmed)
         granted = session.slots - max(0, session.running - len(self._finishing))
         return min(local, granted) - self.planner.claiming
 
     def step(self, now: float) -> None:
+        if self.delegated.due != NEVER:
+            self.delegated.step(now)
         if self._finish_retries:
             retries, self._finish_retries = self._finish_retries, []
             for finish in retries:
@@ -230,11 +240,8 @@ class AttemptManager:
         )
         if chosen:
             self._claim_in_flight = True
-            self._claim(
-                [(task.id, task.attempt) for task in chosen],
-                self._replica.propose_reserved,
-                self._on_claim_resolved,
-            )
+            claims = [(task.id, task.attempt, task.current_handler) for task in chosen]
+            self._claim(self._settings.me, claims, self._replica.propose_reserved, self._on_claim_resolved)
 
     def _on_claim_resolved(self) -> None:
         self._claim_in_flight = False
@@ -246,65 +253,96 @@ class AttemptManager:
     def claim_with_submission(self, tasks: Sequence[NewTask]) -> None:
         """Claim newly submitted tasks in the same batch as their submission, if no ready task is ahead of them.
 
-        Such a task needs only two Raft commits: one to submit and claim it, and one for its result. If the submission
-        is rejected, the claim is rejected too. A rejected claim does not affect the submission.
+        Each task is claimed for the least loaded peer. It then needs only two Raft commits: one to submit and claim it,
+        and one for its result. If the submission is rejected, the claim is rejected too. A rejected claim does not
+        affect the submission.
         """
         machine = self._replica.machine
         session = machine.sessions.get(self._settings.me)
         if session is None:
             return
-        if machine.ready_count > self.planner.claiming:
-            urgent = [task for task in tasks if task.priority > 0 and self._can_claim_immediately(task, session)]
+        if self.planner.has_backlog(machine):
+            urgent = [
+                task
+                for task in tasks
+                if task.priority > 0 and task.handler in session.info.handlers and self._can_claim_immediately(task)
+            ]
             if urgent:
                 self._urgent.add(urgent, machine, session, self._ports.clock.wall_ms())
                 self.busy = True
                 self._claim_urgent()
             return
+        claimable = [task for task in tasks if self._can_claim_immediately(task)]
+        if not claimable:
+            return
+        claimable.sort(key=lambda task: -requested_priority_offset(task))
+        me = self._settings.me
+        free = self.free_slots() if machine.takes_tasks(me) else 0
+        placed = self.planner.place_new(machine, claimable, self._nearby_peers(), len(self._held), free)
+        for peer, assigned in placed.items():
+            self._claim(peer, [(task.id, 0, task.handler) for task in assigned], self._replica.propose)
+
+    def _nearby_peers(self) -> list[PeerId]:
+        """Return the other peers that are expected to start a task promptly if this peer claims it for them."""
+        machine, raft, me = self._replica.machine, self._replica.raft, self._settings.me
+        return [
+            peer
+            for peer, session in sorted(machine.sessions.items())
+            if peer != me
+            and not session.missed_claim
+            and (session.load.leader_rtt_ms <= NEARBY_RTT_MS or peer == raft.leader)
+            and raft.is_reachable(peer)
+            and machine.takes_tasks(peer)
+        ]
+
+    def _can_claim_immediately(self, task: NewTask) -> bool:
+        waits = task.held or task.not_before_ms or task.delay_ms or task.after
+        return not waits and self.planner.can_claim_immediately(task, self._replica.machine)
+
+    def _claim_urgent(self) -> None:
+        machine, me = self._replica.machine, self._settings.me
         free = self.free_slots()
         if free <= 0:
             return
-        claimable = [task for task in tasks if self._can_claim_immediately(task, session)]
-        claimable.sort(key=lambda task: -requested_priority_offset(task))
-        taken, slots_for = len(self._held) + self.planner.claiming, cache(self._ports.work.slots_for)
-        claims = [(task.id, 0) for n, task in enumerate(claimable[:free], taken) if n < slots_for(task.handler)]
-        if claims:
-            self._claim(claims, self._replica.propose)
-
-    def _can_claim_immediately(self, task: NewTask, session: PeerSession) -> bool:
-        waits = task.held or task.not_before_ms or task.delay_ms or task.after
-        return (
-            not waits
-            and task.handler in session.info.handlers
-            and self.planner.can_claim_immediately(task, self._replica.machine)
-        )
-
-    def _claim_urgent(self) -> None:
-        free = self.free_slots()
-        if free > 0:
-            claims = [(task, 0) for task in self._urgent.take(self._replica.machine, free)]
-            if claims:
-                self._claim(claims, self._replica.propose)
+        tasks = self._urgent.take(machine, free, partial(self.planner.free_slots_for, machine, free))
+        if tasks:
+            self._claim(me, [(task.id, 0, task.handler) for task in tasks], self._replica.propose)
 
     def _claim(
-        self, claims: list[tuple[TaskId, int]], propose: ProposeFunction, then: Callable[[], None] = _noop
+        self,
+        peer: PeerId,
+        claims: list[tuple[TaskId, int, str]],
+        propose: ProposeFunction,
+        then: Callable[[], None] = _noop,
     ) -> None:
-        """Propose a `Claim` command.
+        """Propose a `Claim` command for `peer`. Each task is given as (task ID, attempts so far, handler).
 
         A claim for a task that was just submitted uses the same proposal queue as the submission, so that it cannot
         overtake the submission. Other claims use reserved queue space, so that a flood of submissions cannot block
         them.
         """
         self._hit("claim.propose")
-        for task, _ in claims:
-            self.planner.on_claim_sent(task)
+        machine = self._replica.machine
+        for task, _, handler in claims:
+            self.planner.on_claim_sent(task, peer, machine.is_async(handler, peer))
 
         def on_outcome(_outcome: Outcome, _index: int) -> None:
-            for task, _ in claims:
+            for task, _, _ in claims:
                 self.planner.on_claim_resolved(task)
             then()
 
-        command = Claim(self._settings.me, self._replica.proposer.incarnation, tuple(claims))
+        versions = self._version_overrides(peer, claims) if machine.rollouts else {}
+        delegated = peer != self._settings.me
+        incarnation = machine.sessions[peer].incarnation if delegated else self._replica.proposer.incarnation
+        command = Claim(
+            peer, incarnation, tuple([(task, attempts) for task, attempts, _ in claims]), delegated, versions
+        )
         propose(command, self._replica.now() + CLAIM_DEADLINE_S, on_outcome)
+
+    def _version_overrides(self, peer: PeerId, claims: list[tuple[TaskId, int, str]]) -> dict[TaskId, str]:
+        machine = self._replica.machine
+        routes = {task: machine.router.route(machine.tasks[task]) for task, _, _ in claims if task in machine.tasks}
+        return {task: route[peer] for task, route in routes.items() if route and route.get(peer)}
 
     # --- applied events
 
@@ -314,6 +352,9 @@ class AttemptManager:
         for event in events:
             if not isinstance(event, TaskEvent):
                 continue
+            if event.kind == "running" and event.record.delegated:
+                self.delegated.on_granted(event.record, event.fence, event.peer, event.incarnation)
+                continue
             if event.kind == "running" and event.peer == me and event.incarnation == incarnation:
                 self._start(event.record, event.fence)
                 continue
@@ -322,6 +363,17 @@ class AttemptManager:
                 continue
             if event.kind == "cancelled" or not self.island.is_continued(event.task, old):
                 self._ports.work.cancel(event.task, old)
+
+    def _start_delegated(self, task: Task) -> None:
+        """Start an attempt that another peer claimed for this one, or withdraw the claim if it cannot start now."""
+        if (
+            self._replica.serving
+            and self._proctor.trusted(self._replica.now())
+            and len(self._held) < min(self.slots, self._ports.work.slots_for(task.current_handler))
+        ):
+            self._start(task, task.fence)
+        else:
+            self.delegated.withdraw(task.id, task.fence, f"peer {self._settings.me} had no free worker")
 
     def _start(self, task: Task, fence: int) -> None:
         self._hit("claim.grant")
@@ -334,6 +386,10 @@ class AttemptManager:
             # cannot run here at the same time.
             self._ports.work.cancel(task.id, old)
             self._finish(task.id, fence, (Requeue("an earlier attempt is still running on this peer"),))
+            return
+        if not self._replica.machine.router.allows(task, self._settings.me):
+            # A declaration changed after the claim was made.
+            self._finish(task.id, fence, (Requeue("the peer's handler does not accept the arguments"),))
             return
         self._hit("work.start")
         self._held[task.id] = fence
@@ -465,7 +521,11 @@ class AttemptManager:
             if (task is None or task.fence != fence) and not self.island.is_continued(task_id, fence):
                 self._ports.work.cancel(task_id, fence)
         for task in current.values():
-            if (task.id, task.fence) not in self._finishing:
+            if (task.id, task.fence) in self._finishing:
+                continue
+            if task.delegated:
+                self.delegated.await_confirmation(task.id, task.fence)
+            else:
                 self._start(task, task.fence)
 
     def wake_at(self) -> float:

@@ -14,6 +14,7 @@ from quorate.consensus.fsm import PeerEligibility, TaskExplanation
 from quorate.consensus.fsm.records.core import PeerSession
 from quorate.consensus.fsm.records.rollouts import RolloutRecord
 from quorate.consensus.fsm.store.capacity import is_suitable
+from quorate.consensus.fsm.store.slots import SlotUsage
 from quorate.scheduling.model.rollout import select_variant
 from quorate.scheduling.model.task import State, Task
 from quorate.scheduling.placement.affinity import by_affinity
@@ -41,11 +42,16 @@ def placement_policy_for(task: Task, rollouts: Mapping[str, RolloutRecord], poli
     return policy
 
 
+def is_spread(task: Task, policy: PlacementPolicy) -> bool:
+    """Return whether only the load of the suitable peers decides where the task runs."""
+    return strategy_of(task, policy) == SPREAD and (task.options is None or not task.options.prefer)
+
+
 def rank_peers(
     task: Task,
     sessions: Mapping[str, PeerSession],
     held: Mapping[str, Mapping[str, int]],
-    free_slots: Mapping[str, int],
+    usage: Mapping[str, SlotUsage],
     policy: PlacementPolicy,
 ) -> tuple[str, ...]:
     """Rank the peers that can run a task, best first.
@@ -54,21 +60,19 @@ def rank_peers(
         task: The task to place.
         sessions: The session of each peer.
         held: The resources in use on each peer.
-        free_slots: The free slots of each peer.
+        usage: The slots of each peer for the task's kind of handler.
         policy: The installed placement strategies and the name of the default one.
     """
-    options = task.options
-    if options is None and policy.default == SPREAD:
+    if task.options is None and policy.default == SPREAD:
         return by_affinity(task.id, sessions)
-    strategy = strategy_of(task, policy)
     suitable = [session for session in sessions.values() if is_suitable(session, task)]
-    if strategy == SPREAD and (options is None or not options.prefer):
+    if is_spread(task, policy):
         return by_affinity(task.id, [session.peer for session in suitable])
-    candidates = [candidate_of(session, held.get(session.peer, {}), free_slots[session.peer]) for session in suitable]
-    return policy.rank(strategy, placement_request_of(task), candidates)
+    candidates = [candidate_of(session, held.get(session.peer, {}), usage[session.peer]) for session in suitable]
+    return policy.rank(strategy_of(task, policy), placement_request_of(task), candidates)
 
 
-def candidate_of(session: PeerSession, held: Mapping[str, int], free_slots: int) -> Candidate:
+def candidate_of(session: PeerSession, held: Mapping[str, int], usage: SlotUsage) -> Candidate:
     """Build the summary of a peer that a placement strategy uses to rank it."""
     info = session.info
     return Candidate(
@@ -79,8 +83,8 @@ def candidate_of(session: PeerSession, held: Mapping[str, int], free_slots: int)
         resources=info.resources,
         free=free_resources(info.resources, held),
         cost=info.cost,
-        slots=session.slots,
-        running=session.slots - free_slots,
+        slots=usage.total,
+        running=usage.running,
         load=session.load,
     )
 
@@ -121,6 +125,10 @@ class PlacementState(Protocol):
 
     def expected_ms(self, handler: str) -> int: ...
 
+    def is_async(self, handler: str, peer: str) -> bool: ...
+
+    def slot_usage(self, session: PeerSession, for_async: bool) -> SlotUsage: ...
+
 
 class RecommendedPeer(msgspec.Struct, frozen=True):
     """A peer that is suitable for a task. `blocking_reason` says why the task cannot start there now, if it cannot."""
@@ -155,20 +163,24 @@ def explain_placement(machine: PlacementState, task: Task, policy: PlacementPoli
         for peer, session in machine.sessions.items()
         if eligibility[peer].blocking_reason not in UNSUITABLE
     }
-    free_slots = {peer: session.slots - session.running for peer, session in suitable.items()}
+    handler = task.current_handler
+    usage = {peer: machine.slot_usage(session, machine.is_async(handler, peer)) for peer, session in suitable.items()}
     held = {peer: machine.held_by(peer) for peer in suitable}
-    candidates = [candidate_of(session, held[peer], free_slots[peer]) for peer, session in suitable.items()]
+    candidates = [candidate_of(session, held[peer], usage[peer]) for peer, session in suitable.items()]
     score = score_candidates(placement_request_of(task), candidates, policy.weights)
+    ranked = rank_peers(task, suitable, held, usage, policy)
+    if is_spread(task, policy):
+        ranked = tuple(sorted(ranked, key=lambda peer: usage[peer].running / max(1, usage[peer].workers)))
     recommended = [
         RecommendedPeer(
             peer,
             suitable[peer].info.region,
             score[peer],
-            max(0, free_slots[peer]),
+            max(0, usage[peer].free),
             eligibility[peer].blocking_reason,
             eligibility[peer].missing,
         )
-        for peer in rank_peers(task, suitable, held, free_slots, policy)
+        for peer in ranked
     ]
     run_ms = machine.expected_ms(task.current_handler)
     ahead = machine.explain(task).ahead if task.state is State.READY else None
@@ -178,7 +190,7 @@ def explain_placement(machine: PlacementState, task: Task, policy: PlacementPoli
         tuple([eligibility[peer] for peer in sorted(eligibility) if peer not in suitable]),
         run_ms,
         ahead,
-        _starts_in_ms(recommended, sum(session.slots for session in suitable.values()), ahead, run_ms),
+        _starts_in_ms(recommended, sum(slots.total for slots in usage.values()), ahead, run_ms),
     )
 
 

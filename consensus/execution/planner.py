@@ -6,21 +6,25 @@ Invariants:
   competing is safe.
 - The placement strategy ranks the peers for each task. The peer at rank k may claim it after k times `steal_delay_s`,
   so a frozen peer delays tasks only briefly.
+- The `spread` strategy ranks the least loaded peers first. Sync and async handlers have separate slots and loads.
 - A task that fits nowhere is skipped at first. One peer later reserves capacity for it, so it does not starve.
 """
 
-from collections import deque
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections import Counter, deque
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from functools import cache
+from heapq import merge
 from typing import NamedTuple
 
-from quorate.consensus.execution.placement import placement_policy_for, rank_peers
+from quorate.consensus.execution.placement import is_spread, placement_policy_for, rank_peers
 from quorate.consensus.fsm import PeerSession, StateMachine
-from quorate.consensus.fsm.records.sort_keys import priority_offset_of
+from quorate.consensus.fsm.records.sort_keys import order_key, priority_offset_of
+from quorate.consensus.fsm.store.slots import SlotUsage
 from quorate.consensus.protocol.commands import PeerDescriptor
 from quorate.consensus.protocol.ports import PeerId
 from quorate.scheduling.model.hlc import wall_ms_of
 from quorate.scheduling.model.task import NewTask, State, Task, TaskId
+from quorate.scheduling.placement.balance import load_bound
 from quorate.scheduling.placement.strategies import SPREAD, PlacementPolicy
 from quorate.scheduling.policy.priority import PRIORITY_STEP_MS
 
@@ -36,7 +40,7 @@ class UrgentQueue:
     """
 
     def __init__(self) -> None:
-        self._tasks: deque[TaskId] = deque()
+        self._tasks: deque[NewTask] = deque()
 
     def __bool__(self) -> bool:
         return bool(self._tasks)
@@ -47,7 +51,7 @@ class UrgentQueue:
         Only tasks in the same queue as that ready task qualify, because the order between different queues is decided
         by fair sharing and not by priority.
         """
-        head = next(iter(machine.assignment_candidates(session, 1)), None)
+        head = next(iter(machine.assignment_candidates(session, session.info.handlers, 1)), None)
         if head is None:
             return
         head_rank_ms = wall_ms_of(head.ready_stamp) - priority_offset_of(head)
@@ -58,16 +62,23 @@ class UrgentQueue:
                 and (task.namespace, task.queue) == (head.namespace, head.queue)
                 and len(self._tasks) < MAX_URGENT
             ):
-                self._tasks.append(task.id)
+                self._tasks.append(task)
 
-    def take(self, machine: StateMachine, limit: int) -> list[TaskId]:
-        """Remove and return up to `limit` unclaimed tasks, including those whose submission is not yet committed."""
-        taken: list[TaskId] = []
-        while self._tasks and len(taken) < limit:
+    def take(self, machine: StateMachine, limit: int, free_for: Callable[[str], int]) -> list[NewTask]:
+        """Remove and return up to `limit` unclaimed tasks, including those whose submission is not yet committed.
+
+        `free_for` returns the free slots for a handler. A task that has no slot stays in the queue.
+        """
+        taken: list[NewTask] = []
+        for _ in range(len(self._tasks)):
             task = self._tasks.popleft()
-            known = machine.tasks.get(task)
-            if known is None or (known.state is State.READY and not known.attempt):
+            known = machine.tasks.get(task.id)
+            if known is not None and (known.state is not State.READY or known.attempt):
+                continue
+            if len(taken) < limit and len(taken) < free_for(task.handler):
                 taken.append(task)
+            else:
+                self._tasks.append(task)
         return taken
 
 
@@ -84,42 +95,65 @@ class ObservedTask(NamedTuple):
     """The time at which this peer first saw the task."""
     ranked: tuple[PeerId, ...]
     """The suitable peers, best first."""
+    spread: bool
+    """Whether the ranking is only the hash order, which gives way to the load of the peers."""
+
+
+class SlotLedger:
+    """Tracks the slots of each peer for one kind of handler, sync or async, while tasks are assigned."""
+
+    def __init__(self, machine: StateMachine, for_async: bool) -> None:
+        usage = {peer: machine.slot_usage(session, for_async) for peer, session in machine.sessions.items()}
+        self.free = {peer: slots.free for peer, slots in usage.items()}
+        self.running = {peer: slots.running for peer, slots in usage.items()}
+        self.workers = {peer: slots.workers for peer, slots in usage.items()}
+        self._avoided = {peer for peer, session in machine.sessions.items() if session.missed_claim}
+        self.bound = NEVER
+        """A peer whose load exceeds this value gets a task only if no other peer can take it."""
+
+    def assign(self, peer: PeerId, count: int = 1) -> None:
+        self.free[peer] -= count
+        self.running[peer] += count
+
+    def has_idle_worker(self, peer: PeerId) -> bool:
+        return self.free[peer] > 0 and self.running[peer] < self.workers[peer]
+
+    def load(self, peer: PeerId) -> float:
+        return self.running[peer] / (self.workers[peer] or 1)
+
+    def usage(self) -> dict[PeerId, SlotUsage]:
+        return {peer: SlotUsage(self.running[peer], free, self.workers[peer]) for peer, free in self.free.items()}
+
+    def balance(self, peers: Iterable[PeerId], tasks: int) -> None:
+        """Set the bound so that `tasks` new attempts even out the load of `peers`, unless they fill all the slots."""
+        available = [peer for peer in peers if self.free[peer] > 0 and peer not in self._avoided]
+        if len(available) > 1 and tasks < sum([self.free[peer] for peer in available]):
+            self.bound = load_bound([(self.running[peer], self.workers[peer]) for peer in available], tasks)
+
+    def by_load(self, peers: list[PeerId]) -> list[PeerId]:
+        """Move the peers that exceed the bound to the end, least loaded first, followed by unresponsive ones."""
+        if self.bound == NEVER and not self._avoided:
+            return peers
+        return sorted(peers, key=lambda peer: (peer in self._avoided, max(self.load(peer), self.bound)))
 
 
 class CapacityLedger:
-    """Tracks the remaining slots and resources of each peer during one planning pass.
+    """Tracks the remaining resources of each peer during one planning pass.
 
-    `free` is this peer's free slot count, and `pending` lists the resources of its uncommitted claims.
+    `pending` lists the resources of this peer's uncommitted claims.
     """
 
-    def __init__(
-        self,
-        machine: StateMachine,
-        handlers: Mapping[PeerId, frozenset[str]],
-        me: PeerId,
-        free: int,
-        pending: Collection[Mapping[str, int]],
-    ) -> None:
+    def __init__(self, machine: StateMachine, me: PeerId, pending: Collection[Mapping[str, int]]) -> None:
         self._sessions = machine.sessions
-        self._handlers = handlers
-        self.free_slots = {peer: session.slots - session.running for peer, session in machine.sessions.items()}
-        self.free_slots[me] = free
         self.held = {peer: dict(machine.held_by(peer)) for peer in machine.sessions}
         self._reserved: dict[PeerId, frozenset[str]] = {}
         """The resources that each peer is reserving for a starved task."""
         for requires in pending:
-            self._hold(me, requires)
+            self.hold(me, requires)
 
-    def assign(self, peer: PeerId, requires: Mapping[str, int]) -> None:
-        self.free_slots[peer] -= 1
-        if requires:
-            self._hold(peer, requires)
-
-    def eligible_peers(self, handler: str, requires: Mapping[str, int], peers: Collection[PeerId]) -> list[PeerId]:
-        """Return the peers that have the handler, a free slot and the required resources."""
-        free_slots, handlers = self.free_slots, self._handlers
-        eligible = [peer for peer in peers if free_slots[peer] > 0 and handler in handlers[peer]]
-        return [peer for peer in eligible if self._has_free(peer, requires)] if requires else eligible
+    def with_resources(self, peers: list[PeerId], requires: Mapping[str, int]) -> list[PeerId]:
+        """Return the peers on which the required resources are free."""
+        return [peer for peer in peers if self._has_free(peer, requires)]
 
     def reserve(self, peer: PeerId, requires: Mapping[str, int]) -> list[PeerId]:
         """Set aside resources on `peer` for a task that has waited too long, so that smaller tasks do not take them.
@@ -140,10 +174,17 @@ class CapacityLedger:
     def _lacks(self, peer: PeerId, name: str, amount: int) -> bool:
         return self._sessions[peer].info.resources.get(name, 0) - self.held[peer].get(name, 0) < amount
 
-    def _hold(self, peer: PeerId, requires: Mapping[str, int]) -> None:
+    def hold(self, peer: PeerId, requires: Mapping[str, int]) -> None:
         held = self.held[peer]
         for name, amount in requires.items():
             held[name] = held.get(name, 0) + amount
+
+
+class PendingClaim(NamedTuple):
+    """The peer and the kind of slot that an uncommitted claim of this peer will use."""
+
+    peer: PeerId
+    is_async: bool
 
 
 class Planner:
@@ -161,8 +202,15 @@ class Planner:
         """The revision of each rollout at the time when the cached peer rankings were computed."""
         self._pending_resources: dict[TaskId, Mapping[str, int]] = {}
         """The resources of chosen tasks whose claims are not yet applied."""
-        self._claiming: set[TaskId] = set()
+        self._claiming: dict[TaskId, PendingClaim] = {}
+        self._claim_counts: Counter[PendingClaim] = Counter()
+        self.claiming = 0
+        """The number of uncommitted claims for this peer's own slots."""
+        self._last_chosen: dict[PeerId, int] = {}
+        """For each peer, the value of `_choices` when it last got a new task. Equally loaded peers take turns."""
+        self._choices = 0
         self._handler_cache: dict[PeerId, tuple[PeerDescriptor, frozenset[str]]] = {}
+        self._kinds: tuple[PeerDescriptor, dict[bool, frozenset[str]]] | None = None
         self.due = NEVER
         """The earliest time at which this peer may claim a task that a better-ranked peer has left unclaimed."""
         self._last_empty_plan: tuple[int, int, int] | None = None
@@ -171,9 +219,13 @@ class Planner:
         While the inputs stay the same, planning is skipped until the time `due`.
         """
 
+    def has_backlog(self, machine: StateMachine) -> bool:
+        """Return whether more tasks are ready than this peer is claiming."""
+        return machine.ready_count > len(self._claiming)
+
     def is_idle(self, machine: StateMachine) -> bool:
         """Return True, and clear the caches, if every ready task is already being claimed."""
-        if machine.ready_count > len(self._claiming):
+        if self.has_backlog(machine):
             return False
         self.due = NEVER
         self._last_empty_plan = None
@@ -190,63 +242,179 @@ class Planner:
         if inputs == self._last_empty_plan and now < self.due:
             return []
         self.due = NEVER
-        chosen = self._plan(machine, held, free, now)
-        self._last_empty_plan = inputs if free > 0 and not chosen else None
-        return chosen
-
-    def _plan(self, machine: StateMachine, held: Collection[TaskId], free: int, now: float) -> list[Task]:
         session = machine.sessions.get(self._me)
         if session is None:
             self._seen.clear()
-            return []
-        if free <= 0:
-            # Remember when each task was first seen, so that the wait before this peer may claim another peer's task
-            # keeps running while this peer is busy.
-            return []
+        # A busy peer remembers when it first saw each task, so the wait before it may claim another peer's task keeps
+        # running.
+        chosen = self._plan(machine, session, held, free, now) if session is not None and free > 0 else []
+        self._last_empty_plan = inputs if free > 0 and not chosen else None
+        return chosen
+
+    def _plan(
+        self, machine: StateMachine, session: PeerSession, held: Collection[TaskId], free: int, now: float
+    ) -> list[Task]:
         infos = self._refresh_peers(machine)
         handlers = {peer: self._handlers_of(peer, info) for peer, info in infos.items()}
         me = self._me
-        ledger = CapacityLedger(machine, handlers, me, free, self._pending_resources.values())
-        free_slots = ledger.free_slots
+        capacity = CapacityLedger(machine, me, self._pending_resources.values())
+        candidates, ledgers = self._find_candidates(machine, session, handlers, free)
+        async_handlers = self._handlers_by_kind(machine, session).get(True, ())
         slots_for = cache(self._slots_for)
-        taken = len(held) + len(self._claiming)
-        limit = free * len(infos) + len(self._claiming) + LOOK_AHEAD
+        taken = {kind: len(held) + self._claim_counts[PendingClaim(me, kind)] for kind in ledgers}
         chosen: list[Task] = []
         seen: dict[TaskId, ObservedTask] = {}
-        for task in machine.assignment_candidates(session, limit):
-            if task.id in self._claiming or task.id in held:
+        for task in candidates:
+            handler = task.current_handler
+            kind = handler in async_handlers
+            slots = ledgers.get(kind)
+            if slots is None or task.id in self._claiming or task.id in held:
                 continue
-            observed = self._seen.get(task.id) or self._observe(task, machine, ledger, now)
-            if task.options is None:
-                requires, handler = NO_RESOURCES, task.handler
-                eligible = [peer for peer in observed.ranked if free_slots[peer] > 0 and handler in handlers[peer]]
-            else:
-                requires = task.options.requires
-                eligible = ledger.eligible_peers(task.current_handler, requires, observed.ranked) or ledger.reserve(
+            observed = self._seen.get(task.id) or self._observe(task, machine, capacity, slots, now)
+            eligible = [peer for peer in observed.ranked if slots.free[peer] > 0 and handler in handlers[peer]]
+            requires = NO_RESOURCES if task.options is None else task.options.requires
+            if requires:
+                eligible = capacity.with_resources(eligible, requires) or capacity.reserve(
                     machine.reserving_peer(task), requires
                 )
-                if me not in eligible:
-                    continue  # Earlier tasks in this pass used up the resources.
+            if me not in eligible:
+                continue  # Earlier tasks in this pass used up the resources.
+            if observed.spread:
+                eligible = slots.by_load(eligible)
             open_at = observed.since + self._steal_delay_s * eligible.index(me)
-            if now >= open_at:
-                if taken + len(chosen) >= slots_for(task.current_handler):
-                    break  # The task would start sooner on a peer with a free worker.
-                chosen.append(task)
-                ledger.assign(me, requires)
-                if requires:
-                    self._pending_resources[task.id] = requires
-                if len(chosen) == free:
-                    break
-            else:
-                ledger.assign(eligible[0], requires)
+            if now < open_at:
+                slots.assign(eligible[0])
+                capacity.hold(eligible[0], requires)
                 seen[task.id] = observed
                 self.due = min(self.due, open_at)
+                continue
+            # Without a free worker for its handler, the task would start sooner on another peer.
+            has_worker = taken[kind] < slots_for(handler)
+            if has_worker:
+                chosen.append(task)
+                taken[kind] += 1
+                slots.assign(me)
+                capacity.hold(me, requires)
+                if requires:
+                    self._pending_resources[task.id] = requires
+            if not has_worker or not slots.free[me]:
+                del ledgers[kind]
+            if not ledgers or len(chosen) == free:
+                break
         self._seen = seen
         return chosen
 
-    def _observe(self, task: Task, machine: StateMachine, ledger: CapacityLedger, now: float) -> ObservedTask:
+    def _find_candidates(
+        self, machine: StateMachine, session: PeerSession, handlers: Mapping[PeerId, frozenset[str]], free: int
+    ) -> tuple[Iterable[Task], dict[bool, SlotLedger]]:
+        """Return the ready tasks to consider, and a ledger for each kind of handler that this peer has slots for.
+
+        Each kind is looked up separately, so that a backlog of one kind does not hide the tasks of the other.
+        """
+        me = self._me
+        found: list[list[Task]] = []
+        ledgers: dict[bool, SlotLedger] = {}
+        for kind, names in self._handlers_by_kind(machine, session).items():
+            own_free = self._own_free_slots(machine, session, kind, free)
+            if own_free <= 0:
+                continue
+            limit = own_free * len(handlers) + len(self._claiming) + LOOK_AHEAD
+            tasks = machine.assignment_candidates(session, names, limit)
+            if not tasks:
+                continue
+            found.append(tasks)
+            slots = ledgers[kind] = self._slot_ledger(machine, kind)
+            slots.free[me] = own_free
+            if len(tasks) < limit:
+                wanted = {task.current_handler for task in tasks}
+                peers = [peer for peer, served in handlers.items() if not served.isdisjoint(wanted)]
+                unclaimed = sum([task.id not in self._claiming for task in tasks])
+                slots.balance(peers, unclaimed)
+        return (found[0] if len(found) == 1 else merge(*found, key=order_key)), ledgers
+
+    def free_slots_for(self, machine: StateMachine, free: int, handler: str) -> int:
+        """Return how many of this peer's `free` slots a task of `handler` can use."""
+        return self._own_free_slots(machine, machine.sessions[self._me], machine.is_async(handler, self._me), free)
+
+    def _own_free_slots(self, machine: StateMachine, session: PeerSession, kind: bool, free: int) -> int:
+        """Return how many of this peer's `free` slots are for one kind of handler, or an upper bound.
+
+        The replicated count of a kind still includes the attempts that have just finished, so the other kind's free
+        slots are subtracted instead.
+        """
+        if not session.info.async_slots:
+            return free
+        other = machine.slot_usage(session, not kind).free - self._claim_counts[PendingClaim(self._me, not kind)]
+        own = machine.slot_usage(session, kind).free - self._claim_counts[PendingClaim(self._me, kind)]
+        return min(free, max(own, free - max(0, other)))
+
+    def _slot_ledger(self, machine: StateMachine, kind: bool) -> SlotLedger:
+        """Return the slots of all peers for one kind of handler, after the claims that this peer has sent."""
+        slots = SlotLedger(machine, kind)
+        if self._claiming:
+            for claim, count in self._claim_counts.items():
+                if claim.is_async == kind and claim.peer in slots.free:
+                    slots.assign(claim.peer, count)
+        return slots
+
+    def _handlers_by_kind(self, machine: StateMachine, session: PeerSession) -> dict[bool, frozenset[str]]:
+        """Return this peer's handlers, keyed by whether they are async."""
+        if self._kinds is None or self._kinds[0] is not session.info:
+            names = frozenset(session.info.handlers)
+            async_names = frozenset([name for name in names if machine.is_async(name, self._me)])
+            kinds = {False: names - async_names, True: async_names}
+            self._kinds = (session.info, {kind: members for kind, members in kinds.items() if members})
+        return self._kinds[1]
+
+    def _observe(
+        self, task: Task, machine: StateMachine, capacity: CapacityLedger, slots: SlotLedger, now: float
+    ) -> ObservedTask:
         policy = placement_policy_for(task, machine.rollouts, self._policy)
-        return ObservedTask(now, rank_peers(task, machine.with_version(task), ledger.held, ledger.free_slots, policy))
+        spread = is_spread(task, policy)
+        usage = {} if spread else slots.usage()
+        sessions = machine.router.sessions_for(task)
+        return ObservedTask(now, rank_peers(task, sessions, capacity.held, usage, policy), spread)
+
+    def place_new(
+        self, machine: StateMachine, tasks: Iterable[NewTask], others: Sequence[PeerId], held: int, free: int
+    ) -> dict[PeerId, list[NewTask]]:
+        """Choose the least loaded peer for each task that is being submitted, while any peer has an idle worker.
+
+        Args:
+            machine: The local state.
+            tasks: The tasks, most urgent first.
+            others: The other peers for which this peer may make claims.
+            held: The number of attempts that this peer's workers hold.
+            free: The number of tasks that this peer can claim for itself.
+        """
+        me, sessions, last_chosen = self._me, machine.sessions, self._last_chosen
+        peers = [me, *others] if free > 0 else others
+        ledgers: dict[bool, SlotLedger] = {}
+        own = {kind: held + self._claim_counts[PendingClaim(me, kind)] for kind in (False, True)}
+        placed: dict[PeerId, list[NewTask]] = {}
+        full: set[str] = set()
+        for task in tasks:
+            handler = task.handler
+            if handler in full:
+                continue
+            serving = [peer for peer in peers if handler in self._handlers_of(peer, sessions[peer].info)]
+            kind = bool(serving) and machine.is_async(handler, serving[0])
+            slots = ledgers.get(kind)
+            if slots is None:
+                slots = ledgers[kind] = self._slot_ledger(machine, kind)
+            # Only a peer itself knows how many tasks of a handler it can prefetch without delaying them.
+            idle = serving if serving == [me] else [peer for peer in serving if slots.has_idle_worker(peer)]
+            if me in idle and (len(placed.get(me, ())) >= free or own[kind] >= self._slots_for(handler)):
+                idle.remove(me)
+            if not idle:
+                full.add(handler)
+                continue
+            peer = min(idle, key=lambda peer: (slots.load(peer), last_chosen.get(peer, 0)))
+            self._choices = last_chosen[peer] = self._choices + 1
+            slots.assign(peer)
+            own[kind] += peer == me
+            placed.setdefault(peer, []).append(task)
+        return placed
 
     def _refresh_peers(self, machine: StateMachine) -> dict[PeerId, PeerDescriptor]:
         """Return the handlers and capacity that each peer advertises.
@@ -255,17 +423,23 @@ class Planner:
         """
         infos = {peer: session.info for peer, session in machine.sessions.items()}
         rollouts = {name: rollout.steps for name, rollout in machine.rollouts.items()}
-        if infos != self._infos or rollouts != self._rollouts:
+        is_redescribed = any(info is not self._infos.get(peer) for peer, info in infos.items())
+        if is_redescribed or len(infos) != len(self._infos) or rollouts != self._rollouts:
             self._infos, self._rollouts = infos, rollouts
             self._seen.clear()
         return infos
 
     def can_claim_immediately(self, task: NewTask, machine: StateMachine) -> bool:
-        """Return whether the peer that received a task may claim it right away, without ranking the other peers."""
+        """Return whether the peer that received a task may place it right away with `place_new`."""
         in_rollout = any(
             rollout.kind == "strategy" or name == task.handler for name, rollout in machine.rollouts.items()
         )
-        return task.options is None and self._policy.default == SPREAD and not in_rollout
+        return (
+            task.options is None
+            and self._policy.default == SPREAD
+            and not in_rollout
+            and not machine.router.is_mixed(task.handler)
+        )
 
     def _handlers_of(self, peer: PeerId, info: PeerDescriptor) -> frozenset[str]:
         known = self._handler_cache.get(peer)
@@ -273,15 +447,19 @@ class Planner:
             known = self._handler_cache[peer] = (info, frozenset(info.handlers))
         return known[1]
 
-    def on_claim_sent(self, task: TaskId) -> None:
-        self._last_empty_plan = None
-        self._claiming.add(task)
+    def on_claim_sent(self, task: TaskId, peer: PeerId, is_async: bool) -> None:
+        self._forget_claim(task)
+        claim = self._claiming[task] = PendingClaim(peer, is_async)
+        self._claim_counts[claim] += 1
+        self.claiming += peer == self._me
 
     def on_claim_resolved(self, task: TaskId) -> None:
-        self._last_empty_plan = None
-        self._claiming.discard(task)
+        self._forget_claim(task)
         self._pending_resources.pop(task, None)
 
-    @property
-    def claiming(self) -> int:
-        return len(self._claiming)
+    def _forget_claim(self, task: TaskId) -> None:
+        self._last_empty_plan = None
+        claim = self._claiming.pop(task, None)
+        if claim is not None:
+            self._claim_counts[claim] -= 1
+            self.claiming -= claim.peer == self._me

@@ -69,7 +69,7 @@ class Proctor:
 
         The previous proposal omitted any fields that the old feature level did not support.
         """
-        if self._info is not None and (self._info.declared or self._info.versions):
+        if self._info is not None and (self._info.declared or self._info.versions or self._info.threads):
             # Copy the descriptor, so that `_on_outcome` sees a different object and sends it again even if a proposal
             # is already in flight.
             self._info = replace(self._info)
@@ -117,7 +117,8 @@ class Proctor:
         assert self._info is not None
         me, ttl_ms = self._settings.me, int(self._settings.session_ttl_s * 1000)
         if self._open:
-            return RenewSession(me, self._replica.proposer.incarnation, self._slots, self._meter.load(now))
+            load = self._meter.load(now, self._replica.raft.leader)
+            return RenewSession(me, self._replica.proposer.incarnation, self._slots, load)
         return OpenSession(me, self._replica.proposer.incarnation, ttl_ms, self._info)
 
     def _propose(self, command: Command, deadline: float, reply: Reply) -> None:

@@ -51,6 +51,7 @@ from quorate.consensus.protocol.commands import (
     SaveCheckpoint,
     SetLimits,
     Submit,
+    WithdrawClaim,
     reject,
 )
 from quorate.consensus.protocol.commands.namespaces import Pause, Resume, SetNamespace, SetPriority
@@ -92,6 +93,7 @@ def _apply_idempotent(store: Store, wrapper: IdempotentCommand) -> Applied:
 APPLY: dict[type, Callable[[Store, Any], Applied]] = {
     Submit: submit.submit,
     Claim: claims.claim,
+    WithdrawClaim: claims.withdraw,
     Finish: attempts.finish,
     Cancel: attempts.cancel,
     MakeReady: attempts.release,

@@ -1,7 +1,8 @@
 """Housekeeping: timeouts, expiry and follow-up work that runs after the commands of every log entry.
 
 Invariant: applying one log entry performs at most `BUDGET` housekeeping steps, in a fixed order. The pending work is
-computed from the replicated state, so the next log entry continues with whatever remains.
+computed from the replicated state, so the next log entry continues with whatever remains. The one exception is an
+expired peer session, whose attempts are always requeued together.
 """
 
 from collections.abc import Callable, Iterable
@@ -36,12 +37,12 @@ from quorate.consensus.fsm.tasks.dependencies import notify_one
 from quorate.consensus.fsm.tasks.failures import time_out
 from quorate.consensus.fsm.tasks.groups import advance_one, next_purge
 from quorate.consensus.fsm.tasks.groups import purge_one as purge_one_group
-from quorate.consensus.fsm.tasks.leases import expire_one, first_to_expire
+from quorate.consensus.fsm.tasks.leases import HOUSEKEEPING_BUDGET, expire_one, first_to_expire
 from quorate.consensus.fsm.tasks.schedules import release_one
 from quorate.consensus.fsm.tasks.tombstones import drop, is_unused, next_expiry
 from quorate.consensus.fsm.tasks.transitions import make_ready
 
-BUDGET = 1_000
+BUDGET = HOUSEKEEPING_BUDGET
 FOREVER = 1 << 62
 
 NextDue = Callable[[Store, Any], int | None]

@@ -16,9 +16,16 @@ from quorate.consensus.fsm.idempotency import KeyUse, find_duplicate
 from quorate.consensus.fsm.proposal_dedup import ACKNOWLEDGED, ProposalDedup
 from quorate.consensus.fsm.queries import kv, reservations, tasks
 from quorate.consensus.fsm.queries.coordination import CoordinationQueries
-from quorate.consensus.fsm.queries.explain import PeerEligibility, TaskExplanation, explain_task, peer_eligibility
+from quorate.consensus.fsm.queries.explain import (
+    PeerEligibility,
+    TaskExplanation,
+    cluster_blocking_reason,
+    explain_task,
+    peer_eligibility,
+)
 from quorate.consensus.fsm.queries.groups import GroupQueries
 from quorate.consensus.fsm.queries.reconciliation import ReconciliationQueries
+from quorate.consensus.fsm.queries.routing import ArgumentRouter
 from quorate.consensus.fsm.queries.schedules import ScheduleQueries
 from quorate.consensus.fsm.queries.tasks import TaskFilter, TaskSelection
 from quorate.consensus.fsm.reconciliation.conflicts import record_ended_tasks
@@ -34,11 +41,12 @@ from quorate.consensus.fsm.resources import join_tokens
 from quorate.consensus.fsm.resources.priority import expected_ms
 from quorate.consensus.fsm.resources.priority_recompute import recompute_priorities
 from quorate.consensus.fsm.snapshot import IncrementalSnapshot, StoreLoader
+from quorate.consensus.fsm.store import slots
 from quorate.consensus.fsm.store.purged import Span, is_purged, purged_spans
+from quorate.consensus.fsm.store.slots import SlotUsage
 from quorate.consensus.fsm.store.store import Store
-from quorate.consensus.fsm.store.versions import has_version, runnable_keys
 from quorate.consensus.fsm.tasks import leases
-from quorate.consensus.fsm.tasks.eligibility import blocking_reason, class_blocking_reason, count_by_blocking_reason
+from quorate.consensus.fsm.tasks.eligibility import class_blocking_reason, count_by_blocking_reason
 from quorate.consensus.fsm.tasks.poison import record_peer_activity
 from quorate.consensus.protocol.commands import Applied, Limits, Op
 from quorate.consensus.protocol.events import Event
@@ -83,6 +91,7 @@ class StateMachine:
         self.pauses: dict[tuple[str, str], PauseRecord] = self._store.pauses.records
         self.schedules = ScheduleQueries(self._store)
         self.breakers: dict[BreakerKey, Breaker] = self._store.breakers.records
+        self.router = ArgumentRouter(self._store)
         self.kv = kv.KvQueries(self._store)
         self.groups = GroupQueries(self._store)
         self.coordination = CoordinationQueries(self._store)
@@ -226,26 +235,32 @@ class StateMachine:
 
         def eligible_keys(keys: SortedInts) -> Iterable[int] | None:
             is_blocked = class_blocking_reason(store, by_seq[keys.head[0] & SEQ_MASK], session)
-            return None if is_blocked else runnable_keys(store, session, keys)
+            return None if is_blocked else self.router.runnable_keys(session, keys)
 
         return [by_seq[seq] for seq in store.ready.head(session.info.handlers, limit, eligible_keys)]
 
-    def assignment_candidates(self, session: PeerSession, limit: int) -> list[Task]:
-        """Return the ready tasks that a peer may claim, plus tasks that have waited too long for resources.
+    def assignment_candidates(self, session: PeerSession, handlers: Collection[str], limit: int) -> list[Task]:
+        """Return the ready tasks for `handlers` that a peer may claim, plus tasks that are starved of resources.
 
         The long-waiting tasks are included so that the peer can keep resources free for them.
         """
-        return reservations.assignment_candidates(self._store, session, limit)
+        return reservations.assignment_candidates(self._store, self.router, session, handlers, limit)
 
-    def with_version(self, task: Task) -> Mapping[str, PeerSession]:
-        """Return the sessions of the peers that have the handler version that a rollout selects for the task."""
-        if task.current_handler not in self.rollouts:
-            return self.sessions
-        return {peer: session for peer, session in self.sessions.items() if has_version(self._store, session, task)}
+    def takes_tasks(self, peer: str) -> bool:
+        """Return whether a peer is neither paused nor held back by its circuit breaker."""
+        return ("peer", peer) not in self.pauses and ("peer", peer) not in self._store.breaker_index.tripped
+
+    def is_async(self, handler: str, peer: str) -> bool:
+        """Return whether a peer declares the handler as `async def`."""
+        return slots.is_async(self._store, handler, peer)
+
+    def slot_usage(self, session: PeerSession, for_async: bool) -> SlotUsage:
+        """Return a peer's slots for async handlers or for sync handlers."""
+        return slots.slot_usage(self._store, session, for_async)
 
     def reserving_peer(self, task: Task) -> str:
         """Return the peer that keeps resources free for a task that has waited too long for them, or ""."""
-        return reservations.reserving_peer(self._store, task)
+        return reservations.reserving_peer(self._store, self.router, task)
 
     def live_in(self, namespace: str) -> int:
         """Return the number of unfinished tasks in a namespace."""
@@ -261,19 +276,19 @@ class StateMachine:
 
     def count_by_blocking_reason(self) -> dict[str, int]:
         """Count the ready tasks by the reason why no peer can start them. Startable tasks have the key ""."""
-        return count_by_blocking_reason(self._store)
+        return count_by_blocking_reason(self._store, self.blocking_reason)
 
     def blocking_reason(self, task: Task) -> str:
         """Return why no peer can run a ready task, or "" if one can."""
-        return blocking_reason(self._store, task, None)
+        return cluster_blocking_reason(self._store, self.router, task)
 
     def peer_eligibility(self, task: Task) -> tuple[PeerEligibility, ...]:
         """Return, for each peer, whether it could run the task once the task is ready, and if not, why."""
-        return peer_eligibility(self._store, task)
+        return peer_eligibility(self._store, self.router, task)
 
     def explain(self, task: Task) -> TaskExplanation:
         """Return a ready task's queue position and the reasons that block it on each peer."""
-        return explain_task(self._store, task)
+        return explain_task(self._store, self.router, task)
 
     def expected_ms(self, handler: str) -> int:
         """Return the mean run time of a handler's successful attempts, or 0 if it is unknown."""

@@ -57,7 +57,7 @@ class IslandAssigner:
             ):
                 runners[task.task] = DUPLICATE
                 continue
-            runner = self._choose_runner(owner, task.handler, capacities)
+            runner = self._choose_runner(owner, task, capacities)
             if runner is None:
                 continue
             runners[task.task] = runner
@@ -68,7 +68,9 @@ class IslandAssigner:
                 del self._key_owners[next(iter(self._key_owners))]
         return runners
 
-    def _choose_runner(self, owner: PeerId, handler: str, capacities: dict[PeerId, RunnerCapacity]) -> PeerId | None:
+    def _choose_runner(
+        self, owner: PeerId, task: UnassignedTask, capacities: dict[PeerId, RunnerCapacity]
+    ) -> PeerId | None:
         """Return the peer with the most free slots.
 
         In a tie, the peer that stores the task wins, because the task then does not have to be sent anywhere.
@@ -76,7 +78,7 @@ class IslandAssigner:
         free = {
             peer: capacity.free_slots - self._reserved.get(peer, 0)
             for peer, capacity in capacities.items()
-            if handler in capacity.handlers
+            if task.handler in capacity.handlers and peer not in task.excluded
         }
         eligible = [peer for peer, slots in free.items() if slots > 0]
         return min(eligible, key=lambda peer: (-free[peer], peer != owner, peer), default=None)

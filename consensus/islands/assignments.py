@@ -71,7 +71,10 @@ class OutboxAssignments:
         return task in self.active or self._duplicates.get(task, 0.0) > now
 
     def unassigned(
-        self, is_runnable: Callable[[NewTask], bool], limit: int = MAX_REQUESTED
+        self,
+        is_runnable: Callable[[NewTask], bool],
+        rejecting_peers: Callable[[str, bytes], tuple[PeerId, ...]],
+        limit: int = MAX_REQUESTED,
     ) -> tuple[UnassignedTask, ...]:
         """Return up to `limit` runnable tasks that are not assigned to a peer yet."""
         for task in [task for task in self._unassigned.values() if not is_runnable(task)]:
@@ -81,7 +84,12 @@ class OutboxAssignments:
             if is_runnable(task):
                 self._unassigned[task.id] = task
         return tuple(
-            [UnassignedTask(item.id, item.namespace, item.key, item.handler) for item in self._unassigned.values()]
+            [
+                UnassignedTask(
+                    item.id, item.namespace, item.key, item.handler, rejecting_peers(item.handler, item.args)
+                )
+                for item in self._unassigned.values()
+            ]
         )
 
     def assign(

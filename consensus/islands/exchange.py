@@ -49,6 +49,9 @@ class ExchangeHost(Protocol):
     def is_runnable(self, task: NewTask) -> bool:
         """Return whether a task is still in the outbox and can run now."""
 
+    def rejecting_peers(self, handler: str, args: bytes) -> tuple[PeerId, ...]:
+        """Return the peers that must not get a task, because another peer's handler accepts its arguments."""
+
     def waiting_task(self, task: TaskId) -> NewTask | None:
         """Return a task from this peer's outbox, unless it already has a result."""
 
@@ -120,7 +123,7 @@ class IslandExchange:
 
     def request_assignments(self, now: float) -> None:
         """Ask the leader of the minority partition to assign the runnable tasks in this peer's outbox."""
-        unassigned = self.assignments.unassigned(self._island.is_runnable)
+        unassigned = self.assignments.unassigned(self._island.is_runnable, self._island.rejecting_peers)
         if not unassigned:
             return
         leader = self._view.members(now)[0]

@@ -207,6 +207,9 @@ class Island:
         scopes = (("cluster", ""), ("namespace", task.namespace), ("queue", queue), ("handler", task.handler))
         return not any(key in pauses for key in scopes)
 
+    def rejecting_peers(self, handler: str, args: bytes) -> tuple[PeerId, ...]:
+        return self._replica.machine.router.rejecting_peers(handler, args)
+
     def waiting_task(self, task: TaskId) -> NewTask | None:
         return None if task in self.offline_log.results else self._outbox.waiting_task(task)
 

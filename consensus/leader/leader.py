@@ -224,9 +224,8 @@ class Leader:
         if peer in self._replica.raft.voters:
             self._skew.record(peer, message.wall_ms, now)
         self.transfer_policy.record_health(peer, LeaderHealth(message.flush_ms, message.loop_lag_ms), now)
-        self._replica.send(
-            peer, StatusReportReply(message.wall_ms - own + self.skew_ms, self._replica.raft.replication_lag())
-        )
+        skew_ms = message.wall_ms - own + self.skew_ms
+        self._replica.send(peer, StatusReportReply(skew_ms, self._replica.raft.replication_lag(), message.sent_at))
 
     def on_status_reply(self, message: StatusReportReply) -> None:
         if not self._replica.raft.leading:

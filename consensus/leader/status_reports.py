@@ -34,7 +34,7 @@ class StatusReporter:
         if leader == self._replica.settings.me:
             self._transfer_policy.record_health(leader, health, now)
         elif not self._replica.send(
-            leader, StatusReport(self._replica.ports.clock.wall_ms(), health.flush_ms, health.loop_lag_ms)
+            leader, StatusReport(self._replica.ports.clock.wall_ms(), health.flush_ms, health.loop_lag_ms, now)
         ):
             self._next_at = now + self._replica.settings.heartbeat_s
 

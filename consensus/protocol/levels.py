@@ -45,6 +45,7 @@ LEVELS: Mapping[int, FeatureLevel] = {
             commands.CloseSession,
             commands.Submit,
             commands.Claim,
+            commands.WithdrawClaim,
             commands.Finish,
             commands.MakeReady,
             commands.Cancel,
@@ -109,8 +110,8 @@ LEVELS: Mapping[int, FeatureLevel] = {
         ),
         fields={ScheduleSpec: ("config", "overrides")},
         hints={
-            Declaration: ("idempotent", "islands"),
-            commands.PeerDescriptor: ("versions",),
+            Declaration: ("idempotent", "islands", "is_async", "signatures"),
+            commands.PeerDescriptor: ("versions", "threads", "async_slots"),
             commands.FireSchedule: ("priority_offset_ms",),
             commands.TriggerSchedule: ("priority_offset_ms",),
             TaskOptions: ("precomputed_recovery",),

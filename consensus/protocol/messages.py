@@ -190,6 +190,8 @@ class StatusReport(msgspec.Struct, frozen=True, array_like=True, tag="b"):
     wall_ms: int
     flush_ms: int = 0
     loop_lag_ms: int = 0
+    sent_at: float = 0.0
+    """The sender's monotonic time. The reply repeats it, so that the sender can measure the round trip."""
 
 
 class StatusReportReply(msgspec.Struct, frozen=True, array_like=True, tag="br"):
@@ -198,6 +200,13 @@ class StatusReportReply(msgspec.Struct, frozen=True, array_like=True, tag="br"):
     median_skew_ms: int
     replication_lag: dict[str, int] = {}
     """The number of entries by which each member trails the leader."""
+    report_sent_at: float = 0.0
+
+
+class ConfirmClaims(msgspec.Struct, frozen=True, array_like=True, tag="cc"):
+    """The leader's permission to start the attempts that were claimed on the recipient's behalf."""
+
+    fences: tuple[int, ...]
 
 
 class TransferLeader(msgspec.Struct, frozen=True, array_like=True, tag="ho"):
@@ -266,6 +275,8 @@ class UnassignedTask(msgspec.Struct, frozen=True, array_like=True):
     namespace: str
     key: str
     handler: str
+    excluded: tuple[str, ...] = ()
+    """The peers whose handler did not accept the task's arguments when the partition began."""
 
 
 class AssignmentRequest(msgspec.Struct, frozen=True, array_like=True, tag="iap"):
@@ -323,6 +334,7 @@ Message = (
     | HistoryReply
     | StatusReport
     | StatusReportReply
+    | ConfirmClaims
     | HashVerdict
     | TransferLeader
     | TransferLeaderReply

@@ -6,6 +6,7 @@ from quorate.consensus.protocol.ports import Clock, PeerId
 from quorate.consensus.raft.components import RaftComponents
 from quorate.consensus.raft.core.context import RaftContext
 from quorate.consensus.raft.core.state import RaftState
+from quorate.consensus.raft.progress import FollowerProgress
 
 
 class RaftView(RaftState):
@@ -118,6 +119,10 @@ class RaftView(RaftState):
     def match_index(self, peer: PeerId) -> int:
         """On the leader, return the last index that a follower is known to have flushed."""
         return self._components.replication.progress[peer].match
+
+    def follower_progress(self, peer: PeerId) -> FollowerProgress | None:
+        """Return a follower's replication progress, or None if this peer is not its leader."""
+        return self._components.replication.progress.get(peer) if self.leading else None
 
     @property
     def newest_snapshot(self) -> tuple[int, int, int]:

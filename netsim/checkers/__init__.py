@@ -25,6 +25,7 @@ from quorate.netsim.checkers.raft.reads import ReadsSeeAcknowledged
 from quorate.netsim.checkers.raft.states import EqualStates, FullStates
 from quorate.netsim.checkers.raft.timestamps import BoundedTimestamps
 from quorate.netsim.checkers.raft.voters import DiskTracker, VotersCaughtUp, VotersOverlap
+from quorate.netsim.checkers.scheduling.arguments import ArgumentsAccepted
 from quorate.netsim.checkers.scheduling.breakers import BreakersEnforced
 from quorate.netsim.checkers.scheduling.deadlines import DeadlinesEnforced
 from quorate.netsim.checkers.scheduling.declared_schedules import DeclaredSchedules
@@ -34,7 +35,7 @@ from quorate.netsim.checkers.scheduling.placement import PlacementEnforced
 from quorate.netsim.checkers.scheduling.quotas import QuotasEnforced, ThrottlesEnforced
 from quorate.netsim.checkers.scheduling.rollouts import RolloutsEnforced
 from quorate.netsim.checkers.scheduling.schedules import OccurrenceOnce
-from quorate.netsim.checkers.tasks.attempts import IncreasingFences, OneHolder
+from quorate.netsim.checkers.tasks.attempts import IncreasingFences, OneHolder, WithdrawnNeverStarted
 from quorate.netsim.checkers.tasks.checkpoints import CheckpointResumes
 from quorate.netsim.checkers.tasks.claims import ClaimedInTime
 from quorate.netsim.checkers.tasks.dependencies import DependencyOrder
@@ -81,6 +82,7 @@ def all_checkers(world: World, record: ClientRecord) -> list[Checker]:
         FullStates(world, progress),
         IncreasingFences(world, event_log),
         OneHolder(event_log),
+        WithdrawnNeverStarted(world, event_log),
         OneResult(world, event_log, record),
         RetriesEnforced(event_log),
         DependencyOrder(event_log),
@@ -126,6 +128,7 @@ def scheduling_checkers(world: World, record: ClientRecord, ledger: Ledger) -> l
         ThrottlesEnforced(ledger),
         PlacementEnforced(world, ledger),
         RolloutsEnforced(world, ledger),
+        ArgumentsAccepted(ledger),
         NoStarvation(world, ledger),
         DeadlinesEnforced(ledger),
         DelaysEnforced(record, ledger),

@@ -54,6 +54,6 @@ def _merge_conditions(reversed_parents: Sequence[Profile]) -> Conditions:
     conditions = Conditions(**{name: value for name, value in settings if value != defaults[name]})
     if not conditions.regions:
         return conditions
-    # Give these peers every version. A task pinned to a region that lacks its version would never run.
+    # Give these peers every version and the current code. A task pinned to a region without its code would never run.
     all_versions = tuple(sorted({version for versions in conditions.versions.values() for version in versions}))
-    return replace(conditions, versions=dict.fromkeys(conditions.versions, all_versions))
+    return replace(conditions, versions=dict.fromkeys(conditions.versions, all_versions), outdated=())

@@ -188,7 +188,7 @@ PROFILES = {
             peers=(4, 4),
             seconds=6.0,
             controls={"rollouts": 1.2},
-            conditions=Conditions(versions={"b": ("1", "2"), "c": ("2",), "d": ("1", "2")}),
+            conditions=Conditions(versions={"b": ("1", "2"), "c": ("2",), "d": ("1", "2")}, outdated=("a",)),
         ),
         Profile(
             name="transfer",

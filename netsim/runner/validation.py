@@ -169,7 +169,7 @@ def _check_topology(conditions: Conditions) -> Iterator[ScenarioProblem]:
                     field, f"peer {peer} is already in region {region_of[peer]}", "list each peer in only one region"
                 )
             region_of[peer] = region
-    for name in ("resources", "versions"):
+    for name in ("resources", "versions", "outdated"):
         for peer in getattr(conditions, name):
             if peer not in names:
                 yield ScenarioProblem(f"conditions.{name}.{peer}", "unknown peer", f"use one of {join_names(names)}")

@@ -57,6 +57,8 @@ class Conditions(_Data, frozen=True):
     """The resources of each peer, in thousandths of a unit."""
     versions: dict[str, tuple[str, ...]] = {}
     """The handler versions installed on each peer. The default is version 1."""
+    outdated: tuple[str, ...] = ()
+    """The peers that run older code, as during a rolling deploy. Their handler accepts only tasks without arguments."""
     leader_min_tenure_s: float = 30.0
     """Minimum time for which a peer leads before an automatic leadership transfer."""
     leader_regions: tuple[str, ...] = ()

@@ -14,7 +14,7 @@ from quorate.consensus.replica.settings import LeadershipSettings, PeerSettings
 from quorate.netsim.scenario.operations import RATE_BOUND
 from quorate.netsim.scenario.scenario import Conditions
 from quorate.netsim.world.workers import HANDLER, MERGE_HANDLER, SLOTS
-from quorate.scheduling.model.declaration import Declaration
+from quorate.scheduling.model.declaration import Declaration, Signature
 
 HANDLERS: Final = (HANDLER, MERGE_HANDLER, "builtin.noop")
 NEWEST_LEVEL_DECLARATION: Final = Declaration(HANDLER, idempotent=True)
@@ -43,9 +43,12 @@ def build_settings(
 
 
 def build_session_info(conditions: Conditions, peer: PeerId, base: PeerDescriptor, newest_level: int) -> PeerDescriptor:
-    """Add a peer's region, resources and handler versions to the `base` info that all peers share."""
+    """Add a peer's region, resources, handler signature and versions to the `base` info that all peers share."""
     if conditions.initial_level < NEWEST <= newest_level:
         base = replace(base, declared=(NEWEST_LEVEL_DECLARATION,))
+    if conditions.outdated:
+        signature = Signature(var_keyword=peer not in conditions.outdated)
+        base = replace(base, declared=(Declaration(HANDLER, signature, idempotent=bool(base.declared)),))
     if peer in conditions.versions:
         base = replace(base, versions={HANDLER: conditions.versions[peer]})
     region = next((name for name, peers in conditions.regions.items() if peer in peers), "")

@@ -138,7 +138,7 @@ def _declare_versions(versions: dict[str, Handler]) -> Declaration:
     oldest = versions[oldest_version(versions)]
     handlers = [*(versions[version] for version in sorted(versions)), oldest]
     schedules = {schedule.full_name: schedule for handler in handlers for schedule in handler.schedules}
-    return replace(declare(oldest), schedules=tuple(schedules.values()))
+    return replace(declare(oldest, versions.values()), schedules=tuple(schedules.values()))
 
 
 def _check_importable(handler: Handler) -> None:

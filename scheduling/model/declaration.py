@@ -6,7 +6,7 @@ checks the arguments against the real function.
 """
 
 import inspect
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Annotated, Any
 
 import msgspec
@@ -54,10 +54,27 @@ class Declaration(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknow
     idempotent: bool = False
     islands: IslandRule = EMPTY_ISLAND_RULE
     schedules: tuple[ScheduleDeclaration, ...] = ()
+    is_async: bool = False
+    """Whether the handler is an `async def` function, which counts towards a peer's async concurrency limit."""
+    signatures: Annotated[dict[str, Signature | None], msgspec.Meta(max_length=64)] = {}
+    """The signature of each newer version on the peer that differs from `signature`, which is the oldest version's."""
+
+    def of_version(self, version: str) -> "Declaration":
+        """Return the declaration with the signature of one version. "" selects the oldest version."""
+        if version not in self.signatures:
+            return self
+        return msgspec.structs.replace(self, signature=self.signatures[version])
 
 
-def declare(handler: Handler) -> Declaration:
-    """Build the declaration that a peer publishes for `handler`."""
+def declare(handler: Handler, versions: Iterable[Handler] = ()) -> Declaration:
+    """Build the declaration that a peer publishes for `handler`, the oldest of the peer's `versions` of it."""
+    declaration = _declare_version(handler)
+    signatures = {other.version: _declare_version(other).signature for other in versions if other is not handler}
+    differing = {version: found for version, found in sorted(signatures.items()) if found != declaration.signature}
+    return msgspec.structs.replace(declaration, signatures=differing) if differing else declaration
+
+
+def _declare_version(handler: Handler) -> Declaration:
     timeout_s = handler.timeout_s
     return Declaration(
         name=handler.name,
@@ -71,6 +88,7 @@ def declare(handler: Handler) -> Declaration:
         idempotent=handler.idempotent,
         islands=handler.islands,
         schedules=handler.schedules,
+        is_async=handler.is_async,
     )
 
 
@@ -109,13 +127,20 @@ def accepts_arguments(declaration: Declaration, args: bytes) -> bool:
 
     False means that the handler would certainly reject them. The function is deterministic and never raises.
     """
+    return find_json_mismatch(declaration, args) is None
+
+
+def find_json_mismatch(declaration: Declaration, args: bytes) -> ArgumentMismatch | None:
+    """Return why a handler with this declaration would reject a task's JSON arguments, or None."""
     if declaration.signature is None:
-        return True
+        return None
     try:
         decoded = msgspec.json.decode(args) if args else {}
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
-        return False
-    return isinstance(decoded, dict | list) and find_mismatch(declaration.signature, decoded) is None
+        decoded = None
+    if not isinstance(decoded, dict | list):
+        return ArgumentMismatch("", "expected a JSON array or object")
+    return find_mismatch(declaration.signature, decoded)
 
 
 def find_mismatch(signature: Signature, args: Sequence[Any] | Mapping[str, Any]) -> ArgumentMismatch | None:

@@ -165,6 +165,8 @@ class Task(msgspec.Struct, array_like=True, gc=False):
     """Total number of timeline events, including those that were dropped."""
     options: TaskOptions | None = None
     runtime: TaskRuntime | None = None
+    delegated: bool = False
+    """Whether the latest attempt was claimed on behalf of its peer, which then needs a confirmation to start it."""
 
     @property
     def current_handler(self) -> str:

@@ -27,6 +27,8 @@ class PeerLoad(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True,
     """Share of finished attempts that raised a handler error, in thousandths."""
     mean_ms: Ms = 0
     """Mean run time of finished attempts, or 0 if there are none."""
+    leader_rtt_ms: Ms = 0
+    """The shortest recent round trip to the Raft leader, or 0 on the leader and before the first measurement."""
 
 
 class PlacementRequest(msgspec.Struct, frozen=True):

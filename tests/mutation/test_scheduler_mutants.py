@@ -56,7 +56,7 @@ def reserve_capacity_on_every_peer(patch: pytest.MonkeyPatch) -> None:
     keep = CapacityLedger.reserve
 
     def everywhere(self: CapacityLedger, peer: str, requires: Mapping[str, int]) -> Collection[str]:
-        for each in self.free_slots if peer else ():
+        for each in self.held if peer else ():
             keep(self, each, requires)
         return []
 

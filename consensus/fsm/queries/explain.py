@@ -5,16 +5,19 @@ Invariant: an explanation runs the checks that are applied when a peer claims th
 
 import msgspec
 
+from quorate.consensus.fsm.queries.routing import ArgumentRouter
 from quorate.consensus.fsm.records.breakers import Breaker
 from quorate.consensus.fsm.records.core import PeerSession
 from quorate.consensus.fsm.records.namespaces import PauseRecord, ThrottleState
 from quorate.consensus.fsm.records.sort_keys import order_key, priority_offset_of
 from quorate.consensus.fsm.resources import pauses
 from quorate.consensus.fsm.resources.priority import expected_ms
+from quorate.consensus.fsm.store.capacity import NO_FREE_PEER, NO_SUITABLE_PEER, has_capacity, is_suitable
+from quorate.consensus.fsm.store.slots import slot_usage_for
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.store.throttles import key_of
 from quorate.consensus.fsm.store.versions import has_version, version_for, versions_of
-from quorate.consensus.fsm.tasks.eligibility import blocking_reason
+from quorate.consensus.fsm.tasks.eligibility import blocking_reason, class_blocking_reason
 from quorate.scheduling.model.task import Task
 from quorate.scheduling.placement.constraints import format_constraint, unmet_constraints
 from quorate.scheduling.placement.resources import to_units
@@ -53,11 +56,11 @@ class TaskExplanation(msgspec.Struct, frozen=True):
     """The circuit breaker of the task's handler, unless it is closed."""
 
 
-def explain_task(store: Store, task: Task) -> TaskExplanation:
+def explain_task(store: Store, router: ArgumentRouter, task: Task) -> TaskExplanation:
     sessions = [store.sessions.records[peer] for peer in sorted(store.sessions.records)]
-    peers = peer_eligibility(store, task)
+    peers = peer_eligibility(store, router, task)
     slots = [
-        session.slots
+        slot_usage_for(store, session, task.current_handler).total
         for session, eligibility in zip(sessions, peers, strict=True)
         if eligibility.blocking_reason in ("", BUSY)
     ]
@@ -77,11 +80,22 @@ def explain_task(store: Store, task: Task) -> TaskExplanation:
     )
 
 
-def peer_eligibility(store: Store, task: Task) -> tuple[PeerEligibility, ...]:
+def peer_eligibility(store: Store, router: ArgumentRouter, task: Task) -> tuple[PeerEligibility, ...]:
     """Return each peer's eligibility to run the task if it were ready, sorted by peer ID."""
     return tuple(
-        [_eligibility_on(store, task, store.sessions.records[peer]) for peer in sorted(store.sessions.records)]
+        [_eligibility_on(store, router, task, store.sessions.records[peer]) for peer in sorted(store.sessions.records)]
     )
+
+
+def cluster_blocking_reason(store: Store, router: ArgumentRouter, task: Task) -> str:
+    """Return why no peer can start a ready task, or "" if one can."""
+    reason, route = blocking_reason(store, task, None), router.route(task)
+    if route is None or reason not in ("", NO_SUITABLE_PEER, NO_FREE_PEER):
+        return reason
+    suitable = [session for session in router.sessions_for(task).values() if is_suitable(session, task)]
+    if not suitable:
+        return NO_SUITABLE_PEER
+    return "" if any(has_capacity(store, session, task) for session in suitable) else NO_FREE_PEER
 
 
 def _ahead(store: Store, task: Task) -> int:
@@ -90,14 +104,19 @@ def _ahead(store: Store, task: Task) -> int:
     return store.ready.ahead_of(task, order_key(task))
 
 
-def _eligibility_on(store: Store, task: Task, session: PeerSession) -> PeerEligibility:
+def _eligibility_on(store: Store, router: ArgumentRouter, task: Task, session: PeerSession) -> PeerEligibility:
     if task.current_handler not in session.info.handlers:
         return PeerEligibility(session.peer, NO_HANDLER, (f"handler {task.current_handler}",))
-    name = blocking_reason(store, task, session)
+    route = router.route(task)
+    if route is not None and session.peer not in route and has_version(store, session, task):
+        return PeerEligibility(session.peer, NO_SUITABLE_PEER, (router.describe_mismatch(task, session.peer),))
+    is_routed = route is not None and session.peer in route
+    name = (class_blocking_reason if is_routed else blocking_reason)(store, task, session)
     if name:
         return PeerEligibility(session.peer, name, _missing(store, task, session))
-    if session.running >= session.slots:
-        return PeerEligibility(session.peer, BUSY, (f"a free slot: all {session.slots} are in use",))
+    usage = slot_usage_for(store, session, task.current_handler)
+    if usage.free <= 0:
+        return PeerEligibility(session.peer, BUSY, (f"a free slot: all {usage.total} are in use",))
     return PeerEligibility(session.peer, "")
 
 

@@ -7,14 +7,15 @@ Invariant: reservations are computed from the state alone, so all peers agree on
 choose tasks, but the state machine does not reject a claim that ignores one.
 """
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 
+from quorate.consensus.fsm.queries.routing import ArgumentRouter
 from quorate.consensus.fsm.records.core import PeerSession
 from quorate.consensus.fsm.records.sort_keys import SEQ_MASK, SortedInts
 from quorate.consensus.fsm.store.capacity import NO_FREE_PEER
+from quorate.consensus.fsm.store.slots import slot_usage_for
 from quorate.consensus.fsm.store.store import Store
-from quorate.consensus.fsm.store.versions import runnable_keys
-from quorate.consensus.fsm.tasks.eligibility import blocking_reason, class_blocking_reason
+from quorate.consensus.fsm.tasks.eligibility import class_blocking_reason
 from quorate.scheduling.model.hlc import wall_ms_of
 from quorate.scheduling.model.task import Task
 from quorate.scheduling.placement.affinity import by_affinity
@@ -32,8 +33,10 @@ one task at a time.
 """
 
 
-def assignment_candidates(store: Store, session: PeerSession, limit: int) -> list[Task]:
-    """Return the first `limit` ready tasks that a peer may claim, in queue order.
+def assignment_candidates(
+    store: Store, router: ArgumentRouter, session: PeerSession, handlers: Collection[str], limit: int
+) -> list[Task]:
+    """Return the first `limit` ready tasks for `handlers` that a peer may claim, in queue order.
 
     The list also includes tasks that have waited too long for resources, so that the peer can keep resources free for
     them. They do not count towards `limit`. Of several such tasks with identical requirements, only the first is
@@ -47,7 +50,7 @@ def assignment_candidates(store: Store, session: PeerSession, limit: int) -> lis
         task = by_seq[first & SEQ_MASK]
         reason = class_blocking_reason(store, task, session)
         if not reason:
-            return runnable_keys(store, session, keys)
+            return router.runnable_keys(session, keys)
         if reason != NO_FREE_PEER or not _is_starved(store, task):
             return None
         starved.add(task.seq)
@@ -55,7 +58,7 @@ def assignment_candidates(store: Store, session: PeerSession, limit: int) -> lis
 
     found: list[Task] = []
     left, starved_left = limit, MAX_STARVED_CLASSES
-    for seq in store.ready.iter_seqs(session.info.handlers, select):
+    for seq in store.ready.iter_seqs(handlers, select):
         if seq not in starved:
             found.append(by_seq[seq])
             left -= 1
@@ -67,16 +70,16 @@ def assignment_candidates(store: Store, session: PeerSession, limit: int) -> lis
     return found
 
 
-def reserving_peer(store: Store, task: Task) -> str:
+def reserving_peer(store: Store, router: ArgumentRouter, task: Task) -> str:
     """Return the peer that keeps resources free for a task that has waited too long for them, or "" if none does."""
     if not _is_starved(store, task):
         return ""
     suitable = []
-    for session in store.sessions.records.values():
+    for session in router.sessions_for(task).values():
         if task.current_handler not in session.info.handlers or not session.slots:
             continue
-        reason = blocking_reason(store, task, session)
-        if not reason and session.running < session.slots:
+        reason = class_blocking_reason(store, task, session)
+        if not reason and slot_usage_for(store, session, task.current_handler).free > 0:
             return ""
         if reason == NO_FREE_PEER:
             suitable.append(session.peer)

@@ -64,6 +64,8 @@ class PeerSession(msgspec.Struct, array_like=True):
     """Number of attempts running on the peer."""
     load: PeerLoad = PeerLoad()
     """The load that the peer reported when it last renewed its session."""
+    missed_claim: bool = False
+    """Whether a claim made on the peer's behalf was withdrawn since its last renewal. Placement then avoids it."""
 
 
 class NotifyState(IntEnum):
@@ -147,6 +149,12 @@ class HandlerRecord(msgspec.Struct, array_like=True, gc=False):
 
     name: str
     declared: Declaration | None = None
+    differing: dict[str, Declaration] = {}
+    """The declaration of each live peer that differs from `declared`, as during a rolling deploy."""
+
+    def declaration_on(self, peer: str) -> Declaration | None:
+        """Return the declaration of a live peer that provides the handler."""
+        return self.differing.get(peer, self.declared)
 
 
 class IdempotencyRecord(msgspec.Struct, frozen=True, array_like=True, gc=False):

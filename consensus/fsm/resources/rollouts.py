@@ -115,6 +115,15 @@ def assign_variants(store: Store, task: Task) -> None:
     task.runtime.version, task.runtime.rollouts = version, tuple(sorted(names))
 
 
+def override_version(store: Store, task: Task, version: str) -> None:
+    """Give an attempt that has just started the other version of its handler's rollout."""
+    task.runtime = task.runtime or TaskRuntime()
+    rollout = store.rollouts.records[task.current_handler]
+    others = {name for name in task.runtime.rollouts if name != rollout.name}
+    names = others | {rollout.name} if version == rollout.new else others
+    task.runtime.version, task.runtime.rollouts = version, tuple(sorted(names))
+
+
 def _covers(rollout: RolloutRecord, task: Task) -> bool:
     """Return whether a rollout applies to the task.
 

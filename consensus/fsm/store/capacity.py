@@ -26,10 +26,23 @@ NOTHING: Final[Mapping[str, int]] = MappingProxyType({})
 
 
 class ResourceUsage:
-    """Resources allocated to running attempts, by peer and resource name."""
+    """The resources and slots that running attempts use on each peer."""
 
     def __init__(self) -> None:
         self._by_peer: dict[str, dict[str, int]] = {}
+        self._attempts: dict[str, dict[str, int]] = {}
+
+    def attempts_by_handler(self, peer: str) -> Mapping[str, int]:
+        return self._attempts.get(peer, NOTHING)
+
+    def count_attempt(self, task: Task, change: int) -> None:
+        """Add `change` to the number of attempts of the task's handler on the task's peer."""
+        counts, handler = self._attempts.setdefault(task.peer, {}), task.current_handler
+        count = counts[handler] = counts.get(handler, 0) + change
+        if not count:
+            del counts[handler]
+            if not counts:
+                del self._attempts[task.peer]
 
     def on_peer(self, peer: str) -> Mapping[str, int]:
         return self._by_peer.get(peer, NOTHING)

@@ -219,6 +219,7 @@ class Store(Tables):
         elif state is RUNNING:
             self.namespace_counts[task.namespace].running += 1
             self.running.setdefault(task.peer, {})[task.id] = task
+            self.resource_usage.count_attempt(task, 1)
             if task.options is not None:
                 self._enter_running(task)
             if task.due_ms:
@@ -248,6 +249,7 @@ class Store(Tables):
             del held[task.id]
             if not held:
                 del self.running[task.peer]
+            self.resource_usage.count_attempt(task, -1)
             if task.options is not None:
                 self._leave_running(task)
             if task.due_ms:

@@ -1,8 +1,8 @@
 """Selection of handler versions during a rollout.
 
 Invariant: a task's version is determined by the task and its handler's rollout, and a peer without that version is
-never granted the task. The ready queue does not separate tasks by version, so it is scanned for tasks that a peer can
-run.
+never granted the task. A claim may name the rollout's other version instead, if only that one accepts the arguments.
+The ready queue does not separate tasks by version, so it is scanned for tasks that a peer can run.
 """
 
 from collections.abc import Iterable, Iterator, Mapping
@@ -10,7 +10,7 @@ from itertools import islice
 from typing import TYPE_CHECKING
 
 from quorate.consensus.fsm.records.sort_keys import SEQ_MASK, SortedInts
-from quorate.scheduling.model.rollout import FIRST_VERSION, active_variants, select_variant
+from quorate.scheduling.model.rollout import FIRST_VERSION, active_variants, in_scope, select_variant
 from quorate.scheduling.model.task import Task
 
 if TYPE_CHECKING:
@@ -20,9 +20,9 @@ if TYPE_CHECKING:
     from quorate.consensus.protocol.commands import PeerDescriptor
 
 SCAN_LIMIT = 500
-"""Limits the search for ready tasks whose handler version a peer provides.
+"""Limits the search for ready tasks for which a peer has the right code.
 
-`_scan` examines this many tasks at the front of the queue, and as many again further back.
+`sample_keys` examines this many tasks at the front of the queue, in its middle and at its end.
 """
 
 
@@ -43,6 +43,16 @@ def has_version(store: "Store", session: "PeerSession", task: Task) -> bool:
         return True
     version = version_for(store, task, session.peer)
     return not version or version in versions_of(session.info, task.current_handler)
+
+
+def allowed_versions(store: "Store", task: Task, session: "PeerSession") -> list[str]:
+    """Return the peer's versions of a handler that a rollout in progress gives to tasks of the same namespace."""
+    rollout = store.rollouts.records.get(task.current_handler)
+    if rollout is None or rollout.kind != "handler" or rollout.state != "in_progress":
+        return []
+    uses_new = rollout.share > 0 and in_scope(rollout, task, session.peer)
+    versions = (rollout.old, rollout.new) if uses_new else (rollout.old,)
+    return [version for version in versions if version in versions_of(session.info, rollout.name)]
 
 
 def missing_versions(rollout: "RolloutRecord", sessions: "Mapping[str, PeerSession]") -> list[str]:
@@ -68,17 +78,20 @@ def runnable_keys(store: "Store", session: "PeerSession", keys: SortedInts) -> I
         return keys
     if {rollout.old, rollout.new} <= set(versions_of(session.info, rollout.name)):
         return keys
-    return (key for key in _scan(store, keys) if has_version(store, session, by_seq[key & SEQ_MASK]))
+    return (key for key in sample_keys(store, keys) if has_version(store, session, by_seq[key & SEQ_MASK]))
 
 
-def _scan(store: "Store", keys: SortedInts) -> Iterator[int]:
-    """Yield a bounded sample of the ready tasks: those at the front of the queue, and a batch from further back.
+def sample_keys(store: "Store", keys: SortedInts) -> Iterator[int]:
+    """Yield a bounded sample of the ready tasks in order: the front of the queue, a batch from the middle, and the end.
 
-    Tasks whose handler version is unavailable accumulate at the front. The second batch starts at a different position
-    after every log entry, so that peers eventually find the runnable tasks behind them.
+    Tasks that a peer cannot run accumulate at the front, and new tasks arrive at the end. The middle batch starts at a
+    different position after every log entry, so that peers eventually find every runnable task.
     """
+    if len(keys) <= 3 * SCAN_LIMIT:
+        yield from keys
+        return
     yield from islice(iter(keys), SCAN_LIMIT)
-    remaining = len(keys) - SCAN_LIMIT
-    if remaining > 0:
-        offset = SCAN_LIMIT + store.now.index * SCAN_LIMIT % remaining
-        yield from islice(keys.irange(keys[offset], None), SCAN_LIMIT)
+    end = len(keys) - SCAN_LIMIT
+    offset = SCAN_LIMIT + store.now.index * SCAN_LIMIT % (end - SCAN_LIMIT)
+    yield from islice(keys.irange(keys[offset], None), min(SCAN_LIMIT, end - offset))
+    yield from keys.irange(keys[end], None)

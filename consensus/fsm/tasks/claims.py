@@ -1,20 +1,26 @@
-"""The `Claim` command, which grants ready tasks to a peer by compare-and-set.
+"""The `Claim` command, which grants ready tasks to a peer by compare-and-set, and `WithdrawClaim`, which undoes it.
 
 Invariant: a claim succeeds only if the task is ready and eligible, its attempt count is still the one that the peer
 observed, and the peer has a live session with a free slot. Every successful claim gets a fencing token greater than all
 earlier ones.
 """
 
+from quorate.consensus.fsm.records.core import PeerSession
+from quorate.consensus.fsm.resources.rollouts import override_version
 from quorate.consensus.fsm.store.store import Store
+from quorate.consensus.fsm.store.versions import allowed_versions
 from quorate.consensus.fsm.tasks import transitions
-from quorate.consensus.fsm.tasks.eligibility import blocking_reason
+from quorate.consensus.fsm.tasks.eligibility import blocking_reason, class_blocking_reason
+from quorate.consensus.fsm.tasks.fence_check import check_fence
 from quorate.consensus.protocol.commands import (
     Applied,
     Claim,
     Done,
+    Refused,
+    WithdrawClaim,
     reject,
 )
-from quorate.scheduling.model.task import State
+from quorate.scheduling.model.task import State, Task
 
 READY = State.READY
 
@@ -31,9 +37,35 @@ def claim(store: Store, command: Claim) -> Applied:
         if task is None or task.state is not READY or task.attempt != attempts or session.running >= session.slots:
             fences.append("")
             continue
-        if blocking_reason(store, task, session):
+        version = command.versions.get(task_id, "")
+        if _is_blocked(store, task, session, version):
             fences.append("")
             continue
         transitions.start(store, task, session.peer, session.incarnation)
+        task.delegated = command.delegated
+        if version:
+            override_version(store, task, version)
         fences.append(str(task.fence))
     return Done(fences)
+
+
+def _is_blocked(store: Store, task: Task, session: PeerSession, version: str) -> bool:
+    if not version:
+        return bool(blocking_reason(store, task, session))
+    return version not in allowed_versions(store, task, session) or bool(class_blocking_reason(store, task, session))
+
+
+def withdraw(store: Store, command: WithdrawClaim) -> Applied:
+    """Undo a delegated claim, and make placement avoid its peer until that peer renews its session."""
+    task = check_fence(store, command.task, command.fence)
+    if isinstance(task, Refused):
+        return task
+    if not task.delegated:
+        return reject("stale_fence", field="fence", fence=command.fence, task=task.id)
+    session = store.sessions.records.get(task.peer)
+    if session is not None:
+        store.sessions.touch(session.peer)
+        session.missed_claim = True
+    transitions.requeue(store, task, "withdrawn", command.reason)
+    task.attempt, task.started_stamp, task.delegated = task.attempt - 1, 0, False
+    return Done()

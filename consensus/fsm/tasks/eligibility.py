@@ -68,7 +68,7 @@ def _plain_blocking_reason(store: Store, task: Task, session: PeerSession) -> st
     return reason
 
 
-def count_by_blocking_reason(store: Store) -> dict[str, int]:
+def count_by_blocking_reason(store: Store, reason_of: Callable[[Task], str]) -> dict[str, int]:
     """Count the ready tasks by the reason why no peer can start them. Startable tasks have the key "".
 
     For speed, one task is checked on behalf of all that share its queue, handler and requirements. Tasks that a
@@ -76,7 +76,7 @@ def count_by_blocking_reason(store: Store) -> dict[str, int]:
     """
     counts: dict[str, int] = {}
     for seq, count in store.ready.class_heads():
-        reason = blocking_reason(store, store.by_seq[seq], None)
+        reason = reason_of(store.by_seq[seq])
         counts[reason] = counts.get(reason, 0) + count
     throttled = store.throttle_index.waiting()
     if throttled:

@@ -33,6 +33,8 @@ from quorate.scheduling.model.task import Task
 
 MAX_SESSIONS = 1_000
 MAX_HANDLERS = 10_000
+HOUSEKEEPING_BUDGET = 1_000
+"""The number of housekeeping steps per log entry."""
 
 DONE = Done()
 
@@ -51,7 +53,9 @@ def open_session(store: Store, command: OpenSession) -> Applied:
     declared_schedules.declare(store, command.peer, command.info.schedules)
     for name in new_handlers:
         store.handlers.put(name, HandlerRecord(name))
-    info = _extract_declarations(store, command.info)
+    if session is not None:
+        _forget_declarations(store, session)
+    info = _extract_declarations(store, command.peer, command.info)
     if session is not None and session.incarnation == command.incarnation:
         _update(store, session, command, info)
         return DONE
@@ -68,18 +72,40 @@ def open_session(store: Store, command: OpenSession) -> Applied:
     return DONE
 
 
-def _extract_declarations(store: Store, info: PeerDescriptor) -> PeerDescriptor:
+def _extract_declarations(store: Store, peer: str, info: PeerDescriptor) -> PeerDescriptor:
     """Store the handler signatures and defaults that a peer published, and return `info` without them.
 
-    If peers declare a handler differently, as during an upgrade, the most recently published declaration is used.
+    If peers declare a handler differently, as during a deploy, the most recently published declaration supplies the
+    defaults. The declarations of the other live peers are retained, so that each task goes to a peer that accepts it.
     """
     served = frozenset(info.handlers)
     for declared in info.declared:
         handler = store.handlers.records.get(declared.name)
         if handler is not None and declared.name in served and handler.declared != declared:
             store.handlers.touch(declared.name)
+            handler.differing = {
+                other: current
+                for other, session in sorted(store.sessions.records.items())
+                if other != peer
+                and declared.name in session.info.handlers
+                and (current := handler.declaration_on(other)) is not None
+                and current != declared
+            }
             handler.declared = declared
     return msgspec.structs.replace(info, declared=(), schedules=())
+
+
+def _forget_declarations(store: Store, session: PeerSession) -> None:
+    for name in session.info.handlers:
+        handler = store.handlers.records[name]
+        if session.peer in handler.differing:
+            store.handlers.touch(name)
+            del handler.differing[session.peer]
+
+
+def _drop_session(store: Store, session: PeerSession) -> None:
+    _forget_declarations(store, session)
+    store.sessions.drop(session.peer)
 
 
 def _update(store: Store, session: PeerSession, command: OpenSession, info: PeerDescriptor) -> None:
@@ -97,7 +123,7 @@ def renew(store: Store, command: RenewSession) -> Applied:
     if session is None or session.incarnation != command.incarnation:
         return _no_session(command)
     store.sessions.touch(session.peer)
-    session.slots, session.load = command.slots, command.load
+    session.slots, session.load, session.missed_claim = command.slots, command.load, False
     session.expires_elapsed = store.now.elapsed + session.ttl_ms
     return DONE
 
@@ -109,7 +135,7 @@ def close(store: Store, command: CloseSession) -> Applied:
         return _no_session(command)
     for task in held_by(store, session):
         requeue(store, task, "requeued", f"peer {session.peer} left")
-    store.sessions.drop(session.peer)
+    _drop_session(store, session)
     _emit(store, "closed", session.peer, session.incarnation)
     return DONE
 
@@ -134,12 +160,12 @@ def expire_one(store: Store, budget: int) -> int:
     """Expire one overdue peer session, and return the work done: one step, plus one per running attempt.
 
     `budget` is the number of steps left for the current log entry. Do nothing and return 0 if it is too small or if no
-    session is overdue.
+    session is overdue. A session with more attempts than a whole budget gets a log entry to itself.
     """
     session = first_to_expire(store)
     if session is None or session.expires_elapsed > store.now.elapsed:
         return 0
-    cost = 1 + session.running
+    cost = min(1 + session.running, HOUSEKEEPING_BUDGET)
     if cost > budget:
         return 0
     loss = _lose_session(store, session, "expired")
@@ -157,7 +183,7 @@ def _lose_session(store: Store, session: PeerSession, kind: str) -> _SessionLoss
     """Remove a session that ended unexpectedly, and requeue or quarantine its tasks."""
     lost = held_by(store, session)
     correlated = record_peer_loss(store, session, lost)
-    store.sessions.drop(session.peer)
+    _drop_session(store, session)
     _emit(store, kind, session.peer, session.incarnation)
     return _SessionLoss(lost, correlated)
 

@@ -74,12 +74,13 @@ from quorate.consensus.protocol.commands.tasks import (
     SnoozeAttempt,
     StageTasks,
     Submit,
+    WithdrawClaim,
 )
 from quorate.consensus.protocol.commands.votes import CastVote, CloseVote, OpenVote
 from quorate.consensus.protocol.commands.work_queues import AddItems, TakeItem
 
 Command = (
-    OpenSession | RenewSession | CloseSession | Submit | Claim | Finish | MakeReady | Cancel | RetryTask
+    OpenSession | RenewSession | CloseSession | Submit | Claim | WithdrawClaim | Finish | MakeReady | Cancel | RetryTask
     | SetLimits | RaiseLevel
     | SetSchedule | DeleteSchedule | PauseSchedule | ResumeSchedule | FireSchedule | TriggerSchedule
     | ExpireDeclarations
@@ -186,5 +187,6 @@ __all__ = [
     "TriggerSchedule",
     "Unknown",
     "Withdraw",
+    "WithdrawClaim",
     "reject",
 ]

@@ -12,10 +12,10 @@ from quorate.scheduling.model.task import Count, Ms
 from quorate.scheduling.placement.candidate import PeerLoad
 from quorate.scheduling.placement.resources import MAX_RESOURCES
 
-MAX_SLOTS = 999
+MAX_SLOTS = 12_000
 """The maximum number of attempts per peer.
 
-If the peer fails, one log entry must requeue all of them, and the work per log entry is limited.
+If the peer fails, one log entry must requeue all of them. This is comparable to applying the largest submission.
 """
 
 MAX_LABELS = 64
@@ -54,6 +54,10 @@ class PeerDescriptor(msgspec.Struct, frozen=True, array_like=True, forbid_unknow
     """All schedules that the peer's code declares. `Peer.describe` moves them here from `declared`."""
     versions: Annotated[dict[HandlerName, Versions], msgspec.Meta(max_length=10_000)] = {}
     """The available versions of each handler that has a non-default version."""
+    threads: Slots = 0
+    """The number of sync attempts that the peer can execute at once, or 0 if it prefetches none."""
+    async_slots: Slots = 0
+    """How many of the peer's slots are for async handlers only, or 0 if all handlers share the slots."""
 
 
 class OpenSession(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="open"):

@@ -59,6 +59,18 @@ class Claim(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=
     peer: str
     incarnation: Count
     tasks: tuple[tuple[TaskId, Count], ...]
+    delegated: bool = False
+    """Whether another peer makes the claim on behalf of `peer` (see `execution/delegation.py`)."""
+    versions: dict[TaskId, str] = {}
+    """The handler version for each task whose arguments do not fit the version that a rollout selects."""
+
+
+class WithdrawClaim(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="withdraw_claim"):
+    """Undo a delegated claim whose attempt has not started. The task is ready again and the attempt is not counted."""
+
+    task: TaskId
+    fence: Count
+    reason: str
 
 
 class SetResult(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="result"):

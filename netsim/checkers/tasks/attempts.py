@@ -5,6 +5,7 @@ Invariants:
   token.
 - A task is assigned only to a peer with an open session, and only while none of its attempts is running.
 - An attempt ends when its peer reports an outcome, when it times out or is cancelled, or when its peer's session ends.
+- A claim that is withdrawn never starts a handler.
 """
 
 from quorate.consensus.protocol.events import SessionEvent, TaskEvent
@@ -126,3 +127,38 @@ class OneHolder:
 
     def end(self) -> None:
         """Do nothing. This checker has nothing left to verify when the simulation ends."""
+
+
+class WithdrawnNeverStarted:
+    name = "withdrawn_never_started"
+    trigger = CheckTrigger.EVENTS
+
+    def __init__(self, world: World, event_log: MergedEventLog) -> None:
+        self._world = world
+        self._event_log = event_log
+        self._withdrawn: set[int] = set()
+        self._started: set[int] = set()
+        self._starts_read = 0
+
+    def step(self, host: SimHost) -> None:  # noqa: ARG002 - the check is cluster-wide
+        for _, event in self._event_log.tasks:
+            if event.kind == "withdrawn":
+                self._withdrawn.add(event.fence)
+                self._read_starts()
+                self._check(event.task, event.peer, event.fence)
+
+    def end(self) -> None:
+        self._read_starts()
+
+    def _read_starts(self) -> None:
+        for start in self._world.started_attempts[self._starts_read :]:
+            self._started.add(start.attempt.fence)
+            self._check(start.attempt.task, start.peer, start.attempt.fence)
+        self._starts_read = len(self._world.started_attempts)
+
+    def _check(self, task: TaskId, peer: str, fence: int) -> None:
+        if fence in self._started and fence in self._withdrawn:
+            raise Violation(
+                self.name,
+                f"peer {peer} started task {task} with fencing token {fence}, although that claim was withdrawn",
+            )

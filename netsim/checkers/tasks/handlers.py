@@ -47,6 +47,11 @@ class ValidStart:
         self._running: dict[tuple[str, int], dict[TaskId, int]] = {}
         """The fencing tokens of running attempts, by peer and boot ID."""
         self._starts_read = self._finishes_read = 0
+        self._finished_unread: set[int] = set()
+        """The fencing tokens of attempts that started and finished between two checks.
+
+        A confirmation from the leader starts an attempt without the state change that triggers a check.
+        """
         self._unconfirmed: list[StartedAttempt] = []
         """Attempts whose peer crashed after starting them but before emitting the event for their assignment.
 
@@ -69,6 +74,8 @@ class ValidStart:
             running = self._running.get((finished.peer, finished.boot_id), {})
             if running.get(finished.task) == finished.fence:
                 del running[finished.task]
+            elif finished.fence in self._grants:
+                self._finished_unread.add(finished.fence)
         self._finishes_read = len(self._world.finished_attempts)
         starts = [*self._unconfirmed, *self._world.started_attempts[self._starts_read :]]
         self._starts_read, self._unconfirmed = len(self._world.started_attempts), []
@@ -99,7 +106,10 @@ class ValidStart:
                     f"it was still running an earlier attempt with fencing token {running[attempt.task]}"
                 ),
             )
-        running[attempt.task] = attempt.fence
+        if attempt.fence in self._finished_unread:
+            self._finished_unread.remove(attempt.fence)
+        else:
+            running[attempt.task] = attempt.fence
         for dependency in grant.after:
             ended = self._results.get(dependency)
             if ended is not None and ended[0] <= grant.at and attempt.results.get(dependency) != ended[1]:

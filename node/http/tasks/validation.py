@@ -1,8 +1,8 @@
 """Checks that a submitted task names a known handler and that its arguments match the signature.
 
 A handler that no peer has ever registered is rejected, unless the task sets `allow_unknown_handler`. A handler whose
-peers are all offline is accepted, and the task waits. Arguments are checked against the latest declaration here, and
-against the actual function again when an attempt starts.
+peers are all offline is accepted, and the task waits. The arguments must fit the declaration of a live peer or the
+latest declaration. They are checked against the actual function again when an attempt starts.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -101,14 +101,16 @@ def _is_unknown(service: HttpService, handler: str) -> bool:
 def _check_signature(
     service: HttpService, handler: str, args: Sequence[Any] | Mapping[str, Any]
 ) -> tuple[str, str] | None:
-    """Check a task's arguments against its handler's signature. On a mismatch, return the field and a message."""
-    declaration = service.find_declaration(handler)
-    if declaration is None or declaration.signature is None:
+    """Check that some peer's handler accepts a task's arguments. If none does, return the field and a message."""
+    first = None
+    for signature in service.peer.machine.router.signatures(handler, service.settings.handlers.get(handler)):
+        found = None if signature is None else find_mismatch(signature, args)
+        if found is None:
+            return None
+        first = first or found
+    if first is None:
         return None
-    found = find_mismatch(declaration.signature, args)
-    if found is None:
-        return None
-    return (f".{found.argument}" if found.argument else ""), f"{handler}: {found.problem}"
+    return (f".{first.argument}" if first.argument else ""), f"{handler}: {first.problem}"
 
 
 async def refresh_configs(service: HttpService, names: Sequence[str | None], timeout_s: float) -> None:

@@ -44,7 +44,7 @@ class Cluster:
         for peer, planner in self.planners.items():
             free = 10 - len(log.machine.running_on(peer))
             for task in planner.choose(log.machine, (), free, log.elapsed / 1_000):
-                planner.on_claim_sent(task.id)
+                planner.on_claim_sent(task.id, peer, False)
                 (fence,) = log.done(Claim(peer, 1, ((task.id, task.attempt),)), peer)
                 planner.on_claim_resolved(task.id)
                 if fence:

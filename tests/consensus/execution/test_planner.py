@@ -1,6 +1,6 @@
 """Tests for the planner, the component that chooses which ready tasks a peer claims."""
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from typing import Any
 
 import pytest
@@ -45,13 +45,44 @@ def submit(log: LogHarness, count: int, **options: Any) -> list[TaskId]:
     return ids
 
 
-def test_tasks_without_placement_options_are_assigned_by_rendezvous_hash() -> None:
+def test_backlog_is_assigned_by_rendezvous_hash() -> None:
+    log = cluster(a={}, b={}, c={})
+    tasks = submit(log, 90)
+    for peer in "abc":
+        first_choice = [task for task in tasks if by_affinity(task, "abc")[0] == peer]
+        assert chosen(log.machine, peer)[:5] == first_choice[:5]
+
+
+@pytest.mark.parametrize("count", [3, 12, 27])
+def test_tasks_that_fit_in_the_free_slots_are_divided_evenly(count: int) -> None:
+    log = cluster(a={}, b={}, c={})
+    tasks = submit(log, count)
+    assigned = [chosen(log.machine, peer) for peer in "abc"]
+    assert sorted(task for ids in assigned for task in ids) == sorted(tasks)
+    assert [len(ids) for ids in assigned] == [count // 3] * 3
+
+
+def test_ready_tasks_go_to_the_least_loaded_peers() -> None:
+    log = cluster(a={}, b={}, c={})
+    submit(log, 12)
+    for number, peer in enumerate("aaaaabb", 1):
+        log.claim(number, peer)
+    assert [len(chosen(log.machine, peer)) for peer in "abc"] in ([0, 1, 4], [0, 2, 3])
+
+
+def test_load_is_relative_to_threads_and_ignores_prefetch_slots() -> None:
+    log = cluster(a={"threads": 2, "slots": 500}, b={"threads": 8})
+    submit(log, 10)
+    assert [len(chosen(log.machine, peer)) for peer in "ab"] == [2, 8]
+
+
+def test_assignment_is_unchanged_after_one_peer_has_claimed_its_share() -> None:
     log = cluster(a={}, b={}, c={})
     tasks = submit(log, 12)
-    assigned = {peer: chosen(log.machine, peer) for peer in "abc"}
-    assert sorted(task for chosen_ids in assigned.values() for task in chosen_ids) == sorted(tasks)
-    for peer, chosen_ids in assigned.items():
-        assert chosen_ids == [task for task in tasks if by_affinity(task, "abc")[0] == peer]
+    before = {peer: chosen(log.machine, peer) for peer in "abc"}
+    for task in before["a"]:
+        log.claim(tasks.index(task) + 1, "a")
+    assert {peer: chosen(log.machine, peer) for peer in "abc"} == before | {"a": []}
 
 
 def test_peer_never_claims_task_whose_requirements_it_does_not_meet() -> None:
@@ -69,7 +100,7 @@ def test_peer_claims_only_as_many_tasks_as_its_free_resources_allow() -> None:
     first = planner.choose(log.machine, (), 10, 0.0)
     assert [task.id for task in first] == tasks[:2]
     for task in first:
-        planner.on_claim_sent(task.id)
+        planner.on_claim_sent(task.id, "a", False)
     assert planner.choose(log.machine, (), 8, 0.0) == [], "pending claims already hold the resources"
     planner.on_claim_resolved(first[0].id)
     assert [task.id for task in planner.choose(log.machine, (), 9, 0.0)] == tasks[:1], "that claim was not granted"
@@ -102,7 +133,7 @@ def test_peer_claims_no_more_tasks_for_a_handler_than_it_has_worker_slots_for_th
     assert [task.id for task in planner.choose(log.machine, (), 10, 0.0)] == tasks[:10]
     slots["h"] = 2
     assert [task.id for task in planner.choose(log.machine, (), 9, 0.0)] == tasks[:2]
-    planner.on_claim_sent(tasks[0])
+    planner.on_claim_sent(tasks[0], "a", False)
     assert [task.id for task in planner.choose(log.machine, (), 8, 0.0)] == tasks[1:2]
     assert planner.choose(log.machine, (tasks[0], tasks[1]), 8, 0.0) == []
 
@@ -126,9 +157,9 @@ def test_planner_does_not_plan_again_when_its_inputs_are_unchanged(monkeypatch: 
     scans: list[int] = []
     ready = log.machine.assignment_candidates
 
-    def watched(session: PeerSession, limit: int) -> list[Task]:
+    def watched(session: PeerSession, handlers: Collection[str], limit: int) -> list[Task]:
         scans.append(limit)
-        return ready(session, limit)
+        return ready(session, handlers, limit)
 
     monkeypatch.setattr(log.machine, "assignment_candidates", watched)
     planner = make_planner("a", PATIENCE_S)
@@ -190,8 +221,8 @@ def test_new_placement_strategy_applies_to_rollout_percentage_of_tasks_until_rol
     assert (chosen(log.machine, "a"), chosen(log.machine, "b")) == ([], tasks)
     assert explain_placement(log.machine, log.task(1), PlacementPolicy()).strategy == "cost"
     assert not make_planner("a", PATIENCE_S).can_claim_immediately(new(11), log.machine)
-    log.done(SetRollout("cheap", "strategy", "", "cost", 3_000))
-    assert len(chosen(log.machine, "a")) < len(by_affinity_a)
+    log.done(SetRollout("cheap", "strategy", "", "cost", 7_000))
+    assert 0 < len(chosen(log.machine, "a")) < len(by_affinity_a)
     log.done(FinishRollout("cheap", "rolled_back"))
     assert chosen(log.machine, "a") == by_affinity_a
 

@@ -18,6 +18,7 @@ def test_peer_resends_its_metadata_if_feature_level_rises_while_its_session_is_o
         ticker=Ticker(),
         settings=PeerSettings(me="a", voters=("a",), cluster="shop"),
         ports=SimpleNamespace(failpoints=NO_FAILPOINTS),
+        raft=SimpleNamespace(leader="a"),
         proposer=SimpleNamespace(incarnation=1),
         propose_reserved=lambda command, _deadline, reply: proposed.append((command, reply)),
     )

@@ -31,7 +31,7 @@ from quorate.consensus.raft.view import RaftView
 from quorate.consensus.replica.history import HistoryBackfill
 from quorate.consensus.replica.reactor import Reactor
 from quorate.consensus.replica.reads import LinearizableReads
-from quorate.scheduling.model.task import Task, TaskId
+from quorate.scheduling.model.task import Task
 from tests.mutation.mutants.replication import always
 from tests.mutation.patch import Patcher, override_instance_attribute
 
@@ -88,8 +88,8 @@ def commit_result_without_staged_tasks(patch: Patcher) -> None:
     """Commit a task's result although the new tasks that had to be created atomically with it were rejected."""
     examine = submit.plan_submission
 
-    def mutated(*args: Any) -> Any:
-        plan = examine(*args)
+    def mutated(*args: Any, **options: Any) -> Any:
+        plan = examine(*args, **options)
         return submit.SubmissionPlan() if isinstance(plan, Refused) else plan
 
     patch.setattr(effects, "plan_submission", mutated)
@@ -171,8 +171,8 @@ def let_a_claim_overtake_its_submission(patch: Patcher) -> None:
     """Send a peer's request to run a task ahead of the submission that creates the task."""
     claim = AttemptManager._claim
 
-    def reserved(self: AttemptManager, wanted: list[tuple[TaskId, int]], _offer: Any, *then: Any) -> None:
-        claim(self, wanted, self._replica.proposer.propose_reserved, *then)
+    def reserved(self: AttemptManager, peer: PeerId, claims: Any, _propose: Any, *then: Any) -> None:
+        claim(self, peer, claims, self._replica.proposer.propose_reserved, *then)
 
     patch.setattr(AttemptManager, "_claim", reserved)
 

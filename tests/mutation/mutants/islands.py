@@ -21,7 +21,7 @@ def assign_island_work_on_every_peer(patch: Patcher) -> None:
     """Let every peer in a minority partition assign tasks to workers, instead of leaving that to one coordinator."""
 
     def share(self: IslandExchange, _now: float) -> None:
-        unassigned = self.assignments.unassigned(self._island.is_runnable)
+        unassigned = self.assignments.unassigned(self._island.is_runnable, self._island.rejecting_peers)
         if unassigned:
             self.on_assignment_reply(self._me, AssignmentReply({candidate.task: self._me for candidate in unassigned}))
 

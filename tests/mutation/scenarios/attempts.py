@@ -436,7 +436,7 @@ def claim_follows_submission() -> None:
     for peer in cluster.ids:
         reply = cluster.submit(peer, [cluster.new_task(peer)])
         cluster.run_until(reply.answered, 5.0, "the request is answered")
-        held = cluster.peer(peer).execution.attempts.held
-        require(held == 1, "immediate_start", f"{peer} runs {held} attempts, expected 1")
+        task = cluster.find(peer, reply.task)
+        require(task is not None and task.attempt == 1, "immediate_start", f"{peer} replied before the claim")
         cluster.run(2.0)
     cluster.finish()

@@ -45,6 +45,7 @@ from tests.mutation.mutants import (
     handlers,
     islands,
     membership,
+    placement,
     replication,
     scheduler,
     schedules,
@@ -136,6 +137,14 @@ TASK_OPTIONS = Scenario(
         controls={"pauses": 0.6, "tenants": 1.0, "priorities": 0.5, "kv": 8.0, "purges": 0.7},
     ),
     faults=repeat_fault("kill", "follower", (3.0,), 1.0),
+)
+DEPLOYING = Scenario(
+    name="one peer runs older code",
+    seed=5,
+    seconds=5.0,
+    conditions=Conditions(outdated=("a",)),
+    load=Load(rate=25.0, reads=0.1),
+    faults=repeat_fault("kill", "a", (1.5,), 0.2),
 )
 ROLLED_OUT = Scenario(
     name="rollouts and rollbacks",
@@ -313,6 +322,7 @@ INJECTED_BUGS = [
     InjectedBug("failure_handled_once", scheduler.use_failure_handler_result, TASK_OPTIONS),
     InjectedBug("breakers_enforced", scheduler.never_half_open, TASK_OPTIONS),
     InjectedBug("breakers_enforced", scheduler.grant_while_a_breaker_is_open, TASK_OPTIONS),
+    InjectedBug("arguments_accepted", placement.keep_only_latest_declaration, DEPLOYING),
     InjectedBug("rollouts_enforced", scheduler.ignore_handler_versions, ROLLED_OUT),
     InjectedBug("rollouts_enforced", scheduler.ignore_rollout_completion, ROLLED_OUT),
     InjectedBug("atomic_effects", scheduler.succeed_despite_rejected_effects, TASK_OPTIONS),
@@ -363,6 +373,7 @@ INJECTED_BUGS = [
 ]
 
 DIRECTED = {
+    "withdrawn_never_started": "start_without_confirmation",
     "voters_overlap": "change_membership_before_first_commit",
     "offline_results_accounted": "skip_offline_result_dedup",
     "conflict_resolution": "merge_without_version_check",

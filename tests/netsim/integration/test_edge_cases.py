@@ -219,10 +219,11 @@ def test_task_submitted_by_handler_is_deduplicated_against_archived_tasks(same: 
         workers_of(world, peer_id).run_s = (50.0, 50.0)
     parent = NewTask(id=peer.new_id(), handler="sim.work", args=b"{}")
     assert wait_for_reply(world, submit_tasks(world, "a", [parent]))
+    peer = running(world, peer.machine.tasks[parent.id].peer)
     assert world.run_until(lambda: peer.execution.attempts.held == 1, 5.0)
     staged = msgspec.structs.replace(first, id=peer.new_id(), digest=(b"d" if same else b"e") * 16)
     peer.on_work_done(parent.id, peer.machine.tasks[parent.id].fence, Succeeded(b"1", (staged,)))
-    world.wake("a")
+    world.wake(peer.id)
     world.run(1.0)
     record = peer.find(parent.id)
     assert record is not None

@@ -83,7 +83,7 @@ def test_idle_cluster_assigns_task_in_the_same_commit_as_its_submission() -> Non
     for peer_id in world.ids:
         reply = submit(world, peer_id)
         assert world.run_until(reply.is_answered, 5.0)
-        assert running(world, peer_id).execution.attempts.held == 1, f"{peer_id} replied before it had claimed the task"
+        assert running(world, peer_id).machine.tasks[reply.task].attempt == 1, f"{peer_id} replied before the claim"
         world.run(2.0)
 
 

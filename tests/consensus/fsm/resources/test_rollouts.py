@@ -79,7 +79,9 @@ def test_tasks_whose_handler_version_no_peer_has_do_not_block_the_queue(monkeypa
     for _ in range(60):
         found = log.machine.ready_for(log.machine.sessions["a"], 900)
         log.done(Claim("a", 1, tuple([(task.id, 0) for task in found])), "a")
-    assert not any(log.machine.with_version(task) for task in log.machine.tasks.values() if task.state == "ready")
+    assert not any(
+        log.machine.router.sessions_for(task) for task in log.machine.tasks.values() if task.state == "ready"
+    )
     assert 100 <= log.machine.ready_count <= 200
 
 

@@ -22,6 +22,7 @@ from quorate.consensus.protocol.commands import (
     SetResult,
     StageTasks,
     Submit,
+    WithdrawClaim,
 )
 from quorate.scheduling.model.task import NewTask, Retry, State, Task, TaskError, TaskId, TaskOptions
 from tests.consensus.fsm.harness import LogHarness, id_of, new
@@ -193,7 +194,11 @@ class Traffic:
     def claim(self, peer: str, incarnation: int) -> Command:
         if peer not in self.log.machine.sessions and self.rng.random() < 0.5:
             return open_capable_session(peer, incarnation)
-        return Claim(peer, incarnation, self.claims(peer))
+        machine = self.log.machine
+        delegated = [task for task in machine.running_on(peer) if task.delegated]
+        if delegated and machine.index % 4 == 0:
+            return WithdrawClaim(delegated[0].id, delegated[0].fence, "no response")
+        return Claim(peer, incarnation, self.claims(peer), delegated=machine.index % 3 == 0)
 
     def claims(self, peer: str) -> tuple[tuple[TaskId, int], ...]:
         """Choose tasks to claim, occasionally including ones for which the peer is not eligible."""

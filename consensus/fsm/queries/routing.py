@@ -1,0 +1,160 @@
+"""Route each task to the peers whose handler accepts its arguments, while peers run different code.
+
+If some live peers accept a task's arguments, only they may claim it. If none does, but the most recently registered
+declaration does, the task waits for a peer with that code. Otherwise, no known code accepts the arguments, so any peer
+may claim the task, and the attempt fails with `BadArguments`.
+
+Invariants:
+
+- Peers respect these routes when they claim and start tasks. Applying a log entry never inspects task arguments.
+- Arguments are not decoded while all live peers declare the same signature.
+"""
+
+from collections.abc import Iterable, Iterator, Mapping
+
+from quorate.consensus.fsm.records.core import HandlerRecord, PeerSession
+from quorate.consensus.fsm.records.sort_keys import SEQ_MASK, SortedInts
+from quorate.consensus.fsm.store.store import Store
+from quorate.consensus.fsm.store.versions import allowed_versions, has_version, runnable_keys, sample_keys, version_for
+from quorate.scheduling.model.declaration import Declaration, Signature, accepts_arguments, find_json_mismatch
+from quorate.scheduling.model.rollout import active_variants
+from quorate.scheduling.model.task import Task, TaskId
+
+MAX_CACHED_ROUTES = 50_000
+
+Route = Mapping[str, str]
+"""The peers that may run a task. Each maps to "", or to the version that replaces the one that a rollout selects."""
+
+
+class ArgumentRouter:
+    """Computes routes from the replicated declarations, and caches them until a declaration or rollout changes."""
+
+    def __init__(self, store: Store) -> None:
+        self._store = store
+        self._checked_index = -1
+        self._inputs: dict[str, tuple[object, ...]] = {}
+        """For each handler that has cached routes, the state from which they were computed."""
+        self._routes: dict[tuple[TaskId, bool], Route | None] = {}
+
+    def is_mixed(self, handler: str) -> bool:
+        """Return whether the signature of a handler depends on the peer or on the version that a rollout selects."""
+        record = self._store.handlers.records.get(handler)
+        if record is None or record.declared is None:
+            return False
+        latest = record.declared
+        if latest.signatures and handler in self._store.rollouts.records:
+            return True
+        return bool(record.differing) and any(
+            (other.signature, other.signatures) != (latest.signature, latest.signatures)
+            for other in record.differing.values()
+        )
+
+    def signatures(self, handler: str, local: Declaration | None) -> Iterator[Signature | None]:
+        """Yield each signature with which a new task could run, starting with that of the `local` declaration."""
+        record, rollout = self._store.handlers.records.get(handler), self._store.rollouts.records.get(handler)
+        versions = active_variants(rollout) if rollout is not None and rollout.kind == "handler" else ("",)
+        for declaration in (local,) if record is None else (local, record.declared, *record.differing.values()):
+            if declaration is not None:
+                yield from (declaration.of_version(version).signature for version in versions)
+
+    def rejecting_peers(self, handler: str, args: bytes) -> tuple[str, ...]:
+        """Return the peers whose oldest version of a handler rejects the arguments, if another peer accepts them."""
+        if not self.is_mixed(handler):
+            return ()
+        record = self._store.handlers.records[handler]
+        serving = [session.peer for session in self._serving(handler)]
+        rejecting = [peer for peer in serving if not _accepts(record.declaration_on(peer), "", args)]
+        return tuple(rejecting) if len(rejecting) < len(serving) else ()
+
+    def route(self, task: Task) -> Route | None:
+        """Return the peers that may run a task, or None if its arguments do not restrict them."""
+        return self._cached_route(task) if self.is_mixed(task.current_handler) else None
+
+    def allows(self, task: Task, peer: str) -> bool:
+        route = self.route(task)
+        return route is None or peer in route
+
+    def describe_mismatch(self, task: Task, peer: str) -> str:
+        """Explain why a peer's handler rejects the arguments of a task."""
+        handler = task.current_handler
+        declaration = self._store.handlers.records[handler].declaration_on(peer)
+        version = version_for(self._store, task, peer)
+        mismatch = (
+            None if declaration is None else find_json_mismatch(declaration.of_version(version), task.current_args)
+        )
+        return f"{handler} does not accept the arguments" + ("" if mismatch is None else f": {mismatch.problem}")
+
+    def sessions_for(self, task: Task) -> Mapping[str, PeerSession]:
+        """Return the sessions of the peers that have the task's handler version and accept its arguments."""
+        store, route = self._store, self.route(task)
+        sessions = store.sessions.records
+        if route is not None:
+            return {peer: sessions[peer] for peer in route}
+        if task.current_handler not in store.rollouts.records:
+            return sessions
+        return {peer: session for peer, session in sessions.items() if has_version(store, session, task)}
+
+    def runnable_keys(self, session: PeerSession, keys: SortedInts) -> Iterable[int]:
+        """Filter the sort keys of one handler's ready tasks, keeping the tasks that the peer has the code for."""
+        store = self._store
+        by_seq = store.by_seq
+        if not self.is_mixed(by_seq[keys.head[0] & SEQ_MASK].current_handler):
+            return runnable_keys(store, session, keys)
+
+        def is_runnable(task: Task) -> bool:
+            route = self._cached_route(task)
+            return has_version(store, session, task) if route is None else session.peer in route
+
+        return (key for key in sample_keys(store, keys) if is_runnable(by_seq[key & SEQ_MASK]))
+
+    def _cached_route(self, task: Task) -> Route | None:
+        if self._checked_index != self._store.now.index:
+            self._checked_index = self._store.now.index
+            is_outdated = any(self._inputs_of(handler) != inputs for handler, inputs in self._inputs.items())
+            if is_outdated or len(self._routes) > MAX_CACHED_ROUTES:
+                self._inputs.clear()
+                self._routes.clear()
+        key = (task.id, task.runtime is not None and task.runtime.failing)
+        if key not in self._routes:
+            handler = task.current_handler
+            if handler not in self._inputs:
+                self._inputs[handler] = self._inputs_of(handler)
+            self._routes[key] = self._compute_route(self._store.handlers.records[handler], task)
+        return self._routes[key]
+
+    def _inputs_of(self, handler: str) -> tuple[object, ...]:
+        record, rollout = self._store.handlers.records[handler], self._store.rollouts.records.get(handler)
+        peers = {peer: session.info for peer, session in self._store.sessions.records.items()}
+        inputs = (record.declared, dict(record.differing), peers)
+        if rollout is None:
+            return inputs
+        return *inputs, rollout.state, rollout.old, rollout.new, rollout.share, rollout.namespaces, rollout.peers
+
+    def _serving(self, handler: str) -> list[PeerSession]:
+        return [
+            session for _, session in sorted(self._store.sessions.records.items()) if handler in session.info.handlers
+        ]
+
+    def _compute_route(self, record: HandlerRecord, task: Task) -> Route | None:
+        store, args = self._store, task.current_args
+        serving = self._serving(record.name)
+        with_version = [session.peer for session in serving if has_version(store, session, task)]
+        route = {
+            peer: ""
+            for peer in with_version
+            if _accepts(record.declaration_on(peer), version_for(store, task, peer), args)
+        }
+        if not route and with_version:
+            route = {
+                session.peer: version
+                for session in serving
+                for version in allowed_versions(store, task, session)
+                if _accepts(record.declaration_on(session.peer), version, args)
+            }
+        if route or _accepts(record.declared, version_for(store, task, ""), args):
+            return route
+        return None
+
+
+def _accepts(declaration: Declaration | None, version: str, args: bytes) -> bool:
+    return declaration is None or accepts_arguments(declaration.of_version(version), args)

@@ -1,0 +1,239 @@
+"""Tests that the default strategy spreads tasks over the peers, and that doing so adds no commits or long waits."""
+
+from collections import Counter
+
+import pytest
+from msgspec.structs import replace
+
+from quorate.consensus.protocol.commands import Command, Pause, Resume, SetSchedule
+from quorate.netsim.scenario.scenario import Conditions
+from quorate.netsim.world.workers import HANDLER, SimWorkers
+from quorate.netsim.world.world import World
+from quorate.scheduling.cron.schedule import ScheduleSpec
+from quorate.scheduling.model.declaration import Declaration
+from quorate.scheduling.model.task import NewTask, TaskId
+from tests.netsim.cluster import ReplyRecorder, cluster, has_session, leader_id, others, running, submit, wait_for_reply
+
+QUICK = b'{"run_s":0.001,"failures":0}'
+FOUR_SECONDS = b'{"run_s":4.0,"failures":0}'
+WAN_S = 0.06
+
+
+def starts(world: World) -> Counter[str]:
+    return Counter(start.peer for start in world.started_attempts)
+
+
+def run_task(world: World, via: str) -> float:
+    """Submit a quick task, wait for its result and return the virtual seconds that this took."""
+    began, reply = world.now, submit(world, via, args=QUICK)
+    assert wait_for_reply(world, reply)
+    ended: list[float] = []
+    running(world, via).wait(reply.task, lambda _task: ended.append(world.now))
+    assert world.run_until(lambda: bool(ended), 10.0)
+    return ended[0] - began
+
+
+def submit_batch(world: World, via: str, count: int, args: bytes, handler: str = HANDLER) -> None:
+    peer, reply = running(world, via), ReplyRecorder()
+    peer.submit([NewTask(peer.new_id(), handler, args) for _ in range(count)], peer.now() + 10.0, reply)
+    world.wake(via)
+    assert wait_for_reply(world, reply)
+
+
+def propose(world: World, via: str, command: Command) -> None:
+    peer, reply = running(world, via), ReplyRecorder()
+    peer.propose(command, peer.now() + 10.0, reply)
+    world.wake(via)
+    assert wait_for_reply(world, reply)
+
+
+def start(world: World) -> World:
+    for peer in world.ids:
+        world.start(peer)
+    assert world.run_until(lambda: all(has_session(world, peer) for peer in world.ids), 15.0)
+    world.run(3.0)
+    return world
+
+
+@pytest.mark.parametrize("via", "abc")
+def test_sequential_tasks_spread_evenly_with_two_commits_each(via: str) -> None:
+    world = cluster()
+    world.run(0.2)
+    machine, began = running(world, via).machine, world.now
+    first_index = machine.index
+    for _ in range(30):
+        run_task(world, via)
+    assert starts(world) == {"a": 10, "b": 10, "c": 10}
+    renewals = len(world.ids) * (int(world.now - began) + 1)
+    assert machine.index - first_index <= 2 * 30 + renewals
+
+
+@pytest.mark.parametrize("vias", ["aaaaaaaaaaaa", "abcabcabcabc", "bbbbbcccccaa"])
+def test_concurrent_tasks_spread_evenly(vias: str) -> None:
+    world = cluster()
+    for via in vias:
+        submit(world, via, args=FOUR_SECONDS)
+        world.run(0.1)
+    assert starts(world) == {"a": 4, "b": 4, "c": 4}
+
+
+def test_submissions_that_are_in_flight_together_spread_evenly() -> None:
+    world = cluster()
+    world.run(0.2)
+    for _ in range(12):
+        submit(world, "a", args=FOUR_SECONDS)
+    world.run(0.5)
+    assert starts(world) == {"a": 4, "b": 4, "c": 4}
+
+
+def test_new_tasks_go_to_the_least_loaded_peer() -> None:
+    world = cluster()
+    propose(world, "a", Pause("peer", "c"))
+    submit_batch(world, "a", 8, FOUR_SECONDS)
+    world.run(0.1)
+    assert starts(world) == {"a": 4, "b": 4}
+    propose(world, "a", Resume("peer", "c"))
+    submit_batch(world, "a", 4, FOUR_SECONDS)
+    world.run(0.1)
+    assert starts(world) == {"a": 4, "b": 4, "c": 4}
+
+
+def test_batch_spreads_evenly() -> None:
+    world = cluster()
+    world.run(0.2)
+    submit_batch(world, "b", 12, FOUR_SECONDS)
+    world.run(0.5)
+    assert starts(world) == {"a": 4, "b": 4, "c": 4}
+
+
+def test_staged_tasks_spread_evenly() -> None:
+    world = cluster()
+    submit(world, "a", args=b'{"run_s":0.1,"failures":0,"stages":12}')
+    world.run(1.0)
+    assert Counter(start.peer for start in world.started_attempts[1:]) == {"a": 4, "b": 4, "c": 4}
+
+
+def test_tasks_of_schedules_spread_evenly() -> None:
+    world = cluster()
+    spec = ScheduleSpec("every 1h", "UTC", NewTask(TaskId(""), HANDLER, FOUR_SECONDS))
+    due_ms = running(world, "a").wall_ms() + 2_000
+    for number in range(12):
+        propose(world, "a", SetSchedule("default", f"report-{number}", spec, due_ms))
+    assert world.run_until(lambda: len(world.started_attempts) == 12, 5.0)
+    assert starts(world) == {"a": 4, "b": 4, "c": 4}
+
+
+def test_only_the_first_task_waits_for_a_frozen_peer() -> None:
+    world = cluster()
+    leader = leader_id(world)
+    world.run(0.2)
+    world.freeze(others(world, leader)[0])
+    latencies = sorted(run_task(world, leader) for _ in range(30))
+    assert latencies[-2] < 0.05 < latencies[-1] < 0.5
+
+
+@pytest.mark.parametrize("fault", ["kill", "restart", "drain"])
+def test_unavailable_peer_does_not_delay_tasks(fault: str) -> None:
+    world = cluster()
+    leader = leader_id(world)
+    absent = others(world, leader)[0]
+    if fault == "drain":
+        propose(world, leader, Pause("peer", absent, drain_ms=0))
+    else:
+        world.kill(absent)
+    if fault == "restart":
+        world.start(absent)
+    assert max(run_task(world, leader) for _ in range(12)) < 0.5
+    assert not any(task.peer_failures for task in running(world, leader).machine.tasks.values())
+
+
+def test_distant_peer_adds_no_round_trips() -> None:
+    regions = {"east": ("a", "b"), "west": ("c",)}
+    conditions = Conditions(
+        regions=regions, region_delay_s={"east-west": WAN_S}, leader_regions=("east",), leader_min_tenure_s=1.0
+    )
+    world = start(World(1, conditions=conditions))
+    assert world.run_until(lambda: world.leader() is not None and leader_id(world) != "c", 30.0)
+    world.run(3.0)
+    assert max(run_task(world, via) for via in "aaaaaabbbbbb") < WAN_S
+    assert starts(world) == {"a": 6, "b": 6}
+    submit_batch(world, "a", 24, FOUR_SECONDS)
+    world.run(1.0)
+    assert starts(world)["c"] == 8, "the distant peer takes the tasks for which the others have no worker"
+
+
+def test_nearby_peer_in_another_region_gets_its_share() -> None:
+    world = start(World(1, conditions=Conditions(regions={"east": ("a", "b"), "west": ("c",)})))
+    for _ in range(12):
+        run_task(world, "a")
+    assert starts(world) == {"a": 4, "b": 4, "c": 4}
+
+
+ASYNC_HANDLER, THREADS, ASYNC_SLOTS = "builtin.noop", 4, 1_000
+
+
+def async_cluster(monkeypatch: pytest.MonkeyPatch, peers: int) -> World:
+    """Start peers whose workers have separate limits for sync and async handlers."""
+
+    def slots_for(workers: SimWorkers, handler: str) -> int:
+        running_async = sum(attempt.handler == ASYNC_HANDLER for attempt in workers.running.values())
+        if handler == ASYNC_HANDLER:
+            return ASYNC_SLOTS + len(workers.running) - running_async
+        return THREADS + running_async
+
+    monkeypatch.setattr(SimWorkers, "slots_for", slots_for)
+    world = World(1, peers)
+    declared = (Declaration(ASYNC_HANDLER, is_async=True),)
+    world.info = replace(
+        world.info, slots=THREADS + ASYNC_SLOTS, threads=THREADS, async_slots=ASYNC_SLOTS, declared=declared
+    )
+    return start(world)
+
+
+def started_by_handler(world: World) -> Counter[str]:
+    return Counter(start.attempt.handler for start in world.started_attempts)
+
+
+@pytest.mark.parametrize("first", [HANDLER, ASYNC_HANDLER])
+def test_backlog_of_one_kind_of_handler_does_not_delay_the_other(monkeypatch: pytest.MonkeyPatch, first: str) -> None:
+    world = async_cluster(monkeypatch, 1)
+    for handler in (first, ASYNC_HANDLER if first == HANDLER else HANDLER):
+        submit_batch(world, "a", 1_200, FOUR_SECONDS, handler)
+    world.run(0.05)
+    assert started_by_handler(world) == {HANDLER: THREADS, ASYNC_HANDLER: ASYNC_SLOTS}
+
+
+def test_async_attempts_do_not_count_as_load_for_sync_tasks(monkeypatch: pytest.MonkeyPatch) -> None:
+    world = async_cluster(monkeypatch, 3)
+    for peer in "bc":
+        propose(world, "a", Pause("peer", peer))
+    submit_batch(world, "a", 300, FOUR_SECONDS, ASYNC_HANDLER)
+    for peer in "bc":
+        propose(world, "a", Resume("peer", peer))
+    submit_batch(world, "a", 6, FOUR_SECONDS)
+    world.run(0.05)
+    assert starts(world) == {"a": 302, "b": 2, "c": 2}
+
+
+def test_sync_backlog_is_not_left_to_peers_that_have_only_async_slots_free(monkeypatch: pytest.MonkeyPatch) -> None:
+    world = async_cluster(monkeypatch, 3)
+    propose(world, "a", Pause("peer", "c"))
+    submit_batch(world, "a", 2 * THREADS + THREADS, FOUR_SECONDS)
+    world.run(0.02)
+    propose(world, "a", Resume("peer", "c"))
+    world.run(0.02)
+    assert starts(world) == dict.fromkeys("abc", THREADS)
+
+
+def test_attempts_of_a_failed_peer_are_requeued_even_if_it_held_over_a_thousand(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    world = async_cluster(monkeypatch, 3)
+    for peer in "bc":
+        propose(world, "a", Pause("peer", peer))
+    for handler, count in ((ASYNC_HANDLER, ASYNC_SLOTS), (HANDLER, THREADS)):
+        submit_batch(world, "a", count, b'{"run_s":60.0,"failures":0}', handler)
+    world.run(0.1)
+    assert starts(world) == {"a": ASYNC_SLOTS + THREADS}
+    world.kill("a")
+    assert world.run_until(lambda: running(world, "b").machine.ready_count == ASYNC_SLOTS + THREADS, 10.0)
