@@ -14,18 +14,22 @@ from collections.abc import Mapping
 from typing import Any
 
 
-class QuorateError(Exception):
-    """The base class of all errors that Quorate raises."""
+class PicklableError(Exception):
+    """An exception that can be pickled and copied with its attributes, whatever parameters its constructor has."""
 
     def __reduce__(self) -> tuple[Any, ...]:
         # By default, pickle calls the constructor with the message, which fails for subclasses with other parameters.
         return _restore_error, (type(self), self.args), self.__dict__
 
 
-def _restore_error(kind: type[QuorateError], args: tuple[object, ...]) -> QuorateError:
+def _restore_error(kind: type[PicklableError], args: tuple[object, ...]) -> PicklableError:
     error = kind.__new__(kind)
     error.args = args
     return error
+
+
+class QuorateError(PicklableError):
+    """The base class of all errors that Quorate raises."""
 
 
 class RequestRejectedError(QuorateError):

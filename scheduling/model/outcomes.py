@@ -5,12 +5,14 @@ Any other exception is a handler error and is subject to the task's retry policy
 
 import math
 
+from quorate.errors import PicklableError
+
 SNOOZE_MAX_S = 31 * 24 * 3600.0
 SNOOZES_MAX = 10_000
 """Maximum number of times that a handler can postpone one task with `Snooze`. After that, the attempt fails."""
 
 
-class Fail(Exception):
+class Fail(PicklableError):
     """Fail the task without further retries. Its failure handler still runs, if it has one.
 
     Args:
@@ -23,7 +25,7 @@ class Fail(Exception):
         self.code = str(code)
 
 
-class Snooze(Exception):
+class Snooze(PicklableError):
     """Run the task again later, without counting a failure or using up `retry.max`.
 
     Args:
@@ -40,7 +42,7 @@ class Snooze(Exception):
         self.reason = reason
 
 
-class RetryAfter(Exception):
+class RetryAfter(PicklableError):
     """Fail the attempt and retry after a specific delay, such as one from an HTTP `Retry-After` header.
 
     The failure counts against `retry.max`. The policy's delays and its `on` filter do not apply.
