@@ -550,7 +550,7 @@ class Context:
 
     def _effect_buffer(self) -> EffectBuffer:
         if self._buffer is None:
-            self._buffer = EffectBuffer(self._attempt, self._settings, self.channel.call)
+            self._buffer = EffectBuffer(self._attempt, self._settings, self.channel.call, self.hooks.submit_middleware)
         return self._buffer
 
     def submit_detached(self, handler: str | TaskRequestBuilder, /, *args: Any, **kwargs: Any) -> StagedHandle:

@@ -32,6 +32,7 @@ from quorate.scheduling.model.effects import (
     StagedRelease,
     checksum_of,
 )
+from quorate.scheduling.model.hooks import Hook, apply_submit_middleware
 from quorate.scheduling.model.islands import IslandRule
 from quorate.scheduling.model.task import Attempt, NewTask, Retry, TaskId
 
@@ -128,13 +129,18 @@ class EffectBuffer:
     """
 
     def __init__(
-        self, attempt: Attempt, settings: StagingSettings, call_peer: Callable[[GetDefaults], RpcResponse]
+        self,
+        attempt: Attempt,
+        settings: StagingSettings,
+        call_peer: Callable[[GetDefaults], RpcResponse],
+        middleware: Sequence[Hook] = (),
     ) -> None:
         self.tasks: list[NewTask] = []
         self.effects: list[Effect] = []
         self._attempt = attempt
         self._settings = settings
         self._call_peer = call_peer
+        self._middleware = middleware
         self._defaults_cache: dict[GetDefaults, DefaultsReply] = {}
         self._permissions = (
             permissions_for(settings.principals, attempt.principal) if settings.principals else UNRESTRICTED
@@ -160,6 +166,12 @@ class EffectBuffer:
             request: dict[str, Any] = {"handler": handler, "args": list(args) if args else dict(kwargs)}
         else:
             request = handler.request(*args, **kwargs)
+        if not self._middleware:
+            return self._add_request(request, group)
+        with apply_submit_middleware(self._middleware, [request]) as (modified,):
+            return self._add_request(modified, group)
+
+    def _add_request(self, request: dict[str, Any], group: str) -> TaskId:
         self._check_count("tasks")
         task = self._build_task(_encode_request(request, self._attempt.namespace), group)
         self._reserve_bytes("tasks", len(msgspec.msgpack.encode(task)))

@@ -11,7 +11,7 @@ from quorate.client.coordination.factories import CoordinationFactories
 from quorate.client.coordination.grants import AsyncGrant, AsyncLeadership
 from quorate.client.coordination.limiter import AsyncRateLimiter
 from quorate.client.coordination.votes import AsyncVoteHandle
-from quorate.client.core import CONNECT_TIMEOUT_S, TIMEOUT_S, ClientCore, PreparedTasks
+from quorate.client.core import CONNECT_TIMEOUT_S, TIMEOUT_S, ClientCore
 from quorate.client.protocol import completion_token
 from quorate.client.protocol.responses import task_result
 from quorate.client.protocol.settings import resolve_settings
@@ -19,6 +19,7 @@ from quorate.client.protocol.tasks import RequestFactory, TaskOptions, TypedHand
 from quorate.client.resources.root import AsyncResources
 from quorate.client.sessions.specs import BarrierSpec, LimiterSpec, LockSpec
 from quorate.client.transport.asyncio_backend import AsyncioBackend
+from quorate.scheduling.model.hooks import Hook
 
 __all__ = ["AsyncClient", "AsyncHandle", "AsyncSubmitter", "as_completed", "gather"]
 
@@ -143,16 +144,20 @@ class AsyncClient(
 
     Args:
         endpoints: Peer addresses (`host:port` or URL), tried in order. With two or more, the client also discovers the
-            other members. Defaults to `QUORATE_ENDPOINTS`, then to ports 8101-8103 on 127.0.0.1.
+            other members. The URL of a reverse proxy may include a path prefix. Defaults to `QUORATE_ENDPOINTS`, then
+            to ports 8101-8103 on 127.0.0.1.
         token: Bearer token. Defaults to `QUORATE_TOKEN`.
         ca: Path of the CA certificate (PEM). Defaults to `QUORATE_CA`.
         cert: Path of the client certificate. Defaults to `QUORATE_CERT`.
         key: Path of the client key. Defaults to `QUORATE_KEY`.
         timeout: Seconds allowed per request, including failover. Defaults to 30.
         connect_timeout: Seconds allowed when no peer is reachable. Defaults to 10.
+        middleware: Functions decorated with `@quorate.submit_middleware`, which run around each task's submission. The
+            first is the outermost.
 
     Raises:
         ValueError: An endpoint, the token or a TLS file is invalid.
+        TypeError: An item of `middleware` is not a submit middleware.
     """
 
     def __init__(
@@ -165,11 +170,13 @@ class AsyncClient(
         key: str | None = None,
         timeout: float = TIMEOUT_S,
         connect_timeout: float = CONNECT_TIMEOUT_S,
+        middleware: Iterable[Hook] = (),
     ) -> None:
         self._settings = resolve_settings(endpoints, token=token, ca=ca, cert=cert, key=key)
         AsyncResources.__init__(
             self, ClientCore(AsyncioBackend(self._settings), self._settings, timeout, connect_timeout)
         )
+        self._core.set_middleware(middleware)
         AsyncSubmitter.__init__(self, self, {})
 
     @property
@@ -221,8 +228,8 @@ class AsyncClient(
             ValueError: The batch is empty or too large.
             RequestRejectedError: A task is invalid, so none was accepted.
         """
-        prepared = PreparedTasks(tasks, self._core.backend)
-        ids = await self._core.submit(prepared)
+        with self._core.prepare(tasks) as prepared:
+            ids = await self._core.submit(prepared)
         return make_batch_handles(self._core, ids, prepared.keys)
 
     async def submit_stream(self, tasks: Iterable[Mapping[str, Any]]) -> list[AsyncHandle[Any]]:
@@ -237,8 +244,8 @@ class AsyncClient(
         Raises:
             RequestRejectedError: A task was rejected. All earlier tasks, and possibly some later ones, were accepted.
         """
-        prepared = PreparedTasks(tasks, self._core.backend)
-        ids = await self._core.submit_stream(prepared)
+        with self._core.prepare(tasks) as prepared:
+            ids = await self._core.submit_stream(prepared)
         return make_batch_handles(self._core, ids, prepared.keys)
 
     async def run_task(self, task: Mapping[str, Any]) -> Any:
@@ -254,8 +261,9 @@ class AsyncClient(
             TaskFailedError: The task failed.
             TaskCancelledError: The task was cancelled.
         """
-        prepared = PreparedTasks([task], self._core.backend)
-        return task_result(await self._core.run(prepared))
+        with self._core.prepare([task]) as prepared:
+            info = await self._core.submit_and_poll(prepared)
+        return task_result(info if info.has_ended else await self._core.wait(info.id))
 
     def task_handle(self, task: str) -> AsyncHandle[Any]:
         """Create a handle for an existing task from its ID, without contacting the cluster.

@@ -6,9 +6,10 @@ Every task is sent with an idempotency key, so a retried submission never create
 import asyncio
 import os
 import weakref
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import Future, InvalidStateError
-from contextlib import suppress
+from contextlib import AbstractContextManager, asynccontextmanager, contextmanager, nullcontext, suppress
+from functools import partial
 from typing import Any
 
 from quorate.api import tasks as tasks_api
@@ -24,6 +25,7 @@ from quorate.client.transport.backend import Backend
 from quorate.client.transport.http import LONG_POLL_S, REOPEN_PAUSE_S, HttpTransport
 from quorate.client.transport.waiter import MAX_STREAMS, TaskWaiter, WaitOutcome
 from quorate.errors import OutcomeUnknownError, QuorateError
+from quorate.scheduling.model.hooks import Hook, apply_submit_middleware
 
 TIMEOUT_S = 30.0
 CONNECT_TIMEOUT_S = 10.0
@@ -53,6 +55,7 @@ class ClientCore:
     """Holds a client's HTTP transport, its polls for task results and its lock sessions. Not thread-safe."""
 
     def __init__(self, backend: Backend, settings: ConnectionSettings, timeout_s: float, connect_s: float) -> None:
+        self._middleware: tuple[Hook, ...] = ()
         self.backend = backend
         self.transport = HttpTransport(backend, settings, timeout_s, connect_s)
         self._reset()
@@ -81,6 +84,44 @@ class ClientCore:
         finally:
             await self.waiter.close()
             await self.transport.close()
+
+    def set_middleware(self, middleware: Iterable[Hook]) -> None:
+        """Set the submit middleware, or raise `TypeError` if an item is something else."""
+        hooks = tuple(middleware)
+        for hook in hooks:
+            if getattr(hook, "kind", None) != "submit_middleware":
+                raise TypeError(
+                    f"middleware: got {hook!r}, expected a function decorated with @quorate.submit_middleware"
+                )
+        self._middleware = hooks
+
+    def prepare(self, tasks: Iterable[Mapping[str, Any]]) -> AbstractContextManager[PreparedTasks]:
+        """Prepare task requests, and wrap the block that submits them in the middleware. Thread-safe."""
+        return (
+            self._prepare_with_middleware(tasks)
+            if self._middleware
+            else nullcontext(PreparedTasks(tasks, self.backend))
+        )
+
+    @contextmanager
+    def _prepare_with_middleware(self, tasks: Iterable[Mapping[str, Any]]) -> Iterator[PreparedTasks]:
+        with apply_submit_middleware(self._middleware, tasks) as requests:
+            for request in requests:
+                # The middleware needs the key to act on an unknown outcome.
+                request.update(ensure_key(request, self.backend.new_key))
+            yield PreparedTasks(requests, self.backend)
+
+    @asynccontextmanager
+    async def intercept(self, tasks: Iterable[Mapping[str, Any]]) -> AsyncIterator[list[dict[str, Any]]]:
+        """Wrap a block of one of the client's coroutines in the middleware, and yield the modified requests."""
+        manager = apply_submit_middleware(self._middleware, tasks)
+        requests = await self.backend.call(manager.__enter__)
+        try:
+            yield requests
+        except BaseException as error:
+            await self.backend.call(partial(manager.__exit__, type(error), error, error.__traceback__))
+            raise
+        await self.backend.call(partial(manager.__exit__, None, None, None))
 
     async def submit(self, prepared: PreparedTasks) -> list[str]:
         """Submit 1 to `MAX_BATCH_SIZE` tasks atomically and return their IDs in order."""
@@ -136,11 +177,10 @@ class ClientCore:
             await self.backend.sleep(pause_s)
             pause_s = min(2 * pause_s, MAX_BACKOFF_S)
 
-    async def run(self, prepared: PreparedTasks) -> TaskInfo:
-        """Submit one task and wait for it to finish. If it finishes quickly, one HTTP request does both."""
+    async def submit_and_poll(self, prepared: PreparedTasks) -> TaskInfo:
+        """Submit one task, and wait for it for the duration of one long poll in the same HTTP request."""
         headers = {"Prefer": f"wait={format_seconds(LONG_POLL_S)}"}
-        task = await self.transport.call(tasks_api.SUBMIT, body=prepared.bodies[0], headers=headers, wait_s=LONG_POLL_S)
-        return task if task.has_ended else await self._poll(task.id)
+        return await self.transport.call(tasks_api.SUBMIT, body=prepared.bodies[0], headers=headers, wait_s=LONG_POLL_S)
 
     async def wait_directly(self, task: str, timeout_s: float | None) -> TaskInfo | None:
         """Wait for one task with a long poll of its own, which avoids the cost of a background task.
@@ -156,11 +196,12 @@ class ClientCore:
         self._direct_waits += 1
         try:
             async with self.backend.timeout(timeout_s):
-                return await self._poll(task)
+                return await self.wait(task)
         finally:
             self._direct_waits -= 1
 
-    async def _poll(self, task: str) -> TaskInfo:
+    async def wait(self, task: str) -> TaskInfo:
+        """Wait indefinitely for one task to finish."""
         query = {"wait": format_seconds(LONG_POLL_S)}
         while True:
             info = await self.transport.call(tasks_api.GET, task, query=query, wait_s=LONG_POLL_S)

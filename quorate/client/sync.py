@@ -11,7 +11,7 @@ from quorate.client.coordination.grants import Grant, Leadership
 from quorate.client.coordination.limiter import AsyncRateLimiter
 from quorate.client.coordination.locks import Election, Lock, Membership
 from quorate.client.coordination.votes import AsyncVoteHandle
-from quorate.client.core import CONNECT_TIMEOUT_S, TIMEOUT_S, ClientCore, PreparedTasks
+from quorate.client.core import CONNECT_TIMEOUT_S, TIMEOUT_S, ClientCore
 from quorate.client.handle import Handle, make_batch_handles
 from quorate.client.protocol import completion_token
 from quorate.client.protocol.responses import task_result
@@ -21,6 +21,7 @@ from quorate.client.resources.root import AsyncResources
 from quorate.client.runner import BlockingRunner
 from quorate.client.sessions.specs import BarrierSpec, LimiterSpec, LockSpec
 from quorate.client.transport.blocking_backend import BlockingBackend
+from quorate.scheduling.model.hooks import Hook
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -122,21 +123,27 @@ class Client(
 ):
     """A thread-safe, blocking client that fails over between peers.
 
+    It runs no event loop, works under gevent, and remains usable in a forked child.
+
     Every method that contacts the cluster retries until `timeout`, and can raise `RequestRejectedError`,
     `NoQuorumError`, `ConnectError` or `OutcomeUnknownError`. The individual methods list only their specific errors.
 
     Args:
         endpoints: Peer addresses (`host:port` or URL), tried in order. With two or more, the client also discovers the
-            other members. Defaults to `QUORATE_ENDPOINTS`, then to ports 8101-8103 on 127.0.0.1.
+            other members. The URL of a reverse proxy may include a path prefix. Defaults to `QUORATE_ENDPOINTS`, then
+            to ports 8101-8103 on 127.0.0.1.
         token: Bearer token. Defaults to `QUORATE_TOKEN`.
         ca: Path of the CA certificate (PEM). Defaults to `QUORATE_CA`.
         cert: Path of the client certificate. Defaults to `QUORATE_CERT`.
         key: Path of the client key. Defaults to `QUORATE_KEY`.
         timeout: Seconds allowed per request, including failover. Defaults to 30.
         connect_timeout: Seconds allowed when no peer is reachable. Defaults to 10.
+        middleware: Functions decorated with `@quorate.submit_middleware`, which run around each task's submission. The
+            first is the outermost.
 
     Raises:
         ValueError: An endpoint, the token or a TLS file is invalid.
+        TypeError: An item of `middleware` is not a submit middleware.
     """
 
     def __init__(
@@ -149,9 +156,11 @@ class Client(
         key: str | None = None,
         timeout: float = TIMEOUT_S,
         connect_timeout: float = CONNECT_TIMEOUT_S,
+        middleware: Iterable[Hook] = (),
     ) -> None:
         self._settings = resolve_settings(endpoints, token=token, ca=ca, cert=cert, key=key)
         Resources.__init__(self, self._make_runner(timeout, connect_timeout), AsyncResources)
+        self._runner.core.set_middleware(middleware)
         Submitter.__init__(self, self, {})
 
     @property
@@ -203,8 +212,8 @@ class Client(
             ValueError: The batch is empty or too large.
             RequestRejectedError: A task is invalid, so none was accepted.
         """
-        prepared = PreparedTasks(tasks, self._runner.core.backend)
-        ids = self._runner.run(lambda core: core.submit(prepared))
+        with self._runner.core.prepare(tasks) as prepared:
+            ids = self._runner.run(lambda core: core.submit(prepared))
         return make_batch_handles(self._runner, ids, prepared.keys)
 
     def submit_stream(self, tasks: Iterable[Mapping[str, Any]]) -> list[Handle[Any]]:
@@ -219,8 +228,8 @@ class Client(
         Raises:
             RequestRejectedError: A task was rejected. All earlier tasks, and possibly some later ones, were accepted.
         """
-        prepared = PreparedTasks(tasks, self._runner.core.backend)
-        ids = self._runner.run(lambda core: core.submit_stream(prepared))
+        with self._runner.core.prepare(tasks) as prepared:
+            ids = self._runner.run(lambda core: core.submit_stream(prepared))
         return make_batch_handles(self._runner, ids, prepared.keys)
 
     def run_task(self, task: Mapping[str, Any]) -> Any:
@@ -236,8 +245,9 @@ class Client(
             TaskFailedError: The task failed.
             TaskCancelledError: The task was cancelled.
         """
-        prepared = PreparedTasks([task], self._runner.core.backend)
-        return task_result(self._runner.run(lambda core: core.run(prepared)))
+        with self._runner.core.prepare([task]) as prepared:
+            info = self._runner.run(lambda core: core.submit_and_poll(prepared))
+        return task_result(info if info.has_ended else self._runner.run(lambda core: core.wait(info.id)))
 
     def task_handle(self, task: str) -> Handle[Any]:
         """Create a handle for an existing task from its ID, without contacting the cluster.

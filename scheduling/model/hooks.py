@@ -6,7 +6,7 @@ Invariant: like handlers, hooks have no global registry. A worker finds them by 
 import contextlib
 import functools
 import inspect
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Literal
 
@@ -134,3 +134,34 @@ def submit_middleware(function: Callable[[dict[str, Any]], Iterator[None]]) -> H
     if hook.is_async:
         raise TypeError(f"@quorate.submit_middleware cannot decorate {hook.name}: expected `def`, not `async def`")
     return hook
+
+
+@contextlib.contextmanager
+def apply_submit_middleware(
+    middleware: Sequence[Hook], requests: Iterable[Mapping[str, Any]]
+) -> Iterator[list[dict[str, Any]]]:
+    """Wrap one submission in the middleware, once for each of its task requests.
+
+    Yields:
+        Copies of the requests, as the middleware has modified them.
+    """
+    # Fields such as `labels` may be shared with the handler's defaults or with other requests.
+    copies = [{name: _copy_container(value) for name, value in request.items()} for request in requests]
+    with contextlib.ExitStack() as stack:
+        for request in copies:
+            for hook in middleware:
+                manager = hook(request)
+                manager.__enter__()
+                stack.push(functools.partial(_exit_without_suppressing, manager))
+        yield copies
+
+
+def _copy_container(value: object) -> object:
+    if isinstance(value, Mapping):
+        return dict(value)
+    return list(value) if isinstance(value, list) else value
+
+
+def _exit_without_suppressing(manager: contextlib.AbstractContextManager[None], *exception: Any) -> None:
+    """Ignore the manager's request to suppress an error, because a failed submission has no handle to return."""
+    manager.__exit__(*exception)

@@ -12,6 +12,9 @@ from quorate.errors import QuorateError
 TaskObject = Mapping[str, Any]
 """A task request, such as `charge.request("o-1")`."""
 
+_TASK_LIST_FIELDS = ("steps", "tasks", "stages")
+_TEMPLATE_FIELDS = ("map", "combine", "reduce", "worker")
+
 
 @runtime_checkable
 class HasTemplate(Protocol):
@@ -100,6 +103,30 @@ def build_group_request(mode: str, fields: Mapping[str, Any], options: GroupOpti
 def encode_members(tasks: Iterable[TaskObject]) -> list[Any]:
     """Encode task requests for embedding in a group request."""
     return [msgspec.Raw(task) for task in encode_tasks(tasks)]
+
+
+def group_tasks(group: Mapping[str, Any]) -> list[TaskObject]:
+    """Return the task requests and templates of a group request."""
+    return [task for tasks in _task_fields(group).values() for task in tasks]
+
+
+def encode_group(group: Mapping[str, Any], tasks: Iterable[TaskObject]) -> dict[str, Any]:
+    """Return a group request in which the encoded `tasks` replace those that `group_tasks` returns."""
+    encoded, changed = iter(encode_members(tasks)), dict(group)
+    for name, replaced in _task_fields(group).items():
+        changed[name] = next(encoded) if name in _TEMPLATE_FIELDS else [next(encoded) for _ in replaced]
+    return changed
+
+
+def _task_fields(group: Mapping[str, Any]) -> dict[str, Sequence[TaskObject]]:
+    """Return the fields that hold tasks. Malformed fields are left for the cluster to reject."""
+    fields: dict[str, Any] = {name: group.get(name) for name in _TASK_LIST_FIELDS}
+    fields |= {name: [group.get(name)] for name in _TEMPLATE_FIELDS}
+    return {
+        name: tasks
+        for name, tasks in fields.items()
+        if isinstance(tasks, list | tuple) and all(isinstance(task, Mapping) for task in tasks)
+    }
 
 
 def select_result_members(mode: str, members: Sequence[GroupMemberInfo]) -> list[GroupMemberInfo]:

@@ -16,8 +16,10 @@ from quorate.client.protocol.groups import (
     TaskTemplate,
     build_group_request,
     build_template,
+    encode_group,
     encode_members,
     group_error,
+    group_tasks,
     select_result_members,
 )
 from quorate.client.protocol.messages import build_request, format_seconds
@@ -127,8 +129,9 @@ class AsyncGroupHandle(AsyncResource):
         Raises:
             ConflictError: The group is not open.
         """
-        body = AddTasksRequest(encode_members(tasks))
-        return await self._transport.call(groups_api.ADD_TASKS, self.id, body=body, key=self._backend.new_key())
+        async with self._core.intercept(tasks) as requests:
+            body = AddTasksRequest(encode_members(requests))
+            return await self._transport.call(groups_api.ADD_TASKS, self.id, body=body, key=self._backend.new_key())
 
     async def add_items(self, items: Iterable[Any]) -> GroupInfo:
         """Add work items atomically to a worker-pool group that was created with `open=True` and is not yet closed.
@@ -187,7 +190,7 @@ class AsyncGroups(AsyncResource):
         Returns:
             A handle for the group.
         """
-        return await self.submit(build_group_request("sequential", {"steps": encode_members(steps)}, options))
+        return await self.submit(build_group_request("sequential", {"steps": list(steps)}, options))
 
     async def parallel(self, tasks: Iterable[TaskObject], **options: Unpack[GroupOptions]) -> AsyncGroupHandle:
         """Submit tasks that run concurrently, subject to their `after` dependencies.
@@ -199,7 +202,7 @@ class AsyncGroups(AsyncResource):
         Returns:
             A handle for the group.
         """
-        return await self.submit(build_group_request("parallel", {"tasks": encode_members(tasks)}, options))
+        return await self.submit(build_group_request("parallel", {"tasks": list(tasks)}, options))
 
     async def saga(self, steps: Iterable[TaskObject], **options: Unpack[GroupOptions]) -> AsyncGroupHandle:
         """Submit steps that run in order, and that are compensated in reverse order if one fails.
@@ -211,7 +214,7 @@ class AsyncGroups(AsyncResource):
         Returns:
             A handle for the group.
         """
-        return await self.submit(build_group_request("saga", {"steps": encode_members(steps)}, options))
+        return await self.submit(build_group_request("saga", {"steps": list(steps)}, options))
 
     async def pipelined(
         self, items: Iterable[Any], stages: Sequence[TaskTemplate], *, buffer: int = 10, **options: Unpack[GroupOptions]
@@ -286,9 +289,10 @@ class AsyncGroups(AsyncResource):
         Returns:
             A handle for the group.
         """
-        return self.handle(
-            (await self._transport.call(groups_api.SUBMIT, body=ensure_key(group, self._backend.new_key))).id
-        )
+        async with self._core.intercept(group_tasks(group)) as requests:
+            body = ensure_key(encode_group(group, requests), self._backend.new_key)
+            info = await self._transport.call(groups_api.SUBMIT, body=body)
+        return self.handle(info.id)
 
     def handle(self, group: str) -> AsyncGroupHandle:
         """Create a handle for an existing group, without contacting the cluster.

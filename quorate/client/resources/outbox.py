@@ -31,8 +31,10 @@ class AsyncOutboxEntries(AsyncResource):
         Returns:
             The outbox entry. Its number is 0 if the cluster accepted the task directly.
         """
-        (body,) = encode_tasks([ensure_key(task, self._backend.new_key)])
-        response = await self._transport.send(build_request(tasks_api.SUBMIT, body=body, query={"accept": "local"}))
+        async with self._core.intercept([task]) as (request,):
+            request.update(ensure_key(request, self._backend.new_key))
+            (body,) = encode_tasks([request])
+            response = await self._transport.send(build_request(tasks_api.SUBMIT, body=body, query={"accept": "local"}))
         if response.status == HTTPStatus.ACCEPTED:
             return tasks_api.SUBMIT.decode_as(response.body, OutboxEntryInfo)
         info = tasks_api.SUBMIT.decode(response.body)

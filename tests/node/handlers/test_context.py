@@ -3,6 +3,7 @@
 import contextvars
 import threading
 import time
+from collections.abc import Iterator
 from datetime import UTC, datetime
 from typing import Any
 
@@ -13,6 +14,7 @@ from quorate.node.handlers import context as handlers_context
 from quorate.node.handlers.context import Context, NoContextError, current
 from quorate.node.handlers.effects import STAGED_MAX_BYTES, InvalidEffectError, StagingSettings
 from quorate.node.system.clock import BootClock
+from quorate.scheduling.model.hooks import Hooks, submit_middleware
 from tests.node.workers.handlers import add
 from tests.node.workers.harness import make_attempt
 
@@ -178,3 +180,27 @@ def test_total_size_of_tasks_submitted_by_handler_is_limited(context: Context) -
 def test_context_logger_adds_details_of_the_attempt_to_log_records(context: Context) -> None:
     bound = context.log._context
     assert (bound["task"], bound["attempt"], bound["handler"]) == (context.task, 1, "t.add")
+
+
+def test_submit_middleware_modifies_refuses_and_observes_staged_tasks(context: Context) -> None:
+    rejected: list[str] = []
+
+    @submit_middleware
+    def route(request: dict[str, Any]) -> Iterator[None]:
+        if request["handler"] == "builtin.shell":
+            raise PermissionError("no shell")
+        request["queue"] = "children"
+        try:
+            yield
+        except InvalidEffectError as error:
+            rejected.append(error.field)
+
+    context.hooks = Hooks(submit_middleware=[route])
+    context.submit(add, 1, 2)
+    context.submit_detached("builtin.noop")
+    with pytest.raises(PermissionError):
+        context.submit("builtin.shell")
+    with pytest.raises(InvalidEffectError):
+        context.submit("not a name")
+    assert [task.queue for task in context.staged] == ["children", "children"]
+    assert rejected == ["handler"]
