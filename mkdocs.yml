@@ -64,6 +64,7 @@ nav:
           - guide/task-configs.md
       - Web frameworks:
           - guide/fastapi.md
+          - guide/client.md
       - Workflows:
           - guide/groups.md
           - guide/sagas.md

@@ -6,10 +6,9 @@ it may have been applied, and that retrying with the same idempotency key is saf
 
 from typing import Final
 
+from quorate.api.endpoint import PROBLEM_TYPE_PREFIX
 from quorate.api.types import ProblemInfo
 from quorate.consensus.protocol.commands import Refused, Unknown
-
-TYPE_PREFIX: Final = "urn:quorate:problem:"
 
 
 class ProblemError(Exception):
@@ -38,7 +37,7 @@ class ProblemError(Exception):
 
     def to_info(self) -> ProblemInfo:
         return ProblemInfo(
-            kind=TYPE_PREFIX + self.kind,
+            kind=PROBLEM_TYPE_PREFIX + self.kind,
             title=TITLES.get(self.kind, self.kind.replace("_", " ").capitalize()),
             status=self.status,
             detail=self.detail,

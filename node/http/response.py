@@ -46,6 +46,11 @@ class ResponseBuilder:
             common[ISLAND_HEADER] = ",".join(island)
         return common
 
+    @property
+    def stream_headers(self) -> Headers:
+        """The headers of a response whose parts must reach the client at once, which nginx would otherwise buffer."""
+        return {**self.common_headers, "X-Accel-Buffering": "no"}
+
     def json(
         self, body: bytes, *, status: int = 200, index: int | None = None, headers: Mapping[str, str] | None = None
     ) -> web.Response:

@@ -11,6 +11,8 @@ from quorate.errors import InvalidResponseError, OutcomeUnknownError, QuorateErr
 
 JSON: Final = "application/json"
 NDJSON: Final = "application/x-ndjson"
+PROBLEM_TYPE_PREFIX: Final = "urn:quorate:problem:"
+"""The start of the `type` field in every error response of a peer."""
 TIMEOUT_HEADERS: Final = ("Quorate-Timeout",)
 WAIT_HEADERS: Final = (*TIMEOUT_HEADERS, "Prefer")
 

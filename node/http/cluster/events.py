@@ -175,7 +175,7 @@ class _EventStream:
         """ID of the latest event, including events that the filter excluded."""
         self._wakeup = asyncio.Event()
         headers = {
-            **service.responses.common_headers,
+            **service.responses.stream_headers,
             "Content-Type": self._format.content_type,
             "Cache-Control": "no-store",
         }

@@ -159,7 +159,7 @@ class _BatchAcquisition:
         index = self._service.peer.machine.index
         if not self._waiting or wait_s <= 0:
             return self._service.responses.build(self._drain(), NDJSON, index=index)
-        headers = {**self._service.responses.common_headers, "Content-Type": NDJSON, "Quorate-Index": str(index)}
+        headers = {**self._service.responses.stream_headers, "Content-Type": NDJSON, "Quorate-Index": str(index)}
         response = web.StreamResponse(headers=headers)
         await response.prepare(self._request.raw)
         loop = asyncio.get_running_loop()

@@ -274,7 +274,7 @@ class _BulkStream:
         self._has_more = True
 
     async def run(self, index: int) -> web.StreamResponse:
-        headers = {**self._service.responses.common_headers, "Content-Type": NDJSON, "Quorate-Index": str(index)}
+        headers = {**self._service.responses.stream_headers, "Content-Type": NDJSON, "Quorate-Index": str(index)}
         response = web.StreamResponse(headers=headers)
         await response.prepare(self._request.raw)
         stopped = ""

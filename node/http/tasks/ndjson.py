@@ -65,7 +65,7 @@ class _SubmitStream:
         self._key = key
         self._timeout_s = timeout_s
         self._refs: dict[str, TaskId] = {}
-        self._response = web.StreamResponse(headers={**service.responses.common_headers, "Content-Type": NDJSON})
+        self._response = web.StreamResponse(headers={**service.responses.stream_headers, "Content-Type": NDJSON})
         self._line_number = 0
         self._index = 0
 

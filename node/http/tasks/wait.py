@@ -56,7 +56,7 @@ class _TaskWaitStream:
     def __init__(self, service: HttpService, request: HttpRequest, index: int) -> None:
         self._service = service
         self._request = request
-        headers = {**service.responses.common_headers, "Content-Type": NDJSON, "Quorate-Index": str(index)}
+        headers = {**service.responses.stream_headers, "Content-Type": NDJSON, "Quorate-Index": str(index)}
         self._response = web.StreamResponse(headers=headers)
         self._loop = asyncio.get_running_loop()
         self._unsubscribers: list[Callable[[], None]] = []

@@ -113,7 +113,8 @@ class Grant(GrantBase):
         Raises:
             LeaseLostError: The lock was lost earlier, so another process may have held it in the meantime.
         """
-        self._runner.run(lambda _: AsyncGrant(self._acquisition).release())
+        if not self._acquisition.session.is_inherited:  # the child may already have closed its client
+            self._runner.run(lambda _: AsyncGrant(self._acquisition).release())
 
 
 class Leadership(Grant):

@@ -7,12 +7,10 @@ from urllib.parse import quote, urlencode
 
 import msgspec
 
-from quorate.api.endpoint import JSON, Endpoint, RetrySafety
+from quorate.api.endpoint import JSON, PROBLEM_TYPE_PREFIX, Endpoint, RetrySafety
 from quorate.errors import RequestRejectedError, make_rejection_error
 
 Query = Mapping[str, str | int | None]
-
-PROBLEM_TYPE_PREFIX = "urn:quorate:problem:"
 
 
 class ClientRequest(NamedTuple):

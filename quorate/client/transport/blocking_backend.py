@@ -9,6 +9,7 @@ Invariants:
 - A task that has been cancelled is resumed with `_Cancelled`, even if the operation that it awaited has succeeded.
 """
 
+import _thread
 import contextlib
 import math
 import socket
@@ -79,8 +80,9 @@ class BlockingBackend(Backend):
         # The lock is reentrant because a signal handler or a finalizer may use the client at any point.
         self._lock = threading.RLock()
         self._request_slots = _Semaphore(self, MAX_CONNECTIONS)
-        self._background: dict[_Task, threading.Thread] = {}
-        self._unstarted: deque[threading.Thread] = deque()
+        self._background: dict[_Task, threading.Lock] = {}
+        """The background tasks, each with a lock that is held until the task's thread ends."""
+        self._unstarted: deque[Callable[[], None]] = deque()
 
     def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine in this thread and return its result. Ctrl-C raises `KeyboardInterrupt` inside it."""
@@ -89,9 +91,9 @@ class BlockingBackend(Backend):
     def join(self, timeout_s: float) -> None:
         """Wait for the background threads to exit after `close`."""
         deadline = self.now() + timeout_s
-        for thread in list(self._background.values()):
-            if thread.is_alive() and thread is not threading.current_thread():
-                thread.join(max(0.0, deadline - self.now()))
+        for running in list(self._background.values()):
+            if running.acquire(timeout=max(0.0, deadline - self.now())):
+                running.release()
 
     def _drive(self, coroutine: Coroutine[Any, Any, T], task: _Task) -> T:
         value: object = None
@@ -132,13 +134,14 @@ class BlockingBackend(Backend):
         """Start the threads and call the callbacks that the coroutine could not while it held the lock."""
         while self._unstarted:
             try:
-                thread = self._unstarted.popleft()
+                function = self._unstarted.popleft()
             except IndexError:  # another thread was faster
                 break
             try:
-                thread.start()
+                # Under gevent, a `threading.Thread` survives a fork and prints a traceback when it ends in the child.
+                _thread.start_new_thread(function, ())
             except RuntimeError:  # out of threads; the next operation tries again
-                self._unstarted.appendleft(thread)
+                self._unstarted.appendleft(function)
                 raise
         while task.callbacks:
             task.callbacks.popleft()()
@@ -204,7 +207,7 @@ class BlockingBackend(Backend):
         return _Semaphore(self, 1)
 
     def spawn(self, operation: Callable[[], Coroutine[Any, Any, None]]) -> BackgroundTask:
-        task = _Task()
+        task, running = _Task(), threading.Lock()
 
         def run() -> None:
             try:
@@ -212,9 +215,11 @@ class BlockingBackend(Backend):
                     self._drive(operation(), task)
             finally:
                 self._background.pop(task, None)
+                running.release()
 
-        thread = self._background[task] = threading.Thread(target=run, name="quorate-client", daemon=True)
-        self._unstarted.append(thread)
+        running.acquire()
+        self._background[task] = running
+        self._unstarted.append(run)
         return task
 
     async def cancel(self, tasks: Iterable[BackgroundTask]) -> None:
@@ -333,6 +338,9 @@ class _Semaphore:
         self._waiters: deque[_Task] = deque()
 
     async def __aenter__(self) -> None:
+        if self._permits and not self._waiters:
+            self._permits -= 1
+            return
         task = self._backend._current
         self._waiters.append(task)
         try:

@@ -139,6 +139,24 @@ async def test_address_is_never_contacted_if_insecure_or_listed_by_peer_without_
     assert set(peers.contacted) <= {A, B}
 
 
+@pytest.mark.parametrize("announced", ["10.0.0.1:8101", "10.0.0.9:1"])
+async def test_member_list_received_through_proxy_is_ignored(announced: str) -> None:
+    peers = FakeNetwork(a=view("a", {"a": announced, "d": D}), d=view("d", {}))
+    assert await peers.discover() == ()
+    assert set(peers.contacted) <= {A, B}
+
+
+def test_host_name_of_a_peer_is_not_mistaken_for_a_proxy(cluster: FakeCluster) -> None:
+    names = [endpoint.replace("127.0.0.1", "localhost") for endpoint in cluster.endpoints[:2]]
+    with Client(names) as client:
+        client.cluster()
+        eventually(lambda: cluster.endpoints[2] in client.endpoints, 10.0, "discovery of the third peer")
+
+
+def test_path_prefix_disables_discovery() -> None:
+    assert not EndpointPool(("https://a/quorate", "https://b/quorate")).discovery_enabled
+
+
 def test_new_members_are_tried_before_former_members() -> None:
     pool = EndpointPool(("a", "b", "c"))
     pool.mark_failed("a")

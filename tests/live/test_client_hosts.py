@@ -1,0 +1,257 @@
+"""The client under gevent and in forked processes, against a real peer with TLS.
+
+Each program runs in a new interpreter, because patching and forking would affect the test runner.
+"""
+
+import subprocess
+import sys
+from collections.abc import Callable, Iterator
+
+import pytest
+
+from quorate.cli import main
+from tests.live.processes import LiveCluster
+from tests.live.test_tls import TLS, TlsCluster
+
+pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("client_hosts")]
+
+RunProgram = Callable[[str], None]
+
+PATCH = "from gevent import monkey; monkey.patch_all()\n"
+CREATE = "import quorate; client = quorate.Client(); lock = client.lock('door')\n"
+USE = "client.run('builtin.noop')\n"
+FORK = """
+import os, sys
+def fork(function):
+    '''Run a function in a child that exits normally, so that its exit handlers and finalizers run.'''
+    pid = os.fork()
+    if pid == 0:
+        function()
+        sys.exit(0)
+    return pid
+def join(pid):
+    assert os.waitpid(pid, 0)[1] == 0
+"""
+
+
+@pytest.fixture(scope="module")
+def secured(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LiveCluster]:
+    cluster = TlsCluster(tmp_path_factory.mktemp("hosts"), peers="a", more=TLS)
+    assert main(["certs", "create", str(cluster.file)]) == 0
+    cluster.start()
+    try:
+        cluster.wait_until_ready()
+        yield cluster
+    finally:
+        cluster.stop()
+
+
+@pytest.fixture
+def run_program(secured: LiveCluster) -> RunProgram:
+    certs = secured.directory / "certs"
+    environment = secured.environment(
+        {
+            "QUORATE_ENDPOINTS": secured.url("a"),
+            "QUORATE_CA": str(certs / "ca.pem"),
+            "QUORATE_CERT": str(certs / "admin.pem"),
+            "QUORATE_KEY": str(certs / "admin.key"),
+        }
+    )
+
+    def run(program: str) -> None:
+        command = [sys.executable, "-W", "ignore", "-c", program]
+        result = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=90, check=False)
+        assert (result.returncode, result.stderr) == (0, "")
+
+    return run
+
+
+@pytest.mark.parametrize(
+    "setup", [PATCH + CREATE, CREATE + PATCH, CREATE + USE + PATCH], ids=["patch first", "create first", "use first"]
+)
+def test_greenlets_share_a_client(run_program: RunProgram, setup: str) -> None:
+    """The first greenlet's task finishes only if the second greenlet can run while the first one waits."""
+    run_program(
+        setup
+        + """
+import asyncio, gevent
+held = client.options(held=True).submit("builtin.echo", 0)
+waiter = gevent.spawn(held.result)
+gevent.spawn(client.ready, held.id)
+assert waiter.get(timeout=4) == [0]
+
+greenlets = [gevent.spawn(lambda n: client.submit("builtin.echo", n).result(), n) for n in range(300)]
+assert [greenlet.get() for greenlet in greenlets] == [[n] for n in range(300)]
+
+inside = []
+def enter():
+    with lock:
+        inside.append(1)
+        client.cluster()
+        assert inside == [1], "two greenlets hold the lock"
+        inside.pop()
+gevent.joinall([gevent.spawn(enter) for _ in range(20)], raise_error=True)
+
+# Django refuses database queries if it finds a running event loop.
+assert asyncio._get_running_loop() is None
+"""
+    )
+
+
+def test_killed_greenlet_withdraws_its_lock_request(run_program: RunProgram) -> None:
+    run_program(
+        PATCH
+        + CREATE
+        + """
+import gevent
+with lock:
+    waiter = gevent.spawn(lock.acquire)
+    while not lock.info().waiting:
+        gevent.sleep(0.01)
+    waiter.kill()
+    while lock.info().waiting:
+        gevent.sleep(0.01)
+with gevent.Timeout(0.1, False):
+    client.options(held=True).run("builtin.noop")
+assert client.run("builtin.echo", 1) == [1]
+"""
+    )
+
+
+def test_task_and_group_failures_cross_a_process_pool(run_program: RunProgram) -> None:
+    run_program(
+        CREATE
+        + """
+import multiprocessing
+from concurrent.futures import ProcessPoolExecutor
+def task():
+    client.run("builtin.fail", message="declined")
+def group():
+    client.groups.parallel([{"handler": "builtin.fail"}]).result()
+with ProcessPoolExecutor(1, multiprocessing.get_context("fork")) as pool:
+    assert pool.submit(task).exception(20).message == "declined"
+    assert pool.submit(group).exception(20).group.health == "failed"
+"""
+    )
+
+
+@pytest.mark.parametrize("setup", ["", PATCH], ids=["threads", "gevent"])
+def test_handle_polled_before_fork_completes_in_both_processes(run_program: RunProgram, setup: str) -> None:
+    run_program(
+        setup
+        + CREATE
+        + FORK
+        + """
+import contextlib
+handle = client.options(held=True).submit("builtin.echo", 1)
+with contextlib.suppress(TimeoutError):
+    handle.result(0.2)
+def child():
+    client.ready(handle.id)
+    assert handle.result(20) == [1]
+join(fork(child))
+assert handle.result(20) == [1]
+"""
+    )
+
+
+@pytest.mark.parametrize("setup", ["", PATCH], ids=["threads", "gevent"])
+def test_child_neither_holds_nor_releases_lock_of_parent(run_program: RunProgram, setup: str) -> None:
+    run_program(
+        setup
+        + CREATE
+        + FORK
+        + """
+def leave_block():
+    assert grant.lost
+def release_and_close():
+    try:
+        lock.acquire(wait=0)
+    except quorate.ConflictError:
+        grant.release()
+        client.close()
+    else:
+        raise AssertionError("the child re-entered the lock of its parent")
+with lock as grant:
+    join(fork(leave_block))
+    join(fork(release_and_close))
+    assert [holder.fence for holder in lock.info().holders] == [grant.fence]
+"""
+    )
+
+
+def test_greenlets_that_survive_a_fork_do_not_renew_session_of_dead_parent(run_program: RunProgram) -> None:
+    run_program(
+        PATCH
+        + CREATE
+        + """
+import os
+client.lock("orphan", ttl=1).acquire()
+if os.fork():
+    os._exit(0)
+client.lock("orphan").acquire(wait=20)
+"""
+    )
+
+
+def test_children_are_separate_parties_of_inherited_barrier(run_program: RunProgram) -> None:
+    run_program(
+        CREATE
+        + FORK
+        + """
+barrier = client.barrier("start", 3, timeout=20)
+children = [fork(barrier.wait) for _ in range(2)]
+barrier.wait()
+for child in children:
+    join(child)
+"""
+    )
+
+
+def test_child_does_not_cancel_tasks_of_inherited_executor(run_program: RunProgram) -> None:
+    run_program(
+        CREATE
+        + FORK
+        + """
+with quorate.Executor(client, {"held": True, "labels": {"test": "executor"}}) as executor:
+    results = executor.map("builtin.echo", [1, 2])
+    second, first = client.tasks(label="test=executor")
+    client.ready(first.id)
+    assert next(results) == [1]
+    join(fork(results.close))
+    client.ready(second.id)
+    assert next(results) == [2]
+"""
+    )
+
+
+def test_async_client_works_in_child_and_parent(run_program: RunProgram) -> None:
+    run_program(
+        FORK
+        + """
+import asyncio, quorate
+client = quorate.AsyncClient()
+loop = asyncio.new_event_loop()
+grant = loop.run_until_complete(client.lock("async").acquire())
+async def child():
+    assert grant.lost
+    assert await client.run("builtin.echo", 1) == [1]
+    await client.close()
+join(fork(lambda: asyncio.run(child())))
+loop.run_until_complete(grant.release())
+loop.run_until_complete(client.close())
+"""
+    )
+
+
+def test_locks_are_released_when_client_is_collected_or_program_exits(run_program: RunProgram) -> None:
+    run_program(
+        CREATE
+        + """
+import gc
+quorate.Client().lock("collected", ttl=300).acquire()
+gc.collect()
+client.lock("collected", ttl=300).acquire(wait=20)
+"""
+    )
+    run_program(CREATE + "client.lock('collected').acquire(wait=0)")

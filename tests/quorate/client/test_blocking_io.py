@@ -1,0 +1,194 @@
+"""Tests for the deadlines, interruption, connections and threads of the blocking client."""
+
+import asyncio
+import contextlib
+import signal
+import socket
+import subprocess
+import sys
+import threading
+from collections.abc import Callable, Iterator
+from concurrent.futures import Future, ThreadPoolExecutor
+from typing import Any
+
+import pytest
+
+import quorate
+from quorate import Client
+from quorate.client.transport import blocking_backend
+from tests.polling import eventually
+from tests.quorate.fake_cluster import FakeCluster
+
+
+@contextlib.contextmanager
+def raw_server(serve: Callable[[socket.socket], None]) -> Iterator[str]:
+    """Pass each connection to `serve`, one after another."""
+
+    def accept() -> None:
+        with contextlib.suppress(OSError):
+            while True:
+                with listener.accept()[0] as connection, contextlib.suppress(OSError):
+                    serve(connection)
+
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        thread = threading.Thread(target=accept, daemon=True)
+        thread.start()
+        yield f"127.0.0.1:{listener.getsockname()[1]}"
+        listener.shutdown(socket.SHUT_RDWR)
+        thread.join()
+
+
+def test_blocking_client_uses_neither_event_loop_nor_aiohttp(cluster: FakeCluster) -> None:
+    program = """
+import asyncio, sys, quorate
+asyncio.BaseEventLoop.__init__ = None
+quorate.standby, quorate.Executor
+with quorate.Client(sys.argv[1:]) as client:
+    assert client.submit("builtin.echo", 1).result() == [1]
+    assert list(client.map("builtin.echo", [1, 2])) == [[1], [2]]
+assert "aiohttp" not in sys.modules
+"""
+    subprocess.run([sys.executable, "-c", program, *cluster.endpoints], check=True, timeout=60)
+
+
+async def test_blocking_client_works_inside_running_event_loop(cluster: FakeCluster, client: Client) -> None:
+    cluster.events = [("1.0", {"n": 1})]
+    assert client.submit("builtin.echo", 1).result() == [1]
+    assert list(client.map("builtin.echo", [1, 2])) == [[1], [2]]
+    assert next(client.events()).data == {"n": 1}
+    await asyncio.sleep(0)
+
+
+@pytest.mark.parametrize("start", [b"HTTP/1.1 200 OK\r\nX: ", b"HTTP/1.1 200 OK\r\nContent-Length: 9999999\r\n\r\n"])
+@pytest.mark.timeout(30)
+def test_timeout_applies_to_response_that_trickles_in(start: bytes) -> None:
+    def trickle(connection: socket.socket) -> None:
+        connection.sendall(start)
+        while not threading.Event().wait(0.01):
+            connection.sendall(b" ")
+
+    with (
+        raw_server(trickle) as endpoint,
+        Client(endpoint, timeout=0.2) as client,
+        pytest.raises(quorate.OutcomeUnknownError, match="timed out"),
+    ):
+        client.submit("builtin.noop")
+
+
+@pytest.mark.parametrize(
+    "response",
+    [
+        b"HTTP",
+        b"HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\nhalf",
+        b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n4\r\nhalf\r\n",
+    ],
+)
+def test_truncated_response_is_not_a_success(response: bytes) -> None:
+    def truncate(connection: socket.socket) -> None:
+        connection.recv(65536)
+        connection.sendall(response)
+
+    with (
+        raw_server(truncate) as endpoint,
+        Client(endpoint, timeout=0.2) as client,
+        pytest.raises(quorate.OutcomeUnknownError),
+    ):
+        client.outbox.delete(1)
+
+
+def test_rejection_is_reported_if_peer_disconnects_during_upload() -> None:
+    def reject(connection: socket.socket) -> None:
+        connection.recv(1024)
+        body = b'{"type": "urn:quorate:problem:too_large", "detail": "too large"}'
+        connection.sendall(b"HTTP/1.1 413 Too Large\r\nContent-Length: %d\r\n\r\n%s" % (len(body), body))
+
+    with raw_server(reject) as endpoint, Client(endpoint) as client, pytest.raises(quorate.RequestRejectedError):
+        client.submit("builtin.echo", "x" * 20_000_000)
+
+
+def test_connection_is_reused_until_peer_closes_it() -> None:
+    """A write on a connection that the peer has closed would count as an attempt with an unknown outcome."""
+    served: list[int] = []
+
+    def serve(connection: socket.socket) -> None:
+        for _ in range(2):
+            connection.recv(65536)
+            connection.sendall(b"HTTP/1.1 204 No Content\r\n\r\n")
+        connection.close()
+        served.append(2)
+
+    with contextlib.ExitStack() as server:
+        client = Client(server.enter_context(raw_server(serve)), timeout=5, connect_timeout=0.1)
+        client.outbox.delete(1)
+        client.outbox.delete(2)
+        eventually(lambda: served == [2], within_s=5)
+    with client, pytest.raises(quorate.ConnectError, match="cannot connect"):
+        client.outbox.delete(3)
+
+
+def test_ctrl_c_interrupts_request_and_leaves_client_usable(cluster: FakeCluster, client: Client) -> None:
+    def interrupt() -> None:
+        eventually(lambda: cluster.peers[0].requests, within_s=10)
+        signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGUSR1)
+
+    cluster.peers[0].script.append("freeze")
+    previous = signal.signal(signal.SIGUSR1, signal.default_int_handler)
+    try:
+        threading.Thread(target=interrupt).start()
+        with pytest.raises(KeyboardInterrupt):
+            client.submit("builtin.noop")
+    finally:
+        signal.signal(signal.SIGUSR1, previous)
+    assert client.run("builtin.echo", 1) == [1]
+
+
+def test_close_interrupts_calls_in_other_threads_and_stops_background_threads(cluster: FakeCluster) -> None:
+    before = set(sys._current_frames())
+    client = Client(cluster.endpoints)
+    first, second = client.submit("builtin.sleep"), client.submit("builtin.sleep")
+    requests = cluster.peers[0].requests
+    with ThreadPoolExecutor(2) as threads:
+        direct, background = threads.submit(first.result), second.future()
+        eventually(lambda: len(requests) >= 4, within_s=10)
+        write = threads.submit(client.run, "builtin.sleep")
+        eventually(lambda: len(cluster.tasks) == 3, within_s=10)
+        client.close()
+        assert isinstance(direct.exception(10), quorate.ConnectError)
+        assert isinstance(background.exception(10), quorate.ConnectError)
+        assert isinstance(write.exception(10), quorate.OutcomeUnknownError)
+    eventually(lambda: set(sys._current_frames()) <= before, within_s=10)
+
+
+def test_done_callback_may_use_client(cluster: FakeCluster, client: Client) -> None:
+    chained: Future[Any] = Future()
+    handle = client.submit("builtin.sleep")
+    handle.future().add_done_callback(lambda _: chained.set_result(client.submit("builtin.echo", 2).result()))
+    cluster.finish(handle.id)
+    assert chained.result(10) == [2]
+
+
+def test_repeated_waits_with_zero_timeout_eventually_succeed(client: Client) -> None:
+    handle = client.submit("builtin.echo", 1)
+
+    def has_result() -> bool:
+        with contextlib.suppress(TimeoutError):
+            return bool(handle.result(0) == [1])
+        return False
+
+    eventually(has_result, within_s=10)
+
+
+def test_request_beyond_connection_limit_waits_but_long_poll_does_not(
+    cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(blocking_backend, "MAX_CONNECTIONS", 1)
+    frozen, healthy = cluster.peers[:2]
+    frozen.script.append("freeze")
+    with Client([frozen.url, healthy.url]) as client, ThreadPoolExecutor(2) as threads:
+        first = threads.submit(client.submit, "builtin.noop")
+        eventually(lambda: frozen.requests, within_s=10)
+        second = threads.submit(client.submit, "builtin.noop")
+        assert client.run("builtin.echo", 1) == [1]
+        assert len(cluster.tasks) == 1
+        cluster.kill(frozen)
+        assert first.result(10).id != second.result(10).id
