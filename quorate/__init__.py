@@ -6,6 +6,8 @@ loads the consensus engine, and a module that only declares handlers never loads
 
 from typing import TYPE_CHECKING, Any
 
+from quorate.conversion.extensions import register_type
+from quorate.conversion.plain import ConversionError
 from quorate.cron import Cron
 from quorate.errors import (
     ConflictError,
@@ -69,6 +71,7 @@ __all__ = [
     "ConflictError",
     "ConnectError",
     "Context",
+    "ConversionError",
     "Cron",
     "Event",
     "Executor",
@@ -112,6 +115,7 @@ __all__ = [
     "on_worker_start",
     "on_worker_stop",
     "owner_of",
+    "register_type",
     "standby",
     "step",
     "submit_middleware",

@@ -6,26 +6,44 @@ The decorator has no global registry. A peer finds handlers by scanning its conf
 import dataclasses
 import functools
 import inspect
+import os
+import re
+import sys
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Generic, Literal, ParamSpec, TypeVar, Unpack
+from types import FrameType, ModuleType
+from typing import TYPE_CHECKING, Any, Generic, Literal, ParamSpec, Protocol, TypeVar, Unpack, overload
+
+import msgspec
 
 from quorate.client.protocol.tasks import TaskOptions
+from quorate.conversion.durations import Duration, to_seconds
+from quorate.conversion.plain import ConversionError
 from quorate.cron import CronOption, declare_schedules
 from quorate.scheduling.model.breaker import BreakerRule as Breaker
-from quorate.scheduling.model.handler import BadArguments, Handler, HandlerDefinition, Isolation
+from quorate.scheduling.model.declaration import Declaration
+from quorate.scheduling.model.handler import (
+    NAME_PATTERN,
+    BadArguments,
+    Handler,
+    HandlerDefinition,
+    Isolation,
+    signature_of,
+)
 from quorate.scheduling.model.islands import IslandRule
 from quorate.scheduling.model.options import OnConflict, OnPartition
 from quorate.scheduling.model.rollout import FIRST_VERSION
 from quorate.scheduling.model.task import Retry
-from quorate.scheduling.policy.retry import resolve_retry, split_errors
+from quorate.scheduling.policy.retry import MAX_SCHEDULE_DELAY_S, resolve_retry
 
 if TYPE_CHECKING:
     from quorate.node.handlers.effects import StagedHandle
 
 P = ParamSpec("P")
+R = TypeVar("R")
 R_co = TypeVar("R_co", covariant=True)
 
 RESERVED_PREFIX = "builtin."
+QUEUE_PATTERN = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
 
 
 class ConfiguredTask(Generic[P]):
@@ -35,7 +53,7 @@ class ConfiguredTask(Generic[P]):
         self._handler = handler
         self._options = options
 
-    def request(self, *args: P.args, **kwargs: P.kwargs) -> dict[str, Any]:
+    def request(self, /, *args: P.args, **kwargs: P.kwargs) -> dict[str, Any]:
         """Build a task request with these options, without submitting it.
 
         Args:
@@ -46,7 +64,7 @@ class ConfiguredTask(Generic[P]):
             The request body for `POST /v1/tasks`.
 
         Raises:
-            TypeError: The arguments do not match the handler's signature.
+            TypeError: The arguments do not match the handler's signature or annotations.
         """
         return (
             _declared_fields(self._handler) | dict(self._options) | {"args": _args_field(self._handler, args, kwargs)}
@@ -54,7 +72,11 @@ class ConfiguredTask(Generic[P]):
 
     def template(self) -> dict[str, Any]:
         """Return a task request without arguments. A pipeline or map-reduce group adds an input item to it."""
-        return _declared_fields(self._handler) | dict(self._options)
+        return (
+            _declared_fields(self._handler)
+            | dict(self._options)
+            | {"args": self._handler.converter.encode_arguments([])}
+        )
 
 
 class TaskFunction(HandlerDefinition, Generic[P, R_co]):
@@ -72,11 +94,11 @@ class TaskFunction(HandlerDefinition, Generic[P, R_co]):
         """The handler name that tasks refer to."""
         return self.handler.name
 
-    def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R_co:
+    def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> R_co:
         """Call the function directly, without a cluster."""
         return self._function(*args, **kwargs)
 
-    def request(self, *args: P.args, **kwargs: P.kwargs) -> dict[str, Any]:
+    def request(self, /, *args: P.args, **kwargs: P.kwargs) -> dict[str, Any]:
         """Build a task request for a batch, group or schedule, without submitting it.
 
         Args:
@@ -87,13 +109,13 @@ class TaskFunction(HandlerDefinition, Generic[P, R_co]):
             The request body for `POST /v1/tasks`.
 
         Raises:
-            TypeError: The arguments do not match the handler's signature.
+            TypeError: The arguments do not match the handler's signature or annotations.
         """
-        return ConfiguredTask[P](self.handler, {}).request(*args, **kwargs)
+        return _declared_fields(self.handler) | {"args": _args_field(self.handler, args, kwargs)}
 
     def template(self) -> dict[str, Any]:
         """Return a task request without arguments. A pipeline or map-reduce group adds an input item to it."""
-        return ConfiguredTask[P](self.handler, {}).template()
+        return self.options().template()
 
     def options(self, **options: Unpack[TaskOptions]) -> ConfiguredTask[P]:
         """Override the handler's default task options.
@@ -106,7 +128,7 @@ class TaskFunction(HandlerDefinition, Generic[P, R_co]):
         """
         return ConfiguredTask(self.handler, options)
 
-    def submit(self, *args: P.args, **kwargs: P.kwargs) -> "StagedHandle":
+    def submit(self, /, *args: P.args, **kwargs: P.kwargs) -> "StagedHandle":
         """Submit a task from inside a handler. It is created only when the calling handler's result is committed.
 
         Outside a handler, use `client.submit(function, ...)`.
@@ -129,17 +151,28 @@ class TaskFunction(HandlerDefinition, Generic[P, R_co]):
         return f"<task {self.name} of {self.handler.source_location}>"
 
 
-def task(  # noqa: PLR0913 - optional keyword arguments
-    name: str,
+class TaskDecorator(Protocol):
+    """The decorator that `quorate.task(...)` returns."""
+
+    def __call__(self, function: Callable[P, R], /) -> TaskFunction[P, R]:
+        """Declare the function as a handler."""
+        ...
+
+
+@overload
+def task(name: Callable[P, R], /) -> TaskFunction[P, R]: ...
+@overload
+def task(
+    name: str | None = None,
     *,
     retry: Retry | None = None,
-    timeout: float | None = None,
+    timeout: Duration | None = None,
     isolation: Isolation = "thread",
     queue: str | None = None,
     priority: int | None = None,
     breaker: Breaker | None = None,
     check: Callable[[Any], bool] | None = None,
-    checkpoint_interval: float | None = None,
+    checkpoint_interval: Duration | None = None,
     idempotent: bool = False,
     on_partition: OnPartition | None = None,
     island: Literal["wait", "run"] | None = None,
@@ -147,14 +180,36 @@ def task(  # noqa: PLR0913 - optional keyword arguments
     merge: str | None = None,
     version: str = FIRST_VERSION,
     cron: CronOption | None = None,
-) -> Callable[[Callable[P, R_co]], TaskFunction[P, R_co]]:
-    """Declare a function as a task handler.
+) -> TaskDecorator: ...
+def task(  # noqa: PLR0913 - optional keyword arguments
+    name: str | Callable[..., Any] | None = None,
+    *,
+    retry: Retry | None = None,
+    timeout: Duration | None = None,
+    isolation: Isolation = "thread",
+    queue: str | None = None,
+    priority: int | None = None,
+    breaker: Breaker | None = None,
+    check: Callable[[Any], bool] | None = None,
+    checkpoint_interval: Duration | None = None,
+    idempotent: bool = False,
+    on_partition: OnPartition | None = None,
+    island: Literal["wait", "run"] | None = None,
+    on_conflict: OnConflict | None = None,
+    merge: str | None = None,
+    version: str = FIRST_VERSION,
+    cron: CronOption | None = None,
+) -> TaskFunction[..., Any] | TaskDecorator:
+    """Declare a function as a task handler, with `@quorate.task` or `@quorate.task(...)`.
+
+    The function's annotations determine how its arguments and its result are converted to and from JSON. Every duration
+    is a number of seconds or a `timedelta`.
 
     An `async def` handler runs in a worker thread with its own event loop.
 
     Args:
-        name: Handler name, by convention `area.verb`. A peer refuses to load two handlers with the same name and
-            version.
+        name: Handler name, by convention `area.verb`. Defaults to `module.function`, so moving or renaming the function
+            renames the handler. A peer refuses to load two handlers with the same name and version.
         retry: Default retry policy.
         timeout: Default seconds per attempt, or 0 for no limit. If omitted, the cluster's default applies.
         isolation: "thread", or "process" for code that holds the GIL or must be killed on timeout.
@@ -173,55 +228,125 @@ def task(  # noqa: PLR0913 - optional keyword arguments
             list of them. The schedule exists for as long as the code of a peer declares it.
 
     Returns:
-        A decorator that wraps the function in a `TaskFunction`.
+        A `TaskFunction` if used without parentheses, and otherwise a decorator that returns one.
 
     Raises:
-        TypeError: The name is missing, or `retry` is not a `Retry` that lists errors by name.
+        TypeError: An option has the wrong type, an annotation is not supported, or the function is a method or class.
         ValueError: The name or an option is invalid.
     """
-    _require_type("handler name", name, str, 'a string, as in @quorate.task("shop.charge")')
-    if name.startswith(RESERVED_PREFIX):
-        raise ValueError(f"handler name {name!r}: the prefix {RESERVED_PREFIX!r} is reserved")
+    _require_type("retry", retry, Retry | None, "a policy such as quorate.Retry(max=3)")
+    _require_type("breaker", breaker, Breaker | None, "a rule such as quorate.Breaker(failures=5)")
+    _require_type("priority", priority, int | None, "an integer from -100 to 100")
+    _require_type("idempotent", idempotent, bool, "True or False")
+    _require_type("version", version, str, 'a string such as "2"')
+    for field, text in {"queue": queue, "merge": merge}.items():
+        _require_type(field, text, str | None, "a name")
+    for field, duration in {"timeout": timeout, "checkpoint_interval": checkpoint_interval}.items():
+        _require_type(field, to_seconds(duration), int | float | None, "seconds or a timedelta")
 
-    def declare(function: Callable[P, R_co]) -> TaskFunction[P, R_co]:
+    def declare(function: Callable[P, R], /) -> TaskFunction[P, R]:
+        caller = _find_caller()
+        _check_function(function, caller)
+        handler_name = name if isinstance(name, str) else _default_name(function)
+        if handler_name.startswith(RESERVED_PREFIX):
+            raise ValueError(f"handler name {handler_name!r}: the prefix {RESERVED_PREFIX!r} is reserved")
         declared = Handler(
-            name,
+            handler_name,
             function,
-            _freeze_retry(retry),
-            timeout,
+            None if retry is None else resolve_retry(retry),
+            to_seconds(timeout),
             isolation,
             queue,
             priority,
             breaker,
             checkpoint_check=check,
-            checkpoint_interval_s=checkpoint_interval,
+            checkpoint_interval_s=to_seconds(checkpoint_interval),
             idempotent=idempotent,
             islands=IslandRule(on_partition, island, on_conflict, merge),
             version=version,
+            local_types=_find_local_types(caller),
         )
+        _check_options(declared)
         if cron is not None:
             schedules = declare_schedules(declared.name, cron, TaskFunction(function, declared).request)
             declared = dataclasses.replace(declared, schedules=schedules)
         return TaskFunction(function, declared)
 
+    if callable(name) or isinstance(name, classmethod):
+        return declare(name)
+    _require_type("handler name", name, str | None, 'a string, as in @quorate.task("shop.charge")')
     return declare
 
 
-def _require_type(field: str, value: object, kind: type, expected: str) -> None:
-    if not isinstance(value, kind):
+def _require_type(field: str, value: object, kind: Any, expected: str) -> None:
+    if not isinstance(value, kind) or (isinstance(value, bool) and kind is not bool):
         raise TypeError(f"{field}: got {value!r}, expected {expected}")
 
 
-def _freeze_retry(retry: Retry | None) -> Retry | None:
-    """Return a copy of a retry policy with tuples instead of lists, so that the caller cannot modify it later."""
-    if retry is None:
-        return None
-    _require_type("retry", retry, Retry, "a policy such as quorate.Retry(max=3)")
-    on: Any = retry.on
-    errors = split_errors(on) if isinstance(on, str) else tuple(on)
-    for error in errors:
-        _require_type("retry.on", error, str, 'a class name as a string, such as "ConnectionError"')
-    return resolve_retry(Retry(max=retry.max, schedule=tuple(retry.schedule), on=errors, preset=retry.preset))
+def _find_caller() -> FrameType:
+    """Return the frame of the code that applies the decorator."""
+    frame = sys._getframe()
+    while frame.f_globals is globals() and frame.f_back is not None:
+        frame = frame.f_back
+    return frame
+
+
+def _find_local_types(caller: FrameType) -> dict[str, Any]:
+    if caller.f_locals is caller.f_globals:
+        return {}
+    return {
+        name: value
+        for name, value in caller.f_locals.items()
+        if issubclass(type(value), type | ModuleType) or type(value).__module__ in ("typing", "types")
+    }
+
+
+def _check_function(function: object, caller: FrameType) -> None:
+    if isinstance(function, type):
+        raise TypeError(
+            f"@quorate.task cannot decorate the class {function.__name__}; decorate a function that uses it"
+        )
+    is_method = isinstance(function, classmethod | property)
+    if callable(function) and "__qualname__" in caller.f_locals:  # The caller is a class body.
+        is_method = next(iter(signature_of(function).parameters), "") in ("self", "cls")
+    if is_method:
+        raise TypeError(
+            f"@quorate.task cannot decorate the method {getattr(function, '__qualname__', function)}, because a task "
+            "has no instance to call it on; decorate a module-level function instead"
+        )
+    if not callable(function):
+        raise TypeError(f"@quorate.task: got {function!r}, expected a function")
+
+
+def _default_name(function: Callable[..., object]) -> str:
+    """Return `module.function`. A script gets the name under which a peer would import it."""
+    name, module = getattr(function, "__name__", ""), getattr(function, "__module__", None)
+    if module in ("__main__", "__mp_main__"):
+        script = getattr(inspect.unwrap(function), "__globals__", {})
+        stem = os.path.splitext(os.path.basename(script.get("__file__") or "__main__"))[0]
+        module = getattr(script.get("__spec__"), "name", stem)
+    if not module or not NAME_PATTERN.fullmatch(f"{module}.{name}") or not name:
+        raise ValueError(
+            f'cannot derive a handler name from {function!r}; pass one, as in @quorate.task("shop.charge")'
+        )
+    return f"{module}.{name}"
+
+
+def _check_options(handler: Handler) -> None:
+    """Reject options that a peer could not publish, or with which the cluster would reject every task."""
+    try:
+        for delay_s in () if handler.retry is None else handler.retry.schedule:
+            _require_type("retry.schedule", delay_s, int | float, "seconds or a timedelta")
+            if not 0 <= delay_s <= MAX_SCHEDULE_DELAY_S:
+                raise ValueError(f"retry.schedule of handler {handler.name!r} has {delay_s!r}: expected 0 to 366 days")
+        options = {"retry": handler.retry, "breaker": handler.breaker, "islands": handler.islands}
+        msgspec.convert(msgspec.to_builtins({"name": handler.name, **options}), Declaration)
+    except msgspec.ValidationError as error:
+        raise ValueError(f"invalid option of handler {handler.name!r}: {error}") from None
+    if handler.queue is not None and not QUEUE_PATTERN.fullmatch(handler.queue):
+        raise ValueError(
+            f"queue of handler {handler.name!r} is {handler.queue!r}: expected 1 to 63 letters, digits or `._-`"
+        )
 
 
 def _declared_fields(handler: Handler) -> dict[str, Any]:
@@ -241,6 +366,13 @@ def _declared_fields(handler: Handler) -> dict[str, Any]:
 
 
 def _args_field(handler: Handler, args: tuple[Any, ...], kwargs: dict[str, Any]) -> dict[str, Any] | list[Any]:
+    try:
+        return handler.converter.encode_arguments(_bind(handler, args, kwargs))
+    except ConversionError as error:
+        raise BadArguments(f"{handler.name}: argument {error}") from error.__cause__
+
+
+def _bind(handler: Handler, args: tuple[Any, ...], kwargs: dict[str, Any]) -> dict[str, Any] | list[Any]:
     """Convert a call's positional arguments to keyword arguments where possible.
 
     Tasks that are already queued then still work if a new version of the handler reorders its parameters.

@@ -37,8 +37,9 @@ from quorate.client.handle import Handle
 from quorate.client.runner import BlockingRunner, BlockingWrapper
 '''
 GROUP_HANDLE_METHODS = """
-    def __init__(self, runner: BlockingRunner, group: str) -> None:
-        super().__init__(runner, lambda core: AsyncGroupHandle(core, group))
+    def __init__(self, runner: BlockingRunner, group: str, converters: dict[str, Converter] | None = None) -> None:
+        shared = {} if converters is None else converters
+        super().__init__(runner, lambda core: AsyncGroupHandle(core, group, shared))
         self.id = group
 
     def __repr__(self) -> str:
@@ -87,7 +88,7 @@ def render_list_conversions(parameters: ast.arguments) -> Iterator[str]:
 
 def render_call(delegate: str, returns: str) -> list[str]:
     if returns == "AsyncGroupHandle":
-        return [f"handle = self._call({delegate})", "return GroupHandle(self._runner, handle.id)"]
+        return [f"handle = self._call({delegate})", "return GroupHandle(self._runner, handle.id, handle._converters)"]
     if returns == "AsyncHandle[Any] | None":
         return [
             f"handle = self._call({delegate})",

@@ -16,7 +16,7 @@ from msgspec import inspect, structs
 
 from quorate.consensus.protocol import commands
 from quorate.scheduling.cron.schedule import QueuedOccurrence, ScheduleSpec
-from quorate.scheduling.model.declaration import Declaration
+from quorate.scheduling.model.declaration import Declaration, Signature
 from quorate.scheduling.model.options import TaskOptions
 
 Kind = type[msgspec.Struct]
@@ -111,6 +111,7 @@ LEVELS: Mapping[int, FeatureLevel] = {
         fields={ScheduleSpec: ("config", "overrides")},
         hints={
             Declaration: ("idempotent", "islands", "is_async", "signatures"),
+            Signature: ("schema", "positional_types", "named_types", "var_positional_type", "var_keyword_type"),
             commands.PeerDescriptor: ("versions", "threads", "async_slots"),
             commands.FireSchedule: ("priority_offset_ms",),
             commands.TriggerSchedule: ("priority_offset_ms",),

@@ -10,7 +10,10 @@ from typing import Any, Final, TypeVar
 
 import msgspec
 
-from quorate.api.tasks import CancelRequest, ReadyRequest, RetryRequest, TaskRequest, WaitRequest
+from quorate.api.groups import AddTasksRequest, GroupRequest
+from quorate.api.schedules import ScheduleRequest
+from quorate.api.tasks import CancelRequest, ReadyRequest, RetryRequest, TaskBatchRequest, TaskRequest, WaitRequest
+from quorate.conversion.plain import parse_exact_number
 from quorate.node.admission.errors import ProblemError, invalid_field
 
 T = TypeVar("T", bound=msgspec.Struct)
@@ -33,13 +36,22 @@ class _Envelope(msgspec.Struct):
 
 @cache
 def _decoder(request_type: type[msgspec.Struct]) -> msgspec.json.Decoder[Any]:
-    return msgspec.json.Decoder(request_type)
+    has_arguments = request_type in (TaskRequest, TaskBatchRequest, GroupRequest, AddTasksRequest, ScheduleRequest)
+    return msgspec.json.Decoder(request_type, float_hook=parse_exact_number if has_arguments else None)
+
+
+def _decode_json(body: bytes, request_type: type[msgspec.Struct]) -> Any:
+    try:
+        return _decoder(request_type).decode(body)
+    except OverflowError:
+        # Without the hook for exact numbers, msgspec rejects the number itself and reports its location.
+        return msgspec.json.decode(body, type=request_type)
 
 
 def decode(body: bytes, request_type: type[T]) -> T:
     """Decode a JSON body as `request_type`, or raise `ProblemError` (400)."""
     try:
-        request: T = _decoder(request_type).decode(body)
+        request: T = _decode_json(body, request_type)
     except msgspec.ValidationError as error:
         problem = _validation_problem(str(error), request_type)
         if KEY_PLACEHOLDER in problem.field:
@@ -72,7 +84,7 @@ def _locate_invalid_key(field: str, body: bytes, request_type: type[msgspec.Stru
             found.clear()
             found[name] = value
             try:
-                _decoder(request_type).decode(msgspec.json.encode(document))
+                _decode_json(msgspec.json.encode(document), request_type)
             except msgspec.ValidationError as error:
                 if KEY_PLACEHOLDER in str(error):
                     return f"{prefix}.{name[:100]}{rest}"

@@ -20,8 +20,8 @@ from quorate.node.admission.errors import invalid_field
 from quorate.scheduling.model.configs import TaskConfigRecord
 from quorate.scheduling.model.declaration import Declaration
 from quorate.scheduling.model.islands import EMPTY_ISLAND_RULE, IslandRule
-from quorate.scheduling.model.task import Retry
-from quorate.scheduling.policy.retry import resolve_retry, split_errors
+from quorate.scheduling.model.task import Retry, split_errors
+from quorate.scheduling.policy.retry import resolve_retry
 
 
 def require_config(name: str, configs: Mapping[str, TaskConfigRecord], field: str = "config") -> TaskConfigRecord:

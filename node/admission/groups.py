@@ -177,11 +177,14 @@ async def expand_tasks(request: GroupRequest, layout: GroupLayout) -> list[TaskR
 def sample_tasks(layout: GroupLayout, tasks: Sequence[TaskRequest]) -> Iterator[tuple[str, TaskRequest]]:
     """Yield one example task for each task template and compensation in a group, with its path in the request.
 
-    The caller uses the examples to validate handler names and arguments without checking every member.
+    Every task that receives an input item is included, because each item can have the wrong type. The caller uses the
+    examples to validate handler names and arguments without checking the other members.
     """
     seen: set[int] = set()
     for planned, task in zip(layout.planned, tasks, strict=True):
         if planned.handler_index in seen:
+            if planned.stage == "map" or (planned.stage == "stage" and not planned.needs):
+                yield f"items[{planned.item}]", task
             continue
         seen.add(planned.handler_index)
         path, template = layout.templates[planned.handler_index]

@@ -17,6 +17,7 @@ import msgspec
 from msgspec import UNSET
 
 from quorate.api.tasks import FailureHandlerRequest, TaskRequest
+from quorate.conversion.plain import round_numbers
 from quorate.node.admission.decode import MAX_DEPTH, check_depth
 from quorate.node.admission.defaults import (
     NO_DEFAULTS,
@@ -453,7 +454,8 @@ def _resolve_result_refs(value: Any, field: str, after: frozenset[str], refs: Ma
     if name not in after:
         raise invalid_field(
             f"{field}.{RESULT}",
-            f"the result of {name!r} is used, but that task is not a dependency; add it to `after`",
+            f"the result of {name!r} is used, but that task is not a dependency; add it to `after` (the key "
+            "`$result` is reserved for references, so send data that contains it as a JSON string)",
         )
     path = value.get("path", "")
     if not isinstance(path, str) or len(path) > MAX_PATH or ("path" in value and not all(path.split("."))):
@@ -524,6 +526,6 @@ def parse_resources(requested: Mapping[str, float | str]) -> dict[str, int]:
 
 def parse_constraint_field(field: str, requested: Mapping[str, Any]) -> tuple[Constraint, ...]:
     try:
-        return parse_constraints(requested)
+        return parse_constraints(round_numbers(requested))
     except InvalidConstraintError as error:
         raise invalid_field(f"{field}.{error.field}" if error.field else field, error.message) from None

@@ -10,7 +10,7 @@ import asyncio
 from collections.abc import Callable, Iterator, Mapping
 from contextvars import ContextVar
 from datetime import UTC, datetime
-from typing import Any, NamedTuple, Unpack
+from typing import Any, NamedTuple, ParamSpec, Unpack, overload
 
 import msgspec
 import structlog
@@ -42,6 +42,8 @@ from quorate.scheduling.model.hooks import Hooks
 from quorate.scheduling.model.limits import PrimitiveKind
 from quorate.scheduling.model.task import Attempt, NewTask, TaskError, TaskId
 
+P = ParamSpec("P")
+
 NULL_CHANNEL = NullChannel()
 NO_HOOKS = Hooks()
 
@@ -71,7 +73,7 @@ class Context:
     the handler's result and are discarded if the attempt does not succeed.
 
     Attributes:
-        args: The handler's arguments, with `$result` references resolved.
+        args: The handler's arguments, with `$result` references resolved and converted to the annotated types.
         cancelled: Signal that is set when the task is cancelled, the attempt times out or the peer shuts down.
         lost: Signal that is set when the peer's lease expires. Another peer may then be running the task, so external
             writes need the fencing token.
@@ -240,7 +242,7 @@ class Context:
 
     @property
     def results(self) -> Mapping[TaskId, Any]:
-        """The results of the tasks listed in `after`, keyed by task ID."""
+        """The JSON form of the results of the tasks listed in `after`, keyed by task ID."""
         if self._results is None:
             self._results = {task: msgspec.json.decode(result) for task, result in self._attempt.results.items()}
         return self._results
@@ -279,7 +281,11 @@ class Context:
         """
         return not self.notifier.wait_until(lambda: self.stop_reason != "", seconds)
 
-    def submit(self, handler: str | TaskRequestBuilder, /, *args: Any, **kwargs: Any) -> StagedHandle:
+    @overload
+    def submit(self, handler: TaskRequestBuilder[P], /, *args: P.args, **kwargs: P.kwargs) -> StagedHandle: ...
+    @overload
+    def submit(self, handler: str, /, *args: Any, **kwargs: Any) -> StagedHandle: ...
+    def submit(self, handler: str | TaskRequestBuilder[...], /, *args: Any, **kwargs: Any) -> StagedHandle:
         """Stage a new task. If the current task belongs to a group, the new task joins it.
 
         Args:
@@ -292,6 +298,7 @@ class Context:
             A handle with the new task's ID, which other staged tasks can list in `after`.
 
         Raises:
+            ConversionError: The arguments do not match the decorated function's signature or annotations.
             InvalidEffectError: The task is invalid, too large or not permitted.
         """
         return StagedHandle(self._effect_buffer().add(handler, args, kwargs))
@@ -301,7 +308,7 @@ class Context:
 
         Args:
             name: Event name.
-            data: JSON-serializable payload of at most 1 KiB.
+            data: Plain JSON payload of at most 1 KiB.
 
         Raises:
             InvalidEffectError: An argument is invalid, or the attempt has already staged 16 events.
@@ -439,7 +446,7 @@ class Context:
 
         Args:
             key: Key to write.
-            value: JSON-serializable value.
+            value: Plain JSON value.
             expect: Version that the key must have at commit time, or 0 if it must not exist. On a mismatch, the attempt
                 fails and none of its effects commit.
             namespace: Namespace of the key. Defaults to the task's namespace.
@@ -468,7 +475,7 @@ class Context:
         """Save the task's progress so that a later attempt can resume from it.
 
         Args:
-            state: JSON-serializable state.
+            state: Plain JSON state.
             final: Stage the checkpoint with the result. By default, it is saved immediately and survives a failure of
                 this attempt.
 
@@ -476,7 +483,7 @@ class Context:
             The checkpoint number, or 0 if `final` is true.
 
         Raises:
-            InvalidEffectError: The state is too large or not JSON-serializable.
+            InvalidEffectError: The state is too large or not plain JSON.
             StaleFenceError: This attempt no longer owns the task.
             OperationTimeoutError: No quorum responded in time.
         """
@@ -553,7 +560,11 @@ class Context:
             self._buffer = EffectBuffer(self._attempt, self._settings, self.channel.call, self.hooks.submit_middleware)
         return self._buffer
 
-    def submit_detached(self, handler: str | TaskRequestBuilder, /, *args: Any, **kwargs: Any) -> StagedHandle:
+    @overload
+    def submit_detached(self, handler: TaskRequestBuilder[P], /, *args: P.args, **kwargs: P.kwargs) -> StagedHandle: ...
+    @overload
+    def submit_detached(self, handler: str, /, *args: Any, **kwargs: Any) -> StagedHandle: ...
+    def submit_detached(self, handler: str | TaskRequestBuilder[...], /, *args: Any, **kwargs: Any) -> StagedHandle:
         """Stage a new task that does not join the current task's group.
 
         Args:
@@ -565,6 +576,7 @@ class Context:
             A handle with the new task's ID.
 
         Raises:
+            ConversionError: The arguments do not match the decorated function's signature or annotations.
             InvalidEffectError: The task is invalid, too large or not permitted.
         """
         return StagedHandle(self._effect_buffer().add_detached(handler, args, kwargs))

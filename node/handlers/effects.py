@@ -12,13 +12,14 @@ Invariants:
 import itertools
 import re
 from collections.abc import Callable, Mapping, Sequence
-from datetime import timedelta
-from typing import Any, Protocol
+from typing import Any, ParamSpec, Protocol
 
 import msgspec
 
 from quorate.api.endpoint import Permission
 from quorate.consensus.protocol.handler_rpc import DefaultsReply, GetDefaults, RpcResponse
+from quorate.conversion.plain import require_plain
+from quorate.conversion.requests import normalize_request
 from quorate.errors import QuorateError
 from quorate.node.security.authorization import UNRESTRICTED, Permissions, permissions_for
 from quorate.scheduling.model import ulid
@@ -35,6 +36,8 @@ from quorate.scheduling.model.effects import (
 from quorate.scheduling.model.hooks import Hook, apply_submit_middleware
 from quorate.scheduling.model.islands import IslandRule
 from quorate.scheduling.model.task import Attempt, NewTask, Retry, TaskId
+
+P = ParamSpec("P")
 
 STAGED_MAX = 10_000
 """Maximum number of side effects that one attempt can stage. It matches the default task limit of an HTTP request."""
@@ -116,10 +119,10 @@ class InvalidEffectError(QuorateError, ValueError):
         self.field = field
 
 
-class TaskRequestBuilder(Protocol):
+class TaskRequestBuilder(Protocol[P]):
     """A `@quorate.task` function, or the result of calling its `options` method."""
 
-    def request(self, *args: Any, **kwargs: Any) -> dict[str, Any]: ...
+    def request(self, /, *args: P.args, **kwargs: P.kwargs) -> dict[str, Any]: ...
 
 
 class EffectBuffer:
@@ -149,16 +152,18 @@ class EffectBuffer:
         self._events = 0
         self._sequence = itertools.count()
 
-    def add(self, handler: str | TaskRequestBuilder, args: Sequence[Any], kwargs: Mapping[str, Any]) -> TaskId:
+    def add(self, handler: str | TaskRequestBuilder[...], args: Sequence[Any], kwargs: Mapping[str, Any]) -> TaskId:
         """Buffer a new task and return its ID. If the running task belongs to a group, the new task joins it."""
         return self._add(handler, args, kwargs, self._attempt.group)
 
-    def add_detached(self, handler: str | TaskRequestBuilder, args: Sequence[Any], kwargs: Mapping[str, Any]) -> TaskId:
+    def add_detached(
+        self, handler: str | TaskRequestBuilder[...], args: Sequence[Any], kwargs: Mapping[str, Any]
+    ) -> TaskId:
         """Buffer a new task that belongs to no group, and return its ID."""
         return self._add(handler, args, kwargs, "")
 
     def _add(
-        self, handler: str | TaskRequestBuilder, args: Sequence[Any], kwargs: Mapping[str, Any], group: str
+        self, handler: str | TaskRequestBuilder[...], args: Sequence[Any], kwargs: Mapping[str, Any], group: str
     ) -> TaskId:
         if isinstance(handler, str):
             if args and kwargs:
@@ -308,7 +313,7 @@ class EffectBuffer:
 
 def encode_json(field: str, value: Any, max_bytes: int) -> bytes:
     try:
-        encoded = msgspec.json.encode(value)
+        encoded = msgspec.json.encode(require_plain(field, value))
     except (TypeError, ValueError, OverflowError, RecursionError) as error:
         raise InvalidEffectError(field, f"the value is not JSON-serializable: {error}") from error
     if len(encoded) > max_bytes:
@@ -336,14 +341,9 @@ def check_version(expect: Any) -> None:
 
 
 def _encode_request(request: dict[str, Any], namespace: str) -> bytes:
-    """Encode a task as an HTTP request body, replacing handles in `after` with their IDs."""
-    body = {"namespace": namespace, **request}
-    if isinstance(delay := body.get("delay"), timedelta):
-        body["delay"] = delay.total_seconds()
-    if "after" in body:
-        body["after"] = [getattr(name, "id", name) for name in body["after"]]
+    """Encode a task as an HTTP request body."""
     try:
-        return msgspec.json.encode(body)
+        return msgspec.json.encode({"namespace": namespace, **normalize_request(request)})
     except (TypeError, ValueError, OverflowError, RecursionError) as error:
         raise InvalidEffectError("args", f"the task is not JSON-serializable: {error}") from error
 

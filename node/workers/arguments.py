@@ -5,13 +5,13 @@ Invariants:
 - Arguments without `$result` references are not searched for them.
 """
 
-from collections.abc import Mapping
-from typing import cast
+from typing import Any
 
 import msgspec
 
+from quorate.conversion.plain import ConversionError, decode_exact, encode_json
 from quorate.scheduling.model.handler import Arguments, BadArguments, Handler
-from quorate.scheduling.model.task import Attempt, TaskError, TaskId
+from quorate.scheduling.model.task import Attempt, TaskError
 from quorate.scheduling.policy.graph import MissingResult, NestingTooDeepError, fill_results
 
 RESULT_MARKER = b'"$result'
@@ -19,40 +19,51 @@ RESULT_MARKER = b'"$result'
 
 Arguments are re-encoded at submission, so JSON escape sequences cannot hide a reference from this search.
 """
-_encode = msgspec.json.Encoder().encode
+MESSAGE_MAX = 1_000
 
 
 def prepare_arguments(attempt: Attempt, handler: Handler) -> Arguments | TaskError:
     """Return the positional arguments (a list) or keyword arguments (a dict) with which to call the handler."""
     try:
-        arguments = decode_arguments(attempt.args, attempt.results)
+        arguments = _decode_arguments(attempt, exact=handler.converter.codecs.needs_exact_numbers)
         handler.check_arguments(arguments)
+        handler.converter.decode_arguments(arguments)
     except MissingResult as error:
-        return TaskError("MissingResult", str(error))
+        return _make_error("MissingResult", str(error))
     except (BadArguments, NestingTooDeepError, msgspec.DecodeError, RecursionError) as error:
-        return TaskError("BadArguments", str(error))
+        return _make_error("BadArguments", str(error))
+    except ConversionError as error:
+        return _make_error("BadArguments", f"{handler.name}: argument {error}")
+    # Conversion runs user code, such as the `__hash__` method of a key.
+    except Exception as error:  # noqa: BLE001
+        return _make_error("BadArguments", f"{handler.name}: converting the arguments raised {error!r}")
     return arguments
+
+
+def _decode_arguments(attempt: Attempt, *, exact: bool) -> list[Any] | dict[str, Any]:
+    decode = decode_exact if exact else msgspec.json.decode
+    value: object = decode(attempt.args) if attempt.args else {}
+    if RESULT_MARKER in attempt.args:
+        results = {str(task): decode(result) for task, result in attempt.results.items()}
+        value = fill_results(value, results)  # type: ignore[arg-type]
+    if not isinstance(value, dict | list):
+        raise BadArguments(f"args: expected a JSON object or array, got {type(value).__name__}")
+    return value
 
 
 def encode_result(value: object, handler: Handler, max_bytes: int) -> bytes | TaskError:
     """Return the handler's return value as JSON of at most `max_bytes`."""
     try:
-        result = _encode(value)
+        result = encode_json(handler.converter.encode_result(value))
     # Encoding a user-defined value can raise anything.
     except Exception as error:  # noqa: BLE001
-        problem = f"{handler.name} returned a {type(value).__name__} that is not JSON-serializable: {error}"
-        return TaskError("ResultNotSerializable", problem[:500].encode("utf-8", "backslashreplace").decode())
+        problem = f"{handler.name} returned a {type(value).__name__} that cannot be stored as JSON: {error}"
+        return _make_error("ResultNotSerializable", problem)
     if len(result) > max_bytes:
         problem = f"the result of {handler.name} is {len(result)} bytes as JSON (limit {max_bytes})"
         return TaskError("ResultTooLarge", f"{problem}; store it externally and return a reference")
     return result
 
 
-def decode_arguments(args: bytes, results: Mapping[TaskId, bytes]) -> Arguments:
-    """Decode arguments and substitute dependency results. Raises if they are not a JSON object or array."""
-    value = msgspec.json.decode(args) if args else {}
-    if RESULT_MARKER in args:
-        value = fill_results(value, {task: msgspec.json.decode(result) for task, result in results.items()})
-    if not isinstance(value, dict | list):
-        raise BadArguments(f"args: expected a JSON object or array, got {type(value).__name__}")
-    return cast("Arguments", value)
+def _make_error(kind: str, message: str) -> TaskError:
+    return TaskError(kind, message[:MESSAGE_MAX].encode("utf-8", "backslashreplace").decode())

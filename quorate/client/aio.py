@@ -15,10 +15,11 @@ from quorate.client.core import CONNECT_TIMEOUT_S, TIMEOUT_S, ClientCore
 from quorate.client.protocol import completion_token
 from quorate.client.protocol.responses import task_result
 from quorate.client.protocol.settings import resolve_settings
-from quorate.client.protocol.tasks import RequestFactory, TaskOptions, TypedHandler, build_task_request
+from quorate.client.protocol.tasks import RequestFactory, TaskOptions, TypedHandler, build_task_request, get_converter
 from quorate.client.resources.root import AsyncResources
 from quorate.client.sessions.specs import BarrierSpec, LimiterSpec, LockSpec
 from quorate.client.transport.asyncio_backend import AsyncioBackend
+from quorate.conversion.requests import find_converter
 from quorate.scheduling.model.hooks import Hook
 
 __all__ = ["AsyncClient", "AsyncHandle", "AsyncSubmitter", "as_completed", "gather"]
@@ -57,7 +58,7 @@ class AsyncSubmitter:
             A handle for waiting on the task.
 
         Raises:
-            TypeError: The arguments do not match the handler's signature, or cannot be encoded as JSON.
+            TypeError: The arguments do not match the handler's signature or annotations, or would change in JSON.
             RequestRejectedError: A field is invalid, or a quota is exceeded.
         """
         return await self._client.submit_task(build_task_request(handler, args, kwargs, self._options))
@@ -83,10 +84,11 @@ class AsyncSubmitter:
             **kwargs: Keyword arguments for the handler.
 
         Returns:
-            The handler's return value, decoded from JSON.
+            The handler's return value. It has the annotated type if a decorated function built the task, and is plain
+            JSON otherwise.
 
         Raises:
-            TypeError: The arguments do not match the handler's signature, or cannot be encoded as JSON.
+            TypeError: The arguments do not match the handler's signature or annotations, or would change in JSON.
             TaskFailedError: The task failed.
             TaskCancelledError: The task was cancelled.
         """
@@ -230,7 +232,7 @@ class AsyncClient(
         """
         with self._core.prepare(tasks) as prepared:
             ids = await self._core.submit(prepared)
-        return make_batch_handles(self._core, ids, prepared.keys)
+        return make_batch_handles(self._core, ids, prepared.tasks)
 
     async def submit_stream(self, tasks: Iterable[Mapping[str, Any]]) -> list[AsyncHandle[Any]]:
         """Submit any number of tasks. Unlike `submit_many`, this is not atomic.
@@ -246,7 +248,7 @@ class AsyncClient(
         """
         with self._core.prepare(tasks) as prepared:
             ids = await self._core.submit_stream(prepared)
-        return make_batch_handles(self._core, ids, prepared.keys)
+        return make_batch_handles(self._core, ids, prepared.tasks)
 
     async def run_task(self, task: Mapping[str, Any]) -> Any:
         """Submit a prepared task request and wait indefinitely for its result.
@@ -255,7 +257,8 @@ class AsyncClient(
             task: A request body for `POST /v1/tasks`, such as `charge.request("o-1", 999)`.
 
         Returns:
-            The handler's return value, decoded from JSON.
+            The handler's return value. It has the annotated type if a decorated function built the task, and is plain
+            JSON otherwise.
 
         Raises:
             TaskFailedError: The task failed.
@@ -263,24 +266,40 @@ class AsyncClient(
         """
         with self._core.prepare([task]) as prepared:
             info = await self._core.submit_and_poll(prepared)
-        return task_result(info if info.has_ended else await self._core.wait(info.id))
+        return task_result(info if info.has_ended else await self._core.wait(info.id), find_converter(task))
 
-    def task_handle(self, task: str) -> AsyncHandle[Any]:
+    @overload
+    def task_handle(self, task: str, handler: TypedHandler[..., Coroutine[Any, Any, R]]) -> AsyncHandle[R]: ...
+    @overload
+    def task_handle(self, task: str, handler: TypedHandler[..., R]) -> AsyncHandle[R]: ...
+    @overload
+    def task_handle(self, task: str, handler: None = None) -> AsyncHandle[Any]: ...
+    def task_handle(self, task: str, handler: Any = None) -> AsyncHandle[Any]:
         """Create a handle for an existing task from its ID, without contacting the cluster.
 
         Args:
             task: Task ID.
+            handler: The task's decorated function, which gives the result its annotated type. Without it, the result is
+                plain JSON.
 
         Returns:
             A handle for the task. Its `key` is empty, because the idempotency key is not known.
         """
-        return AsyncHandle(self._core, task, "")
+        return AsyncHandle(self._core, task, "", get_converter(handler))
 
-    def handle(self, token: str) -> AsyncHandle[Any]:
+    @overload
+    def handle(self, token: str, handler: TypedHandler[..., Coroutine[Any, Any, R]]) -> AsyncHandle[R]: ...
+    @overload
+    def handle(self, token: str, handler: TypedHandler[..., R]) -> AsyncHandle[R]: ...
+    @overload
+    def handle(self, token: str, handler: None = None) -> AsyncHandle[Any]: ...
+    def handle(self, token: str, handler: Any = None) -> AsyncHandle[Any]:
         """Recreate a task handle from the string in its `token` attribute, without contacting the cluster.
 
         Args:
             token: The `token` of a handle, which may come from another process.
+            handler: The task's decorated function, which gives the result its annotated type. Without it, the result is
+                plain JSON.
 
         Returns:
             A handle for the same task.
@@ -288,7 +307,7 @@ class AsyncClient(
         Raises:
             ValueError: The token is malformed.
         """
-        return AsyncHandle(self._core, *completion_token.decode(token))
+        return AsyncHandle(self._core, *completion_token.decode(token), get_converter(handler))
 
     async def close(self) -> None:
         """Release this client's locks and close its connections.

@@ -2,7 +2,7 @@
 
 import asyncio
 import weakref
-from collections.abc import AsyncIterator, Iterable, Sequence
+from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from typing import Any, Generic, TypeVar, cast
 
 from quorate.api import explain as explain_api
@@ -12,6 +12,8 @@ from quorate.api.tasks import CancelRequest, TaskInfo
 from quorate.client.core import ClientCore
 from quorate.client.protocol import completion_token
 from quorate.client.protocol.responses import task_error, task_result
+from quorate.conversion.converter import Converter
+from quorate.conversion.requests import find_converter
 from quorate.errors import ConflictError, TaskCancelledError, TaskFailedError
 from quorate.scheduling.model.task import State
 
@@ -26,11 +28,12 @@ class AsyncHandle(Generic[R]):
         key: Idempotency key of the submission.
     """
 
-    __slots__ = ("__weakref__", "_batch", "_core", "_future", "_pid", "id", "key")
+    __slots__ = ("__weakref__", "_batch", "_converter", "_core", "_future", "_pid", "id", "key")
 
-    def __init__(self, core: ClientCore, task: str, key: str) -> None:
+    def __init__(self, core: ClientCore, task: str, key: str, converter: Converter | None = None) -> None:
         self.id = task
         self.key = key
+        self._converter = converter
         self._core = core
         self._future: asyncio.Future[TaskInfo] | None = None
         self._pid = 0
@@ -49,14 +52,15 @@ class AsyncHandle(Generic[R]):
             timeout: Seconds to wait, or None to wait indefinitely. A timeout does not cancel the task.
 
         Returns:
-            The handler's return value, decoded from JSON.
+            The handler's return value. It has the annotated type if the handle knows the decorated function, and is
+            plain JSON otherwise.
 
         Raises:
             TaskFailedError: The task failed.
             TaskCancelledError: The task was cancelled.
             TimeoutError: The task did not finish in time.
         """
-        return cast(R, task_result(await self._wait(timeout)))
+        return cast(R, task_result(await self._wait(timeout), self._converter))
 
     async def exception(self, timeout: float | None = None) -> TaskFailedError | TaskCancelledError | None:  # noqa: ASYNC109
         """Wait for the task to finish and return its error instead of raising it.
@@ -138,12 +142,17 @@ class AsyncHandle(Generic[R]):
         return f"<handle of task {self.id}>"
 
 
-def make_batch_handles(core: ClientCore, tasks: Iterable[str], keys: Iterable[str]) -> list[AsyncHandle[Any]]:
+def make_batch_handles(
+    core: ClientCore, tasks: Iterable[str], requests: Iterable[Mapping[str, Any]]
+) -> list[AsyncHandle[Any]]:
     """Create the handles for a batch of submitted tasks.
 
     Waiting on one handle polls for all of them in one request, because a caller usually needs all the results.
     """
-    handles = [AsyncHandle[Any](core, task, key) for task, key in zip(tasks, keys, strict=True)]
+    handles = [
+        AsyncHandle[Any](core, task, request["key"], find_converter(request))
+        for task, request in zip(tasks, requests, strict=True)
+    ]
     batch = [weakref.ref(handle) for handle in handles]
     for handle in handles:
         handle._batch = batch

@@ -62,6 +62,7 @@ from quorate.client.resources.rollouts import AsyncRollouts, RolloutFields
 from quorate.client.resources.root import AsyncResources
 from quorate.client.resources.schedules import AsyncSchedules, ScheduleOptions
 from quorate.client.runner import BlockingRunner, BlockingWrapper
+from quorate.conversion.converter import Converter
 from quorate.scheduling.model.barrier import BarrierKind
 from quorate.scheduling.model.limits import ConflictResolution, PrimitiveKind
 from quorate.scheduling.policy.votes import Choice, VoteRule
@@ -74,8 +75,9 @@ class GroupHandle(BlockingWrapper[AsyncGroupHandle]):
         id: Group ID.
     """
 
-    def __init__(self, runner: BlockingRunner, group: str) -> None:
-        super().__init__(runner, lambda core: AsyncGroupHandle(core, group))
+    def __init__(self, runner: BlockingRunner, group: str, converters: dict[str, Converter] | None = None) -> None:
+        shared = {} if converters is None else converters
+        super().__init__(runner, lambda core: AsyncGroupHandle(core, group, shared))
         self.id = group
 
     def __repr__(self) -> str:
@@ -111,7 +113,8 @@ class GroupHandle(BlockingWrapper[AsyncGroupHandle]):
 
         Returns:
             The result of the last step of a sequence or saga, or of the reduce task. For the other modes, a list of the
-            successful results.
+            successful results. A result has its annotated type if a decorated function built the task and this is the
+            handle that submitted it.
 
         Raises:
             GroupFailedError: The group failed, was cancelled or compensated, or needs intervention.
@@ -157,7 +160,7 @@ class GroupHandle(BlockingWrapper[AsyncGroupHandle]):
         """Add work items atomically to a worker-pool group that was created with `open=True` and is not yet closed.
 
         Args:
-            items: JSON values for the workers.
+            items: Plain JSON values for the workers.
 
         Returns:
             The updated group.
@@ -415,7 +418,7 @@ class Groups(BlockingWrapper[AsyncGroups]):
         """
         steps = list(steps)
         handle = self._call(lambda target: target.sequential(steps, **options))
-        return GroupHandle(self._runner, handle.id)
+        return GroupHandle(self._runner, handle.id, handle._converters)
 
     def parallel(self, tasks: Iterable[TaskObject], **options: Unpack[GroupOptions]) -> GroupHandle:
         """Submit tasks that run concurrently, subject to their `after` dependencies.
@@ -429,7 +432,7 @@ class Groups(BlockingWrapper[AsyncGroups]):
         """
         tasks = list(tasks)
         handle = self._call(lambda target: target.parallel(tasks, **options))
-        return GroupHandle(self._runner, handle.id)
+        return GroupHandle(self._runner, handle.id, handle._converters)
 
     def saga(self, steps: Iterable[TaskObject], **options: Unpack[GroupOptions]) -> GroupHandle:
         """Submit steps that run in order, and that are compensated in reverse order if one fails.
@@ -443,7 +446,7 @@ class Groups(BlockingWrapper[AsyncGroups]):
         """
         steps = list(steps)
         handle = self._call(lambda target: target.saga(steps, **options))
-        return GroupHandle(self._runner, handle.id)
+        return GroupHandle(self._runner, handle.id, handle._converters)
 
     def pipelined(
         self, items: Iterable[Any], stages: Sequence[TaskTemplate], *, buffer: int = 10, **options: Unpack[GroupOptions]
@@ -461,7 +464,7 @@ class Groups(BlockingWrapper[AsyncGroups]):
         """
         items = list(items)
         handle = self._call(lambda target: target.pipelined(items, stages, buffer=buffer, **options))
-        return GroupHandle(self._runner, handle.id)
+        return GroupHandle(self._runner, handle.id, handle._converters)
 
     def map_reduce(
         self,
@@ -490,7 +493,7 @@ class Groups(BlockingWrapper[AsyncGroups]):
         handle = self._call(
             lambda target: target.map_reduce(items, map=map, reduce=reduce, combine=combine, chunk=chunk, **options)
         )
-        return GroupHandle(self._runner, handle.id)
+        return GroupHandle(self._runner, handle.id, handle._converters)
 
     def worker_pool(
         self, worker: TaskTemplate, items: Iterable[Any] = (), *, workers: int = 1, **options: Unpack[GroupOptions]
@@ -499,7 +502,7 @@ class Groups(BlockingWrapper[AsyncGroups]):
 
         Args:
             worker: Handler that iterates over `quorate.current().work_items()`.
-            items: Initial items of the work queue.
+            items: Initial items of the work queue, as plain JSON values.
             workers: Number of worker tasks.
             **options: See `GroupOptions`.
 
@@ -508,7 +511,7 @@ class Groups(BlockingWrapper[AsyncGroups]):
         """
         items = list(items)
         handle = self._call(lambda target: target.worker_pool(worker, items, workers=workers, **options))
-        return GroupHandle(self._runner, handle.id)
+        return GroupHandle(self._runner, handle.id, handle._converters)
 
     def submit(self, group: TaskObject) -> GroupHandle:
         """Submit a prepared group request.
@@ -520,7 +523,7 @@ class Groups(BlockingWrapper[AsyncGroups]):
             A handle for the group.
         """
         handle = self._call(lambda target: target.submit(group))
-        return GroupHandle(self._runner, handle.id)
+        return GroupHandle(self._runner, handle.id, handle._converters)
 
     def handle(self, group: str) -> GroupHandle:
         """Create a handle for an existing group, without contacting the cluster.

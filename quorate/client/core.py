@@ -46,10 +46,6 @@ class PreparedTasks:
         self.tasks = [ensure_key(task, backend.new_key) for task in tasks]
         self.bodies = encode_tasks(self.tasks)
 
-    @property
-    def keys(self) -> list[str]:
-        return [task["key"] for task in self.tasks]
-
 
 class ClientCore:
     """Holds a client's HTTP transport, its polls for task results and its lock sessions. Not thread-safe."""

@@ -10,8 +10,9 @@ from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, cast, overload
 
 from quorate.api.tasks import TaskInfo
 from quorate.client.handle import Handle, watch_all
-from quorate.client.protocol.responses import task_error
+from quorate.client.protocol.responses import task_error, task_result
 from quorate.client.protocol.tasks import RequestFactory, TaskOptions, TypedHandler, build_task_request
+from quorate.conversion.plain import ConversionError
 from quorate.errors import TaskCancelledError
 
 if TYPE_CHECKING:
@@ -55,8 +56,11 @@ class TaskFuture(Future[R]):
             return
         if error is not None:
             self.set_exception(error)
-        else:
-            self.set_result(awaited.result().result)
+            return
+        try:
+            self.set_result(task_result(awaited.result(), self.handle._converter))
+        except ConversionError as mismatch:
+            self.set_exception(mismatch)
 
 
 class Executor(BaseExecutor):

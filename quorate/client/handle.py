@@ -6,7 +6,7 @@ state of the task. If waiting fails, for example with a connection error, the ca
 
 import os
 import weakref
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import Future
 from concurrent.futures import as_completed as futures_as_completed
 from typing import Any, Generic, TypeVar, cast
@@ -17,6 +17,8 @@ from quorate.client.protocol import completion_token
 from quorate.client.protocol.responses import task_error, task_result
 from quorate.client.resources.tasks import AsyncTaskMethods
 from quorate.client.runner import BlockingRunner
+from quorate.conversion.converter import Converter
+from quorate.conversion.requests import find_converter
 from quorate.errors import ConflictError, TaskCancelledError, TaskFailedError
 from quorate.scheduling.model.task import State
 
@@ -34,11 +36,12 @@ class Handle(Generic[R]):
         key: Idempotency key of the submission.
     """
 
-    __slots__ = ("__weakref__", "_batch", "_future", "_info", "_pid", "_runner", "id", "key")
+    __slots__ = ("__weakref__", "_batch", "_converter", "_future", "_info", "_pid", "_runner", "id", "key")
 
-    def __init__(self, runner: BlockingRunner, task: str, key: str) -> None:
+    def __init__(self, runner: BlockingRunner, task: str, key: str, converter: Converter | None = None) -> None:
         self.id = task
         self.key = key
+        self._converter = converter
         self._runner = runner
         self._future: Future[TaskInfo] | None = None
         self._pid = 0
@@ -58,14 +61,15 @@ class Handle(Generic[R]):
             timeout: Seconds to wait, or None to wait indefinitely. A timeout does not cancel the task.
 
         Returns:
-            The handler's return value, decoded from JSON.
+            The handler's return value. It has the annotated type if the handle knows the decorated function, and is
+            plain JSON otherwise.
 
         Raises:
             TaskFailedError: The task failed.
             TaskCancelledError: The task was cancelled.
             TimeoutError: The task did not finish in time.
         """
-        return cast(R, task_result(self._wait(timeout)))
+        return cast(R, task_result(self._wait(timeout), self._converter))
 
     def exception(self, timeout: float | None = None) -> TaskFailedError | TaskCancelledError | None:
         """Wait for the task to finish and return its error instead of raising it.
@@ -152,12 +156,17 @@ class Handle(Generic[R]):
         return f"<handle of task {self.id}>"
 
 
-def make_batch_handles(runner: BlockingRunner, tasks: Iterable[str], keys: Iterable[str]) -> list[Handle[Any]]:
+def make_batch_handles(
+    runner: BlockingRunner, tasks: Iterable[str], requests: Iterable[Mapping[str, Any]]
+) -> list[Handle[Any]]:
     """Create the handles for a batch of submitted tasks.
 
     Waiting on one handle polls for all of them in one request, because a caller usually needs all the results.
     """
-    handles = [Handle[Any](runner, task, key) for task, key in zip(tasks, keys, strict=True)]
+    handles = [
+        Handle[Any](runner, task, request["key"], find_converter(request))
+        for task, request in zip(tasks, requests, strict=True)
+    ]
     batch = [weakref.ref(handle) for handle in handles]
     for handle in handles:
         handle._batch = batch

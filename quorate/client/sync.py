@@ -16,11 +16,12 @@ from quorate.client.handle import Handle, make_batch_handles
 from quorate.client.protocol import completion_token
 from quorate.client.protocol.responses import task_result
 from quorate.client.protocol.settings import resolve_settings
-from quorate.client.protocol.tasks import RequestFactory, TaskOptions, TypedHandler, build_task_request
+from quorate.client.protocol.tasks import RequestFactory, TaskOptions, TypedHandler, build_task_request, get_converter
 from quorate.client.resources.root import AsyncResources
 from quorate.client.runner import BlockingRunner
 from quorate.client.sessions.specs import BarrierSpec, LimiterSpec, LockSpec
 from quorate.client.transport.blocking_backend import BlockingBackend
+from quorate.conversion.requests import find_converter
 from quorate.scheduling.model.hooks import Hook
 
 P = ParamSpec("P")
@@ -57,7 +58,7 @@ class Submitter:
             A handle for waiting on the task.
 
         Raises:
-            TypeError: The arguments do not match the handler's signature, or cannot be encoded as JSON.
+            TypeError: The arguments do not match the handler's signature or annotations, or would change in JSON.
             RequestRejectedError: A field is invalid, or a quota is exceeded.
         """
         return self._client.submit_task(build_task_request(handler, args, kwargs, self._options))
@@ -81,10 +82,11 @@ class Submitter:
             **kwargs: Keyword arguments for the handler.
 
         Returns:
-            The handler's return value, decoded from JSON.
+            The handler's return value. It has the annotated type if a decorated function built the task, and is plain
+            JSON otherwise.
 
         Raises:
-            TypeError: The arguments do not match the handler's signature, or cannot be encoded as JSON.
+            TypeError: The arguments do not match the handler's signature or annotations, or would change in JSON.
             TaskFailedError: The task failed.
             TaskCancelledError: The task was cancelled.
         """
@@ -214,7 +216,7 @@ class Client(
         """
         with self._runner.core.prepare(tasks) as prepared:
             ids = self._runner.run(lambda core: core.submit(prepared))
-        return make_batch_handles(self._runner, ids, prepared.keys)
+        return make_batch_handles(self._runner, ids, prepared.tasks)
 
     def submit_stream(self, tasks: Iterable[Mapping[str, Any]]) -> list[Handle[Any]]:
         """Submit any number of tasks. Unlike `submit_many`, this is not atomic.
@@ -230,7 +232,7 @@ class Client(
         """
         with self._runner.core.prepare(tasks) as prepared:
             ids = self._runner.run(lambda core: core.submit_stream(prepared))
-        return make_batch_handles(self._runner, ids, prepared.keys)
+        return make_batch_handles(self._runner, ids, prepared.tasks)
 
     def run_task(self, task: Mapping[str, Any]) -> Any:
         """Submit a prepared task request and wait indefinitely for its result.
@@ -239,7 +241,8 @@ class Client(
             task: A request body for `POST /v1/tasks`, such as `charge.request("o-1", 999)`.
 
         Returns:
-            The handler's return value, decoded from JSON.
+            The handler's return value. It has the annotated type if a decorated function built the task, and is plain
+            JSON otherwise.
 
         Raises:
             TaskFailedError: The task failed.
@@ -247,24 +250,42 @@ class Client(
         """
         with self._runner.core.prepare([task]) as prepared:
             info = self._runner.run(lambda core: core.submit_and_poll(prepared))
-        return task_result(info if info.has_ended else self._runner.run(lambda core: core.wait(info.id)))
+        return task_result(
+            info if info.has_ended else self._runner.run(lambda core: core.wait(info.id)), find_converter(task)
+        )
 
-    def task_handle(self, task: str) -> Handle[Any]:
+    @overload
+    def task_handle(self, task: str, handler: TypedHandler[..., Coroutine[Any, Any, R]]) -> Handle[R]: ...
+    @overload
+    def task_handle(self, task: str, handler: TypedHandler[..., R]) -> Handle[R]: ...
+    @overload
+    def task_handle(self, task: str, handler: None = None) -> Handle[Any]: ...
+    def task_handle(self, task: str, handler: Any = None) -> Handle[Any]:
         """Create a handle for an existing task from its ID, without contacting the cluster.
 
         Args:
             task: Task ID.
+            handler: The task's decorated function, which gives the result its annotated type. Without it, the result is
+                plain JSON.
 
         Returns:
             A handle for the task. Its `key` is empty, because the idempotency key is not known.
         """
-        return Handle(self._runner, task, "")
+        return Handle(self._runner, task, "", get_converter(handler))
 
-    def handle(self, token: str) -> Handle[Any]:
+    @overload
+    def handle(self, token: str, handler: TypedHandler[..., Coroutine[Any, Any, R]]) -> Handle[R]: ...
+    @overload
+    def handle(self, token: str, handler: TypedHandler[..., R]) -> Handle[R]: ...
+    @overload
+    def handle(self, token: str, handler: None = None) -> Handle[Any]: ...
+    def handle(self, token: str, handler: Any = None) -> Handle[Any]:
         """Recreate a task handle from the string in its `token` attribute, without contacting the cluster.
 
         Args:
             token: The `token` of a handle, which may come from another process.
+            handler: The task's decorated function, which gives the result its annotated type. Without it, the result is
+                plain JSON.
 
         Returns:
             A handle for the same task.
@@ -272,7 +293,7 @@ class Client(
         Raises:
             ValueError: The token is malformed.
         """
-        return Handle(self._runner, *completion_token.decode(token))
+        return Handle(self._runner, *completion_token.decode(token), get_converter(handler))
 
     def close(self) -> None:
         """Release this client's locks and close its connections.

@@ -151,7 +151,7 @@ class VirtualContext(Context):
         self._scheduler.pause(0.0)
         return super().now()
 
-    def submit(self, handler: str | TaskRequestBuilder, /, *args: Any, **kwargs: Any) -> StagedHandle:
+    def submit(self, handler: str | TaskRequestBuilder[...], /, *args: Any, **kwargs: Any) -> StagedHandle:
         self._scheduler.pause(0.0)
         return super().submit(handler, *args, **kwargs)
 

@@ -4,7 +4,8 @@ The window is measured in cluster monotonic time and divided into `WINDOW_BUCKET
 window no longer count. See M. Nygard, "Release It!", 2007, chapter 5.
 """
 
-from typing import Annotated, NamedTuple
+from datetime import timedelta
+from typing import TYPE_CHECKING, Annotated, NamedTuple
 
 import msgspec
 
@@ -24,8 +25,8 @@ class BreakerRule(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknow
     Attributes:
         failures: Minimum number of failed attempts within the window.
         percent: Minimum percentage of failed attempts within the window.
-        window_ms: Length of the sliding window, in milliseconds.
-        open_ms: Milliseconds that the breaker stays open before it allows probe attempts.
+        window_ms: Length of the sliding window, in milliseconds or as a `timedelta`.
+        open_ms: Milliseconds (or a `timedelta`) that the breaker stays open before it allows probe attempts.
         probes: Number of probe attempts that must succeed for the breaker to close.
     """
 
@@ -34,6 +35,22 @@ class BreakerRule(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknow
     window_ms: WindowMs = 60_000
     open_ms: OpenMs = 30_000
     probes: Probes = 1
+
+    if TYPE_CHECKING:
+
+        def __init__(
+            self,
+            failures: int = 5,
+            percent: int = 50,
+            window_ms: int | timedelta = 60_000,
+            open_ms: int | timedelta = 30_000,
+            probes: int = 1,
+        ) -> None: ...
+
+    def __post_init__(self) -> None:
+        for name in ("window_ms", "open_ms"):
+            if isinstance(duration := getattr(self, name), timedelta):
+                msgspec.structs.force_setattr(self, name, round(duration.total_seconds() * 1000))
 
 
 DEFAULT_PEER_RULE = BreakerRule(failures=20, percent=80)

@@ -7,10 +7,14 @@ checks the arguments against the real function.
 
 import inspect
 from collections.abc import Iterable, Mapping, Sequence
+from itertools import chain, count, repeat
 from typing import Annotated, Any
 
 import msgspec
 
+from quorate.conversion.codec import SchemaBuilder
+from quorate.conversion.plain import ConversionError
+from quorate.conversion.schema import ANY, Budget, Index, Indexes, Schema, check_value
 from quorate.scheduling.model.breaker import BreakerRule
 from quorate.scheduling.model.handler import Handler
 from quorate.scheduling.model.islands import EMPTY_ISLAND_RULE, IslandRule
@@ -38,6 +42,12 @@ class Signature(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fie
     """Whether the handler accepts `*args`."""
     var_keyword: bool = False
     """Whether the handler accepts `**kwargs`."""
+    schema: Schema = ()
+    """The JSON form of the parameters' types. The following fields are indexes into it."""
+    positional_types: Indexes = ()
+    named_types: Indexes = ()
+    var_positional_type: Index = ANY
+    var_keyword_type: Index = ANY
 
 
 class Declaration(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True, gc=False):
@@ -78,7 +88,7 @@ def _declare_version(handler: Handler) -> Declaration:
     timeout_s = handler.timeout_s
     return Declaration(
         name=handler.name,
-        signature=_convert_signature(handler.signature),
+        signature=_convert_signature(handler),
         retry=handler.retry,
         timeout_ms=None if timeout_s is None else round(timeout_s * 1000),
         queue=handler.queue,
@@ -92,13 +102,14 @@ def _declare_version(handler: Handler) -> Declaration:
     )
 
 
-def _convert_signature(signature: inspect.Signature) -> Signature | None:
-    parameters = list(signature.parameters.values())
+def _convert_signature(handler: Handler) -> Signature | None:
+    parameters = list(handler.signature.parameters.values())
     if len(parameters) > PARAMETERS_MAX or any(len(parameter.name) > NAME_MAX for parameter in parameters):
         return None
     by_position = (inspect.Parameter.POSITIONAL_ONLY, inspect.Parameter.POSITIONAL_OR_KEYWORD)
     by_name = (inspect.Parameter.POSITIONAL_OR_KEYWORD, inspect.Parameter.KEYWORD_ONLY)
     variadic = (inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.VAR_KEYWORD)
+    codecs, builder = handler.converter.codecs, SchemaBuilder()
     return Signature(
         positional=tuple(parameter.name for parameter in parameters if parameter.kind in by_position),
         named=tuple(parameter.name for parameter in parameters if parameter.kind in by_name),
@@ -109,13 +120,21 @@ def _convert_signature(signature: inspect.Signature) -> Signature | None:
         ),
         var_positional=any(parameter.kind is inspect.Parameter.VAR_POSITIONAL for parameter in parameters),
         var_keyword=any(parameter.kind is inspect.Parameter.VAR_KEYWORD for parameter in parameters),
+        positional_types=tuple(builder.add(codec) for _, codec in codecs.positional),
+        named_types=tuple(
+            builder.add(codecs.named[parameter.name]) for parameter in parameters if parameter.kind in by_name
+        ),
+        var_positional_type=builder.add(codecs.var_positional),
+        var_keyword_type=builder.add(codecs.var_keyword),
+        schema=tuple(builder.nodes),
     )
 
 
 class ArgumentMismatch(msgspec.Struct, frozen=True):
     """A mismatch between a task's arguments and its handler's signature.
 
-    `argument` names the offending argument. It is empty if the problem is too many positional arguments.
+    `argument` names the offending argument or a part of it, such as `order.lines[2]`. It is empty if the
+    problem is too many positional arguments.
     """
 
     argument: str
@@ -143,12 +162,46 @@ def find_json_mismatch(declaration: Declaration, args: bytes) -> ArgumentMismatc
     return find_mismatch(declaration.signature, decoded)
 
 
-def find_mismatch(signature: Signature, args: Sequence[Any] | Mapping[str, Any]) -> ArgumentMismatch | None:
-    """Return the first mismatch between `args` and the signature, or None if the arguments are valid."""
+def find_mismatch(
+    signature: Signature, args: Sequence[Any] | Mapping[str, Any], budget: Budget | None = None
+) -> ArgumentMismatch | None:
+    """Return the first mismatch between decoded JSON arguments and the signature, or None if none was found.
+
+    `budget` limits the work of checking types, and can be shared by the tasks of one request.
+    """
+    if not isinstance(args, Mapping):
+        mismatch = _find_positional_mismatch(signature, args)
+    elif "$result" in args or "$results" in args:
+        return None  # The arguments are another task's result, which is not known yet.
+    else:
+        mismatch = _find_keyword_mismatch(signature, args)
+    if mismatch is not None or not signature.schema:
+        return mismatch
+    return _find_type_mismatch(signature, args, budget or Budget())
+
+
+def _find_type_mismatch(
+    signature: Signature, args: Sequence[Any] | Mapping[str, Any], budget: Budget
+) -> ArgumentMismatch | None:
+    typed: Iterable[tuple[str, int, Any]]
     if isinstance(args, Mapping):
-        if "$result" in args or "$results" in args:
-            return None  # The arguments are another task's result, which is not known yet.
-        return _find_keyword_mismatch(signature, args)
+        types = dict(zip(signature.named, signature.named_types, strict=False))
+        typed = ((name, types.get(name, signature.var_keyword_type), value) for name, value in args.items())
+    else:
+        names = chain(signature.positional, (f"[{n}]" for n in count(len(signature.positional))))
+        typed = zip(names, chain(signature.positional_types, repeat(signature.var_positional_type)), args, strict=False)
+    for name, index, value in typed:
+        if budget.steps < 0:
+            break
+        try:
+            check_value(signature.schema, index, value, budget)
+        except ConversionError as error:
+            argument = name[:NAME_MAX] + error.path
+            return ArgumentMismatch(argument, f"argument {argument}: {error.problem}")
+    return None
+
+
+def _find_positional_mismatch(signature: Signature, args: Sequence[Any]) -> ArgumentMismatch | None:
     given = len(args)
     if given > len(signature.positional) and not signature.var_positional:
         return ArgumentMismatch("", f"got {given} positional arguments, expected at most {len(signature.positional)}")

@@ -11,7 +11,8 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Literal, get_args
 
-from quorate.errors import QuorateError
+from quorate.conversion.converter import Converter
+from quorate.conversion.plain import ConversionError
 from quorate.scheduling.model.breaker import BreakerRule
 from quorate.scheduling.model.islands import EMPTY_ISLAND_RULE, InvalidIslandRuleError, IslandRule, check_handler_rule
 from quorate.scheduling.model.rollout import FIRST_VERSION, VERSION_DESCRIPTION, VERSION_PATTERN
@@ -29,8 +30,8 @@ Arguments = Sequence[Any] | Mapping[str, Any]
 """Decoded task arguments: an array of positional arguments or an object of keyword arguments."""
 
 
-class BadArguments(QuorateError, TypeError):
-    """A task's arguments do not match its handler's signature."""
+class BadArguments(ConversionError):
+    """A task's arguments do not match its handler's signature or annotations."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,6 +46,7 @@ class Handler:
 
     Raises:
         ValueError: An option is invalid.
+        TypeError: An annotation names a type that cannot be converted to JSON.
     """
 
     name: str
@@ -66,6 +68,9 @@ class Handler:
     version: str = FIRST_VERSION
     """A peer can serve several versions of a handler. A rollout selects the version for each task."""
     schedules: tuple[ScheduleDeclaration, ...] = ()
+    local_types: Mapping[str, Any] = field(default_factory=dict, compare=False, repr=False)
+    """The types defined in an enclosing function, which annotations written as strings may refer to."""
+    converter: Converter = field(init=False, compare=False, repr=False)
     is_async: bool = field(init=False, compare=False, repr=False)
     signature: inspect.Signature = field(init=False, compare=False, repr=False)
     _required: frozenset[str] = field(init=False, compare=False, repr=False)
@@ -98,8 +103,12 @@ class Handler:
         named = [parameter for parameter in signature.parameters.values() if parameter.kind in by_name]
         object.__setattr__(self, "is_async", inspect.iscoroutinefunction(self.function))
         object.__setattr__(self, "signature", signature)
+        object.__setattr__(self, "converter", Converter(self.name, self.function, signature, self.local_types))
         object.__setattr__(self, "_allowed", frozenset(parameter.name for parameter in named))
-        required = (parameter.name for parameter in named if parameter.default is inspect.Parameter.empty)
+        # Required positional-only parameters count too, so that keyword arguments never pass the fast check.
+        variadic = {inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.VAR_KEYWORD}
+        fixed = (parameter for parameter in signature.parameters.values() if parameter.kind not in variadic)
+        required = (parameter.name for parameter in fixed if parameter.default is inspect.Parameter.empty)
         object.__setattr__(self, "_required", frozenset(required))
 
     def _check_checkpoints(self) -> None:

@@ -4,6 +4,7 @@ Invariant: like handlers, hooks have no global registry. A worker finds them by 
 """
 
 import contextlib
+import copy
 import functools
 import inspect
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
@@ -157,9 +158,9 @@ def apply_submit_middleware(
 
 
 def _copy_container(value: object) -> object:
-    if isinstance(value, Mapping):
-        return dict(value)
-    return list(value) if isinstance(value, list) else value
+    if isinstance(value, dict | list):
+        return copy.copy(value)  # Unlike `dict(value)`, this keeps the converter of typed arguments.
+    return dict(value) if isinstance(value, Mapping) else value
 
 
 def _exit_without_suppressing(manager: contextlib.AbstractContextManager[None], *exception: Any) -> None:

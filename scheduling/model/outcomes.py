@@ -5,6 +5,7 @@ Any other exception is a handler error and is subject to the task's retry policy
 
 import math
 
+from quorate.conversion.durations import Duration, to_seconds
 from quorate.errors import PicklableError
 
 SNOOZE_MAX_S = 31 * 24 * 3600.0
@@ -29,16 +30,16 @@ class Snooze(PicklableError):
     """Run the task again later, without counting a failure or using up `retry.max`.
 
     Args:
-        seconds: Delay before the next attempt.
+        seconds: Delay before the next attempt, in seconds or as a `timedelta`.
         reason: Explanation to record with the task.
 
     Raises:
         ValueError: The delay is negative or longer than 31 days.
     """
 
-    def __init__(self, seconds: float, reason: str = "") -> None:
-        super().__init__(reason or f"snoozed for {seconds:g} s")
-        self.seconds = _validate_delay(seconds)
+    def __init__(self, seconds: Duration, reason: str = "") -> None:
+        super().__init__(reason or f"snoozed for {to_seconds(seconds):g} s")
+        self.seconds = _validate_delay(to_seconds(seconds))
         self.reason = reason
 
 
@@ -48,7 +49,7 @@ class RetryAfter(PicklableError):
     The failure counts against `retry.max`. The policy's delays and its `on` filter do not apply.
 
     Args:
-        seconds: Delay before the next attempt.
+        seconds: Delay before the next attempt, in seconds or as a `timedelta`.
         message: Description of the failure.
         code: Machine-readable cause, reported as `error.code`.
 
@@ -56,9 +57,9 @@ class RetryAfter(PicklableError):
         ValueError: The delay is negative or longer than 31 days.
     """
 
-    def __init__(self, seconds: float, message: str = "", code: str | int = "") -> None:
-        super().__init__(message or f"retry requested in {seconds:g} s")
-        self.seconds = _validate_delay(seconds)
+    def __init__(self, seconds: Duration, message: str = "", code: str | int = "") -> None:
+        super().__init__(message or f"retry requested in {to_seconds(seconds):g} s")
+        self.seconds = _validate_delay(to_seconds(seconds))
         self.code = str(code)
 
 

@@ -7,10 +7,12 @@ Fields named `*_stamp` are hybrid logical clock timestamps, `*_ms` are durations
 `*_elapsed` are milliseconds of cluster monotonic time.
 """
 
-from typing import Annotated, Literal
+from collections.abc import Iterable
+from typing import TYPE_CHECKING, Annotated, Literal
 
 import msgspec
 
+from quorate.conversion.durations import Duration, to_seconds
 from quorate.scheduling.model.effects import Effect, SavedCheckpoint
 from quorate.scheduling.model.options import HandlerCall, OnPartition, TaskOptions, TaskRuntime
 from quorate.scheduling.model.types import (
@@ -63,9 +65,10 @@ class Retry(msgspec.Struct, frozen=True, gc=False, forbid_unknown_fields=True, o
     Attributes:
         max: Maximum number of retries after the first attempt. Defaults to the length of `schedule` or to the preset's
             limit.
-        schedule: Seconds to wait before each retry. The last value repeats. If empty, the delay doubles from 1 to 300
-            seconds, with jitter.
-        on: Errors to retry, as strings of the form `Class` or `Class:code`. If empty, all errors are retried.
+        schedule: Seconds (or a `timedelta`) to wait before each retry. The last value repeats. If empty, the delay
+            doubles from 1 to 300 seconds, with jitter.
+        on: Errors to retry, as exception classes or as strings of the form `Class` or `Class:code`. An error matches if
+            its class or a base class has the same name. If empty, all errors are retried.
         preset: A predefined schedule, `online` or `on-premises`, to use instead of `schedule`.
     """
 
@@ -73,6 +76,40 @@ class Retry(msgspec.Struct, frozen=True, gc=False, forbid_unknown_fields=True, o
     schedule: tuple[float, ...] = ()
     on: tuple[str, ...] = ()
     preset: str = ""
+
+    if TYPE_CHECKING:
+
+        def __init__(
+            self,
+            max: int = 0,  # noqa: A002
+            schedule: Iterable[Duration] = (),
+            on: str | type[BaseException] | Iterable[str | type[BaseException]] = (),
+            preset: str = "",
+        ) -> None: ...
+
+    def __post_init__(self) -> None:
+        schedule: object = self.schedule
+        on: object = self.on
+        if schedule != ():
+            if isinstance(schedule, str) or not isinstance(schedule, Iterable):
+                raise TypeError(f"retry.schedule: got {schedule!r}, expected a list of delays such as [1, 10, 60]")
+            msgspec.structs.force_setattr(self, "schedule", tuple(map(to_seconds, schedule)))
+        if on != ():
+            errors = split_errors(on) if isinstance(on, str) else on if isinstance(on, Iterable) else (on,)
+            msgspec.structs.force_setattr(self, "on", tuple(map(_name_error, errors)))
+
+
+def split_errors(text: str) -> tuple[str, ...]:
+    """Split a list of errors such as `Exception1;Exception2:ErrorCode2`."""
+    return tuple(name for part in text.split(";") if (name := part.strip()))
+
+
+def _name_error(error: object) -> str:
+    if isinstance(error, type) and issubclass(error, BaseException):
+        return error.__name__
+    if not isinstance(error, str):
+        raise TypeError(f"retry.on: got {error!r}, expected an exception class or its name")
+    return error
 
 
 class NewTask(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, forbid_unknown_fields=True, gc=False):

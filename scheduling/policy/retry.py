@@ -61,11 +61,6 @@ def retry_delay_ms(retry: Retry, task: TaskId, nth: int) -> int:
     return half_ms + _jitter(task, nth) % (half_ms + 1)
 
 
-def split_errors(text: str) -> tuple[str, ...]:
-    """Split a list of errors such as `Exception1;Exception2:ErrorCode2`."""
-    return tuple(name for part in text.split(";") if (name := part.strip()))
-
-
 def is_retryable(retry: Retry, error: TaskError, kinds: tuple[str, ...] = ()) -> bool:
     """Return whether the error or a base class in `kinds` matches `retry.on`. An empty filter matches every error."""
     return not retry.on or any(_matches_error(name, error, kinds) for name in retry.on)

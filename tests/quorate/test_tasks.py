@@ -1,10 +1,16 @@
 """Tests for the `@quorate.task` decorator."""
 
+import runpy
+import socket
+from datetime import timedelta
+from pathlib import Path
 from typing import Any
 
 import pytest
 
+import quorate
 from quorate.context import NoContextError
+from quorate.conversion.requests import normalize_request
 from quorate.scheduling.model.handler import BadArguments
 from quorate.scheduling.model.task import Retry
 from quorate.tasks import task
@@ -79,7 +85,7 @@ def test_calling_submit_on_task_function_outside_a_handler_raises() -> None:
 def test_retry_policy_keeps_its_own_copy_of_a_list_argument() -> None:
     names = ["A"]
 
-    @task("x.y", retry=Retry(max=1, on=names))  # type: ignore[arg-type]  # users often pass lists
+    @task("x.y", retry=Retry(max=1, on=names))
     def work() -> None: ...
 
     names.append("B")
@@ -113,13 +119,94 @@ def test_generator_function_is_rejected() -> None:
 
 
 @pytest.mark.parametrize(
-    ("name", "retry", "message"),
+    ("options", "message"),
     [
-        (len, None, "handler name: .* expected a string"),  # `@task` without parentheses
-        ("orders.count", 3, "retry: got 3, expected a policy"),
-        ("orders.count", Retry(max=1, on=(OSError,)), "retry.on: .*OSError.* as a string"),  # type: ignore[arg-type]
+        ({"name": 3}, "handler name: got 3, expected a string"),
+        ({"retry": 3}, "retry: got 3, expected a policy"),
+        ({"retry": Retry(max=-1)}, r"retry\.max"),
+        ({"retry": Retry(max="3")}, r"retry\.max"),  # type: ignore[arg-type]
+        ({"retry": Retry(schedule=[-1])}, r"retry\.schedule"),
+        ({"retry": Retry(schedule=["1"])}, r"retry\.schedule"),  # type: ignore[list-item]
+        ({"timeout": "30"}, "timeout: got '30', expected seconds or a timedelta"),
+        ({"timeout": True}, "timeout: got True"),
+        ({"priority": 1.5}, "priority: got 1.5"),
+        ({"queue": "a b"}, "queue of handler 'a' is 'a b'"),
+        ({"version": 2}, "version: got 2"),
+        ({"idempotent": "no"}, "idempotent: got 'no'"),
+        ({"breaker": 5}, "breaker: got 5"),
+        ({"breaker": quorate.Breaker(failures=0)}, r"breaker\.failures"),
+        ({"on_partition": "wait"}, "on_partition"),
     ],
 )
-def test_celery_style_declaration_is_rejected_with_advice(name: Any, retry: Any, message: str) -> None:
-    with pytest.raises(TypeError, match=message):
-        task(name, retry=retry)(lambda: None)
+def test_invalid_option_fails_at_the_decorator(options: dict[str, Any], message: str) -> None:
+    options = {"name": "a", **options}
+    with pytest.raises((TypeError, ValueError), match=message):
+        task(**options)(lambda: None)
+
+
+def test_name_defaults_to_module_and_function() -> None:
+    @task
+    def bare() -> int:
+        return 1
+
+    @task(priority=1)
+    def configured() -> None: ...
+
+    assert (bare.name, configured.name, bare()) == (f"{__name__}.bare", f"{__name__}.configured", 1)
+    with pytest.raises(ValueError, match="cannot derive a handler name"):
+        task(lambda: None)
+
+
+def test_handler_in_a_script_is_named_after_the_file(tmp_path: Path) -> None:
+    (tmp_path / "shop.py").write_text("import quorate\n@quorate.task\ndef charge(): ...\n")
+    assert runpy.run_path(str(tmp_path / "shop.py"), run_name="__main__")["charge"].name == "shop.charge"
+
+
+def test_retry_accepts_exception_classes() -> None:
+    assert Retry(on=[ConnectionError, "HTTPError:503"]).on == ("ConnectionError", "HTTPError:503")
+    assert Retry(on=OSError).on == Retry(on="OSError").on == ("OSError",)
+    with pytest.raises(TypeError, match=r"retry\.on: got <class 'int'>"):
+        Retry(on=[int])  # type: ignore[list-item]
+
+
+def test_durations_accept_timedelta() -> None:
+    minute = timedelta(minutes=1)
+
+    @task(
+        timeout=minute,
+        checkpoint_interval=minute,
+        retry=Retry(schedule=[1, minute]),
+        breaker=quorate.Breaker(open_ms=minute),
+    )
+    def work() -> None: ...
+
+    assert (work.handler.timeout_s, work.handler.checkpoint_interval_s) == (60, 60)
+    assert work.handler.retry == Retry(max=2, schedule=(1, 60))
+    assert work.handler.breaker == quorate.Breaker(open_ms=60_000)
+    assert quorate.Snooze(minute).seconds == quorate.RetryAfter(minute).seconds == 60
+    options = work.options(timeout=minute, total_timeout=minute, throttle={"per": minute}, retry={"schedule": [minute]})
+    request = normalize_request(options.request())
+    assert request["timeout"] == request["total_timeout"] == request["throttle"]["per"] == 60
+    assert request["retry"] == {"schedule": [60]}
+
+
+def test_method_or_class_fails_at_the_decorator() -> None:
+    with pytest.raises(TypeError, match=r"cannot decorate the method .*Shop\.charge"):
+
+        class Shop:
+            @task
+            def charge(self) -> None: ...
+
+    with pytest.raises(TypeError, match="cannot decorate the class Path"):
+        task(Path)
+
+
+def test_unsupported_annotation_fails_at_the_decorator() -> None:
+    def send(to: list[socket.socket]) -> None: ...
+
+    def connect() -> socket.socket | None: ...
+
+    with pytest.raises(TypeError, match=r"parameter 'to' of handler 'a': the type socket .*register_type"):
+        task("a")(send)
+    with pytest.raises(TypeError, match="the result of handler 'a': the type socket"):
+        task("a")(connect)

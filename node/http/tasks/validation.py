@@ -9,12 +9,15 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 from quorate.api.tasks import TaskRequest
+from quorate.conversion.schema import Budget
 from quorate.node.admission.errors import ProblemError, invalid_field, unknown_handler_message
 from quorate.node.http.service import HttpService
 from quorate.scheduling.model.declaration import find_mismatch
 
 BUILTIN_HANDLERS: Final = frozenset({"builtin.echo", "builtin.sleep", "builtin.fail", "builtin.noop", "builtin.http"})
 """Handlers that every peer provides. `builtin.shell` is excluded because it is disabled by default."""
+TYPE_CHECK_STEPS: Final = 50_000
+"""Limit for the type checks of one request, which run on the event loop. Workers check the remaining values."""
 
 
 class InvalidTask(NamedTuple):
@@ -44,31 +47,32 @@ def to_problem(invalid: InvalidTask) -> ProblemError:
 
 
 def find_invalid_tasks(service: HttpService, tasks: Sequence[TaskRequest]) -> list[InvalidTask]:
-    return [invalid for position, task in enumerate(tasks) for invalid in _validate_task(service, position, task)]
+    budget = Budget(TYPE_CHECK_STEPS)
+    return [
+        invalid for position, task in enumerate(tasks) for invalid in _validate_task(service, position, task, budget)
+    ]
 
 
-def _validate_task(service: HttpService, position: int, task: TaskRequest) -> Iterator[InvalidTask]:
+def _validate_task(service: HttpService, position: int, task: TaskRequest, budget: Budget) -> Iterator[InvalidTask]:
     if task.strategy is not None and not _has_strategy(service, task.strategy):
         yield InvalidTask(position, "strategy", _unknown_strategy_message(service, task.strategy))
         return
     calls = [("", task.handler, task.args)]
     if task.on_failure is not None:
         calls.append(("on_failure.", task.on_failure.handler, task.on_failure.args))
+    if task.compensate is not None:
+        compensation_args = task.args if task.compensate.args is None else task.compensate.args
+        calls.append(("compensate.", task.compensate.handler, compensation_args))
     for prefix, handler, args in calls:
         if not task.allow_unknown_handler and _is_unknown(service, handler):
             yield InvalidTask(position, f"{prefix}handler", unknown_handler_message(handler))
             return
-        mismatch = _check_signature(service, handler, args)
+        mismatch = _check_signature(service, handler, args, budget)
         if mismatch is not None:
             yield InvalidTask(position, f"{prefix}args{mismatch[0]}", mismatch[1])
             return
-    compensation = task.compensate
-    for field, name in (
-        ("merge", task.merge),
-        ("compensate.handler", None if compensation is None else compensation.handler),
-    ):
-        if name is not None and not task.allow_unknown_handler and _is_unknown(service, name):
-            yield InvalidTask(position, field, unknown_handler_message(name))
+    if task.merge is not None and not task.allow_unknown_handler and _is_unknown(service, task.merge):
+        yield InvalidTask(position, "merge", unknown_handler_message(task.merge))
 
 
 def check_strategy(service: HttpService, strategy: str) -> None:
@@ -99,18 +103,20 @@ def _is_unknown(service: HttpService, handler: str) -> bool:
 
 
 def _check_signature(
-    service: HttpService, handler: str, args: Sequence[Any] | Mapping[str, Any]
+    service: HttpService, handler: str, args: Sequence[Any] | Mapping[str, Any], budget: Budget
 ) -> tuple[str, str] | None:
     """Check that some peer's handler accepts a task's arguments. If none does, return the field and a message."""
     first = None
     for signature in service.peer.machine.router.signatures(handler, service.settings.handlers.get(handler)):
-        found = None if signature is None else find_mismatch(signature, args)
+        found = None if signature is None else find_mismatch(signature, args, budget)
         if found is None:
             return None
         first = first or found
     if first is None:
         return None
-    return (f".{first.argument}" if first.argument else ""), f"{handler}: {first.problem}"
+    return (
+        f".{first.argument}" if first.argument[:1] not in ("", "[") else first.argument
+    ), f"{handler}: {first.problem}"
 
 
 async def refresh_configs(service: HttpService, names: Sequence[str | None], timeout_s: float) -> None:

@@ -1,14 +1,16 @@
 """Parse task arguments from the command line.
 
 A value is parsed as JSON if possible and is otherwise a string. `cents=999` is a number, while `order=o-1` and
-`zip='"01067"'` are strings.
+`zip='"01067"'` are strings. A number keeps its digits, so `price=19.90` is exact for a `Decimal` parameter.
 """
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any
 
 import click
 import msgspec
+
+from quorate.conversion.plain import decode_exact
 
 
 def parse_args(words: Sequence[str]) -> dict[str, Any] | list[Any]:
@@ -22,21 +24,21 @@ def parse_args(words: Sequence[str]) -> dict[str, Any] | list[Any]:
             raise click.BadParameter(f"got {word!r}, expected name=value, or one JSON object or array")
         if name in args:
             raise click.BadParameter(f"argument {name!r} is given more than once")
-        args[name] = parse_value(text)
+        args[name] = parse_value(text, decode_exact)
     return args
 
 
-def parse_value(text: str) -> Any:
+def parse_value(text: str, decode: Callable[[str], Any] = msgspec.json.decode) -> Any:
     try:
-        return msgspec.json.decode(text)
-    except (msgspec.DecodeError, UnicodeDecodeError):
+        return decode(text)
+    except (msgspec.DecodeError, UnicodeDecodeError, OverflowError):
         return text
 
 
 def _parse_document(text: str) -> dict[str, Any] | list[Any]:
     try:
-        document = msgspec.json.decode(text)
-    except msgspec.DecodeError as error:
+        document = decode_exact(text)
+    except (msgspec.DecodeError, OverflowError) as error:
         raise click.BadParameter(f"the task arguments are not JSON: {error}") from None
     assert isinstance(document, dict | list)
     return document

@@ -1,12 +1,16 @@
 """Build group requests and interpret their outcomes."""
 
 from collections.abc import Iterable, Mapping, Sequence
+from functools import partial
 from typing import Any, Protocol, TypedDict, runtime_checkable
 
 import msgspec
 
 from quorate.api.groups import GroupInfo, GroupMemberInfo
-from quorate.client.protocol.tasks import build_compensation, convert_durations, encode_tasks
+from quorate.client.protocol.tasks import encode_tasks
+from quorate.conversion.converter import Converter
+from quorate.conversion.plain import ConversionError, require_plain
+from quorate.conversion.requests import build_compensation, find_converter, normalize_request
 from quorate.errors import QuorateError
 
 TaskObject = Mapping[str, Any]
@@ -92,12 +96,33 @@ def build_template(task: TaskTemplate) -> dict[str, Any]:
     """Build the task template for a group that runs one task per input item, with the item as an argument."""
     if isinstance(task, str):
         return {"handler": task}
-    return dict(convert_durations(task.template() if isinstance(task, HasTemplate) else task))
+    return dict(normalize_request(task.template() if isinstance(task, HasTemplate) else task))
 
 
 def build_group_request(mode: str, fields: Mapping[str, Any], options: GroupOptions) -> dict[str, Any]:
     """Build the body of `POST /v1/groups` from the common group options and the fields specific to the group's mode."""
     return {"mode": mode, **fields, **options}
+
+
+def encode_items(items: Iterable[Any], template: TaskObject | None = None) -> list[Any]:
+    """Convert a group's input items to JSON, using the annotation of the template's parameter that receives them."""
+    converter = None if template is None else find_converter(template)
+    if template is None or converter is None:
+        return list(require_plain("items", list(items)))
+    is_keyword = isinstance(template["args"], dict) and template["args"]
+    encode = partial(converter.encode_keyword, "item") if is_keyword else partial(converter.encode_positional, 0)
+    encoded: list[Any] = []
+    try:
+        for item in items:
+            encoded.append(encode(item))  # noqa: PERF401 - the error needs the index
+    except ConversionError as error:
+        raise ConversionError(f"{converter.name}: argument {error}", f"items[{len(encoded)}]") from None
+    return encoded
+
+
+def find_converters(tasks: Iterable[TaskObject]) -> dict[str, Converter]:
+    """Return the converters for the results of some task requests, by handler name."""
+    return {converter.name: converter for converter in map(find_converter, tasks) if converter is not None}
 
 
 def encode_members(tasks: Iterable[TaskObject]) -> list[Any]:

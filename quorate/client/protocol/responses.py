@@ -8,6 +8,7 @@ import msgspec
 from quorate.api import tasks as tasks_api
 from quorate.api.endpoint import Endpoint
 from quorate.api.tasks import AcceptedLineInfo, MissingTaskInfo, RejectedLineInfo, TaskInfo
+from quorate.conversion.converter import Converter
 from quorate.errors import (
     NotFoundError,
     QuorateError,
@@ -31,11 +32,11 @@ def task_error(task: TaskInfo) -> TaskFailedError | TaskCancelledError | None:
     return None
 
 
-def task_result(task: TaskInfo) -> Any:
-    """Return the result of a finished task, or raise its error."""
+def task_result(task: TaskInfo, converter: Converter | None = None) -> Any:
+    """Return the result of a finished task as its annotated type, or raise its error."""
     if error := task_error(task):
         raise error
-    return task.result
+    return task.result if converter is None else converter.decode_result(task.result)
 
 
 def decode_wait_line(line: bytes) -> TaskInfo | NotFoundError:

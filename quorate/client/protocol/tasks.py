@@ -7,11 +7,16 @@ import itertools
 import os
 import secrets
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from datetime import datetime, timedelta
+from datetime import datetime
 from typing import Any, ParamSpec, Protocol, TypedDict, TypeVar
 
 import msgspec
 
+from quorate.conversion.converter import Converter
+from quorate.conversion.durations import Duration
+from quorate.conversion.plain import ConversionError
+from quorate.conversion.requests import normalize_request
+from quorate.scheduling.model.handler import HandlerDefinition
 from quorate.scheduling.model.task import Retry
 
 P = ParamSpec("P")
@@ -27,6 +32,8 @@ class HasId(Protocol):
 
 class TaskOptions(TypedDict, total=False):
     """Options for submitting a task. They override the handler's declared defaults.
+
+    Every duration is a number of seconds or a `timedelta`.
 
     Attributes:
         key: Idempotency key. Generated if omitted.
@@ -69,10 +76,10 @@ class TaskOptions(TypedDict, total=False):
     priority: int
     deadline: datetime | str
     not_before: datetime | str
-    delay: float | timedelta
+    delay: Duration
     at_deadline: str
-    total_timeout: float
-    timeout: float
+    total_timeout: Duration
+    timeout: Duration
     held: bool
     after: Sequence[HasId | str]
     retry: Retry | Mapping[str, Any]
@@ -96,15 +103,15 @@ class TaskOptions(TypedDict, total=False):
 class TypedHandler(Protocol[P, R_co]):
     """A function decorated with `@quorate.task`."""
 
-    def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R_co: ...
+    def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> R_co: ...
 
-    def request(self, *args: P.args, **kwargs: P.kwargs) -> dict[str, Any]: ...
+    def request(self, /, *args: P.args, **kwargs: P.kwargs) -> dict[str, Any]: ...
 
 
 class RequestFactory(Protocol[P]):
     """An object that builds task requests: a decorated function, or the result of its `options` method."""
 
-    def request(self, *args: P.args, **kwargs: P.kwargs) -> dict[str, Any]: ...
+    def request(self, /, *args: P.args, **kwargs: P.kwargs) -> dict[str, Any]: ...
 
 
 def build_task_request(
@@ -124,51 +131,27 @@ def build_task_request(
     return {"handler": handler, "args": list(args) if args else dict(kwargs), **options}
 
 
+def get_converter(handler: object) -> Converter | None:
+    """Return the converter of a decorated function, or None if `handler` is None."""
+    if handler is None:
+        return None
+    if not isinstance(handler, HandlerDefinition):
+        raise TypeError(f"handler: got {handler!r:.100}, expected a function decorated with @quorate.task")
+    return handler.handler.converter
+
+
 def encode_tasks(tasks: Iterable[Mapping[str, Any]]) -> list[bytes]:
     """Encode each task as JSON. A `TypeError` or `ValueError` identifies the task that cannot be encoded."""
     lines = []
     for n, task in enumerate(tasks):
         try:
-            lines.append(_encode(_normalize(task)))
+            lines.append(_encode(normalize_request(task)))
+        except ConversionError as error:
+            raise ConversionError(f"task {n} ({task.get('handler')}) cannot be sent as JSON: {error}") from None
         except (TypeError, ValueError, OverflowError, RecursionError) as error:
             kind = TypeError if isinstance(error, TypeError) else ValueError
             raise kind(f"task {n} ({task.get('handler')}) cannot be sent as JSON: {error}") from error
     return lines
-
-
-def convert_durations(task: Mapping[str, Any]) -> Mapping[str, Any]:
-    """Return a task request whose `timedelta` options are replaced with seconds."""
-    delay = task.get("delay")
-    return {**task, "delay": delay.total_seconds()} if isinstance(delay, timedelta) else task
-
-
-def _normalize(task: Mapping[str, Any]) -> Mapping[str, Any]:
-    """Convert handles, durations, `Retry` objects and nested task requests to their wire form."""
-    task = convert_durations(task)
-    after, retry = task.get("after"), task.get("retry")
-    on_failure, compensation = task.get("on_failure"), task.get("compensate")
-    if not after and on_failure is None and compensation is None and not isinstance(retry, Retry):
-        return task
-    changed = dict(task)
-    if after:
-        changed["after"] = [name if isinstance(name, str) else name.id for name in after]
-    if on_failure is not None:
-        # `request()` may add task options, but a failure handler accepts only these two fields.
-        changed["on_failure"] = {name: value for name, value in on_failure.items() if name in {"handler", "args"}}
-    if compensation is not None:
-        changed["compensate"] = build_compensation(compensation)
-    if isinstance(retry, Retry):
-        changed["retry"] = msgspec.to_builtins(retry)
-    return changed
-
-
-def build_compensation(compensation: Mapping[str, Any]) -> dict[str, Any]:
-    """Keep only those fields of a task request that are allowed in a compensation (a task that undoes another)."""
-    fields = {name: compensation[name] for name in ("handler", "args", "timeout", "retries") if name in compensation}
-    retry = compensation.get("retry")
-    if isinstance(retry, Mapping) and "max" in retry:
-        fields.setdefault("retries", retry["max"])
-    return fields
 
 
 _encode = msgspec.json.Encoder().encode

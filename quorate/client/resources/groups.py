@@ -17,15 +17,19 @@ from quorate.client.protocol.groups import (
     build_group_request,
     build_template,
     encode_group,
+    encode_items,
     encode_members,
+    find_converters,
     group_error,
     group_tasks,
     select_result_members,
 )
 from quorate.client.protocol.messages import build_request, format_seconds
+from quorate.client.protocol.responses import task_result
 from quorate.client.protocol.tasks import ensure_key
 from quorate.client.transport.http import LONG_POLL_S
 from quorate.client.transport.streams import AsyncStream, collect
+from quorate.conversion.converter import Converter
 
 
 class AsyncGroupHandle(AsyncResource):
@@ -35,9 +39,10 @@ class AsyncGroupHandle(AsyncResource):
         id: Group ID.
     """
 
-    def __init__(self, core: ClientCore, group: str) -> None:
+    def __init__(self, core: ClientCore, group: str, converters: dict[str, Converter] | None = None) -> None:
         super().__init__(core)
         self.id = group
+        self._converters = {} if converters is None else converters
 
     def __repr__(self) -> str:
         return f"<handle of group {self.id}>"
@@ -79,7 +84,8 @@ class AsyncGroupHandle(AsyncResource):
 
         Returns:
             The result of the last step of a sequence or saga, or of the reduce task. For the other modes, a list of the
-            successful results.
+            successful results. A result has its annotated type if a decorated function built the task and this is the
+            handle that submitted it.
 
         Raises:
             GroupFailedError: The group failed, was cancelled or compensated, or needs intervention.
@@ -91,7 +97,7 @@ class AsyncGroupHandle(AsyncResource):
         members = select_result_members(info.mode, await self.members())
         succeeded = [member.id for member in members if member.state == "succeeded"]
         tasks = await self._backend.gather([partial(self._transport.call, tasks_api.GET, task) for task in succeeded])
-        results = [task.result for task in tasks]
+        results = [task_result(task, self._converters.get(task.handler)) for task in tasks]
         return results[-1] if info.mode in ("sequential", "saga", "map_reduce") and results else results
 
     async def members(self) -> Sequence[GroupMemberInfo]:
@@ -131,13 +137,14 @@ class AsyncGroupHandle(AsyncResource):
         """
         async with self._core.intercept(tasks) as requests:
             body = AddTasksRequest(encode_members(requests))
+            self._converters.update(find_converters(requests))
             return await self._transport.call(groups_api.ADD_TASKS, self.id, body=body, key=self._backend.new_key())
 
     async def add_items(self, items: Iterable[Any]) -> GroupInfo:
         """Add work items atomically to a worker-pool group that was created with `open=True` and is not yet closed.
 
         Args:
-            items: JSON values for the workers.
+            items: Plain JSON values for the workers.
 
         Returns:
             The updated group.
@@ -147,7 +154,7 @@ class AsyncGroupHandle(AsyncResource):
             OutcomeUnknownError: The items may have been added. Calling this method again may add them twice.
         """
         return await self._transport.call(
-            groups_api.ADD_ITEMS, self.id, body=AddItemsRequest(list(items)), key=self._backend.new_key()
+            groups_api.ADD_ITEMS, self.id, body=AddItemsRequest(encode_items(items)), key=self._backend.new_key()
         )
 
     async def close(self) -> GroupInfo:
@@ -230,7 +237,8 @@ class AsyncGroups(AsyncResource):
         Returns:
             A handle for the group.
         """
-        fields = {"items": list(items), "stages": [build_template(stage) for stage in stages], "buffer": buffer}
+        templates = [build_template(stage) for stage in stages]
+        fields = {"items": encode_items(items, next(iter(templates), None)), "stages": templates, "buffer": buffer}
         return await self.submit(build_group_request("pipelined", fields, options))
 
     async def map_reduce(
@@ -256,7 +264,8 @@ class AsyncGroups(AsyncResource):
         Returns:
             A handle for the group.
         """
-        fields: dict[str, Any] = {"items": list(items), "map": build_template(map), "reduce": build_template(reduce)}
+        fields: dict[str, Any] = {"map": build_template(map), "reduce": build_template(reduce)}
+        fields["items"] = encode_items(items, fields["map"])
         if combine is not None:
             fields |= {"combine": build_template(combine), "chunk": chunk}
         return await self.submit(build_group_request("map_reduce", fields, options))
@@ -268,7 +277,7 @@ class AsyncGroups(AsyncResource):
 
         Args:
             worker: Handler that iterates over `quorate.current().work_items()`.
-            items: Initial items of the work queue.
+            items: Initial items of the work queue, as plain JSON values.
             workers: Number of worker tasks.
             **options: See `GroupOptions`.
 
@@ -276,7 +285,7 @@ class AsyncGroups(AsyncResource):
             A handle for the group.
         """
         fields: dict[str, Any] = {"worker": build_template(worker), "workers": workers}
-        if initial := list(items):
+        if initial := encode_items(items):
             fields["items"] = initial
         return await self.submit(build_group_request("worker_pool", fields, options))
 
@@ -292,7 +301,7 @@ class AsyncGroups(AsyncResource):
         async with self._core.intercept(group_tasks(group)) as requests:
             body = ensure_key(encode_group(group, requests), self._backend.new_key)
             info = await self._transport.call(groups_api.SUBMIT, body=body)
-        return self.handle(info.id)
+        return AsyncGroupHandle(self._core, info.id, find_converters(requests))
 
     def handle(self, group: str) -> AsyncGroupHandle:
         """Create a handle for an existing group, without contacting the cluster.

@@ -11,6 +11,7 @@ from quorate.client.core import AsyncResource
 from quorate.client.protocol.filters import DEFAULT_NAMESPACE, Consistency
 from quorate.client.protocol.messages import Query, build_request, format_seconds
 from quorate.client.transport.streams import AsyncStream
+from quorate.conversion.plain import require_plain
 
 
 class AsyncKeyValues(AsyncResource):
@@ -74,7 +75,7 @@ class AsyncKeyValues(AsyncResource):
         written = await self._transport.call(
             kv_api.PUT,
             key,
-            body=msgspec.json.encode(value),
+            body=msgspec.json.encode(require_plain("value", value)),
             query=query,
             headers=_precondition(expect),
             key=self._backend.new_key(),

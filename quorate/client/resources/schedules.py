@@ -9,10 +9,12 @@ from quorate.client.aio_handle import AsyncHandle
 from quorate.client.core import AsyncResource
 from quorate.client.protocol.filters import DEFAULT_NAMESPACE
 from quorate.client.protocol.tasks import RequestFactory
+from quorate.conversion.durations import Duration, convert_durations
+from quorate.conversion.requests import normalize_request
 
 
 class ScheduleOptions(TypedDict, total=False):
-    """The options of a schedule.
+    """The options of a schedule. A duration can also be a `timedelta`.
 
     Attributes:
         zone: IANA time zone in which the rule is evaluated. Defaults to UTC.
@@ -24,11 +26,11 @@ class ScheduleOptions(TypedDict, total=False):
     """
 
     zone: str
-    jitter: float
+    jitter: Duration
     overlap: str
     catch_up: str
-    catch_up_window: float
-    deadline_after: float
+    catch_up_window: Duration
+    deadline_after: Duration
 
 
 class AsyncSchedules(AsyncResource):
@@ -60,7 +62,8 @@ class AsyncSchedules(AsyncResource):
         """
         if isinstance(task, str):
             task = {"handler": task}
-        body = {"rule": rule, "task": task if isinstance(task, Mapping) else task.request(), **options}
+        request = task if isinstance(task, Mapping) else task.request()
+        body = {"rule": rule, "task": normalize_request(request), **convert_durations(options)}
         return await self._transport.call(schedules_api.PUT, name, body=body, query={"namespace": namespace})
 
     async def get(self, name: str, *, namespace: str = DEFAULT_NAMESPACE) -> ScheduleInfo:

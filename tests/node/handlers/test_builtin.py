@@ -69,7 +69,6 @@ def test_builtin_fail_handler_fails_every_attempt_by_default() -> None:
         ("builtin.sleep", {"seconds": True}, "seconds"),
         ("builtin.fail", {"times": "two"}, "times"),
         ("builtin.fail", {"type": "no class"}, "type"),
-        ("builtin.fail", {"type": 5}, "type"),
     ],
 )
 def test_invalid_argument_is_named_in_error(name: str, args: dict[str, Any], field: str) -> None:

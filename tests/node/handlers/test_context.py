@@ -117,7 +117,7 @@ def test_tasks_submitted_by_handler_get_same_ids_on_every_attempt() -> None:
 
 def test_tasks_submitted_by_same_handler_can_depend_on_each_other(context: Context) -> None:
     first = context.submit("t.add", a=1)
-    reference = {"$result": first.id}
+    reference: Any = {"$result": first.id}
     context.submit(add.options(after=[first], priority=3, labels={"k": "v"}), reference)
     second = context.staged[1]
     assert second.after == (first.id,)

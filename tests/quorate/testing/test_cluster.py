@@ -55,7 +55,7 @@ def test_child_tasks_are_created_when_parent_succeeds_and_can_use_results_of_eac
     @quorate.task("t.plan")
     def plan() -> str:
         one, two = shop.double.submit(1), shop.double.submit(2)
-        parts = [{"$result": one.id}, {"$result": two.id}]
+        parts: Any = [{"$result": one.id}, {"$result": two.id}]
         return quorate.current().submit(total.options(after=[one, two]), parts).id
 
     @quorate.task("t.broken")

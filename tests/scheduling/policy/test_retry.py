@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from quorate.scheduling.model import ulid
-from quorate.scheduling.model.task import Retry, TaskError
+from quorate.scheduling.model.task import Retry, TaskError, split_errors
 from quorate.scheduling.policy.retry import (
     PERMANENT_ERRORS,
     is_retryable,
@@ -15,7 +15,6 @@ from quorate.scheduling.policy.retry import (
     next_retry_ms,
     resolve_retry,
     retry_delay_ms,
-    split_errors,
 )
 
 TASK = ulid.make(1, 2)

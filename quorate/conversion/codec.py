@@ -1,0 +1,182 @@
+"""The base class of codecs, each of which converts the values of one annotation."""
+
+import dataclasses
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Mapping
+from datetime import datetime
+from typing import Any
+
+import msgspec
+
+from quorate.conversion.plain import (
+    JSON_NAMES,
+    SCALARS,
+    ConversionError,
+    is_reference,
+    round_numbers,
+    to_plain,
+    unwrap_numpy,
+)
+from quorate.conversion.schema import ANY, ENTRIES_MAX, NODES_MAX, SCHEMA_MAX_BYTES, TEXT_MAX, TypeNode
+
+
+class Codec(ABC):
+    """Converts between the values of one type and their JSON form. Both directions raise `ConversionError`.
+
+    Attributes:
+        name: Name of the type, for error messages.
+        json_types: The types of JSON data that `decode` may accept.
+        unchanged: The types whose values are their own JSON form and need no check.
+    """
+
+    name = "Any"
+    json_types: frozenset[type] = frozenset(JSON_NAMES)
+    unchanged: frozenset[type] = frozenset()
+
+    def encode(self, value: Any, references: bool) -> Any:
+        """Return the JSON form of a value. With `references`, a `$result` placeholder may stand for any part of it."""
+        if type(value) in self.unchanged:
+            return value
+        if references and is_reference(value):
+            return self._encode_reference(value)
+        return self._encode(value, references)
+
+    def _encode_reference(self, reference: dict[str, Any]) -> Any:
+        try:
+            return to_plain(reference)
+        except ConversionError:
+            if "or" not in reference:
+                raise
+        return {**to_plain({**reference, "or": None}), "or": self._encode(reference["or"], False)}
+
+    @abstractmethod
+    def _encode(self, value: Any, references: bool) -> Any:
+        """Return the JSON form of a value that is not a reference."""
+
+    @abstractmethod
+    def decode(self, data: Any) -> Any:
+        """Return the value that some JSON data stands for."""
+
+    def describe(self, builder: "SchemaBuilder") -> TypeNode | None:  # noqa: ARG002 - used by subclasses
+        """Return a node that accepts at least what `decode` accepts, or None to accept everything."""
+        return None
+
+    def _wrong_value(self, value: object) -> ConversionError:
+        return ConversionError(f"expected {self.name}, got {'None' if value is None else type(value).__name__}")
+
+
+class AnyCodec(Codec):
+    """Accepts plain JSON. `has_exact_numbers` returns whether the data may come from `decode_exact`."""
+
+    unchanged = SCALARS
+
+    def __init__(self, has_exact_numbers: Callable[[], bool]) -> None:
+        self._has_exact_numbers = has_exact_numbers
+
+    def _encode(self, value: Any, references: bool) -> Any:  # noqa: ARG002
+        return to_plain(value)
+
+    def decode(self, data: Any) -> Any:
+        return round_numbers(data) if self._has_exact_numbers() else data
+
+
+class UnusableCodec(Codec):
+    """Rejects every value of a type that cannot be converted."""
+
+    def __init__(self, problem: str) -> None:
+        self._problem = problem
+
+    def _encode(self, value: Any, references: bool) -> Any:  # noqa: ARG002
+        raise ConversionError(self._problem)
+
+    def decode(self, data: Any) -> Any:  # noqa: ARG002
+        raise ConversionError(self._problem)
+
+
+class RecursiveCodec(Codec):
+    """Stands for a type inside its own definition. The compiler sets `target` when the definition is complete."""
+
+    name = "a recursive type"
+    target: Codec = UnusableCodec("the enclosing type cannot be converted")
+
+    def _encode(self, value: Any, references: bool) -> Any:
+        return self.target.encode(value, references)
+
+    def decode(self, data: Any) -> Any:
+        return self.target.decode(data)
+
+    def describe(self, builder: "SchemaBuilder") -> TypeNode | None:
+        return TypeNode("union", (builder.add(self.target),))
+
+
+class SchemaBuilder:
+    """Collects the nodes of a schema. Types that exceed the schema's limits are described as "any"."""
+
+    def __init__(self) -> None:
+        self.nodes: list[TypeNode] = []
+        self._indexes: dict[Codec, int] = {}
+        self._size_bytes = 0
+
+    def add(self, codec: Codec) -> int:
+        """Describe a codec's type and return the index of its node."""
+        if codec in self._indexes:
+            return self._indexes[codec]
+        if len(self.nodes) == NODES_MAX or type(codec).describe is Codec.describe:
+            return ANY
+        index = self._indexes[codec] = len(self.nodes)
+        self.nodes.append(TypeNode("any"))
+        node = codec.describe(self)
+        if node is None or max(len(node.children), len(node.names)) > ENTRIES_MAX:
+            return index
+        size_bytes = self._size_bytes + len(msgspec.msgpack.encode(node))
+        if size_bytes <= SCHEMA_MAX_BYTES and all(len(name) <= TEXT_MAX for name in node.names):
+            self.nodes[index], self._size_bytes = node, size_bytes
+        return index
+
+
+def call_user_code(name: str, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
+    """Call a constructor or a registered function, and report its exception as a `ConversionError`."""
+    try:
+        return function(*args, **kwargs)
+    except RecursionError:
+        raise
+    except Exception as error:
+        raise ConversionError(f"not a valid {name}: {type(error).__name__}: {str(error)[:200]}") from error
+
+
+def find_change(original: Any, decoded: Any) -> ConversionError | None:
+    """Compare a value with the result of its round trip, including the types and time zones of all of its parts."""
+    original = unwrap_numpy(original)
+    if type(original) is not type(decoded) and not (type(original) is int and type(decoded) is float):
+        return ConversionError(f"a value of type {type(original).__name__} would arrive as {type(decoded).__name__}")
+    before, after = _list_parts(original), _list_parts(decoded)
+    if before is None or after is None:
+        if isinstance(original, datetime) and _fixed_offset(original) != _fixed_offset(decoded):
+            return ConversionError("the datetime would lose its time zone and keep only the UTC offset")
+        is_nan = original != original and decoded != decoded  # noqa: PLR0124
+        return None if is_nan or original == decoded else ConversionError("the value would change")
+    if before.keys() != after.keys():
+        return ConversionError("the keys or the length would change")
+    for key, part in before.items():
+        if change := find_change(part, after[key]):
+            return change.inside(key if isinstance(key, int) else str(key))
+    return None
+
+
+def _fixed_offset(value: datetime) -> object:
+    return "naive" if value.tzinfo is None else value.tzinfo.utcoffset(None)
+
+
+def _list_parts(value: Any) -> Mapping[Any, Any] | None:
+    cls = type(value)
+    if isinstance(value, Mapping):
+        return value
+    if isinstance(value, list | tuple):
+        return dict(enumerate(value))
+    if hasattr(cls, "__pydantic_private__"):
+        return dict(value) | (value.__pydantic_private__ or {})
+    if dataclasses.is_dataclass(cls):
+        names = [field.name for field in dataclasses.fields(cls)]
+    else:
+        names = [*getattr(cls, "__struct_fields__", ()), *(field.name for field in getattr(cls, "__attrs_attrs__", ()))]
+    return {name: getattr(value, name, None) for name in names} if names else None

@@ -1,0 +1,321 @@
+"""Codecs for collections, mappings, unions and records."""
+
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from typing import Any, NamedTuple
+
+import msgspec
+
+from quorate.conversion.codec import Codec, SchemaBuilder, call_user_code, find_change
+from quorate.conversion.plain import ConversionError, NoneType, describe_json, encode_json
+from quorate.conversion.schema import TypeNode, check_fields, describe_length, merge_errors, require_json
+
+ARRAY = frozenset[type]({list})
+OBJECT = frozenset[type]({dict})
+
+
+def _convert_items(convert: Callable[[Any], Any], items: Iterable[Any]) -> list[Any]:
+    converted: list[Any] = []
+    try:
+        for item in items:
+            converted.append(convert(item))  # noqa: PERF401 - the error needs the index
+    except ConversionError as error:
+        raise error.inside(len(converted)) from None
+    return converted
+
+
+def _has_reference(data: Any) -> bool:
+    return b'"$result' in encode_json(data)
+
+
+class CollectionCodec(Codec):
+    """Converts a collection whose items have one type. `accepted` is the annotated class, and `build` creates one."""
+
+    json_types = ARRAY
+
+    def __init__(self, accepted: type, build: Callable[[list[Any]], Any], item: Codec) -> None:
+        self.name = accepted.__name__
+        self._is_set = build in (set, frozenset)
+        self._accepted = (accepted, set, frozenset) if self._is_set else (accepted, list, tuple)
+        self._build = build
+        self._item = item
+
+    def _encode(self, value: Any, references: bool) -> list[Any]:
+        if not isinstance(value, self._accepted) or isinstance(value, str | bytes | bytearray | Mapping | Iterator):
+            raise self._wrong_value(value)
+        if getattr(value, "maxlen", None) is not None:
+            raise ConversionError("a deque would lose its `maxlen`; pass a list")
+        items: Any = value
+        if self._item.unchanged.issuperset(map(type, items)):
+            data = list(items)
+        else:
+            data = _convert_items(lambda item: self._item.encode(item, references), items)
+        # The order of a set differs between processes, but a repeated request must have the same body.
+        return sorted(data, key=encode_json) if isinstance(value, set | frozenset) else data
+
+    def decode(self, data: Any) -> Any:
+        require_json(data, list)
+        if not self._item.unchanged.issuperset(map(type, data)):
+            data = _convert_items(self._item.decode, data)
+        return call_user_code(self.name, self._build, data)
+
+    def describe(self, builder: SchemaBuilder) -> TypeNode:
+        return TypeNode("array", (builder.add(self._item),))
+
+
+class TupleCodec(Codec):
+    """Converts a tuple of fixed length."""
+
+    name = "tuple"
+    json_types = ARRAY
+
+    def __init__(self, items: Sequence[Codec]) -> None:
+        self._items = items
+
+    def _encode(self, value: Any, references: bool) -> list[Any]:
+        if not isinstance(value, tuple | list):
+            raise self._wrong_value(value)
+        return _convert_items(lambda pair: pair[0].encode(pair[1], references), self._pair(value))
+
+    def decode(self, data: Any) -> tuple[Any, ...]:
+        require_json(data, list)
+        return tuple(_convert_items(lambda pair: pair[0].decode(pair[1]), self._pair(data)))
+
+    def _pair(self, items: Sequence[Any]) -> Iterable[tuple[Codec, Any]]:
+        if len(items) != len(self._items):
+            raise ConversionError(describe_length(len(self._items), len(self._items), len(items)))
+        return zip(self._items, items, strict=True)
+
+    def describe(self, builder: SchemaBuilder) -> TypeNode:
+        return TypeNode("tuple", tuple(map(builder.add, self._items)), required=len(self._items))
+
+
+class MappingCodec(Codec):
+    """Converts a mapping. A key whose JSON form is not a string is stored as JSON text, such as "7" or "[1,2]"."""
+
+    json_types = OBJECT
+
+    def __init__(self, name: str, build: Callable[[dict[Any, Any]], Any], key: Codec, item: Codec) -> None:
+        self.name = name
+        self._build = build
+        self._key = key
+        self._item = item
+
+    def _encode(self, value: Any, references: bool) -> dict[str, Any]:
+        if not isinstance(value, Mapping):
+            raise self._wrong_value(value)
+        data = {}
+        has_string_keys = str in self._key.unchanged
+        for key, item in value.items():
+            name = key if has_string_keys and type(key) is str else self._encode_key(key)
+            try:
+                data[name] = self._item.encode(item, references)
+            except ConversionError as error:
+                raise error.inside(name) from None
+        if len(data) != len(value):
+            raise ConversionError("two keys have the same JSON form")
+        return data
+
+    def _encode_key(self, key: Any) -> str:
+        try:
+            data = self._key.encode(key, False)
+        except ConversionError as error:
+            raise type(error)(f"invalid key: {error}") from None
+        if type(data) is str:
+            return data
+        name = encode_json(data).decode()
+        if self._decode_key(name) != key:
+            raise ConversionError(
+                f"a key of type {type(key).__name__} would become a string; annotate the keys with one type, as in "
+                f"dict[{type(key).__name__}, ...]"
+            )
+        return name
+
+    def decode(self, data: Any) -> Any:
+        require_json(data, dict)
+        decoded = {}
+        has_string_keys = str in self._key.unchanged
+        for name, item in data.items():
+            try:
+                decoded[name if has_string_keys else self._decode_key(name)] = self._item.decode(item)
+            except ConversionError as error:
+                raise error.inside(name) from None
+        if len(decoded) != len(data):
+            raise ConversionError("two keys stand for the same value")
+        return decoded if self._build is dict else self._build(decoded)
+
+    def _decode_key(self, name: str) -> Any:
+        try:
+            return self._key.decode(name)
+        except ConversionError:
+            pass
+        try:
+            key = self._key.decode(msgspec.json.decode(name))
+            hash(key)
+        except (TypeError, msgspec.DecodeError):
+            raise ConversionError(f"invalid key: expected {self._key.name}") from None
+        return key
+
+    def describe(self, builder: SchemaBuilder) -> TypeNode:
+        return TypeNode("map", (builder.add(self._item),))
+
+
+class UnionCodec(Codec):
+    """Converts a union. JSON data that is already a member's value stays as it is, or else the first match wins."""
+
+    def __init__(self, members: Sequence[Codec]) -> None:
+        self.name = " | ".join(member.name for member in members)
+        self.json_types = frozenset[type]().union(*(member.json_types for member in members))
+        self.unchanged = frozenset[type]().union(*(member.unchanged for member in members))
+        self._members = members
+        # `unchanged` covers None, and leaving it out gives `X | None` the error messages of `X`.
+        self._others = [member for member in members if member.unchanged != {NoneType}]
+        self._others.sort(key=lambda member: member.name != "float")  # A JSON number is a float rather than a Decimal.
+
+    def _encode(self, value: Any, references: bool) -> Any:
+        errors = []
+        for member in self._others:
+            try:
+                data = member.encode(value, references)
+            except ConversionError as error:
+                errors.append(error)
+                continue
+            if len(self._find_candidates(data)) > 1 and not (references and _has_reference(data)):
+                self._check_unambiguous(value, data, member)
+            return data
+        raise merge_errors(errors) if errors else self._wrong_value(value)
+
+    def _check_unambiguous(self, value: Any, data: Any, member: Codec) -> None:
+        decoded = self.decode(data)
+        if type(data) in member.unchanged or (change := find_change(value, decoded)) is None:
+            return
+        raise ConversionError(
+            f"{change.problem}, because JSON cannot distinguish the members of {self.name}; annotate it with one type, "
+            "or give each class a field with its own Literal value",
+            change.path,
+        )
+
+    def decode(self, data: Any) -> Any:
+        if type(data) in self.unchanged:
+            return data
+        errors = []
+        for member in self._find_candidates(data):
+            try:
+                return member.decode(data)
+            except ConversionError as error:
+                errors.append(error)
+        raise merge_errors(errors) if errors else ConversionError(f"expected {self.name}, got {describe_json(data)}")
+
+    def _find_candidates(self, data: Any) -> list[Codec]:
+        return [member for member in self._others if type(data) in member.json_types]
+
+    def describe(self, builder: SchemaBuilder) -> TypeNode:
+        return TypeNode("union", tuple(map(builder.add, self._members)))
+
+
+class Field(NamedTuple):
+    """A field of a record. `key` is its name in JSON."""
+
+    name: str
+    key: str
+    codec: Codec
+    required: bool
+
+
+class Record(NamedTuple):
+    """The structure of a dataclass, attrs class, Struct, named tuple or TypedDict.
+
+    Attributes:
+        cls: The class of the values.
+        fields: The fields, in order.
+        build: Creates a value from its fields by name.
+        is_array: Whether the JSON form is an array instead of an object.
+        has_hooks: Whether `build` runs user code, which may change the fields.
+        tag: The name and value of a field that exists only in JSON and identifies the class.
+    """
+
+    cls: type
+    fields: Sequence[Field]
+    build: Callable[[dict[str, Any]], Any]
+    is_array: bool = False
+    has_hooks: bool = False
+    tag: tuple[str, Any] | None = None
+
+
+class RecordCodec(Codec):
+    """Converts a `Record`. Unknown fields and instances of subclasses are rejected, because data would be lost."""
+
+    def __init__(self, name: str, record: Record) -> None:
+        self.name = name
+        self.json_types = ARRAY if record.is_array else OBJECT
+        self._record = record
+        self._keys = [field.key for field in record.fields]
+        self._required = [field.key for field in record.fields if field.required]
+
+    def _encode(self, value: Any, references: bool) -> Any:
+        record = self._record
+        if not isinstance(value, record.cls):
+            raise self._wrong_value(value)
+        if record.cls is not dict and type(value) is not record.cls:
+            raise ConversionError(
+                f"an instance of the subclass {type(value).__name__} would arrive as {self.name}; annotate it with the "
+                "subclass, or with a union of the subclasses"
+            )
+        data = self._encode_fields(value, references)
+        if record.has_hooks and not (references and _has_reference(data)):
+            change = find_change(data, self._encode_fields(self._decode_fields(data), False))
+            if change is not None:
+                raise ConversionError(
+                    f"creating the {self.name} again changes this field; make its initialization repeatable, or use "
+                    "quorate.register_type",
+                    change.path,
+                )
+        return list(data.values()) if record.is_array else data
+
+    def _encode_fields(self, value: Any, references: bool) -> dict[str, Any]:
+        record = self._record
+        if record.cls is dict:
+            check_fields(value, self._required, self._keys)
+            values = value
+        else:
+            values = {field.name: getattr(value, field.name, msgspec.UNSET) for field in record.fields}
+            if record.tag is not None:
+                values[record.tag[0]] = record.tag[1]
+        data = {}
+        for field in record.fields:
+            item = values.get(field.name, msgspec.UNSET)
+            try:
+                if item is not msgspec.UNSET or field.required or record.is_array:
+                    data[field.key] = field.codec.encode(item, references)
+            except ConversionError as error:
+                raise error.inside(field.name) from None
+        return data
+
+    def decode(self, data: Any) -> Any:
+        if not self._record.is_array:
+            require_json(data, dict)
+            check_fields(data, self._required, self._keys)
+            return self._decode_fields(data)
+        require_json(data, list)
+        if not len(self._required) <= len(data) <= len(self._keys):
+            raise ConversionError(describe_length(len(self._required), len(self._keys), len(data)))
+        return self._decode_fields(dict(zip(self._keys, data, strict=False)))
+
+    def _decode_fields(self, data: dict[str, Any]) -> Any:
+        values = {}
+        for field in self._record.fields:
+            try:
+                if field.key in data:
+                    values[field.name] = field.codec.decode(data[field.key])
+            except ConversionError as error:
+                raise error.inside(field.key) from None
+        if self._record.tag is not None:
+            values.pop(self._record.tag[0], None)
+        return call_user_code(self.name, self._record.build, values)
+
+    def describe(self, builder: SchemaBuilder) -> TypeNode:
+        fields = self._record.fields
+        if self._record.is_array:
+            return TypeNode("tuple", tuple(builder.add(field.codec) for field in fields), (), len(self._required))
+        fields = sorted(fields, key=lambda field: not field.required)
+        children = tuple(builder.add(field.codec) for field in fields)
+        return TypeNode("record", children, tuple(field.key for field in fields), len(self._required))

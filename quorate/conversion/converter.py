@@ -1,0 +1,254 @@
+"""Convert the arguments and the result of one handler."""
+
+import copy
+import functools
+import inspect
+import sys
+import typing
+from collections import abc
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, NamedTuple, TypeVar
+
+from quorate.conversion.annotations import Scope, UnresolvedNameError, UnsupportedTypeError
+from quorate.conversion.codec import Codec
+from quorate.conversion.compiler import Compiler, make_unusable
+from quorate.conversion.plain import ConversionError, UntypedValueError, is_reference, require_plain
+
+Parameter = inspect.Parameter
+EncodedT = TypeVar("EncodedT", "EncodedObject", "EncodedArray")
+
+
+class Codecs(NamedTuple):
+    """The codecs of a handler's parameters and result."""
+
+    positional: Sequence[tuple[str, Codec]]
+    named: Mapping[str, Codec]
+    var_positional: Codec
+    var_keyword: Codec
+    result: Codec
+    needs_exact_numbers: bool
+
+
+class Converter:
+    """Converts a handler's arguments and result. The conversion methods raise `ConversionError`.
+
+    Annotations that use names which are not defined yet are evaluated on first use.
+
+    Args:
+        name: Handler name, for error messages.
+        function: The handler's function.
+        signature: The function's signature.
+        local_names: The variables of the function or class body that declares the handler.
+
+    Raises:
+        TypeError: A required parameter or the result has a type that cannot be converted.
+    """
+
+    def __init__(
+        self, name: str, function: Callable[..., Any], signature: inspect.Signature, local_names: Mapping[str, Any]
+    ) -> None:
+        self.name = name
+        self._signature = signature
+        target = _find_definition(function)
+        module = sys.modules.get(getattr(target, "__module__", ""))
+        self._globals: dict[str, Any] = getattr(target, "__globals__", vars(module) if module else {})
+        self._locals = {**local_names, **{item.__name__: item for item in getattr(target, "__type_params__", ())}}
+        self._codecs: Codecs | None = None
+        try:
+            self._codecs = self._compile(is_final=False)
+            self._locals = {}
+        except UnresolvedNameError:
+            pass
+
+    @property
+    def codecs(self) -> Codecs:
+        if self._codecs is None:
+            self._codecs = self._compile(is_final=True)
+        return self._codecs
+
+    def _compile(self, *, is_final: bool) -> Codecs:
+        compiler, scope = Compiler(), Scope(self._globals, self._locals, may_import=is_final)
+        positional = []
+        named: dict[str, Codec] = {}
+        variadic: dict[object, Codec] = {}
+        for name, parameter in self._signature.parameters.items():
+            try:
+                annotation = Any if parameter.annotation is Parameter.empty else scope.evaluate(parameter.annotation)
+                if isinstance(annotation, typing.ParamSpecArgs | typing.ParamSpecKwargs):
+                    continue
+                if parameter.kind is Parameter.VAR_KEYWORD and _is_unpacked(annotation):
+                    named |= _compile_keywords(compiler, annotation, scope)
+                    continue
+                if _is_unpacked(annotation):
+                    raise UnsupportedTypeError("an unpacked tuple is not supported; annotate the type of each argument")
+                codec = compiler.compile_with_default(annotation, parameter.default, scope, {})
+            except UnsupportedTypeError as error:
+                # A parameter with a default may exist only for direct calls, such as a clock that tests replace.
+                self._check_deferrable(error, f"parameter {name!r}", is_final, parameter.default is not Parameter.empty)
+                codec = make_unusable(error, parameter.default)
+            if parameter.kind in (Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD):
+                positional.append((name, codec))
+            if parameter.kind in (Parameter.POSITIONAL_OR_KEYWORD, Parameter.KEYWORD_ONLY):
+                named[name] = codec
+            variadic[parameter.kind] = codec
+        return Codecs(
+            positional,
+            named,
+            variadic.get(Parameter.VAR_POSITIONAL, compiler.untyped),
+            variadic.get(Parameter.VAR_KEYWORD, compiler.untyped),
+            self._compile_result(scope, is_final=is_final),
+            compiler.needs_exact_numbers,
+        )
+
+    def _compile_result(self, scope: Scope, *, is_final: bool) -> Codec:
+        compiler, annotation = Compiler(), self._signature.return_annotation
+        try:
+            annotation = Any if annotation is inspect.Signature.empty else scope.evaluate(annotation)
+            if typing.get_origin(annotation) in (abc.Coroutine, abc.Awaitable):
+                annotation = (Any, *typing.get_args(annotation))[-1]
+            return compiler.compile(annotation, scope, {})
+        except UnsupportedTypeError as error:
+            self._check_deferrable(error, "the result", is_final, False)
+            # A plain JSON result needs no annotation to arrive unchanged.
+            return compiler.untyped
+
+    def _check_deferrable(self, error: UnsupportedTypeError, subject: str, is_final: bool, is_optional: bool) -> None:
+        """Raise an error at the declaration, unless it can wait until a task uses the parameter."""
+        if is_final:
+            return
+        if isinstance(error, UnresolvedNameError):
+            raise error
+        if not is_optional:
+            raise TypeError(f"{subject} of handler {self.name!r}: {error}") from None
+
+    def encode_arguments(self, arguments: list[Any] | dict[str, Any]) -> "EncodedObject | EncodedArray":
+        """Return the JSON form of positional or keyword arguments. They may contain `$result` references."""
+        if isinstance(arguments, list):
+            return self.attach(EncodedArray(self.encode_positional(n, value) for n, value in enumerate(arguments)))
+        if is_reference(arguments):
+            return self.attach(EncodedObject(require_plain("args", arguments)))
+        return self.attach(EncodedObject({name: self.encode_keyword(name, value) for name, value in arguments.items()}))
+
+    def attach(self, encoded: EncodedT) -> EncodedT:
+        encoded.converter = self
+        return encoded
+
+    def encode_keyword(self, name: str, value: Any) -> Any:
+        codecs = self.codecs
+        return _encode(codecs.named.get(name, codecs.var_keyword), name, value, True)
+
+    def encode_positional(self, position: int, value: Any) -> Any:
+        name, codec = self._find_positional(position)
+        return _encode(codec, name, value, True)
+
+    def decode_arguments(self, arguments: list[Any] | dict[str, Any]) -> None:
+        """Replace JSON arguments in place with values of the annotated types."""
+        codecs = self.codecs
+        if isinstance(arguments, dict):
+            for name, data in arguments.items():
+                codec = codecs.named.get(name, codecs.var_keyword)
+                if type(data) not in codec.unchanged:
+                    arguments[name] = _decode(codec, name, data)
+            return
+        for position, data in enumerate(arguments):
+            name, codec = self._find_positional(position)
+            arguments[position] = _decode(codec, name, data)
+
+    def _find_positional(self, position: int) -> tuple[str, Codec]:
+        codecs = self.codecs
+        if position < len(codecs.positional):
+            return codecs.positional[position]
+        return f"args[{position}]", codecs.var_positional
+
+    def encode_result(self, value: Any) -> Any:
+        return _encode(self.codecs.result, "result", value, False)
+
+    def decode_result(self, data: Any) -> Any:
+        try:
+            return _decode(self.codecs.result, "result", data)
+        except ConversionError as error:
+            raise ConversionError(
+                f"{error.problem}; the worker may run another version of {self.name}, and `info().result` has the JSON",
+                error.path,
+            ) from None
+
+
+class EncodedObject(dict[str, Any]):
+    """Keyword arguments in JSON form.
+
+    They carry their converter, so a client can decode the result even if the request that contains them was copied.
+    """
+
+    __slots__ = ("converter",)
+    converter: Converter
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return dict, (dict(self),)
+
+    def __copy__(self) -> "EncodedObject":
+        return self.converter.attach(EncodedObject(self))
+
+    def __deepcopy__(self, memo: dict[int, Any]) -> "EncodedObject":
+        return self.converter.attach(EncodedObject(copy.deepcopy(dict(self), memo)))
+
+
+class EncodedArray(list[Any]):
+    """Positional arguments in JSON form. See `EncodedObject`."""
+
+    __slots__ = ("converter",)
+    converter: Converter
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return list, (list(self),)
+
+    def __copy__(self) -> "EncodedArray":
+        return self.converter.attach(EncodedArray(self))
+
+    def __deepcopy__(self, memo: dict[int, Any]) -> "EncodedArray":
+        return self.converter.attach(EncodedArray(copy.deepcopy(list(self), memo)))
+
+
+def _encode(codec: Codec, name: str, value: Any, references: bool) -> Any:
+    try:
+        return codec.encode(value, references)
+    except UntypedValueError as error:
+        advice = "annotate it with its exact type, or convert it to plain JSON"
+        raise ConversionError(f"{error.problem}; {advice}", name + error.path) from None
+    except ConversionError as error:
+        raise ConversionError(error.problem, name + error.path) from error.__cause__
+    except RecursionError:
+        raise ConversionError("the value is nested too deeply or contains itself", name) from None
+
+
+def _decode(codec: Codec, name: str, data: Any) -> Any:
+    try:
+        return codec.decode(data)
+    except ConversionError as error:
+        raise ConversionError(error.problem, name + error.path) from error.__cause__
+    except RecursionError:
+        raise ConversionError("the value is nested too deeply", name) from None
+
+
+def _find_definition(function: Any) -> Any:
+    """Return the function whose annotations `inspect.signature` reports."""
+    function = inspect.unwrap(function)
+    if isinstance(function, functools.partial):
+        return _find_definition(function.func)
+    return function if inspect.isroutine(function) else type(function).__call__
+
+
+def _is_unpacked(annotation: Any) -> bool:
+    """Return whether the annotation of `*args` or `**kwargs` describes all of the arguments instead of each one."""
+    return (
+        getattr(typing.get_origin(annotation), "_name", None) == "Unpack"
+        or getattr(annotation, "__unpacked__", False) is True
+    )
+
+
+def _compile_keywords(compiler: Compiler, annotation: Any, scope: Scope) -> dict[str, Codec]:
+    """Compile the fields of `Unpack[SomeTypedDict]`."""
+    codecs: dict[str, Codec] = {}
+    for cls in filter(inspect.isclass, typing.get_args(annotation)):
+        inner = scope.enter_class(cls)
+        codecs |= {name: compiler.compile(hint, inner, {}) for name, hint in inner.evaluate_fields(cls).items()}
+    return codecs

@@ -1,0 +1,161 @@
+"""Codecs that delegate to other code: registered functions, Pydantic and msgspec's constraints."""
+
+# ruff: noqa: ARG002 - delegated values cannot contain references
+
+import inspect
+import sys
+from collections.abc import Callable, Sequence
+from typing import Annotated, Any, TypeVar
+
+import msgspec
+
+from quorate.conversion.codec import Codec, SchemaBuilder, call_user_code, find_change
+from quorate.conversion.plain import ConversionError, encode_json, format_step, require_plain, round_numbers
+from quorate.conversion.schema import ANY, TypeNode
+
+T = TypeVar("T")
+
+
+class CustomCodec(Codec):
+    """Converts a class with a pair of functions."""
+
+    def __init__(self, cls: type, encode: Callable[[Any], Any], decode: Callable[[Any], Any]) -> None:
+        self.name = cls.__name__
+        self._cls = cls
+        self._to_json = encode
+        self._from_json = decode
+
+    def _encode(self, value: Any, references: bool) -> Any:
+        if not isinstance(value, self._cls):
+            raise self._wrong_value(value)
+        advice = f"the `encode` function registered for {self.name} must return plain JSON"
+        data = require_plain("", call_user_code(self.name, self._to_json, value), advice)
+        if type(value) is not self._cls and type(self.decode(data)) is not type(value):
+            raise ConversionError(f"an instance of the subclass {type(value).__name__} would not keep its type")
+        return data
+
+    def decode(self, data: Any) -> Any:
+        return call_user_code(self.name, self._from_json, round_numbers(data))
+
+
+REGISTERED: dict[type, Codec] = {}
+
+
+def register_type(cls: type[T], *, encode: Callable[[T], Any], decode: Callable[[Any], T]) -> None:
+    """Allow a class in the annotations of handlers, or replace its built-in conversion.
+
+    Call this function before the handlers that use the class are declared, in a module that both clients and workers
+    import.
+
+    Args:
+        cls: The class. Its subclasses need their own registration.
+        encode: Function that converts an instance to plain JSON data.
+        decode: Function that restores an instance from that data. It should raise an exception for invalid data.
+
+    Raises:
+        TypeError: `cls` is not a class, or a function is not callable.
+    """
+    arguments: tuple[object, ...] = (cls, encode, decode)
+    if not isinstance(arguments[0], type) or not all(map(callable, arguments)):
+        raise TypeError(f"register_type: got {cls!r}, {encode!r} and {decode!r}, expected a class and two functions")
+    REGISTERED[cls] = CustomCodec(cls, encode, decode)
+
+
+class ConstrainedCodec(Codec):
+    """Applies the `msgspec.Meta` constraints of an `Annotated` type."""
+
+    def __init__(self, base: Codec, constraints: Sequence[msgspec.Meta]) -> None:
+        self.name = base.name
+        self.json_types = base.json_types
+        self._base = base
+        self._constraints = tuple(constraints)
+
+    def _encode(self, value: Any, references: bool) -> Any:
+        data = self._base.encode(value, references)
+        if not references or b'"$result' not in encode_json(data):
+            self.decode(data)
+        return data
+
+    def decode(self, data: Any) -> Any:
+        value = self._base.decode(data)
+        if value is not None:
+            try:
+                msgspec.convert(value, Annotated[(type(value), *self._constraints)])
+            except (msgspec.ValidationError, TypeError) as error:
+                raise ConversionError(str(error)) from None
+        return value
+
+    def describe(self, builder: SchemaBuilder) -> TypeNode | None:
+        return self._base.describe(builder)
+
+
+def uses_pydantic(annotation: object) -> bool:
+    """Return whether a class or an item of `Annotated` metadata needs Pydantic, without importing Pydantic."""
+    if "pydantic" not in sys.modules:
+        return False
+    return (
+        hasattr(annotation, "__get_pydantic_core_schema__")
+        or hasattr(annotation, "__pydantic_validator__")
+        or type(annotation).__module__.partition(".")[0] in ("pydantic", "annotated_types")
+    )
+
+
+class PydanticCodec(Codec):
+    """Converts a type with Pydantic 2, so that its validators, aliases and serializers apply."""
+
+    def __init__(self, annotation: Any) -> None:
+        self.name = getattr(annotation, "__name__", "value")
+        self._adapter = sys.modules["pydantic"].TypeAdapter(annotation)
+        # Since version 2.11, Pydantic can accept the names of fields in addition to their aliases.
+        self._options = (
+            {"by_name": True} if "by_name" in inspect.signature(self._adapter.validate_json).parameters else {}
+        )
+
+    def _encode(self, value: Any, references: bool) -> Any:
+        try:
+            return self._round_trip(value, by_alias=True)
+        except ConversionError as error:
+            # A model whose aliases apply only to serialization cannot read its own output.
+            try:
+                return self._round_trip(value, by_alias=False)
+            except ConversionError:
+                raise error from None
+
+    def _round_trip(self, value: Any, *, by_alias: bool) -> Any:
+        try:
+            data = msgspec.json.decode(
+                self._adapter.dump_json(value, by_alias=by_alias, round_trip=True, warnings=False)
+            )
+        except (ValueError, TypeError, AttributeError):
+            raise ConversionError(f"Pydantic cannot serialize this {type(value).__name__} as {self.name}") from None
+        change = find_change(value, self.decode(data))
+        if change is not None:
+            raise ConversionError(
+                f"{change.problem} when Pydantic serializes and validates it as {self.name}; change the value or its "
+                "annotation, or use quorate.register_type",
+                change.path,
+            )
+        return data
+
+    def decode(self, data: Any) -> Any:
+        try:
+            return self._adapter.validate_json(encode_json(data), **self._options)
+        except sys.modules["pydantic"].ValidationError as error:
+            first = error.errors()[0]
+            raise ConversionError(first["msg"], "".join(map(format_step, first["loc"]))) from None
+        except Exception as error:
+            raise ConversionError(f"not a valid {self.name}: {type(error).__name__}: {str(error)[:200]}") from error
+
+    def describe(self, builder: SchemaBuilder) -> TypeNode | None:
+        """Describe only which fields a model requires, because Pydantic coerces the values of fields."""
+        model = self._adapter.core_schema
+        if not isinstance(model, dict) or model["type"] != "model" or model.get("custom_init"):
+            return None
+        if model["schema"]["type"] != "model-fields":
+            return None
+        required = tuple(
+            name
+            for name, field in model["cls"].model_fields.items()
+            if field.is_required() and field.alias is None and field.validation_alias is None
+        )
+        return TypeNode("open_record", (ANY,) * len(required), required, len(required))

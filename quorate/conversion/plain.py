@@ -1,0 +1,151 @@
+"""Plain JSON values, which are the only values that can be sent without an annotation.
+
+Invariant: an error names the location and type of a value but never shows the value, because errors are logged.
+"""
+
+import math
+import sys
+from typing import Any, Final, Self
+
+import msgspec
+
+from quorate.errors import QuorateError
+
+NoneType = type(None)
+SCALARS: Final[frozenset[type]] = frozenset({str, int, bool, NoneType})
+"""The types of which every value is valid JSON. `float` is missing because of NaN and infinity."""
+JSON_NAMES: Final[dict[type, str]] = {
+    str: "a string",
+    int: "an integer",
+    bool: "a boolean",
+    NoneType: "null",
+    float: "a floating-point number",
+    msgspec.Raw: "a floating-point number",
+    list: "an array",
+    dict: "an object",
+}
+NAME_MAX: Final = 100
+
+encode_json = msgspec.json.Encoder().encode
+
+
+class ConversionError(QuorateError, TypeError):
+    """A value does not match its annotation, or would change on its way through JSON.
+
+    Attributes:
+        problem: What is wrong with the value.
+        path: Location of the value, such as `.order.lines[2]`.
+    """
+
+    def __init__(self, problem: str, path: str = "") -> None:
+        super().__init__(problem, path)
+        self.problem = problem
+        self.path = path
+
+    def inside(self, step: str | int) -> Self:
+        """Return this error as the enclosing container reports it, given the value's key or index."""
+        return type(self)(self.problem, format_step(step) + self.path)
+
+    def __str__(self) -> str:
+        return f"{self.path.removeprefix('.')}: {self.problem}" if self.path else self.problem
+
+
+class UntypedValueError(ConversionError):
+    """A value that is not plain JSON has no annotation that could restore it."""
+
+
+def format_step(step: str | int) -> str:
+    return f"[{step}]" if isinstance(step, int) else f".{step[:NAME_MAX]}"
+
+
+def describe_json(data: object) -> str:
+    return JSON_NAMES.get(type(data), type(data).__name__)
+
+
+def is_reference(value: object) -> bool:
+    """Return whether a value is a placeholder for the results of other tasks."""
+    return type(value) is dict and ("$result" in value or value.get("$results") == "after")
+
+
+def unwrap_numpy(value: Any) -> Any:
+    """Return the Python equivalent of a NumPy boolean, number or string, and any other value unchanged."""
+    numpy = sys.modules.get("numpy")
+    if numpy is not None and isinstance(value, numpy.generic) and value.dtype.kind in "biufU":
+        return value.item()
+    return value
+
+
+def check_finite(value: float) -> float:
+    if not math.isfinite(value):
+        raise ConversionError("JSON cannot represent NaN or infinity; use None or a Decimal instead")
+    return value
+
+
+def to_plain(value: Any) -> Any:
+    """Return a value as plain JSON data, or raise `ConversionError` if JSON would change it."""
+    kind = type(value)
+    if kind in SCALARS or kind is msgspec.Raw:
+        return value
+    if kind is float:
+        return check_finite(value)
+    if kind is dict:
+        return _to_plain_object(value)
+    if kind is list:
+        return _to_plain_array(value)
+    unwrapped = unwrap_numpy(value)
+    if type(unwrapped) is kind:
+        raise UntypedValueError(f"a value of type {kind.__name__} is not plain JSON and would not keep its type")
+    return to_plain(unwrapped)
+
+
+def _to_plain_object(value: dict[Any, Any]) -> dict[str, Any]:
+    data = {}
+    for key, item in value.items():
+        name = key if type(key) is str else unwrap_numpy(key)
+        if type(name) is not str:
+            raise UntypedValueError(f"a key of type {type(key).__name__} is not plain JSON and would become a string")
+        try:
+            data[name] = item if type(item) in SCALARS else to_plain(item)
+        except ConversionError as error:
+            raise error.inside(name) from None
+    return data
+
+
+def _to_plain_array(value: list[Any]) -> list[Any]:
+    if SCALARS.issuperset(map(type, value)):
+        return value.copy()
+    data: list[Any] = []
+    try:
+        for item in value:
+            data.append(to_plain(item))  # noqa: PERF401 - the error needs the index
+    except ConversionError as error:
+        raise error.inside(len(data)) from None
+    return data
+
+
+def require_plain(name: str, value: Any, advice: str = "convert it first, for example with msgspec.to_builtins") -> Any:
+    """Like `to_plain`, but an error calls the value `name` and ends with `advice`."""
+    try:
+        return to_plain(value)
+    except UntypedValueError as error:
+        raise ConversionError(f"{error.problem}; {advice}", name + error.path) from None
+    except ConversionError as error:
+        raise ConversionError(error.problem, name + error.path) from None
+    except RecursionError:
+        raise ConversionError("the value is nested too deeply or contains itself", name) from None
+
+
+def parse_exact_number(text: str) -> float | msgspec.Raw:
+    """Parse a JSON number, but keep its text if a float would lose digits that a `Decimal` parameter needs."""
+    number = float(text)
+    if math.isinf(number):
+        raise OverflowError("the number is too large for a float")
+    return number if repr(number) == text else msgspec.Raw(text.encode())
+
+
+decode_exact = msgspec.json.Decoder(float_hook=parse_exact_number).decode
+
+
+def round_numbers(data: Any) -> Any:
+    """Replace the exact numbers in the output of `decode_exact` with floats."""
+    return data if type(data) in SCALARS else msgspec.json.decode(encode_json(data))

@@ -1,0 +1,110 @@
+"""Find the fields and the constructor of dataclasses, attrs classes, Structs, named tuples and TypedDicts."""
+
+import dataclasses
+import typing
+from collections.abc import Callable, Mapping
+from typing import Any
+
+import msgspec
+
+from quorate.conversion.annotations import UnsupportedTypeError
+from quorate.conversion.codec import Codec
+from quorate.conversion.containers import Field, Record
+from quorate.conversion.scalars import ChoiceCodec
+
+FieldCompiler = Callable[[str, Any], Codec]
+"""Returns the codec of a field, given its name and its default value."""
+RecordReader = Callable[[Any, Mapping[str, Any], FieldCompiler], Record]
+"""Describes a class, given its evaluated annotations."""
+
+
+def find_reader(cls: type) -> RecordReader | None:
+    """Return the function that describes a class, or None if the class is not a record."""
+    if dataclasses.is_dataclass(cls):
+        return _read_dataclass
+    if hasattr(cls, "__attrs_attrs__"):
+        return _read_attrs
+    if issubclass(cls, msgspec.Struct):
+        return _read_struct
+    if issubclass(cls, tuple) and hasattr(cls, "_fields"):
+        return _read_named_tuple
+    if issubclass(cls, dict) and hasattr(cls, "__required_keys__"):
+        return read_typed_dict
+    return None
+
+
+def _make_builder(cls: type, parameters: Mapping[str, str]) -> Callable[[dict[str, Any]], Any]:
+    """Return a function that passes the fields in `parameters` to the constructor and assigns the others."""
+
+    def build(values: dict[str, Any]) -> Any:
+        instance = cls(**{parameters[name]: value for name, value in values.items() if name in parameters})
+        for name in values.keys() - parameters.keys():
+            object.__setattr__(instance, name, values[name])
+        return instance
+
+    return build
+
+
+def _read_dataclass(cls: Any, hints: Mapping[str, Any], compile_field: FieldCompiler) -> Record:
+    for name, hint in hints.items():
+        if isinstance(hint, dataclasses.InitVar) and not hasattr(cls, name):
+            raise UnsupportedTypeError(
+                f"{cls.__name__} does not store its InitVar {name!r}; give it a default, or use quorate.register_type"
+            )
+    fields, parameters = [], {}
+    for field in dataclasses.fields(cls):
+        has_default = field.default is not dataclasses.MISSING or field.default_factory is not dataclasses.MISSING
+        fields.append(
+            Field(field.name, field.name, compile_field(field.name, field.default), field.init and not has_default)
+        )
+        if field.init:
+            parameters[field.name] = field.name
+    # The code of a generated `__init__` has no source file.
+    is_generated = getattr(getattr(cls.__init__, "__code__", None), "co_filename", "").startswith("<")
+    has_hooks = hasattr(cls, "__post_init__") or not is_generated
+    return Record(cls, fields, _make_builder(cls, parameters), has_hooks=has_hooks)
+
+
+def _read_attrs(cls: Any, _hints: Mapping[str, Any], compile_field: FieldCompiler) -> Record:
+    from attr import NOTHING
+
+    attributes = cls.__attrs_attrs__
+    fields = [
+        Field(item.name, item.name, compile_field(item.name, item.default), item.init and item.default is NOTHING)
+        for item in attributes
+    ]
+    parameters = {item.name: item.alias for item in attributes if item.init}
+    return Record(cls, fields, _make_builder(cls, parameters), has_hooks=True)
+
+
+def _read_struct(cls: Any, _hints: Mapping[str, Any], compile_field: FieldCompiler) -> Record:
+    config, names = cls.__struct_config__, cls.__struct_fields__
+    defaults = dict(zip(reversed(names), reversed(cls.__struct_defaults__), strict=False))
+    fields = []
+    for name, key in zip(names, cls.__struct_encode_fields__, strict=True):
+        default = defaults.get(name, msgspec.NODEFAULT)
+        fields.append(Field(name, key, compile_field(name, default), default is msgspec.NODEFAULT))
+    tag = None
+    if config.tag is not None:
+        tag = (config.tag_field, config.tag)
+        codec = ChoiceCodec(repr(config.tag), [(config.tag, config.tag)])
+        fields.insert(0, Field(config.tag_field, config.tag_field, codec, config.array_like))
+    return Record(cls, fields, lambda values: cls(**values), config.array_like, hasattr(cls, "__post_init__"), tag)
+
+
+def _read_named_tuple(cls: Any, _hints: Mapping[str, Any], compile_field: FieldCompiler) -> Record:
+    defaults = cls._field_defaults
+    fields = [
+        Field(name, name, compile_field(name, defaults.get(name, ...)), name not in defaults) for name in cls._fields
+    ]
+    return Record(cls, fields, lambda values: cls(**values), is_array=True)
+
+
+def read_typed_dict(cls: Any, hints: Mapping[str, Any], compile_field: FieldCompiler) -> Record:
+    fields = []
+    for name, hint in hints.items():
+        # `__required_keys__` misses these markers if the annotations are strings.
+        marker = typing.get_origin(hint)
+        required = marker is typing.Required or (marker is not typing.NotRequired and name in cls.__required_keys__)
+        fields.append(Field(name, name, compile_field(name, ...), required))
+    return Record(dict, fields, dict)

@@ -1,0 +1,70 @@
+"""Convert task requests that Python code has built to their JSON form.
+
+Invariant: arguments are either converted by a decorated function's annotations or checked to be plain JSON.
+"""
+
+from collections.abc import Mapping
+from typing import Any, Final
+
+import msgspec
+
+from quorate.conversion.converter import Converter, EncodedArray, EncodedObject
+from quorate.conversion.durations import convert_durations, to_seconds
+from quorate.conversion.plain import require_plain
+
+BY_NAME_ADVICE: Final = (
+    "submit the decorated function instead of its name so that its annotations apply, or pass the JSON form"
+)
+_CONVERTED_OPTIONS: Final = frozenset(
+    {"after", "retry", "throttle", "on_failure", "compensate", "timeout", "total_timeout", "delay"}
+)
+
+
+def find_converter(request: Mapping[str, Any]) -> Converter | None:
+    """Return the converter of the decorated function that built a task request, or None for any other request."""
+    converter: Converter | None = getattr(request.get("args"), "converter", None)
+    return converter if converter is not None and converter.name == request.get("handler") else None
+
+
+def normalize_request(request: Mapping[str, Any]) -> Mapping[str, Any]:
+    """Convert the arguments, handles, durations, retry policy and nested requests of a task request.
+
+    Raises:
+        ConversionError: An argument that no annotation has converted is not plain JSON.
+    """
+    request = _check_arguments(request, "args")
+    if _CONVERTED_OPTIONS.isdisjoint(request):
+        return request
+    changed = convert_durations(request)
+    if after := request.get("after"):
+        changed["after"] = [getattr(name, "id", name) for name in after]
+    if isinstance(retry := request.get("retry"), msgspec.Struct):
+        changed["retry"] = msgspec.to_builtins(retry)
+    elif isinstance(retry, Mapping) and isinstance(retry.get("schedule"), list | tuple):
+        changed["retry"] = {**retry, "schedule": [to_seconds(delay) for delay in retry["schedule"]]}
+    if isinstance(throttle := request.get("throttle"), Mapping):
+        changed["throttle"] = convert_durations(throttle)
+    if isinstance(on_failure := request.get("on_failure"), Mapping):
+        # `request()` may add task options, but a failure handler accepts only these two fields.
+        call = {name: value for name, value in on_failure.items() if name in ("handler", "args")}
+        changed["on_failure"] = _check_arguments(call, "on_failure.args")
+    if isinstance(compensation := request.get("compensate"), Mapping):
+        changed["compensate"] = _check_arguments(build_compensation(compensation), "compensate.args")
+    return changed
+
+
+def _check_arguments(request: Mapping[str, Any], field: str) -> Mapping[str, Any]:
+    args = request.get("args")
+    if not args or isinstance(args, EncodedObject | EncodedArray):
+        return request
+    container = dict(args) if isinstance(args, Mapping) else list(args) if isinstance(args, tuple) else args
+    return {**request, "args": require_plain(field, container, BY_NAME_ADVICE)}
+
+
+def build_compensation(compensation: Mapping[str, Any]) -> dict[str, Any]:
+    """Keep only those fields of a task request that are allowed in a compensation (a task that undoes another)."""
+    fields = {name: compensation[name] for name in ("handler", "args", "timeout", "retries") if name in compensation}
+    retry = compensation.get("retry")
+    if isinstance(retry, Mapping) and "max" in retry:
+        fields.setdefault("retries", retry["max"])
+    return convert_durations(fields)

@@ -1,0 +1,76 @@
+"""Handlers with annotated parameters for `test_typed_arguments.py`."""
+
+from dataclasses import dataclass
+from datetime import date, datetime, timedelta
+from decimal import Decimal
+from typing import Any
+
+import quorate
+
+
+@dataclass
+class Order:
+    number: str
+    price: Decimal
+
+
+@quorate.task
+def total(price: Decimal, count: int = 2) -> Decimal:
+    return price * count
+
+
+@quorate.task
+async def due(sent: datetime) -> datetime:
+    return sent + timedelta(days=14)
+
+
+@quorate.task
+def load(number: str) -> Order:
+    return Order(number, Decimal("9.90"))
+
+
+@quorate.task
+def add(prices: list[Decimal]) -> Decimal:
+    return sum(prices, Decimal(0))
+
+
+@quorate.task
+def mean(values: list[float]) -> float:
+    import numpy
+
+    return numpy.mean(values)  # type: ignore[return-value]
+
+
+@quorate.task
+def link(**links):  # type: ignore[no-untyped-def]
+    return links
+
+
+@quorate.task
+def pair():  # type: ignore[no-untyped-def]
+    return 1, 2
+
+
+@quorate.task
+def stage(price: Decimal) -> str:
+    return quorate.current().submit(total, price, 3).id
+
+
+@quorate.task
+def store(kind: str) -> None:
+    context = quorate.current()
+    value: Any = {"price": Decimal(1)}
+    if kind == "checkpoint":
+        context.checkpoint(value)
+    else:
+        {"put": context.put, "event": context.event, "submit": context.submit}[kind]("name", value)  # type: ignore[operator]
+
+
+@quorate.task
+def reject() -> None:
+    raise quorate.Fail("rejected")
+
+
+@quorate.task
+def weekday(day: date) -> str:
+    return day.strftime("%A")
