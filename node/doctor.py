@@ -21,14 +21,12 @@ from quorate.node import reachability
 from quorate.node.config import ClusterConfig, ConfigError, ConfigProblem, PeerConfig, files, load
 from quorate.node.disk.backend import resolve_storage
 from quorate.node.disk.probe import measure_flush_latency
-from quorate.node.settings import resolve_placement, resolve_policy, resolve_recoveries
+from quorate.node.settings import file_budget, resolve_placement, resolve_policy, resolve_recoveries
 from quorate.node.system import plugins
 
 SLOW_FLUSH_MS = 5.0
 """Warning threshold for median fsync latency. Every write waits for an fsync, and a good disk is ten times faster."""
 MIN_PYTHON = (3, 11)
-SPARE_FILES = 256
-"""File descriptors needed in addition to connections, for WAL segments, history and modules."""
 
 Severity = Literal["ok", "warning", "problem"]
 
@@ -97,8 +95,8 @@ def _check_pysyncobj() -> Diagnostic:
 
 def _check_open_files(config: ClusterConfig) -> Diagnostic:
     limit, hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
-    needed = 2 * config.limits.connections + SPARE_FILES
-    detail = f"the limit is {limit:,}; {config.limits.connections:,} connections on each of two ports need {needed:,}"
+    needed = max(file_budget(config, peer.id).required(config.limits.connections) for peer in config.peers)
+    detail = f"the limit is {limit:,}; {config.limits.connections:,} connections and the peer's files need {needed:,}"
     if limit != resource.RLIM_INFINITY and limit < needed:
         ceiling = "any number" if hard_limit == resource.RLIM_INFINITY else f"up to {hard_limit:,}"
         fix = f"ulimit -n {needed} ({ceiling} allowed here), or lower `limits.connections`"

@@ -27,13 +27,14 @@ from quorate.node.disk.lock import DirectoryInUseError
 from quorate.node.handlers.registry import DuplicateHandlerError, HandlerModuleError
 from quorate.node.history.database import HistoryError
 from quorate.node.server import Node
+from quorate.node.settings import file_budget
 from quorate.node.system.gc import tune_gc
 from quorate.node.system.plugins import PluginError
 
 EXIT_FATAL = 70
 """Exit code (EX_SOFTWARE) after a fatal error. The first error in the log is the cause."""
-SPARE_FILES = 256
-"""File descriptors needed in addition to connections, for the WAL, history, libraries and child process pipes."""
+MIN_OPEN_FILES = 4_096
+"""The soft open-file limit is raised to at least this value, as far as the hard limit allows."""
 
 DATA_DIRECTORY_ERRORS = (
     CorruptWalError,
@@ -67,7 +68,7 @@ class StartupError(Exception):
 
 def run(config: ClusterConfig, peer_id: str, *, bootstrap: bool = False) -> int:
     """Run a peer until it is signalled or fails, and return the exit code. Raises StartupError."""
-    _raise_open_file_limit(config)
+    _raise_open_file_limit(config, peer_id)
     try:
         with asyncio.Runner(loop_factory=_loop_factory()) as runner:
             return runner.run(_run(config, peer_id, bootstrap))
@@ -120,13 +121,14 @@ async def _wait_for_stop_signal() -> None:
         loop.remove_signal_handler(signum)
 
 
-def _raise_open_file_limit(config: ClusterConfig) -> None:
-    """Raise the soft open-file limit to cover `limits.connections` on both ports."""
-    needed = 2 * config.limits.connections + SPARE_FILES
+def _raise_open_file_limit(config: ClusterConfig, peer_id: str) -> None:
+    """Raise the soft open-file limit to cover `limits.connections` and the peer's own files."""
+    needed = file_budget(config, peer_id).required(config.limits.connections)
+    wanted = max(needed, MIN_OPEN_FILES)
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    if soft == resource.RLIM_INFINITY or soft >= needed:
+    if soft == resource.RLIM_INFINITY or soft >= wanted:
         return
-    limit = needed if hard == resource.RLIM_INFINITY else min(needed, hard)
+    limit = wanted if hard == resource.RLIM_INFINITY else min(wanted, hard)
     resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, limit), hard))
     if limit < needed:
         log.warning(

@@ -3,6 +3,7 @@
 Invariant: every key in `limits` and `timeouts` reaches a component, directly or through `replicated_limits`.
 """
 
+import math
 from collections.abc import Iterable, Mapping
 
 from quorate.consensus.protocol.commands import PeerDescriptor
@@ -14,7 +15,8 @@ from quorate.node.handlers.effects import StagingSettings
 from quorate.node.handlers.registry import HandlerRegistry
 from quorate.node.http import HttpLimits, HttpSettings
 from quorate.node.security.authorization import PERMISSIONS, Permissions
-from quorate.node.system.host import HostResources
+from quorate.node.system.host import HostResources, default_max_threads, detect_resources
+from quorate.node.system.open_files import FileBudget
 from quorate.node.system.version import VERSION
 from quorate.node.transport import TransportSettings
 from quorate.scheduling.cron.declared import ClusterDefaults
@@ -163,11 +165,19 @@ def http_settings(
             request_bytes=limits.request_bytes,
             request_tasks=limits.request_tasks,
             connections=limits.connections,
+            files=file_budget(config, peer.me),
             pending_per_address=limits.connections_per_address,
             pre_auth_s=limits.pre_auth_s,
             header_bytes=limits.header_bytes,
         ),
     )
+
+
+def file_budget(config: ClusterConfig, peer_id: str) -> FileBudget:
+    """Count the links and processes that a peer may need. Each worker thread can have a process of its own."""
+    host = detect_resources()
+    max_threads = config.workers_of(peer_id).effective_max(default_max_threads(host))
+    return FileBudget(len(config.peers), max_threads + math.ceil(host.cpus))
 
 
 def transport_settings(config: ClusterConfig, peer_id: str) -> TransportSettings:

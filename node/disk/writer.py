@@ -16,7 +16,8 @@ import msgspec
 
 from quorate.consensus.protocol.ports import Create, DiskOp, Remove, Rename, Sync, Write
 
-MAX_OPEN_FILES = 64
+MAX_OPEN_FILES = 16
+"""Files that stay open between batches. They count towards `open_files.STORAGE_FILES`."""
 
 _ZEROS = bytes(1024 * 1024)
 _MAX_BUFFERS = 512  # Per pwritev() call. The kernel's limit is 1,024.
@@ -232,7 +233,14 @@ class DirectoryWriter:
                 str(self._directory / name), os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | flags, 0o600
             )
         except OSError as error:
-            raise self._wrap_error(error, "opening", name) from error
+            if error.errno not in (errno.EMFILE, errno.ENFILE) or not self._open:
+                raise self._wrap_error(error, "opening", name) from error
+            # Something else in the process has used up the descriptors, so reuse the least recently used one.
+            oldest = next(iter(self._open))
+            if oldest in self._dirty:
+                self._sync(oldest)
+            self._close_file(oldest)
+            return self._open_file(name, flags)
         self._open[name] = descriptor
         if name not in self._known:
             self._known.add(name)

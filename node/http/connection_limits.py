@@ -3,8 +3,10 @@
 A connection is pending until it completes a request or authenticates. Pending connections have a short deadline and a
 per-address limit.
 
-Invariant: a new connection evicts the oldest pending or idle connection, never an active one. Clients that only hold
-connections open therefore cannot starve other clients.
+Invariants:
+- A new connection evicts the oldest pending or idle connection, never an active one. Clients that only hold connections
+  open therefore cannot starve other clients.
+- No connection keeps a file descriptor that `FileBudget` reserves for the rest of the peer.
 """
 
 from collections.abc import Callable, Iterable
@@ -14,6 +16,10 @@ from typing import Final
 
 from quorate.node.admission.errors import ProblemError
 from quorate.node.http.settings import HttpLimits
+from quorate.node.system.open_files import open_file_limit
+
+EVICTION_MARGIN: Final = 8
+"""Eviction starts this many descriptors before the ceiling, because an evicted connection takes a moment to close."""
 
 CloseCallback = Callable[[ProblemError], None]
 
@@ -51,14 +57,20 @@ class ConnectionLimiter:
     def pending(self) -> int:
         return len(self._pending)
 
-    def admit(self, address: str, now: float) -> ConnectionSlot:
+    def admit(self, address: str, now: float, descriptor: int = 0) -> ConnectionSlot:
         """Register a new pending connection. Raise `ProblemError` if the server is full and none can be evicted."""
+        spare_files = self.spare_files(descriptor)
+        if spare_files <= EVICTION_MARGIN and (oldest := self._oldest_evictable()) is not None:
+            self._evict(oldest, TOO_MANY_FILES)
+        if spare_files <= 0:
+            self.rejected += 1
+            raise TOO_MANY_FILES.with_traceback(None)
         group = address_group(address)
         same_address = self._by_address.get(group, {})
         if len(same_address) >= self._limits.pending_per_address:
             self._evict(next(iter(same_address)), TOO_MANY_PENDING)
         if len(self) >= self._limits.connections:
-            oldest = next(iter(self._pending), None) or next(iter(self._idle), None)
+            oldest = self._oldest_evictable()
             if oldest is None:
                 self.rejected += 1
                 # This exception object is reused, so its traceback would otherwise grow with every rejection.
@@ -68,6 +80,13 @@ class ConnectionLimiter:
         self._pending[slot] = None
         self._by_address.setdefault(group, {})[slot] = None
         return slot
+
+    def spare_files(self, descriptor: int) -> int:
+        """Return how many descriptor numbers connections may use, from `descriptor` upwards."""
+        return self._limits.files.http_ceiling(open_file_limit()) - descriptor
+
+    def _oldest_evictable(self) -> ConnectionSlot | None:
+        return next(iter(self._pending), None) or next(iter(self._idle), None)
 
     def release(self, slot: ConnectionSlot) -> None:
         self._remove(slot)
@@ -167,6 +186,9 @@ TOO_MANY_PENDING: Final = ProblemError(
 )
 TOO_MANY_CONNECTIONS: Final = ProblemError(
     503, "too_many", "this peer has reached its connection limit; retry shortly or use another peer", retry_after_s=1
+)
+TOO_MANY_FILES: Final = ProblemError(
+    503, "too_many", "this peer is close to its open-file limit; retry shortly or use another peer", retry_after_s=1
 )
 REQUEST_TIMEOUT: Final = ProblemError(
     408, "request_timeout", "timed out waiting for the complete request; send it without pauses"

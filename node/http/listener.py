@@ -11,7 +11,7 @@ from typing import Final
 import structlog
 
 from quorate.node.admission.errors import ProblemError
-from quorate.node.http.connection_limits import ConnectionLimiter, ConnectionSlot
+from quorate.node.http.connection_limits import EVICTION_MARGIN, ConnectionLimiter, ConnectionSlot
 from quorate.node.http.response import serialize_problem
 
 TLS_SHUTDOWN_TIMEOUT_S: Final = 1.0
@@ -81,12 +81,15 @@ class HttpListener:
                 log.warning("http.accept_paused", reason=failure.strerror, pause_s=PAUSE_S)
                 self._pause(listening)
                 return
+            is_crowded = self._limiter.spare_files(connected.fileno()) <= EVICTION_MARGIN
             self._admit(connected, str(address[0]))
+            if is_crowded:
+                return  # Let the event loop close the evicted connection before accepting another.
 
     def _admit(self, connected: socket.socket, address: str) -> None:
         connected.setblocking(False)
         try:
-            slot = self._limiter.admit(address, self._loop.time())
+            slot = self._limiter.admit(address, self._loop.time(), connected.fileno())
         except ProblemError as problem:
             if self._tls is None:
                 with contextlib.suppress(OSError):  # The response is best effort.
@@ -96,7 +99,13 @@ class HttpListener:
         task = self._loop.create_task(self._handshake(connected, slot))
         slot.close = lambda _problem: _cancel(task)
         self._handshakes.add(task)
-        task.add_done_callback(self._handshakes.discard)
+        task.add_done_callback(lambda _task: self._on_handshake_done(task, connected, slot))
+
+    def _on_handshake_done(self, task: asyncio.Task[None], connected: socket.socket, slot: ConnectionSlot) -> None:
+        self._handshakes.discard(task)
+        if task.cancelled():  # The connection was evicted before `_handshake` started.
+            connected.close()
+            self._limiter.release(slot)
 
     async def _handshake(self, connected: socket.socket, slot: ConnectionSlot) -> None:
         """Perform the TLS handshake, if any, and hand the socket to its protocol."""

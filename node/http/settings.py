@@ -9,6 +9,7 @@ import msgspec
 
 from quorate.node.admin.join_bundle import JoinBundleIssuer
 from quorate.node.security.authorization import Permissions
+from quorate.node.system.open_files import FileBudget
 from quorate.scheduling.model.declaration import Declaration
 from quorate.scheduling.model.islands import IslandRule
 from quorate.scheduling.model.task import Retry
@@ -32,6 +33,8 @@ class HttpLimits(msgspec.Struct, frozen=True, kw_only=True):
     requests: int = 2_048
     """Maximum number of requests in progress."""
     connections: int = 2_000
+    files: FileBudget = FileBudget()
+    """The file descriptors that connections must leave free."""
     pending_per_address: int = 100
     """Maximum connections per client address that have neither completed a request nor authenticated."""
     pre_auth_s: float = 5.0

@@ -4,10 +4,13 @@ Invariants:
 - There is one limit per address and one for all unknown addresses together. At a limit, the oldest pending connection
   is evicted, so a peer that sends its handshake promptly always gets through.
 - Addresses of configured peers have reserved slots that other addresses cannot use.
+- A low open-file limit reduces the number of slots of both kinds.
 """
 
 from collections import OrderedDict
 from collections.abc import Callable
+
+from quorate.node.system.open_files import MAX_HANDSHAKES, handshake_capacity, open_file_limit
 
 MAX_PER_ADDRESS = 16
 MAX_PER_PEER_ADDRESS = 64
@@ -33,8 +36,8 @@ class HandshakeLimiter:
         same_address = self._by_address.get(address)
         if same_address is not None and len(same_address) >= (MAX_PER_PEER_ADDRESS if is_peer else MAX_PER_ADDRESS):
             self._evict(next(iter(same_address)))
-        elif not is_peer:
-            self._evict_if_full()
+        else:
+            self._evict_if_full(is_peer)
         slot = self._next
         self._next += 1
         self._pending[slot] = (address, on_evict)
@@ -51,10 +54,12 @@ class HandshakeLimiter:
         if not same:
             del self._by_address[entry[0]]
 
-    def _evict_if_full(self) -> None:
-        unknown = [slot for slot, (address, _) in self._pending.items() if not self._is_peer_address(address)]
-        if len(unknown) >= MAX_UNKNOWN:
-            self._evict(unknown[0])
+    def _evict_if_full(self, is_peer: bool) -> None:
+        capacity = handshake_capacity(open_file_limit())
+        for_unknown = capacity * MAX_UNKNOWN // MAX_HANDSHAKES
+        same_kind = [slot for slot, (address, _) in self._pending.items() if self._is_peer_address(address) == is_peer]
+        if len(same_kind) >= (capacity - for_unknown if is_peer else for_unknown):
+            self._evict(same_kind[0])
 
     def _evict(self, slot: int) -> None:
         on_evict = self._pending[slot][1]

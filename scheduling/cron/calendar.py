@@ -3,7 +3,8 @@
 A rule is a five-field cron expression, which cronsim evaluates, or an interval such as `every 15m` or
 `every 1h30m from 2026-01-01T00:00:00Z`. Intervals are fixed durations and ignore the time zone.
 
-As in Vixie cron, a day matches if either day field matches, unless one of the two fields starts with `*`.
+As in Vixie cron, a day matches if either day field matches, unless one of the two fields starts with `*`. As in
+croniter, a descending range such as `fri-mon` wraps around, and `?` in a day field means `*`.
 
 Daylight saving time affects cron expressions as follows:
 
@@ -26,6 +27,7 @@ from itertools import islice
 from typing import Final, NamedTuple
 
 from cronsim import CronSim, CronSimError
+from cronsim.cronsim import SYMBOLIC_DAYS, SYMBOLIC_MONTHS
 
 from quorate.scheduling.model import hlc
 from quorate.scheduling.model.types import MAX_MS
@@ -43,6 +45,14 @@ ALIASES: Final = {
 }
 
 _CRON_FIELDS: Final = "minute (0-59), hour (0-23), day of month (1-31), month (1-12), day of week (0-7)"
+_DAY, _MONTH, _WEEKDAY = 2, 3, 4
+_VALUES: Final = (range(60), range(24), range(1, 32), range(1, 13), range(7))
+_NAMES: Final = {
+    _MONTH: {name.lower(): n for n, name in enumerate(SYMBOLIC_MONTHS, 1)},
+    _WEEKDAY: {name.lower(): n for n, name in enumerate(SYMBOLIC_DAYS)},
+}
+_RANGE: Final = re.compile(r"(\w+)-(\w+)(?:/(\d+))?", re.ASCII)
+_LAST_WEEKDAY: Final = re.compile(r"l(\d|[a-z]{3})|([a-z]{3})l", re.ASCII)
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _INTERVAL: Final = re.compile(r"every ((?:\d{1,9}[smhdw])+)(?: from (\S+))?", re.ASCII)
 _DURATION_PART: Final = re.compile(r"(\d+)([smhdw])", re.ASCII)
@@ -187,14 +197,13 @@ def _parse_cron(text: str) -> Cron:
     fields = ALIASES.get(lowered, lowered).split()
     if len(fields) != 5:
         raise ValueError(f"cron expression {text!r} has {len(fields)} fields, expected 5: {_CRON_FIELDS}")
-    # cronsim reads `sun` as 0, which would make `mon-sun` a descending range.
-    fields[4] = re.sub(r"(?<!sun)(?<!0)-sun", "-7", fields[4])
+    fields = [",".join(_translate(item, n) for item in field.split(",")) for n, field in enumerate(fields)]
     try:
         parsed = CronSim(" ".join(fields), _EPOCH)
     except CronSimError as error:
         raise ValueError(
             f"invalid cron expression {text!r}: {str(error).lower()}; the fields are {_CRON_FIELDS}. "
-            "Ranges must ascend, steps must be at least 1, and the day must exist in the month"
+            "Steps must be at least 1, and the day must exist in the month"
         ) from None
     if next(parsed, None) is None:
         raise ValueError(f"cron expression {text!r} never matches; check the day and month fields")
@@ -206,3 +215,22 @@ def _parse_cron(text: str) -> Cron:
         fields[0], fields[1] = fields[0].replace("*", "0-59"), fields[1].replace("*", "0-23")
     times_of_day = tuple(sorted(hour * 60 + minute for hour in parsed.hours for minute in parsed.minutes))
     return Cron(" ".join(fields), times_of_day, parsed)
+
+
+def _translate(item: str, field: int) -> str:
+    """Rewrite the syntax of other cron libraries for cronsim. An invalid item is left for cronsim to reject."""
+    if item == "?" and field in (_DAY, _WEEKDAY):
+        return "*"
+    if field == _WEEKDAY and (last := _LAST_WEEKDAY.fullmatch(item)):
+        day = last[1] or last[2]
+        return f"{_NAMES[field].get(day, day)}l"
+    match = _RANGE.fullmatch(item)
+    if match is None:
+        return item
+    first, end = (int(text) if text.isdigit() else _NAMES.get(field, {}).get(text, -1) for text in match.group(1, 2))
+    values, step = _VALUES[field], int(match[3] or 1)
+    if field == _WEEKDAY and first == 7 > end:
+        return f"0-{match[2]}/{step}"
+    if first not in values or end not in values or first <= end or not step:
+        return item
+    return ",".join(map(str, [*range(first, values.stop), *range(values.start, end + 1)][::step]))

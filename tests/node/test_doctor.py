@@ -28,6 +28,7 @@ from quorate.node.disk.probe import FlushLatency, measure_flush_latency
 from quorate.node.doctor import Diagnostic
 from quorate.node.security import certs
 from quorate.node.security.tls import ReloadableTls
+from quorate.node.settings import file_budget
 from quorate.node.system import plugins
 from tests.node.security.certificates import cluster
 
@@ -184,7 +185,8 @@ def test_low_open_file_limit_is_a_warning(tmp_path: Path, monkeypatch: pytest.Mo
     monkeypatch.setattr(resource, "getrlimit", lambda _: (1_024, 4_096))
     finding = found(doctor.check(plaintext_config(tmp_path), "a"), "open-file limit")
     assert finding.level == "warning"
-    assert "ulimit -n 4256 (up to 4,096 allowed here)" in finding.fix
+    needed = file_budget(plaintext_config(tmp_path), "a").required(2_000)
+    assert f"ulimit -n {needed} (up to 4,096 allowed here)" in finding.fix
 
 
 @pytest.mark.parametrize(("free", "level"), [(1 << 40, "ok"), (100 << 20, "warning"), (1 << 20, "problem")])

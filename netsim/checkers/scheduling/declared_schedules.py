@@ -6,10 +6,17 @@ Invariants:
 - While the definition stays the same, no occurrence is repeated, and none is skipped unless it is reported as missed.
 """
 
-from quorate.consensus.protocol.commands import ExpireDeclarations, OpenSession, PauseSchedule, ResumeSchedule
+from quorate.consensus.protocol.commands import (
+    ExpireDeclarations,
+    OpenSession,
+    PauseSchedule,
+    ResumeSchedule,
+    SetSchedule,
+)
 from quorate.consensus.protocol.events import OccurrenceEvent, TaskEvent
 from quorate.netsim.checkers.core.ledger import Ledger, LedgerChecker, LedgerEntry
 from quorate.netsim.scenario.violation import Violation
+from quorate.scheduling.cron.calendar import Interval, parse_rule
 from quorate.scheduling.cron.schedule import ScheduleSpec
 
 
@@ -20,7 +27,7 @@ class DeclarationModel:
         self.declared: dict[str, bytes] = {}
         """The definition that each peer declares."""
         self.every_ms: dict[bytes, int] = {}
-        """The interval of every definition that was ever declared."""
+        """The interval of every definition that was ever declared, or 0 if its tasks need not be evenly spaced."""
         self.allowed: set[bytes] = set()
         """The definitions that may be in effect."""
         self.paused = False
@@ -41,7 +48,10 @@ class DeclarationModel:
             return
         self.declared[peer] = spec.task.args
         self.allowed = {spec.task.args, *(self.allowed if spec.task.args in self.every_ms else ())}
-        self.every_ms[spec.task.args] = int(spec.rule.removeprefix("every ").removesuffix("s")) * 1000
+        rule = parse_rule(spec.rule)
+        self.every_ms[spec.task.args] = (
+            rule.every_s * 1000 if isinstance(rule, Interval) and spec.overlap == "allow" else 0
+        )
 
 
 class DeclaredSchedules(LedgerChecker):
@@ -65,7 +75,8 @@ class DeclaredSchedules(LedgerChecker):
             assert options is not None
             if options.occurrence_ms:
                 model.last_ms = options.occurrence_ms
-                model.next_ms = 0 if changed else model.last_ms + model.every_ms[event.record.args]
+                every_ms = model.every_ms[event.record.args]
+                model.next_ms = model.last_ms + every_ms if every_ms and not changed else 0
 
     def _apply_commands(self, entry: LedgerEntry) -> bool:
         """Update the models, and return whether the entry may have moved the next occurrence of a schedule."""
@@ -80,6 +91,10 @@ class DeclaredSchedules(LedgerChecker):
                 changed = True
                 if (model := self._models.get(f"{command.namespace}/{command.name}")) is not None:
                     model.paused, model.next_ms = isinstance(command, PauseSchedule) and bool(model.declared), 0
+            elif isinstance(command, SetSchedule):
+                name = f"{command.namespace}/{command.name}"
+                if name in self._models and not self._models[name].declared:
+                    del self._models[name]  # A client reuses the name.
             elif isinstance(command, ExpireDeclarations):
                 # The effect depends on sessions, which this checker does not model.
                 for model in self._models.values():

@@ -4,6 +4,7 @@ import asyncio
 import errno
 import math
 import os
+import resource
 import subprocess
 import sys
 import threading
@@ -411,3 +412,17 @@ async def test_busy_event_loop_does_not_delay_flushes(tmp_path: Path) -> None:
     assert time.monotonic() - started < 2.5
     disk.close()
     assert not failures
+
+
+async def test_writer_reuses_its_own_descriptors_when_the_process_has_none_left(manual: DiskHarness) -> None:
+    lowest_free = os.dup(0)
+    os.close(lowest_free)
+    limits = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (lowest_free, limits[1]))
+    try:
+        await manual.run(Write("wal", 0, b"old"), Write("next", 0, b"new"))
+    finally:
+        resource.setrlimit(resource.RLIMIT_NOFILE, limits)
+    assert not manual.failures
+    assert (manual.disk.read("wal")[:3], manual.disk.read("next")) == (b"old", b"new")
+    assert manual.files.calls.count("fdatasync") == 2

@@ -36,3 +36,15 @@ def test_attempt_after_peer_crash_sees_same_scheduled_time(cluster: Cluster) -> 
     assert first.peer != second.peer
     expected = {"schedule": "default/beat", "occurrence": datetime.fromtimestamp(first_ms / 1000, UTC)}
     assert first.data == second.data == expected
+
+
+def test_schedule_declared_in_code_fires_without_a_client_call(cluster: Cluster) -> None:
+    seen: list[tuple[str, datetime | None]] = []
+
+    @quorate.task("t.declared", cron=quorate.Cron("* * * * *", zone="Asia/Kolkata", args={"shop": "Pune"}))
+    def declared(shop: str) -> None:
+        seen.append((shop, quorate.current().occurrence))
+
+    cluster.register(declared)
+    cluster.run_until(lambda: bool(seen), 70)
+    assert seen == [("Pune", cluster.wall_time.replace(second=0, microsecond=0))]

@@ -218,7 +218,11 @@ def test_interval_rule_fires_at_whole_intervals_after_its_anchor_time(
         ("* * * foo *", "bad month"),
         ("* * * * 8", "bad day-of-week"),
         ("*/0 * * * *", "bad minute"),
-        ("5-2 * * * *", "bad minute"),
+        ("60-2 * * * *", "bad minute"),
+        ("5-2/0 * * * *", "bad minute"),
+        ("? * * * *", "bad minute"),
+        ("0 0 * * 8-mon", "bad day-of-week"),
+        ("0 0 * * lxyz", "bad day-of-week"),
         ("0 0 30 2 *", "bad day-of-month"),
         ("0 0 31 4,6,9,11 *", "bad day-of-month"),
         ("0 0 */20 * 1#2", "never matches"),
@@ -274,3 +278,28 @@ def test_frequent_rule_takes_few_lines_of_python_per_occurrence(rule: str) -> No
     """The leader computes occurrences on the event loop that also sends Raft heartbeats."""
     parsed, start_ms = parse_rule(rule), hlc.parse_rfc3339("2026-01-01T00:00:00Z")
     assert steps_of(lambda: calendar.first_occurrences(parsed, ZoneInfo("Europe/Berlin"), start_ms, 1_000)) < 40_000
+
+
+@pytest.mark.parametrize(
+    ("rule", "equivalent"),
+    [
+        ("0 9 * * mon-sun", "0 9 * * *"),
+        ("0 9 * * 1-0", "0 9 * * *"),
+        ("0 9 * * SAT-SUN", "0 9 * * 0,6"),
+        ("0 9 * * mon-sun/2", "0 9 * * 1,3,5,0"),
+        ("0 9 * * fri-mon,wed", "0 9 * * 0,1,3,5,6"),
+        ("0 9 * * 7-2", "0 9 * * 0-2"),
+        ("0 9 * * 7-sun", "0 9 * * 0"),
+        ("0 22-2 * * *", "0 0,1,2,22,23 * * *"),
+        ("50-10/7 * * * *", "4,50,57 * * * *"),
+        ("0 0 30-2 * *", "0 0 1,2,30,31 * *"),
+        ("0 0 1 nov-feb *", "0 0 1 1,2,11,12 *"),
+        ("0 0 ? * mon", "0 0 * * 1"),
+        ("0 0 1 * ?", "0 0 1 * *"),
+        ("0 0 * * L5", "0 0 * * 5L"),
+        ("0 0 * * friL", "0 0 * * 5L"),
+    ],
+)
+def test_syntax_of_other_cron_libraries_is_accepted(rule: str, equivalent: str) -> None:
+    after = "2026-01-01T00:00:00Z"
+    assert local_occurrences(rule, "UTC", after, 20) == local_occurrences(equivalent, "UTC", after, 20)
