@@ -39,7 +39,7 @@ class OutboxEntryInfo(msgspec.Struct):
         accepted_at: When the peer stored the entry.
         settled_at: When the cluster accepted or rejected it.
         ids: Task IDs that the peer assigned.
-        committed_ids: Task IDs in the cluster. They differ from `ids` if an idempotency key matched an existing task.
+        committed_ids: Task IDs in the cluster. They differ from `ids` if a task repeats an idempotency or unique key.
         reason: Why the cluster rejected the entry.
         offline_results: Results of tasks that already ran while the peer was cut off from the majority.
     """

@@ -97,7 +97,7 @@ def test_unique_key_and_delay_work_on_every_submission_path(live: LiveCluster, c
         *(handle.id for handle in client.submit_stream([task, task])),
         json.loads(printed)["id"],
         live.submit("c", "builtin.echo", unique_key="u", key="lost-response"),
-        *client.outbox.put(task).task_ids,
+        *client.outbox.put(task).committed_ids,
     ]
     assert returned == [first.id] * 6
     with pytest.raises(quorate.RequestRejectedError, match="unique key"):

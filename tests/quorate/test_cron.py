@@ -2,6 +2,7 @@
 
 import re
 from datetime import timedelta
+from decimal import Decimal
 from typing import Any
 
 import msgspec
@@ -86,6 +87,15 @@ def test_mistake_fails_at_the_decorator(cron: Any, kind: type[Exception], messag
 def test_handler_with_a_required_parameter_needs_arguments() -> None:
     with pytest.raises(TypeError, match=r"'order'.*args="):
         quorate.task("shop.charge", cron="@daily")(lambda order: order)
+
+
+def test_arguments_are_converted_and_checked_by_their_annotations() -> None:
+    def charge(price: Decimal) -> None: ...
+
+    (schedule,) = quorate.task("h", cron=Cron("@daily", args=[Decimal("9.90")]))(charge).handler.schedules
+    assert schedule.args == b'{"price":"9.90"}'
+    with pytest.raises(TypeError, match="price"):
+        quorate.task("h", cron=Cron("@daily", args=["free"]))(charge)
 
 
 def test_two_handlers_cannot_declare_the_same_schedule() -> None:

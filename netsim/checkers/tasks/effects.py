@@ -14,7 +14,7 @@ from quorate.netsim.scenario.violation import Violation
 from quorate.netsim.world.workers import result_of, value_key
 from quorate.netsim.world.world import World
 from quorate.scheduling.model.effects import CustomEvent, PutValue
-from quorate.scheduling.model.task import State, TaskId
+from quorate.scheduling.model.task import State, TaskId, unique_key_of
 
 
 class AtomicEffects(LedgerChecker):
@@ -40,7 +40,9 @@ class AtomicEffects(LedgerChecker):
         emitted = any(event.task == finish.task and event.kind == "event" for event in entry.tasks)
         for op in finish.ops:
             if isinstance(op, StageTasks):
-                self._check_staged_tasks(entry.at, finish, [task.id for task in op.tasks], accepted, succeeded)
+                # A task with a key may be a duplicate, which a success does not create.
+                staged = [task.id for task in op.tasks if task.id in accepted or not (task.key or unique_key_of(task))]
+                self._check_staged_tasks(entry.at, finish, staged, accepted, succeeded)
             elif isinstance(op, CustomEvent) and emitted is not succeeded:
                 raise Violation(
                     self.name,
