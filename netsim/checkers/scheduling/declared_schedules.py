@@ -100,7 +100,7 @@ class DeclaredSchedules(LedgerChecker):
                 for model in self._models.values():
                     model.is_checked = model.is_checked and command.peer not in model.declared
         for event in entry.events:
-            if isinstance(event, OccurrenceEvent) and (name := f"{event.namespace}/{event.name}") in self._models:
+            if isinstance(event, OccurrenceEvent) and (name := f"{event.namespace}/{event.schedule}") in self._models:
                 self._models[name].next_ms = 0
         return changed
 
