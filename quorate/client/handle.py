@@ -176,8 +176,10 @@ def make_batch_handles(
 def watch_all(handles: Iterable[Handle[Any]]) -> None:
     """Start polling for the completion of each task that is not being polled yet, with one request per client."""
     by_runner: dict[BlockingRunner, list[tuple[str, Future[TaskInfo]]]] = {}
-    for handle in handles:
-        if _needs_watch(handle):
+    started: list[Handle[Any]] = []
+    try:
+        for handle in filter(_needs_watch, handles):
+            started.append(handle)
             future = Future[TaskInfo]()
             handle._runner.prepare_future(future)
             handle._future, handle._pid = future, os.getpid()
@@ -185,8 +187,12 @@ def watch_all(handles: Iterable[Handle[Any]]) -> None:
                 by_runner.setdefault(handle._runner, []).append((handle.id, future))
             else:
                 future.set_result(handle._info)
-    for runner, futures in by_runner.items():
-        runner.watch(futures)
+        for runner, futures in by_runner.items():
+            runner.watch(futures)
+    except BaseException:
+        for handle in started:
+            handle._pid = 0  # otherwise the next wait would use a future that nothing resolves
+        raise
 
 
 def _needs_watch(handle: Handle[Any]) -> bool:

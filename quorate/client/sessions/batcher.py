@@ -88,7 +88,8 @@ class AcquireBatcher:
     async def _run(self) -> None:
         """Send one batch of lock requests, and pass each result to the caller that is waiting for it."""
         request = self._unanswered
-        assert request is not None
+        if request is None or request in self._requests:
+            return  # Ctrl-C interrupted the `_flush` call that started this task
         waiters = self._requests[request] = self._collect_batch()
 
         def on_lines(lines: list[bytes]) -> None:

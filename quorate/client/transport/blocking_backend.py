@@ -43,6 +43,7 @@ class _Task:
 
     def __init__(self) -> None:
         self.deadline = math.inf
+        self.is_started = False
         self.is_cancelled = False
         self.connection: Connection | None = None
         """The connection on which the task is blocked."""
@@ -82,7 +83,7 @@ class BlockingBackend(Backend):
         self._request_slots = _Semaphore(self, MAX_CONNECTIONS)
         self._background: dict[_Task, threading.Lock] = {}
         """The background tasks, each with a lock that is held until the task's thread ends."""
-        self._unstarted: deque[Callable[[], None]] = deque()
+        self._unstarted: dict[_Task, Callable[[], None]] = {}
 
     def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine in this thread and return its result. Ctrl-C raises `KeyboardInterrupt` inside it."""
@@ -132,17 +133,11 @@ class BlockingBackend(Backend):
 
     def _run_deferred(self, task: _Task) -> None:
         """Start the threads and call the callbacks that the coroutine could not while it held the lock."""
-        while self._unstarted:
-            try:
-                function = self._unstarted.popleft()
-            except IndexError:  # another thread was faster
-                break
-            try:
-                # Under gevent, a `threading.Thread` survives a fork and prints a traceback when it ends in the child.
-                _thread.start_new_thread(function, ())
-            except RuntimeError:  # out of threads; the next operation tries again
-                self._unstarted.appendleft(function)
-                raise
+        # A task stays listed until its thread exists, so the next operation starts it if this one is interrupted.
+        for unstarted, function in list(self._unstarted.items()):
+            # Under gevent, a `threading.Thread` survives a fork and prints a traceback when it ends in the child.
+            _thread.start_new_thread(function, ())
+            self._unstarted.pop(unstarted, None)
         while task.callbacks:
             task.callbacks.popleft()()
 
@@ -210,6 +205,10 @@ class BlockingBackend(Backend):
         task, running = _Task(), threading.Lock()
 
         def run() -> None:
+            with self._lock:
+                was_started, task.is_started = task.is_started, True
+            if was_started:
+                return
             try:
                 with contextlib.suppress(_Cancelled):
                     self._drive(operation(), task)
@@ -219,7 +218,7 @@ class BlockingBackend(Backend):
 
         running.acquire()
         self._background[task] = running
-        self._unstarted.append(run)
+        self._unstarted[task] = run
         return task
 
     async def cancel(self, tasks: Iterable[BackgroundTask]) -> None:

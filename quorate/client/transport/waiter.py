@@ -51,11 +51,9 @@ class TaskWaiter:
         """The stream that will take the pending tasks when it starts."""
 
     def watch(self, task: str, listener: CompletionListener) -> None:
-        listeners = self._listeners.setdefault(task, [])
-        listeners.append(listener)
-        if len(listeners) > 1:
-            return
-        self._pending.append(task)
+        if task not in self._listeners:
+            self._pending.append(task)
+        self._listeners.setdefault(task, []).append(listener)
         self._flush()
 
     async def close(self) -> None:
@@ -70,7 +68,8 @@ class TaskWaiter:
 
     async def _run(self) -> None:
         stream, self._next_stream = self._next_stream, None
-        assert stream is not None
+        if stream is None:
+            return  # Ctrl-C interrupted the `_flush` call that started this task
         ids = dict.fromkeys(self._pending[:MAX_IDS])
         del self._pending[:MAX_IDS]
         self._flush()

@@ -192,3 +192,17 @@ def test_request_beyond_connection_limit_waits_but_long_poll_does_not(
         assert len(cluster.tasks) == 1
         cluster.kill(frozen)
         assert first.result(10).id != second.result(10).id
+
+
+def test_wait_can_be_repeated_after_it_was_interrupted_while_starting(
+    client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def interrupt(*_: object) -> None:
+        raise KeyboardInterrupt
+
+    first, second = client.submit_many([{"handler": "builtin.echo", "args": [n]} for n in range(2)])
+    with monkeypatch.context() as patch:
+        patch.setattr(client._runner, "watch", interrupt)
+        with pytest.raises(KeyboardInterrupt):
+            first.result()
+    assert (first.result(10), second.result(10)) == ([0], [1])
