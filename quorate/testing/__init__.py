@@ -7,27 +7,27 @@ from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     from quorate.netsim.scenario.violation import Violation
+    from quorate.testing.client import UnsupportedOperationError
     from quorate.testing.cluster import Cluster
+    from quorate.testing.driver import WaitLimitError
     from quorate.testing.effects import Effect, MissingEffectWarning, UnknownEffectError
     from quorate.testing.fault import InjectedFault
-    from quorate.testing.handle import Handle
     from quorate.testing.ledger import Ledger, LedgerFenceError
     from quorate.testing.lockstep import HandlerStuckError, PeerDied, WrongThreadError
-    from quorate.testing.submitter import Submitter
 
 __all__ = [
     "Cluster",
     "Effect",
-    "Handle",
     "HandlerStuckError",
     "InjectedFault",
     "Ledger",
     "LedgerFenceError",
     "MissingEffectWarning",
     "PeerDied",
-    "Submitter",
     "UnknownEffectError",
+    "UnsupportedOperationError",
     "Violation",
+    "WaitLimitError",
     "WrongThreadError",
 ]
 
@@ -35,15 +35,15 @@ _LAZY_EXPORTS = {
     "Cluster": "quorate.testing.cluster",
     "Effect": "quorate.testing.effects",
     "InjectedFault": "quorate.testing.fault",
-    "Handle": "quorate.testing.handle",
     "HandlerStuckError": "quorate.testing.lockstep",
     "Ledger": "quorate.testing.ledger",
     "MissingEffectWarning": "quorate.testing.effects",
     "PeerDied": "quorate.testing.lockstep",
     "LedgerFenceError": "quorate.testing.ledger",
-    "Submitter": "quorate.testing.submitter",
     "UnknownEffectError": "quorate.testing.effects",
+    "UnsupportedOperationError": "quorate.testing.client",
     "Violation": "quorate.netsim.scenario.violation",
+    "WaitLimitError": "quorate.testing.driver",
     "WrongThreadError": "quorate.testing.lockstep",
 }
 

@@ -1,238 +1,256 @@
-"""The client of a simulated cluster, which works in virtual time and without HTTP.
+"""The production client, connected to a simulated cluster.
 
-Invariants:
-- Requests pass the same validation as `POST /v1/tasks` and raise the same errors.
-- Like the real client, it stays with one peer, fails over with the same idempotency key, and has a deadline.
+Only the backend differs from `quorate.Client`. It sends requests to the simulated peers, waits in virtual time, and
+derives keys and jitter from the seed, so every operation has the production signature, validation and errors.
 """
 
+import asyncio
 import itertools
+import re
+import threading
 from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
-from typing import Any, NamedTuple, TypeVar
+from concurrent.futures import Future
+from typing import Any, Final, TypeVar
 
-import msgspec
-
-from quorate.api import tasks as tasks_api
-from quorate.api.tasks import TaskInfo, TaskRequest
-from quorate.client.protocol.failover import PEER_TIMEOUT_S, TRANSIENT_STATUSES
-from quorate.client.protocol.tasks import encode_tasks
-from quorate.consensus.fsm import StateMachine
-from quorate.consensus.fsm.records.groups import GroupRecord
-from quorate.consensus.peer import Peer
-from quorate.consensus.protocol import commands
-from quorate.consensus.protocol.commands import Cancel, Done, Outcome
-from quorate.errors import (
-    ConnectError,
-    NotFoundError,
-    OutcomeUnknownError,
-    QuorateError,
-    RequestRejectedError,
-    make_rejection_error,
-)
+from quorate.api import cluster as cluster_api
+from quorate.api import join_tokens as join_tokens_api
+from quorate.api.endpoint import Endpoint
+from quorate.api.locks import MAX_QUEUE_WAIT_S
+from quorate.client.core import ClientCore
+from quorate.client.handle import Handle
+from quorate.client.protocol.messages import ClientRequest
+from quorate.client.protocol.settings import ConnectionSettings
+from quorate.client.runner import BlockingRunner
+from quorate.client.sync import Client
+from quorate.client.transport.asyncio_backend import AsyncioBackend
+from quorate.client.transport.backend import ResponseStream, UnreachableError
+from quorate.errors import QuorateError, RequestRejectedError
 from quorate.netsim.world.world import World
-from quorate.node.admission.decode import decode
-from quorate.node.admission.defaults import TaskDefaults
-from quorate.node.admission.errors import ProblemError, invalid_field, problem_from_outcome, unknown_handler_message
-from quorate.node.admission.tasks import SubmissionContext, admit_batch, admit_task
-from quorate.node.handlers.effects import DEFAULT_STAGING
-from quorate.node.handlers.registry import HandlerRegistry
-from quorate.node.http.serialization import encode
-from quorate.node.http.task_info import render_task
-from quorate.scheduling.model.task import TERMINAL_STATES, NewTask, Task, TaskId
+from quorate.testing.driver import Driver
+from quorate.testing.futures import attach_future
+from quorate.testing.process_loop import ProcessLoop
+from quorate.testing.server import TOKEN, Exchange, SimulatedServers
+from quorate.testing.transcript import GENERATED_KEY_PREFIX
 
 T = TypeVar("T")
 
-TIMEOUT_S = 30.0
-"""The real client's default timeout, including failover."""
-PAUSE_S = 0.1
-"""Delay before trying the next peer."""
-PRINCIPAL = "test"
+UNSUPPORTED: Final[Mapping[str, Endpoint[Any]]] = {
+    "add_member": cluster_api.ADD_MEMBER,
+    "remove_member": cluster_api.REMOVE_MEMBER,
+    "operations.create_join_token": join_tokens_api.CREATE,
+}
+"""The client operations that a simulated cluster rejects, because its set of peers is fixed."""
+TIMEOUT_MARGIN_S = 60.0
+"""Virtual seconds by which a call may outlast its own timeout, for example to fail over, before it counts as stuck."""
 
-Reply = Callable[[Outcome, int], None]
-Start = Callable[[Peer, float, Reply], None]
+_UNSUPPORTED_REQUESTS: Final = {
+    name: re.compile(f"{endpoint.method} {re.sub('{.*}', '[^/]+', endpoint.path)}")
+    for name, endpoint in UNSUPPORTED.items()
+}
 
 
-class AcceptedTask(NamedTuple):
-    id: TaskId
-    key: str
-    handler: str
+class UnsupportedOperationError(QuorateError, NotImplementedError):
+    """A client operation would change the set of peers, which is fixed in a simulated cluster."""
 
 
-class FixtureClient:
-    def __init__(self, world: World, registry: HandlerRegistry) -> None:
-        self._world = world
-        self._registry = registry
-        self._keys = itertools.count(1)
-        self._peer_index = int(world.stream("client").random() * len(world.ids))
+class ClientHost:
+    """The simulated host on which all clients of a cluster run. It never fails."""
 
-    def submit(self, tasks: Iterable[Mapping[str, Any]], via: str | None) -> list[AcceptedTask]:
-        """Submit tasks atomically through the peer `via`, or through any peer if that is None."""
-        keyed = [task if task.get("key") else {**task, "key": f"auto-{next(self._keys)}"} for task in tasks]
+    def __init__(self, world: World, servers: SimulatedServers, driver: Driver) -> None:
+        self.world = world
+        self.servers = servers
+        self.driver = driver
+        self.loop = ProcessLoop(world, None)
+        self.entropy = world.stream("client")
+        self.key_numbers = itertools.count(1)
+        self.client_numbers = itertools.count(1)
+        self._first_peer = self.entropy.below(len(world.ids))
+
+    @property
+    def all_peers(self) -> Sequence[str]:
+        """All peer IDs, starting with one that the seed selects."""
+        return self.world.ids[self._first_peer :] + self.world.ids[: self._first_peer]
+
+
+class SimulatedClient(Client):
+    """A client of the given simulated peers. `options` are the keyword arguments of `Client`."""
+
+    def __init__(self, host: ClientHost, peers: Sequence[str], **options: Any) -> None:
+        self._host = host
+        super().__init__([f"http://{peer}" for peer in peers], token=TOKEN, ca="", cert="", key="", **options)
+
+    def submit_many(self, tasks: Iterable[Mapping[str, Any]]) -> list[Handle[Any]]:
+        return self._record_submissions(super().submit_many, list(tasks))
+
+    def submit_stream(self, tasks: Iterable[Mapping[str, Any]]) -> list[Handle[Any]]:
+        return self._record_submissions(super().submit_stream, list(tasks))
+
+    def _record_submissions(
+        self, submit: Callable[[list[Mapping[str, Any]]], list[Handle[Any]]], tasks: list[Mapping[str, Any]]
+    ) -> list[Handle[Any]]:
+        """Submit tasks and add them to the transcript."""
+        handles, world = submit(tasks), self._host.world
+        for task, handle in zip(tasks, handles, strict=True):
+            world.trace.record(world.now, "submit", "", task=handle.id, key=handle.key, handler=task.get("handler", ""))
+        return handles
+
+    def _make_runner(self, timeout_s: float, connect_s: float) -> BlockingRunner:
+        backend = _Backend(self._host, self._settings)
+        return _Runner(self._host, ClientCore(backend, self._settings, timeout_s, connect_s), backend)
+
+
+class _Runner(BlockingRunner):
+    """Runs each client operation on the clients' event loop, and waits for it in virtual time."""
+
+    def __init__(self, host: ClientHost, core: ClientCore, backend: "_Backend") -> None:
+        # The base class would close the client from another thread when it is garbage-collected, and at exit.
+        self.core = core
+        self._is_closed = False
+        self._host = host
+        self._timeouts_s = backend.timeouts_s
+        self._owner_numbers = itertools.count(1)
+        self._thread = threading.local()
+
+    def run(self, operation: Callable[[ClientCore], Coroutine[Any, Any, T]]) -> T:
+        if self._host.loop.is_closed():
+            raise RuntimeError("the simulated cluster is closed; create a new one")
+        self._host.driver.wait(lambda: True, 0.0)  # This starts the cluster and checks the calling thread.
         try:
-            requests = [decode(body, TaskRequest) for body in encode_tasks(keyed)]
-            self.check_handlers(
-                requests, [""] if len(requests) == 1 else [f"tasks[{n}]." for n in range(len(requests))]
-            )
-        except ProblemError as problem:
-            raise as_error(problem) from None
+            return super().run(operation)
+        except RequestRejectedError as error:
+            if "allow_unknown_handler" in error.detail:
+                error.add_note("In a test, register the handler with cluster.register(...).")
+            raise
 
-        def start(peer: Peer, deadline: float, reply: Reply) -> None:
-            peer.submit(_new_tasks(requests, peer), deadline, reply)
+    def _drive(self, coroutine: Coroutine[Any, Any, T]) -> T:
+        loop, driver = self._host.loop, self._host.driver
+        task, started = loop.create_task(coroutine), driver.now
+        self._timeouts_s[task] = 0.0
+        try:
+            loop.run_pending()
+            waited_s = 0.0
+            while not task.done():
+                limit_s = max(driver.wait_limit_s, self._timeouts_s[task] + TIMEOUT_MARGIN_S)
+                if waited_s >= limit_s:
+                    raise driver.limit_error(waited_s)
+                driver.wait(task.done, started + limit_s - driver.now)
+                waited_s = limit_s
+            return task.result()
+        finally:
+            del self._timeouts_s[task]
+            task.cancel()
 
-        ids = self.send(start, via)
-        return [AcceptedTask(TaskId(task), sent["key"], sent["handler"]) for task, sent in zip(ids, keyed, strict=True)]
+    def prepare_future(self, future: Future[Any]) -> None:
+        attach_future(future, self._host.driver)
 
-    def cancel(self, task: TaskId, reason: str) -> None:
-        """Cancel a task, or raise `ConflictError` if it has finished."""
-        self.send(lambda peer, deadline, reply: peer.propose(Cancel(task, reason), deadline, reply), None)
+    def thread_owner(self) -> str:
+        if not hasattr(self._thread, "owner"):
+            self._thread.owner = f"thread #{next(self._owner_numbers)}"
+        return str(self._thread.owner)
 
-    def find(self, task: TaskId) -> tuple[Task, Peer] | None:
-        """Find a task on the most up-to-date running peer that has it."""
-        best: tuple[Task, Peer] | None = None
-        for host in self._world.live():
-            peer = host.peer
-            found = None if peer is None else peer.find(task)
-            if peer is None or found is None:
-                continue
-            if best is None or peer.machine.index > best[1].machine.index:
-                best = found, peer
-        return best
+    def close(self) -> None:
+        if not self._is_closed and not self._host.loop.is_closed():
+            self.run(ClientCore.close)
+        self._is_closed = self.core.backend.is_closed = True
 
-    def info(self, task: TaskId) -> TaskInfo:
-        """Return a task's details, or raise `NotFoundError` if no running peer has it."""
-        found = self.find(task)
-        if found is None:
-            raise NotFoundError(404, {"detail": f"task {task} not found on any running peer"})
-        return tasks_api.GET.decode(encode(render_task(found[0], found[1].machine)))
 
-    def group(self, group: TaskId) -> GroupRecord:
-        """Return the replicated state of a task group, or raise `NotFoundError`."""
-        found = self.latest_state().groups.get(group)
-        if found is None:
-            raise NotFoundError(404, {"detail": f"group {group} not found on any running peer"})
-        return found
+class _Backend(AsyncioBackend):
+    def __init__(self, host: ClientHost, settings: ConnectionSettings) -> None:
+        super().__init__(settings)
+        self.timeouts_s: dict[asyncio.Task[Any] | None, float] = {}
+        """The longest timeout that each operation in progress has set."""
+        self._host = host
+        self._number = next(host.client_numbers)
 
-    def value(self, namespace: str, key: str) -> Any:
-        found = self.latest_state().kv.value(namespace, key)
-        return None if found is None else msgspec.json.decode(found.value)
+    def now(self) -> float:
+        return self._host.world.now
 
-    def checkpoints(self, task: TaskId) -> list[Any]:
-        record = self.latest_state().kv.checkpoints(task)
-        return (
-            [] if record is None else [msgspec.json.decode(checkpoint.state) for checkpoint in reversed(record.saved)]
-        )
+    def lease_time(self) -> float:
+        return self._host.world.now
 
-    def latest_state(self) -> StateMachine:
-        """Return the state machine of the most up-to-date running peer, or raise `ConnectError` if all are down."""
-        machines = [host.peer.machine for host in self._world.live() if host.peer is not None]
-        if not machines:
-            raise ConnectError("no peer is running")
-        return max(machines, key=lambda machine: machine.index)
+    def new_key(self) -> str:
+        return f"{GENERATED_KEY_PREFIX}{next(self._host.key_numbers)}"
 
-    def has_ended(self, task: TaskId) -> bool:
-        """Return whether the task has finished on any replica, which implies that its outcome is committed."""
-        for host in self._world.live():
-            found = None if host.peer is None else host.peer.find(task)
-            if found is not None and found.state in TERMINAL_STATES:
-                return True
-        return False
+    def random_token(self, size_bytes: int) -> str:
+        return self._host.entropy.getrandbits(8 * size_bytes).to_bytes(size_bytes).hex()
 
-    def send(self, start: Start, via: str | None) -> Sequence[str]:
-        give_up_at = self._world.now + TIMEOUT_S
-        error: QuorateError = ConnectError("no peer is running")
-        while self._world.now < give_up_at:
-            outcome = self._send_to(via or self._world.ids[self._peer_index], start, give_up_at)
-            if isinstance(outcome, Done):
-                return list(outcome.value or ())
-            failure = _failure(outcome)
-            if not _is_transient(failure):
-                raise failure
-            # A later rejection does not resolve an earlier unknown outcome.
-            error = error if isinstance(error, OutcomeUnknownError) else failure
-            self._peer_index = (self._peer_index + 1) % len(self._world.ids)
-            self._world.run(PAUSE_S)
-        raise error
+    def jitter(self) -> float:
+        return self._host.entropy.random()
 
-    def _send_to(self, peer_id: str, start: Start, give_up_at: float) -> Outcome | None:
-        """Send a request to one peer, or return None if it is down.
+    def process_id(self) -> int:
+        return self._number
 
-        A frozen peer reads the request when it resumes.
-        """
-        host = self._world.hosts[peer_id]
-        process = host.peer
-        if process is None:
-            return None
-        outcomes: list[Outcome] = []
-        deadline = process.now() + min(PEER_TIMEOUT_S, give_up_at - self._world.now)
+    def process_label(self) -> str:
+        return f"test client {self._number}"
 
-        def arrive(peer: Peer) -> None:
-            start(peer, deadline, lambda outcome, _index: outcomes.append(outcome))
+    def deadline_after(self, timeout_s: float | None) -> float:
+        self._record_timeout(timeout_s)
+        return super().deadline_after(timeout_s)
 
-        self._world.call_catching_kill(self._world.deliver_input, host, arrive)
-        self._world.run_until(lambda: bool(outcomes) or host.peer is not process, PEER_TIMEOUT_S)
-        return outcomes[0] if outcomes else _NO_RESPONSE
+    def timeout(self, seconds: float | None) -> asyncio.Timeout:
+        self._record_timeout(seconds)
+        return super().timeout(seconds)
 
-    def check_handlers(self, requests: Sequence[TaskRequest], prefixes: Sequence[str]) -> None:
-        """Reject tasks whose handlers are not registered.
+    def _record_timeout(self, timeout_s: float | None) -> None:
+        task = asyncio.current_task()
+        # An unlimited wait for a lock has a timeout of about `MAX_QUEUE_WAIT_S`.
+        if task in self.timeouts_s and timeout_s is not None and timeout_s < MAX_QUEUE_WAIT_S / 2:
+            self.timeouts_s[task] = max(self.timeouts_s[task], timeout_s)
 
-        `prefixes` gives each task's location in the request, so that the error can name the offending field.
-        """
-        for task, prefix in zip(requests, prefixes, strict=True):
-            if not task.allow_unknown_handler and self._registry.get(task.handler) is None:
-                raise invalid_field(
-                    f"{prefix}handler",
-                    f"{unknown_handler_message(task.handler)}; in a test, call cluster.register(...)",
+    def notify(self, callback: Callable[[], None]) -> None:
+        self._host.world.after(0.0, callback)
+
+    async def resolve(self, host: str) -> set[str]:
+        return {host}
+
+    async def open(self, endpoint: str, request: ClientRequest) -> ResponseStream:
+        for name, pattern in _UNSUPPORTED_REQUESTS.items():
+            if pattern.fullmatch(f"{request.method} {request.path}"):
+                raise UnsupportedOperationError(
+                    f"{name} is not available in a simulated cluster, whose peers are fixed; choose their number "
+                    "with @pytest.mark.quorate(peers=N), and stop one with cluster.kill(...)"
                 )
+        changed = asyncio.Event()
+        peer = endpoint.removeprefix("http://")
+        exchange = self._host.servers.send(
+            peer, request.method, request.target, request.headers, request.body, changed.set
+        )
+        response = _Response(exchange, changed)
+        try:
+            await response.wait_until(lambda: exchange.status)
+        except ConnectionRefusedError as error:
+            raise UnreachableError(str(error)) from None
+        except BaseException:
+            response.close()
+            raise
+        return response
 
 
-def submission_context(peer: Peer) -> SubmissionContext:
-    """Return what a peer needs to validate a submission: the caller's identity, the limits and handler defaults."""
-    handlers = peer.machine.handlers
-    return SubmissionContext(
-        PRINCIPAL,
-        "",
-        DEFAULT_STAGING.attempt_timeout_ms,
-        DEFAULT_STAGING.args_max_bytes,
-        defaults=TaskDefaults(lambda name: handlers[name].declared if name in handlers else None),
-    )
+class _Response:
+    def __init__(self, exchange: Exchange, changed: asyncio.Event) -> None:
+        self._exchange = exchange
+        self._changed = changed
 
+    @property
+    def status(self) -> int:
+        return self._exchange.status
 
-def _new_tasks(requests: Sequence[TaskRequest], peer: Peer) -> list[NewTask]:
-    context = submission_context(peer)
-    try:
-        if len(requests) == 1:
-            return [admit_task(requests[0], "", context, {}, peer.new_id)]
-        return run_inline(admit_batch(requests, "", context, peer.new_id))
-    except ProblemError as problem:
-        raise as_error(problem) from None
+    @property
+    def headers(self) -> Mapping[str, str]:
+        return self._exchange.headers
 
+    async def wait_until(self, condition: Callable[[], object]) -> None:
+        while not condition():
+            if self._exchange.error is not None:
+                raise self._exchange.error
+            self._changed.clear()
+            await self._changed.wait()
 
-def run_inline(coroutine: Coroutine[Any, Any, T]) -> T:
-    """Run a coroutine that never waits for I/O, and return its result."""
-    try:
-        while True:
-            coroutine.send(None)
-    except StopIteration as stop:
-        result: T = stop.value
-        return result
+    async def read(self) -> bytes:
+        exchange = self._exchange
+        await self.wait_until(lambda: exchange.chunks or exchange.is_complete)
+        return exchange.chunks.popleft() if exchange.chunks else b""
 
-
-def _is_transient(failure: QuorateError) -> bool:
-    return isinstance(failure, OutcomeUnknownError | ConnectError) or (
-        isinstance(failure, RequestRejectedError) and failure.status in TRANSIENT_STATUSES
-    )
-
-
-def _failure(outcome: Outcome | None) -> QuorateError:
-    if outcome is None or isinstance(outcome, Done):
-        return ConnectError("the peer is down or frozen")
-    return as_error(problem_from_outcome(outcome))
-
-
-def as_error(problem: ProblemError) -> QuorateError:
-    body = problem.to_info()
-    if body.outcome == "unknown":
-        return OutcomeUnknownError(body.detail)
-    return make_rejection_error(body.status, {**msgspec.to_builtins(body), "type": body.kind}, problem.retry_after_s)
-
-
-_NO_RESPONSE = commands.Unknown("the peer died or did not respond before the deadline")
+    def close(self) -> None:
+        if not self._exchange.is_complete:
+            self._exchange.close()

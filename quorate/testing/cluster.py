@@ -3,18 +3,27 @@
 Invariants:
 - Virtual time advances only in calls that wait, such as `run`, `run_until`, `submit` and `Handle.result`.
 - The same test with the same seed produces the same run and the same hash of its events (`digest`).
-- Only the creating thread drives the cluster. Handlers may use `effect`, `call_external`, `ledger` and `random`.
+- Only the test injects faults and calls `run`. Handlers may use `effect`, `call_external`, `ledger`, `random` and the
+  client operations.
 """
 
+import math
 import random
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from datetime import UTC, datetime
+from collections.abc import Callable, Coroutine, Sequence
+from datetime import UTC, datetime, timedelta
 from types import ModuleType, TracebackType
-from typing import Any, ParamSpec, TypeVar
+from typing import Any, ParamSpec, TypeVar, overload
 
+import msgspec
+
+from quorate.api import tasks as tasks_api
 from quorate.api.tasks import TaskInfo
+from quorate.client.protocol.tasks import RequestFactory, TypedHandler
+from quorate.client.sync import Client
+from quorate.consensus.peer import Peer
 from quorate.consensus.protocol.commands import PeerDescriptor
 from quorate.consensus.protocol.ports import WorkerPort
+from quorate.errors import ConnectError, NotFoundError
 from quorate.netsim.scenario.scenario import MAX_PEERS, Conditions
 from quorate.netsim.scenario.scenario import Fault as FaultData
 from quorate.netsim.scenario.trace import Trace
@@ -25,25 +34,30 @@ from quorate.netsim.world.workers import SLOTS, WorkObserver
 from quorate.netsim.world.world import AttemptCallback, World
 from quorate.node.handlers import builtin
 from quorate.node.handlers.registry import Definition, HandlerRegistry
+from quorate.node.http.serialization import encode
+from quorate.node.http.task_info import render_task
 from quorate.node.system.zones import load_zone
 from quorate.scheduling.model.handler import Handler
 from quorate.scheduling.model.task import TaskId
 from quorate.testing.chaos import DEFAULT_KINDS, ChaosInjector
-from quorate.testing.client import FixtureClient
+from quorate.testing.client import ClientHost, SimulatedClient
+from quorate.testing.driver import Driver
 from quorate.testing.effects import Action, Effect, ExternalSystems
 from quorate.testing.fault import InjectedFault
-from quorate.testing.groups import SimulatedGroups
 from quorate.testing.guarantees import GuaranteeChecker
-from quorate.testing.handle import DEFAULT_TIMEOUT_S, Handle
 from quorate.testing.hooks import HookRunner
 from quorate.testing.ledger import Ledger
-from quorate.testing.submitter import Submitter
+from quorate.testing.server import SimulatedServers
 from quorate.testing.transcript import format_transcript
 from quorate.testing.workers import LockstepWorkers
 
 P = ParamSpec("P")
 R = TypeVar("R")
 
+DEFAULT_TIMEOUT_S = 60.0
+MIN_WAIT_LIMIT_S = 120.0
+"""A lower limit could interrupt a client that is still failing over."""
+POLL_INTERVAL_S = 0.1
 STARTUP_TIMEOUT_S = 15.0
 START_YEARS = range(1971, 2200)
 CRASH_KINDS = frozenset({"kill", "power"})
@@ -51,8 +65,12 @@ RUN_MAX_S = 100_000.0
 """The most virtual seconds that one `run` call accepts. A larger value was probably meant as milliseconds."""
 
 
-class Cluster(Submitter):
+class Cluster(SimulatedClient):
     """A deterministic simulated cluster. The peers start on first use.
+
+    The cluster is also a `quorate.Client` that is connected to its peers, so it has all client operations, and code
+    that takes a client accepts it. Timeouts are in virtual seconds. Only `add_member`, `remove_member` and
+    `operations.create_join_token` are not available, and raise `UnsupportedOperationError`.
 
     In pytest, use the `cluster` fixture. Elsewhere, use `with Cluster(seed=7, peers=5) as cluster:`.
 
@@ -76,24 +94,25 @@ class Cluster(Submitter):
         self._world = World(seed, conditions=Conditions(peers=peers), trace=self._trace)
         if start is not None:
             self._world.wall_start_ms = _start_ms(start)
-        for host in self._world.hosts.values():
-            host.zones = load_zone
+        for peer_host in self._world.hosts.values():
+            peer_host.zones = load_zone
         self._registry = HandlerRegistry(_builtin_handlers())
         self._hooks = HookRunner(self._registry.hooks)
         self._workers: list[LockstepWorkers] = []
         self._world.make_work = self._make_workers
+        self._servers = SimulatedServers(self._world)
         self._advertise_handlers()
         self._external = ExternalSystems(self._world, self._record)
         self._ledgers: dict[str, Ledger] = {}
-        self._client = FixtureClient(self._world, self._registry)
-        self.groups = SimulatedGroups(self._world, self._client, self._advance_for_groups)
-        """Task groups and sagas, like `client.groups`."""
         self._guarantees = GuaranteeChecker(self._world)
         self._down: dict[str, list[ActiveFault]] = {}
         """The active crash faults of each peer."""
         self._chaos: list[ChaosInjector] = []
         self._is_started = False
-        super().__init__(self, {}, None)
+        self._peer_clients: dict[str, Client] = {}
+        self._driver = Driver(self._world, self._external, self._ensure_started, self._reap_workers)
+        host = ClientHost(self._world, self._servers, self._driver)
+        super().__init__(host, host.all_peers)
 
     def register(self, *handlers: Definition | ModuleType) -> None:
         """Register handlers and hooks on every peer. `builtin.echo`, `noop`, `sleep` and `fail` are always available.
@@ -124,32 +143,43 @@ class Cluster(Submitter):
             declared=self._registry.declarations(),
             versions=self._registry.versions(),
         )
+        self._servers.declarations.update((declared.name, declared) for declared in self._world.info.declared)
         for host in self._world.hosts.values():
             if host.peer is not None:
                 host.peer.describe(self._world.info)
                 self._world.wake(host.id)
 
-    def submit_tasks(self, tasks: Iterable[Mapping[str, Any]], via: str | None) -> list[Handle[Any]]:
-        """Submit task requests atomically through a given peer.
+    def connect(self, *peers: str, **options: Any) -> Client:
+        """Create another client of this cluster, with its own sessions and locks.
+
+        Closing that client does not affect the cluster, so pass it to code that closes its client.
 
         Args:
-            tasks: Task requests.
-            via: Peer ID, or None for any peer.
+            *peers: IDs of the peers that the client may use. Defaults to all peers.
+            **options: Arguments of `quorate.Client` other than endpoints and credentials, such as `timeout`.
 
         Returns:
-            One handle per task, in order.
+            A client that works in virtual time.
         """
-        self._external.require_test_thread("submit")
-        self._ensure_started()
-        if via is not None:
-            self._check_peers((via,))
-        accepted = self._client.submit(tasks, via)
-        for task in accepted:
-            self._trace.record(self.now, "submit", via or "", task=task.id, key=task.key, handler=task.handler)
-        return [Handle(self, task.id, task.key) for task in accepted]
+        if peers:
+            self._check_peers(peers)
+        return SimulatedClient(self._host, peers or self._host.all_peers, **options)
+
+    def via(self, peer: str) -> Client:
+        """Get a client that uses only one peer, as in `cluster.via("a").submit(...)`.
+
+        Args:
+            peer: Peer ID.
+
+        Returns:
+            The same client on every call for that peer.
+        """
+        if peer not in self._peer_clients:
+            self._peer_clients[peer] = self.connect(peer)
+        return self._peer_clients[peer]
 
     def info(self, task: str) -> TaskInfo:
-        """Read a task from the most up-to-date running peer, without advancing time.
+        """Read a task from the most up-to-date running peer. Unlike `task`, this takes no time and needs no quorum.
 
         Args:
             task: Task ID.
@@ -160,10 +190,14 @@ class Cluster(Submitter):
         Raises:
             NotFoundError: No running peer has the task.
         """
-        return self._client.info(TaskId(task))
+        for peer in self._replicas():
+            found = peer.find(TaskId(task))
+            if found is not None:
+                return tasks_api.GET.decode(encode(render_task(found, peer.machine)))
+        raise NotFoundError(404, {"detail": f"task {task} not found on any running peer"})
 
     def value(self, key: str, namespace: str = "default") -> Any:
-        """Read the key-value store, without advancing time.
+        """Read a key from the most up-to-date running peer. Unlike `kv.get`, this takes no time and needs no quorum.
 
         Args:
             key: Key to read.
@@ -171,46 +205,20 @@ class Cluster(Submitter):
 
         Returns:
             The value, or None if the key does not exist.
-        """
-        return self._client.value(namespace, key)
-
-    def checkpoints(self, task: str) -> list[Any]:
-        """Read a task's checkpoints, without advancing time.
-
-        Args:
-            task: Task ID.
-
-        Returns:
-            The retained states, newest first.
-        """
-        return self._client.checkpoints(TaskId(task))
-
-    def cancel(self, task: str, reason: str = "") -> None:
-        """Cancel a task.
-
-        Args:
-            task: Task ID.
-            reason: Explanation to record with the task.
 
         Raises:
-            NotFoundError: The task does not exist.
-            ConflictError: The task has already succeeded or failed.
+            ConnectError: No peer is running.
         """
-        self._external.require_test_thread("cancel")
-        self._client.cancel(TaskId(task), reason)
+        replicas = self._replicas()
+        if not replicas:
+            raise ConnectError("no peer is running")
+        found = replicas[0].machine.kv.value(namespace, key)
+        return None if found is None else msgspec.json.decode(found.value)
 
-    def wait(self, task: str, timeout: float = DEFAULT_TIMEOUT_S) -> bool:
-        """Advance time until a task finishes.
-
-        Args:
-            task: Task ID.
-            timeout: Virtual seconds to wait.
-
-        Returns:
-            Whether the task finished in time.
-        """
-        self._external.require_test_thread("wait")
-        return self._advance(lambda: self._client.has_ended(TaskId(task)), timeout)
+    def _replicas(self) -> list[Peer]:
+        """Return the running peers, starting with the one that has applied the most log entries."""
+        peers = [host.peer for host in self._world.live() if host.peer is not None]
+        return sorted(peers, key=lambda peer: -peer.machine.index)
 
     @property
     def now(self) -> float:
@@ -222,44 +230,82 @@ class Cluster(Submitter):
         """The simulated date and time in UTC. Handlers read it with `quorate.current().now()`."""
         return datetime.fromtimestamp((self._world.wall_start_ms + int(self.now * 1000)) / 1000, UTC)
 
-    def run(self, seconds: float) -> None:
-        """Advance virtual time.
+    @property
+    def wait_limit(self) -> float:
+        """Virtual seconds after which a client call without a timeout raises `WaitLimitError`. Defaults to 600.
+
+        The limit makes a test fail instead of waiting forever, for example for the result of a held task.
+        """
+        return self._driver.wait_limit_s
+
+    @wait_limit.setter
+    def wait_limit(self, seconds: float) -> None:
+        if not MIN_WAIT_LIMIT_S <= seconds < math.inf:
+            raise ValueError(f"wait_limit: got {seconds!r}, expected at least {MIN_WAIT_LIMIT_S:g} virtual seconds")
+        self._driver.wait_limit_s = seconds
+
+    @overload
+    def run(self, seconds: float | timedelta, /) -> None: ...
+    @overload
+    def run(self, handler: TypedHandler[P, Coroutine[Any, Any, R]], /, *args: P.args, **kwargs: P.kwargs) -> R: ...
+    @overload
+    def run(self, handler: TypedHandler[P, R], /, *args: P.args, **kwargs: P.kwargs) -> R: ...
+    @overload
+    def run(self, handler: RequestFactory[P], /, *args: P.args, **kwargs: P.kwargs) -> Any: ...
+    @overload
+    def run(self, handler: str, /, *args: Any, **kwargs: Any) -> Any: ...
+    def run(self, target: Any, /, *args: Any, **kwargs: Any) -> Any:
+        """Advance virtual time by a duration or, given a handler, run a task as `Client.run` does.
 
         Args:
-            seconds: Virtual seconds to simulate.
+            target: Virtual seconds or a `timedelta` to simulate, or a handler or its name.
+            *args: Positional arguments for the handler.
+            **kwargs: Keyword arguments for the handler.
+
+        Returns:
+            The handler's return value, or None for a duration.
 
         Raises:
             HandlerStuckError: A handler blocked or computed for too long in real time.
             Violation: The cluster broke one of its guarantees.
         """
+        if not isinstance(target, int | float | timedelta):
+            return super().run(target, *args, **kwargs)
         self._external.require_test_thread("run")
+        seconds = target.total_seconds() if isinstance(target, timedelta) else target
+        if args or kwargs:
+            raise TypeError(f"cluster.run({target!r}) advances time and takes no further arguments")
         if not 0 <= seconds <= RUN_MAX_S:
             raise ValueError(f"seconds: got {seconds!r}, expected 0 to {RUN_MAX_S:g} virtual seconds")
-        self._advance(_never, seconds)
+        self._driver.wait(_never, seconds)
+        return None
 
     def run_until(self, condition: Callable[[], bool], timeout: float = DEFAULT_TIMEOUT_S) -> None:
         """Advance virtual time until a condition holds.
 
         Args:
-            condition: A predicate without side effects.
+            condition: A predicate without side effects. It is checked after every simulated event or, if it calls the
+                cluster as `handle.done()` does, every 0.1 virtual seconds.
             timeout: Virtual seconds to wait.
 
         Raises:
             TimeoutError: The condition did not become true in time.
         """
         self._external.require_test_thread("run_until")
-        if not self._advance(condition, timeout):
+        world, next_check = self._world, 0.0
+
+        def is_met() -> bool:
+            nonlocal next_check
+            before = world.now
+            if before < next_check:
+                return False
+            result = condition()
+            if world.now > before:
+                next_check = world.now + POLL_INTERVAL_S
+            return result
+
+        if not self._driver.wait(is_met, timeout) and not condition():
             raise TimeoutError(f"the condition was not met within {timeout:g} virtual seconds")
-
-    def _advance_for_groups(self, condition: Callable[[], bool], seconds: float) -> bool:
-        self._external.require_test_thread("groups")
-        return self._advance(condition, seconds)
-
-    def _advance(self, condition: Callable[[], bool], seconds: float) -> bool:
-        self._ensure_started()
-        satisfied = self._world.run_until(condition, seconds)
-        self._reap_workers()
-        return satisfied
 
     def _ensure_started(self) -> None:
         if self._is_started:
@@ -546,7 +592,7 @@ class Cluster(Submitter):
             self._guarantees.check()
 
     def close(self) -> None:
-        """Stop all running handlers, and then run the stop hooks.
+        """Stop all running handlers and all clients, and then run the stop hooks.
 
         Raises:
             HandlerStuckError: A handler could not be stopped.
@@ -556,6 +602,8 @@ class Cluster(Submitter):
             for workers in pools:
                 workers.kill_all()
         finally:
+            self._host.loop.close()
+            self._servers.close()
             self._hooks.stop()
 
     @property
@@ -567,8 +615,8 @@ class Cluster(Submitter):
         """Return a readable log of the submissions, task attempts, recorded side effects and faults so far."""
         return format_transcript(self._trace.events)
 
-    def __enter__(self) -> "Cluster":
-        return self
+    def __repr__(self) -> str:
+        return f"<simulated cluster of {len(self.peers)} peers, seed {self.seed}>"
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None

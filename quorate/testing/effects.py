@@ -82,6 +82,7 @@ class ExternalSystems:
         self._record = record
         self._entropy = world.stream("outside")
         self._thread = threading.get_ident()
+        self._turn = threading.RLock()
         self._current_caller: VirtualContext | None = None
         """The attempt whose external call is executing."""
         self._actions: dict[str | None, list[Action]] = {}
@@ -162,18 +163,38 @@ class ExternalSystems:
 
     def _caller(self) -> VirtualContext | None:
         """Return the calling handler's context, or None on the test's thread."""
-        if threading.get_ident() == self._thread:
-            return None
-        try:
-            context = current()
-        except NoContextError:
-            context = None
-        if not isinstance(context, VirtualContext):
+        context = self.handler_context()
+        if context is None and threading.get_ident() != self._thread:
             raise WrongThreadError(
                 "only the test and its handlers may use a simulated cluster; threads that a handler "
                 "starts do not run in virtual time, so replace them with fakes"
             )
         return context
+
+    def handler_context(self) -> VirtualContext | None:
+        """Return the calling handler's context, or None if the caller is not a handler."""
+        if threading.get_ident() == self._thread:
+            return None
+        try:
+            context = current()
+        except NoContextError:
+            return None
+        return context if isinstance(context, VirtualContext) else None
+
+    @contextmanager
+    def as_test_thread(self) -> Iterator[None]:
+        """Let the calling thread act as the test's thread. Raise `WrongThreadError` if another one is doing so."""
+        if not self._turn.acquire(blocking=False):
+            raise WrongThreadError(
+                "another thread is advancing this simulated cluster; use it from one thread at a time, and not from "
+                "threads that a handler starts"
+            )
+        previous, self._thread = self._thread, threading.get_ident()
+        try:
+            yield
+        finally:
+            self._thread = previous
+            self._turn.release()
 
     @contextmanager
     def _on_behalf_of(self, context: VirtualContext) -> Iterator[None]:

@@ -1,4 +1,4 @@
-"""The asyncio event loop of a simulated peer process.
+"""The asyncio event loop of a simulated process: a peer, or the test's clients.
 
 Invariants:
 - The loop has no thread and no selector. The simulation runs its callbacks, and its timers follow the host's clock.
@@ -13,6 +13,7 @@ from contextlib import contextmanager
 from contextvars import Context
 from typing import Any, TypeVar, TypeVarTuple
 
+from quorate.netsim.world.clock import VirtualClock
 from quorate.netsim.world.host import SimHost
 from quorate.netsim.world.world import World
 
@@ -21,18 +22,21 @@ Ts = TypeVarTuple("Ts")
 
 
 class ProcessLoop(asyncio.BaseEventLoop):
-    def __init__(self, world: World, host: SimHost) -> None:
+    """An event loop on the given host, or with None on a host that has a perfect clock and never freezes."""
+
+    def __init__(self, world: World, host: SimHost | None) -> None:
         super().__init__()
         self.set_debug(False)
         self._world = world
         self._host = host
+        self._clock = VirtualClock(world) if host is None else host.clock
         self._callbacks: deque[asyncio.Handle] = deque()
         self._is_scheduled = False
         self._is_stopped = False
         self._error: BaseException | None = None
 
     def time(self) -> float:
-        return self._host.clock.monotonic()
+        return self._clock.monotonic()
 
     def call_soon(
         self, callback: Callable[[*Ts], object], *args: *Ts, context: Context | None = None
@@ -46,13 +50,13 @@ class ProcessLoop(asyncio.BaseEventLoop):
     ) -> asyncio.TimerHandle:
         handle = asyncio.TimerHandle(when, callback, args, self, context)
         if not self._is_stopped:
-            self._world.after(self._host.clock.world_time(when) - self._world.now, self._enqueue, handle)
+            self._world.after(self._clock.world_time(when) - self._world.now, self._enqueue, handle)
         return handle
 
     def call_exception_handler(self, context: dict[str, Any]) -> None:
         if "handle" in context:
-            self._error = self._error or context["exception"]
-        elif not self._is_stopped:
+            self._error = context["exception"]
+        elif "exception" in context and not self._is_stopped:
             super().call_exception_handler(context)
 
     def is_running(self) -> bool:
@@ -66,9 +70,13 @@ class ProcessLoop(asyncio.BaseEventLoop):
         if self._is_stopped:
             return
         self._is_stopped = True
-        for task in asyncio.all_tasks(self):
-            task.cancel()
-        self._run_callbacks()
+        while tasks := asyncio.all_tasks(self):
+            for task in tasks:
+                task.cancel()
+            self.run_pending()
+
+    def __del__(self) -> None:
+        """Do nothing, because the loop holds no operating system resources."""
 
     def _enqueue(self, handle: asyncio.Handle) -> None:
         if handle.cancelled():
@@ -81,23 +89,24 @@ class ProcessLoop(asyncio.BaseEventLoop):
     def _step(self) -> None:
         if self._is_stopped:
             return
-        if self._host.frozen:
+        if self._host is not None and self._host.frozen:
             self._host.held_inputs.append((lambda _peer: self._step(), self._host.boot_id))
             return
-        self._run_callbacks()
-        self._is_scheduled = bool(self._callbacks)
-        if self._callbacks:
-            self._world.after(0.0, self._step)
-        error, self._error = self._error, None
-        if error is not None:
-            raise error
+        self._is_scheduled = False
+        self.run_pending()
 
-    def _run_callbacks(self) -> None:
+    def run_pending(self) -> None:
+        """Run callbacks until none is ready, without advancing the simulation."""
+        if not self._callbacks:
+            return
         with switch_loop(self):
-            while self._callbacks and (self._error is None or self._is_stopped):
+            while self._callbacks:
                 handle = self._callbacks.popleft()
                 if not handle.cancelled():
                     handle._run()
+                error, self._error = self._error, None
+                if error is not None and not self._is_stopped:
+                    raise error
 
 
 @contextmanager

@@ -98,7 +98,7 @@ class SimulatedServers:
         on_change: Callable[[], None],
     ) -> Exchange:
         """Send a request on a new connection. `on_change` is called whenever the returned exchange changes."""
-        fields = {**headers, "Host": "localhost", "Authorization": f"Bearer {TOKEN}", "Content-Length": len(body)}
+        fields = {**headers, "Host": "localhost", "Content-Length": len(body)}
         lines = "".join(f"{name}: {value}\r\n" for name, value in fields.items())
         # An HTTP/1.0 response has no chunked encoding, and it ends when the connection closes.
         data = f"{method} {target} HTTP/1.0\r\n{lines}\r\n".encode() + body

@@ -9,14 +9,14 @@ import pytest
 
 import quorate
 from quorate.netsim.scenario.scenario import MAX_PEERS
-from quorate.testing import Cluster, Handle
+from quorate.testing import Cluster
 from tests.quorate.testing import shop
 
 
 def test_handler_runs_and_returns_result(cluster: Cluster) -> None:
     cluster.register(shop)
     assert cluster.submit(shop.double, 21).result() == 42
-    typed: Handle[int] = cluster.submit(shop.double, n=2)
+    typed: quorate.Handle[int] = cluster.submit(shop.double, n=2)
     assert typed.result() == 4
 
 
@@ -157,11 +157,13 @@ def test_validation_matches_http_api(cluster: Cluster) -> None:
     assert "shop.nobody" not in cluster.transcript()
 
 
-def test_wait_timeout_reports_task_state(cluster: Cluster) -> None:
+def test_waits_time_out_in_virtual_time(cluster: Cluster) -> None:
     cluster.register(shop)
     handle = cluster.submit(shop.wait, 100.0)
-    with pytest.raises(TimeoutError, match=r"running, attempt 1 on [abc]"):
+    submitted = cluster.now
+    with pytest.raises(TimeoutError, match="did not finish within 5 s"):
         handle.result(timeout=5)
+    assert cluster.now == pytest.approx(submitted + 5)
     with pytest.raises(TimeoutError, match="was not met"):
         cluster.run_until(lambda: False, timeout=1)
 
@@ -180,7 +182,7 @@ def test_async_handlers_use_virtual_time(cluster: Cluster) -> None:
 
     cluster.register(fan_out)
     started = cluster.now
-    handle: Handle[list[int]] = cluster.submit(fan_out, 4)
+    handle: quorate.Handle[list[int]] = cluster.submit(fan_out, 4)
     assert handle.result() == [0, 1, 4, 9]
     assert 4 <= cluster.now - started < 5
     assert [effect.data["k"] for effect in cluster.effects("part")] == [0, 1, 2, 3]

@@ -67,7 +67,7 @@ def test_handler_must_use_call_external_method_to_control_the_simulated_cluster(
 
     @quorate.task("t.control_cluster")
     def control_cluster() -> None:
-        for misuse in (lambda: cluster.run(1), cluster.heal, lambda: cluster.submit("builtin.noop")):
+        for misuse in (lambda: cluster.run(1), cluster.heal, lambda: cluster.kill("a")):
             try:
                 misuse()
             except WrongThreadError as error:
