@@ -65,25 +65,11 @@ def all_checkers(world: World, record: ClientRecord) -> list[Checker]:
     Checkers run in list order. `ProgressTracker` and `MergedEventLog` come first, because they record what changed in
     each iteration of a peer's event loop, and the other checkers read that record.
     """
-    progress, logs, disks = ProgressTracker(), DurableLogs(world), DiskTracker()
+    progress, logs = ProgressTracker(), DurableLogs(world)
     event_log, commits = MergedEventLog(progress), CommitTracker(progress, logs)
     ledger = Ledger(progress, event_log, logs, commits)
     return [
-        progress,
-        event_log,
-        LogMatching(logs),
-        commits,
-        FlushedMajority(progress, logs),
-        OneLeader(progress),
-        LeaderCompleteness(progress, logs, commits),
-        VotersOverlap(world, logs, disks),
-        VotersCaughtUp(world, logs, commits, disks),
-        EqualStates(progress),
-        FullStates(world, progress),
-        IncreasingFences(world, event_log),
-        OneHolder(event_log),
-        WithdrawnNeverStarted(world, event_log),
-        OneResult(world, event_log, record),
+        *_core_checkers(world, record, progress, event_log, logs, commits),
         RetriesEnforced(event_log),
         DependencyOrder(event_log),
         ValidStart(world, progress, event_log),
@@ -115,6 +101,54 @@ def all_checkers(world: World, record: ClientRecord) -> list[Checker]:
         *island_checkers(world, record),
         OfflineResultsAccounted(world, ledger),
         ConflictResolutionChecker(world, ledger),
+    ]
+
+
+def _core_checkers(
+    world: World,
+    record: ClientRecord,
+    progress: ProgressTracker,
+    event_log: MergedEventLog,
+    logs: DurableLogs,
+    commits: CommitTracker,
+) -> list[Checker]:
+    """Create the checkers for Raft, fencing tokens and results."""
+    disks = DiskTracker()
+    return [
+        progress,
+        event_log,
+        LogMatching(logs),
+        commits,
+        FlushedMajority(progress, logs),
+        OneLeader(progress),
+        LeaderCompleteness(progress, logs, commits),
+        VotersOverlap(world, logs, disks),
+        VotersCaughtUp(world, logs, commits, disks),
+        EqualStates(progress),
+        FullStates(world, progress),
+        IncreasingFences(world, event_log),
+        OneHolder(event_log),
+        WithdrawnNeverStarted(world, event_log),
+        OneResult(world, event_log, record),
+    ]
+
+
+def application_checkers(world: World) -> list[Checker]:
+    """Create the checkers that hold for any use of the cluster, such as a test of an application.
+
+    The other checkers model only what the simulator's own workloads do. For example, they assume that every schedule
+    has a fixed interval, so they would report false violations for other requests.
+    """
+    progress, logs = ProgressTracker(), DurableLogs(world)
+    event_log, commits = MergedEventLog(progress), CommitTracker(progress, logs)
+    return [
+        *_core_checkers(world, ClientRecord(), progress, event_log, logs, commits),
+        ValidStart(world, progress, event_log),
+        LeaseSafety(world, event_log),
+        NoFalseAlarm(),
+        ReplicasConverge(world),
+        HistoriesEqual(world),
+        Ledger(progress, event_log, logs, commits),
     ]
 
 
@@ -159,5 +193,6 @@ __all__ = [
     "ClientRecord",
     "InvariantMonitor",
     "all_checkers",
+    "application_checkers",
     "checkers_for_partial_run",
 ]

@@ -1,9 +1,10 @@
 """Check the cluster's guarantees during and after a test.
 
-All of the simulator's invariant checks apply, except that a test may leave tasks unfinished.
+The checks cover Raft, leases, fencing tokens, results and the convergence of replicas. A test may leave tasks
+unfinished.
 """
 
-from quorate.netsim.checkers import ClientRecord, InvariantMonitor, checkers_for_partial_run
+from quorate.netsim.checkers import InvariantMonitor, application_checkers
 from quorate.netsim.scenario.violation import Violation
 from quorate.netsim.world.world import World
 
@@ -11,7 +12,7 @@ from quorate.netsim.world.world import World
 class GuaranteeChecker:
     def __init__(self, world: World) -> None:
         self._world = world
-        self._watch = InvariantMonitor(world, checkers_for_partial_run(world, ClientRecord()))
+        self._watch = InvariantMonitor(world, application_checkers(world))
         world.watchers.append(self._watch.step)
 
     def all_peers_ready(self) -> bool:

@@ -121,6 +121,7 @@ class LockstepWorkers:
         handler = self._registry.get(run.attempt.handler, run.attempt.version)
         assert handler is not None  # `start` found it, and handlers are never unregistered
         run.context.started_at = run.clock.monotonic()
+        run.context.hooks = self._registry.hooks
         run.outcome = invoke_handler(handler, run.attempt, run.context, RESULT_MAX_BYTES)
 
     def _finish(self, run: VirtualAttempt, outcome: AttemptOutcome) -> None:

@@ -86,7 +86,7 @@ def test_wait_times_out_in_virtual_time(ready: Cluster) -> None:
 
 def test_missing_group_raises_not_found(ready: Cluster) -> None:
     ready.run(1)
-    with pytest.raises(NotFoundError, match="group .* not found"):
+    with pytest.raises(NotFoundError, match=r"group .* not found"):
         ready.groups.get("01ARZ3NDEKTSV4RRFFQ69G5FAV")
 
 

@@ -1,0 +1,400 @@
+"""Tests that every operation of `quorate.Client` works on a simulated cluster, and does so reproducibly.
+
+If `test_scenarios_call_every_client_operation` fails, call the new operation in one of the scenarios.
+"""
+
+import inspect
+import sys
+from collections.abc import Callable, Iterator
+from typing import Any
+
+import pytest
+
+import quorate
+from quorate.client.coordination.grants import GrantBase
+from quorate.client.runner import BlockingWrapper
+from quorate.testing import Cluster, UnsupportedOperationError
+from quorate.testing.client import UNSUPPORTED, SimulatedClient
+
+Scenario = Callable[[Cluster], None]
+SCENARIOS: list[Scenario] = []
+
+
+def scenario(function: Scenario) -> Scenario:
+    SCENARIOS.append(function)
+    return function
+
+
+@quorate.task("parity.double")
+def double(n: int) -> int:
+    return 2 * n
+
+
+@quorate.task("parity.total")
+def total(numbers: list[int]) -> int:
+    return sum(numbers)
+
+
+@quorate.task("parity.fail_once")
+def fail_once() -> str:
+    if quorate.current().attempt == 1:
+        quorate.current().checkpoint("first")
+        quorate.current().checkpoint("second")
+        raise quorate.Fail("first attempt")
+    return str(quorate.current().restored)
+
+
+@quorate.task("parity.consume")
+def consume() -> int:
+    return sum(quorate.current().work_items())
+
+
+@quorate.task("parity.flag")
+def read_flag() -> bool:
+    return quorate.current().flag("beta")
+
+
+@quorate.task("parity.stock", idempotent=True)
+def count_stock() -> int:
+    quorate.current().sleep(10)
+    return quorate.current().attempt
+
+
+def held(n: int) -> dict[str, Any]:
+    return double.options(held=True).request(n)
+
+
+@scenario
+def submissions(cluster: Cluster) -> None:
+    assert cluster.run(double, 1) == cluster.run_task(double.request(1)) == 2
+    assert list(cluster.map(double, range(3))) == [0, 2, 4]
+    assert cluster.options(priority=5).submit(double, 2).result() == 4
+    assert quorate.gather(cluster.submit_many([double.request(1), double.request(2)]), timeout=5) == [2, 4]
+    handle = cluster.submit_task(held(3))
+    assert (handle.state, handle.done(), handle.info().id) == ("held", False, handle.id)
+    assert cluster.why(handle.id).state == "held"
+    assert handle.placement().id == cluster.placement(handle.id).id == handle.id
+    cluster.ready(handle.id)
+    assert cluster.handle(handle.token).result() == cluster.task_handle(handle.id).future().result().result == 6
+    assert len(cluster.timeline(handle.id)) >= 3
+    first, second = cluster.submit_stream([held(1), held(2)])
+    assert first.cancel()
+    assert cluster.cancel(second.id).state == cluster.task(first.id).state == "cancelled"
+    assert [task.id for task in cluster.tasks(state="cancelled")] == [second.id, first.id]
+
+
+@scenario
+def retries_and_checkpoints(cluster: Cluster) -> None:
+    handle = cluster.submit(fail_once)
+    assert isinstance(handle.exception(), quorate.TaskFailedError)
+    newest, oldest = cluster.checkpoints(handle.id)
+    assert (newest.state, oldest.state) == ("second", "first")
+    cluster.restore(handle.id, oldest.checkpoint)
+    cluster.retry(handle.id)
+    assert cluster.task_handle(handle.id).result() == "first"
+
+
+@scenario
+def events(cluster: Cluster) -> None:
+    handle = cluster.options(delay=2).submit(double, 1)
+    event = next(cluster.events(state="succeeded"))
+    assert event.data["task"] == handle.id
+
+
+@scenario
+def bulk_actions(cluster: Cluster) -> None:
+    waiting = cluster.submit_many([held(1), held(2)])
+    failed = cluster.submit(fail_once)
+    failed.exception()
+    assert cluster.bulk.preview("cancel", state="held").matched == 2
+    cluster.bulk.set_priority(7, state="held")
+    assert waiting[0].info().priority == 7
+    cluster.bulk.cancel(state="held")
+    cluster.bulk.retry(handler="parity.fail_once")
+    assert cluster.task_handle(failed.id).result() == "second"
+    cluster.bulk.purge(state="cancelled")
+    assert list(cluster.tasks(state="cancelled")) == []
+
+
+@scenario
+def groups(cluster: Cluster) -> None:
+    groups = cluster.groups
+    assert groups.sequential([double.request(1), double.request(2)]).wait().outcome == "done"
+    assert groups.pipelined([1], [double, double]).wait().outcome == "done"
+    assert groups.map_reduce([1, 2, 3], map=double, reduce=total).result() == 12
+    pool = groups.worker_pool(consume, [1], open=True)
+    pool.add_items([2])
+    pool.close()
+    assert pool.wait().outcome == "done"
+    growing = groups.parallel([double.request(1)], open=True)
+    growing.add([held(2)])
+    assert len(growing.members()) == growing.info().members == 2
+    assert growing.progress() < 100
+    assert "parity.double" in growing.graph()
+    growing.cancel()
+    assert groups.handle(growing.id).wait().outcome == groups.get(growing.id).outcome == "cancelled"
+    undo = {"handler": "builtin.fail", "args": {"times": 100}, "retries": 0}
+    saga = groups.saga([quorate.step(double.request(1), compensate=undo), fail_once.request()])
+    assert saga.wait().outcome is None
+    saga.retry()
+    assert saga.wait().outcome is None
+    assert saga.resolve().outcome is not None
+    groups.submit({"mode": "parallel", "tasks": [double.request(1)]})
+    assert len(list(groups.list())) == 7
+
+
+@scenario
+def schedules(cluster: Cluster) -> None:
+    schedules = cluster.schedules
+    schedules.set("nightly", "30 2 * * *", double.request(4), zone="Europe/Berlin")
+    assert [schedule.name for schedule in schedules.list()] == [schedules.get("nightly").name] == ["nightly"]
+    assert len(schedules.next("nightly", 2)) == 2
+    assert schedules.pause("nightly").paused
+    assert not schedules.resume("nightly").paused
+    handle = schedules.trigger("nightly")
+    assert handle is not None
+    assert handle.result() == 8
+    schedules.delete("nightly")
+    assert not schedules.list()
+
+
+@scenario
+def key_values(cluster: Cluster) -> None:
+    version = cluster.kv.put("stock", 1, keep_versions=1)
+    assert cluster.kv.increment("stock", 2) == cluster.kv.get("stock").value == cluster.value("stock") == 3
+    assert [previous.value for previous in cluster.kv.previous_versions("stock")] == [1]
+    with pytest.raises(quorate.RequestRejectedError):
+        cluster.kv.put("stock", 0, expect=version)
+    cluster.kv.delete("stock")
+    cluster.kv.put("offer", True, ttl=5)
+    assert [entry.key for entry in cluster.kv.list()] == ["offer"]
+    cluster.run(7)
+    assert list(cluster.kv.list()) == []
+
+
+@scenario
+def configs_and_namespaces(cluster: Cluster) -> None:
+    cluster.configs.set("quick", timeout=70)
+    assert cluster.configs.list() == [cluster.configs.get("quick")]
+    assert cluster.options(config="quick").submit(double, 1).info().timeout == 70
+    cluster.configs.delete("quick")
+    cluster.namespaces.set("shop", closed=True)
+    assert cluster.namespaces.get("shop") in list(cluster.namespaces.list())
+    with pytest.raises(quorate.RequestRejectedError, match="closed"):
+        cluster.options(namespace="shop").submit(double, 1)
+    cluster.namespaces.reset("shop")
+    assert cluster.options(namespace="shop").run(double, 1) == 2
+
+
+@scenario
+def rollouts(cluster: Cluster) -> None:
+    cluster.rollouts.start("beta", kind="flag", percent=100)
+    assert cluster.run(read_flag)
+    cluster.rollouts.rollback("beta")
+    assert not cluster.run(read_flag)
+    cluster.rollouts.start("beta", kind="flag", percent=1)
+    cluster.rollouts.promote("beta")
+    assert cluster.run(read_flag)
+    assert [rollout.name for rollout in cluster.rollouts.list()] == [cluster.rollouts.get("beta").name]
+    cluster.rollouts.delete("beta")
+
+
+@scenario
+def pauses_and_breakers(cluster: Cluster) -> None:
+    pause = cluster.pause("handler", "parity.double")
+    handle = cluster.submit(double, 1)
+    cluster.run(2)
+    assert (cluster.pauses(), handle.done()) == ([pause], False)
+    cluster.resume("handler", "parity.double")
+    assert handle.result() == 2
+
+    @quorate.task("parity.broken", breaker=quorate.Breaker(failures=1))
+    def broken() -> None:
+        raise ConnectionError
+
+    cluster.register(broken)
+    cluster.submit(broken).exception()
+    assert ("parity.broken", "open") in [(breaker.name, breaker.state) for breaker in cluster.breakers()]
+    cluster.reset_breaker("handler", "parity.broken")
+    assert "open" not in [breaker.state for breaker in cluster.breakers()]
+
+
+@scenario
+def maintenance(cluster: Cluster) -> None:
+    operations = cluster.operations
+    assert cluster.cluster().leader == cluster.leader
+    assert len(cluster.endpoints) == 3
+    assert "/v1/tasks" in cluster.openapi()["paths"]
+    follower = next(peer for peer in cluster.peers if peer != cluster.leader)
+    assert operations.transfer_leadership(follower).leader == cluster.leader == follower
+    assert operations.raise_level().level >= 1
+    assert operations.drain(follower).state == "drained"
+    cluster.resume("peer", follower)
+    chunks: list[bytes] = []
+    operations.backup(chunks.append)
+    assert chunks
+    assert not operations.join_tokens()
+    with pytest.raises(quorate.NotFoundError):
+        operations.revoke_join_token("abcdefgh")
+    cluster.kill(follower)
+    cluster.run(8)
+    assert [failure.peer for failure in operations.failures()] == [follower]
+
+
+@scenario
+def unsupported_operations(cluster: Cluster) -> None:
+    calls: dict[str, Callable[[], object]] = {
+        "add_member": lambda: cluster.add_member("d"),
+        "remove_member": lambda: cluster.remove_member("a"),
+        "operations.create_join_token": cluster.operations.create_join_token,
+    }
+    assert calls.keys() == UNSUPPORTED.keys()
+    for name, call in calls.items():
+        with pytest.raises(UnsupportedOperationError, match=f"{name} is not available in a simulated cluster"):
+            call()
+
+
+@scenario
+def partitions(cluster: Cluster) -> None:
+    handle = cluster.options(on_partition="continue", on_conflict="ask").submit(count_stock)
+    cluster.run(1)
+    peer = handle.info().peer
+    assert peer is not None
+    isolated = cluster.via(peer)
+    with cluster.partition(peer):
+        cluster.run(20)
+        kept, dropped = (isolated.outbox.put(double.request(n)) for n in (1, 2))
+        isolated.outbox.delete(dropped.number)
+        assert isolated.island == (peer,)
+        assert isolated.outbox.get(kept.number) in isolated.outbox.list()
+        assert isolated.reconciliations.pending_upload().pending_uploads == 1
+    cluster.run(10)
+    assert cluster.task_handle(kept.ids[0]).result() == 2
+    reconciliations = cluster.reconciliations
+    (upload,), (conflict,) = reconciliations.list(), reconciliations.conflicts()
+    assert (reconciliations.get(upload.id).peer, reconciliations.conflict(conflict.id).task) == (peer, handle.id)
+    reconciliations.resolve(conflict.id, "cluster")
+    assert not reconciliations.conflicts(phase="open")
+
+
+@scenario
+def locks(cluster: Cluster) -> None:
+    with cluster.connect() as other, cluster.lock("door", ttl=2) as grant:
+        cluster.run(10)
+        assert (grant.lost, grant.has_ended, grant.fences) == (False, False, {"door": grant.fence})
+        assert cluster.now < grant.trusted_until <= cluster.now + 2
+        assert list(cluster.locks()) == [other.lock("door").info()]
+        with pytest.raises(quorate.ConflictError):
+            other.lock("door").acquire(wait=1)
+        other.semaphore("pool", 1).acquire()
+    cluster.semaphore("pool", 1).acquire(wait=0).release()
+    turn = cluster.ring("token").acquire()
+    assert cluster.ring("token").force_release("test") == [turn.fence]
+    cluster.run_until(lambda: turn.lost)
+    limiter, started = cluster.limiter("api", 1, per=2, burst=1), cluster.now
+    for _ in range(3):
+        limiter.acquire()
+    assert cluster.now - started == pytest.approx(4, abs=0.5)
+
+
+@scenario
+def elections(cluster: Cluster) -> None:
+    election, workers = cluster.election("primary", value="old"), cluster.membership("workers", member="w1")
+    leadership = election.campaign()
+    leadership.proclaim("new")
+    leader = election.leader()
+    assert leader is not None
+    assert (leader.value, next(election.observe())) == ("new", leader)
+    workers.join()
+    assert len(workers.members()) == len(next(workers.observe())) == 1
+
+
+@scenario
+def barriers_and_votes(cluster: Cluster) -> None:
+    @quorate.task("parity.arrive")
+    def arrive() -> None:
+        quorate.current().sleep(1)
+        quorate.current().arrive("start", 2)
+
+    cluster.register(arrive)
+    cluster.submit(arrive)
+    assert cluster.barrier("start", 2).wait().state == "passed"
+    phase = cluster.barrier("phase", 1, style="double")
+    phase.wait()
+    phase.leave()
+    latch = cluster.latch("loaded", 2)
+    latch.count_down("first")
+    assert not latch.wait(1)
+    assert [found.present for found in cluster.barriers(kind="latch")] == [latch.info().present] == [1]
+    latch.release("passed")
+    assert latch.wait(1)
+    vote = cluster.vote("deploy")
+    vote.propose("v2", ["ann", "bob", "eve"])
+    vote.cast("ann", "yes")
+    assert [found.name for found in cluster.votes()] == [vote.info().name] == ["deploy"]
+    assert vote.close().state == vote.result().state != "open"
+
+
+def run_scenario(function: Scenario, cluster: Cluster) -> None:
+    cluster.register(sys.modules[__name__])
+    function(cluster)
+
+
+@pytest.mark.parametrize("function", SCENARIOS, ids=lambda function: function.__name__)
+def test_operations_work_in_simulated_cluster(cluster: Cluster, function: Scenario) -> None:
+    run_scenario(function, cluster)
+
+
+def run_all_scenarios() -> list[str]:
+    digests = []
+    for function in SCENARIOS:
+        with Cluster(seed=5) as cluster:
+            run_scenario(function, cluster)
+            digests.append(cluster.digest)
+    return digests
+
+
+@pytest.mark.slow
+def test_same_seed_gives_same_run_of_every_scenario() -> None:
+    assert run_all_scenarios() == run_all_scenarios()
+
+
+def public_operations() -> Iterator[tuple[type, str, Any]]:
+    """Yield the public methods and properties of the blocking client and of every object that it returns."""
+    classes = {*quorate.Client.__mro__, quorate.Handle}
+    pending: list[type] = [BlockingWrapper, GrantBase]
+    while pending:
+        classes.add(found := pending.pop())
+        pending += [subclass for subclass in found.__subclasses__() if not subclass.__name__.startswith("Async")]
+    for cls in classes:
+        for name, member in vars(cls).items():
+            is_operation = inspect.isfunction(member) or isinstance(member, property)
+            if is_operation and not name.startswith("_") and cls.__module__.startswith("quorate.client"):
+                yield cls, name, member
+
+
+def test_scenarios_call_every_client_operation(monkeypatch: pytest.MonkeyPatch) -> None:
+    missing: set[str] = set()
+
+    def track(label: str, function: Any) -> Any:
+        def wrapper(*args: Any, **kwargs: Any) -> Any:
+            missing.discard(label)
+            return function(*args, **kwargs)
+
+        missing.add(label)
+        return wrapper
+
+    for cls, name, member in list(public_operations()):
+        label = f"{cls.__name__}.{name}"
+        tracked = property(track(label, member.fget)) if isinstance(member, property) else track(label, member)
+        monkeypatch.setattr(cls, name, tracked)
+    assert {"Resources.ready", "Schedules.set", "Latch.wait", "Leadership.proclaim", "Handle.result"} <= missing
+    run_all_scenarios()
+    assert sorted(missing) == []
+
+
+def test_cluster_hides_no_attribute_of_client() -> None:
+    with quorate.Client() as client:
+        inherited = {name for name in dir(client) if not name.startswith("__")}
+    overridden = inherited & {*vars(Cluster), *vars(SimulatedClient)} - {"_abc_impl"}
+    assert overridden == {"close", "run", "submit_many", "submit_stream", "_make_runner"}
