@@ -6,6 +6,7 @@ import gc
 import re
 import threading
 from collections.abc import Iterator
+from decimal import Decimal
 from pathlib import Path
 from typing import Any
 
@@ -198,6 +199,18 @@ def test_unique_key_deduplicates_only_while_task_is_pending(cluster: Cluster) ->
     assert options.submit(shop.double, 1).id == first.id
     first.result()
     assert options.submit(shop.double, 1).id != first.id
+
+
+def test_arguments_and_results_keep_their_types(cluster: Cluster) -> None:
+    @quorate.task("t.total")
+    def total(price: Decimal, quantity: int) -> Decimal:
+        return price * quantity
+
+    cluster.register(total)
+    assert cluster.run(total, Decimal("19.99"), 3) == cluster.submit(total, Decimal("59.97"), 1).result()
+    assert cluster.run(total, Decimal("19.99"), 3) == Decimal("59.97")
+    with pytest.raises(quorate.RequestRejectedError, match="quantity"):
+        cluster.submit("t.total", price="1", quantity="three")
 
 
 def test_submit_middleware_applies_to_client_and_to_handlers(cluster: Cluster) -> None:
