@@ -63,6 +63,7 @@ nav:
           - guide/circuit-breakers.md
           - guide/task-configs.md
       - Web frameworks:
+          - guide/django.md
           - guide/fastapi.md
           - guide/client.md
       - Workflows:

@@ -92,11 +92,14 @@ class HandlerRegistry:
     def load(self, module: str) -> None:
         """Import a module and register the handlers and hooks in it and in the submodules that it imports.
 
+        If the module defines a function `__quorate_discover__`, the handlers and hooks that it returns are registered
+        instead. Framework integrations use this to find tasks in other modules.
+
         Raises:
             HandlerModuleError: The import failed, or no handlers or hooks were found.
             DuplicateHandlerError: Two handlers have the same name and version.
         """
-        found = list(_find_handlers(_import_module(module)))
+        found = _load_definitions(module)
         if not found:
             raise HandlerModuleError(
                 module,
@@ -153,9 +156,11 @@ def _check_importable(handler: Handler) -> None:
         )
 
 
-def _import_module(module: str) -> ModuleType:
+def _load_definitions(module: str) -> list[Definition]:
     try:
-        return importlib.import_module(module)
+        imported = importlib.import_module(module)
+        discover = vars(imported).get("__quorate_discover__")
+        return list(_find_handlers(imported) if discover is None else discover())
     # Report any failure in user code with its location, including a call to `sys.exit()`.
     except (Exception, SystemExit) as error:
         raise _module_error(module, error) from error

@@ -1,0 +1,311 @@
+"""The backend for Django's Tasks API, and submission after a transaction commits.
+
+Invariant: a task that is enqueued inside a transaction is submitted only after that transaction has committed.
+"""
+
+import atexit
+import builtins
+import copy
+import re
+import uuid
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from datetime import datetime
+from functools import partial
+from pathlib import PurePath
+from typing import TYPE_CHECKING, Any, ParamSpec
+
+import msgspec
+from django.core import checks
+from django.core.exceptions import ImproperlyConfigured
+from django.db import connections
+from django.utils import timezone
+
+from quorate.api.types import Identifier
+from quorate.client.protocol.tasks import RequestFactory, build_task_request
+from quorate.contrib.django import catalog, payload
+from quorate.contrib.django.api import (
+    BaseTaskBackend,
+    InvalidTask,
+    Task,
+    TaskError,
+    TaskResult,
+    TaskResultDoesNotExist,
+    TaskResultStatus,
+    signals,
+    task_backends,
+)
+from quorate.errors import NotFoundError
+from quorate.scheduling.model.task import State
+from quorate.scheduling.model.ulid import is_task_id
+
+if TYPE_CHECKING:
+    from quorate.api.tasks import TaskInfo
+    from quorate.client.sync import Client
+
+P = ParamSpec("P")
+
+_DEFERRED_ID = re.compile(r"[0-9a-f]{32}")
+_STATUSES = {
+    State.RUNNING: TaskResultStatus.RUNNING,
+    State.SUCCEEDED: TaskResultStatus.SUCCESSFUL,
+    State.FAILED: TaskResultStatus.FAILED,
+    State.CANCELLED: TaskResultStatus.FAILED,
+}
+"""Django's status for each task state. All other states are `READY`."""
+
+
+class BackendOptions(msgspec.Struct, frozen=True, forbid_unknown_fields=True, rename="upper"):
+    """The `OPTIONS` of a backend. None selects the default of `Client`."""
+
+    endpoints: str | tuple[str, ...] | None = None
+    token: str | None = None
+    ca: str | None = None
+    cert: str | None = None
+    key: str | None = None
+    timeout: float | None = None
+    connect_timeout: float | None = None
+    namespace: Identifier = "default"
+    enqueue_on_commit: bool = True
+
+    def __repr__(self) -> str:
+        return "<BackendOptions>"  # Django's error pages show local variables, and the token is a secret.
+
+
+_clients: dict[BackendOptions, "Client"] = {}
+"""One client per configuration. Django creates a backend for every thread, but a client is thread-safe."""
+
+
+class QuorateBackend(BaseTaskBackend):
+    """A backend for Django's Tasks API that runs tasks on a Quorate cluster.
+
+    `enqueue` and `get_result` can raise the same connection and rejection errors as `quorate.Client`.
+    """
+
+    supports_defer = True
+    supports_async_task = True
+    supports_get_result = True
+    supports_priority = True
+
+    def validate_task(self, task: Task) -> None:
+        """Check that the cluster can run a task. Django calls this for every task that it declares or copies."""
+        super().validate_task(task)
+        if problem := catalog.task_problem(task):
+            raise InvalidTask(problem)
+        catalog.add(task)
+
+    def enqueue(self, task: Task, args: Sequence[Any], kwargs: Mapping[str, Any]) -> TaskResult:
+        """Submit a task now, or when the current transaction commits.
+
+        Raises:
+            TypeError: The arguments do not match the function's signature, or are not JSON-serializable.
+            ValueError: An argument is NaN, infinite, or bytes that are not UTF-8.
+        """
+        self.validate_task(task)
+        _check_arguments(task, args, kwargs)
+        result = payload.new_result(task, "", payload.copy_as_json(args), payload.copy_as_json(kwargs))
+        if self._parse_options().enqueue_on_commit and _open_transactions():
+            # The cluster assigns task IDs, but the caller needs an ID before the task is submitted.
+            payload.update_result(result, id=uuid.uuid4().hex)
+            _call_on_commit(partial(self._submit, result))
+        else:
+            self._submit(result)
+        return result
+
+    def _submit(self, result: TaskResult) -> None:
+        options, task, now = self._parse_options(), result.task, timezone.now()
+        request = {
+            "handler": task.module_path,
+            "args": payload.encode_arguments(result, now),
+            "namespace": options.namespace,
+            "queue": task.queue_name,
+            "priority": int(task.priority),
+        }
+        if task.run_after is not None:
+            request["not_before"] = payload.to_aware(task.run_after)
+        if result.id:
+            request["labels"] = {payload.ID_LABEL: result.id}
+        handle = _shared_client(options).submit_task(request)
+        payload.update_result(result, id=result.id or handle.id, enqueued_at=now)
+        signals.task_enqueued.send(type(self), task_result=result)
+
+    def get_result(self, result_id: str) -> TaskResult:
+        """Read the current state of a task from the cluster.
+
+        Raises:
+            TaskResultDoesNotExist: The task has not been submitted, has expired from history or is not a Django task.
+        """
+        options = self._parse_options()
+        client = _shared_client(options)
+        info = _find_task(client, options.namespace, str(result_id))
+        task = None if info is None else catalog.find(info.handler)
+        if info is None or task is None:
+            raise TaskResultDoesNotExist(result_id)
+        result = payload.decode_arguments(task, info.id, info.queue, info.args or {}, self.alias)
+        peers, started_at = _attempts(client, info)
+        payload.update_result(
+            result,
+            status=_STATUSES.get(info.state, TaskResultStatus.READY),
+            enqueued_at=payload.from_aware(info.submitted_at),
+            started_at=payload.from_aware(started_at),
+            last_attempted_at=payload.from_aware(info.started_at),
+            finished_at=payload.from_aware(info.ended_at),
+            errors=_errors(info),
+            worker_ids=peers,
+            _return_value=info.result,
+        )
+        return result
+
+    def check(self, **_kwargs: Any) -> Iterator[checks.CheckMessage]:
+        """Report invalid settings to Django's system check framework, without contacting the cluster."""
+        try:
+            _shared_client(self._parse_options())
+        except ImproperlyConfigured as error:
+            yield checks.Error(str(error), id="quorate.E001")
+        except ValueError as error:
+            yield checks.Error(f"TASKS[{self.alias!r}] has invalid connection settings: {error}", id="quorate.E002")
+        for problem in filter(None, map(catalog.queue_problem, sorted(self.queues))):
+            yield checks.Error(f"TASKS[{self.alias!r}]['QUEUES']: {problem}", id="quorate.E003")
+
+    def _parse_options(self) -> BackendOptions:
+        options = {name: str(value) if isinstance(value, PurePath) else value for name, value in self.options.items()}
+        try:
+            return msgspec.convert(options, BackendOptions)
+        except msgspec.ValidationError as error:
+            names = ", ".join(BackendOptions.__struct_encode_fields__)
+            raise ImproperlyConfigured(
+                f"TASKS[{self.alias!r}]['OPTIONS'] is invalid: {error}; the options are {names}"
+            ) from None
+
+
+def get_client(alias: str | None = None) -> "Client":
+    """Get the client that this process shares between its threads. Do not close it.
+
+    Args:
+        alias: Name of a Quorate backend in the `TASKS` setting. Defaults to the first one. If there is none, the client
+            is configured by the `QUORATE_*` environment variables.
+
+    Returns:
+        The client.
+
+    Raises:
+        ImproperlyConfigured: The alias does not name a Quorate backend, or its options are invalid.
+    """
+    return _shared_client(_options_of(alias))
+
+
+def submit_on_commit(handler: RequestFactory[P], /, *args: P.args, **kwargs: P.kwargs) -> None:
+    """Submit a `@quorate.task` function when the current transaction commits, or now if there is no transaction.
+
+    Nothing is submitted if the transaction or the enclosing savepoint is rolled back. The task goes to the cluster and
+    namespace of the first Quorate backend in the `TASKS` setting, as with `get_client`.
+
+    Args:
+        handler: A function decorated with `@quorate.task`, or the result of its `options` method.
+        *args: Positional arguments for the handler.
+        **kwargs: Keyword arguments for the handler.
+
+    Raises:
+        TypeError: The arguments do not match the handler's signature. This is raised before the commit.
+    """
+    options = _options_of(None)
+    request = {"namespace": options.namespace, **build_task_request(handler, args, kwargs, {})}
+    request["args"] = copy.deepcopy(request["args"])  # The caller may modify its objects before the commit.
+    _call_on_commit(partial(_shared_client(options).submit_task, request))
+
+
+def _options_of(alias: str | None) -> BackendOptions:
+    for name in task_backends if alias is None else [alias]:
+        if isinstance(backend := task_backends[name], QuorateBackend):
+            return backend._parse_options()
+    if alias is not None:
+        raise ImproperlyConfigured(f"TASKS[{alias!r}] is not a Quorate backend")
+    return BackendOptions()
+
+
+def _shared_client(options: BackendOptions) -> "Client":
+    from quorate.client.sync import Client
+
+    if options not in _clients:
+        arguments = msgspec.structs.asdict(options)
+        del arguments["namespace"], arguments["enqueue_on_commit"]
+        client = Client(**{name: value for name, value in arguments.items() if value is not None})
+        atexit.register(client.close)
+        _clients.setdefault(options, client)
+    return _clients[options]
+
+
+def _open_transactions() -> list[Any]:
+    """Return this thread's connections that are in a transaction. Unlike `get_autocommit`, this never connects."""
+    return [
+        connection
+        for connection in connections.all(initialized_only=True)
+        if connection.in_atomic_block or (connection.connection is not None and not connection.autocommit)
+    ]
+
+
+def _call_on_commit(function: Callable[[], object]) -> None:
+    """Call a function when the transactions that are open on any database have all committed."""
+    transactions = _open_transactions()
+    pending = {connection.alias for connection in transactions}
+
+    def on_commit(alias: str) -> None:
+        pending.discard(alias)
+        if not pending:
+            function()
+
+    if not transactions:
+        function()
+    for connection in transactions:
+        connection.on_commit(partial(on_commit, connection.alias))
+
+
+def _check_arguments(task: Task, args: Sequence[Any], kwargs: Mapping[str, Any]) -> None:
+    if payload.RESERVED_ARGUMENT in kwargs:
+        raise TypeError(f"{task.module_path}: the argument name {payload.RESERVED_ARGUMENT!r} is reserved")
+    context = [None] if task.takes_context else []
+    try:
+        payload.function_signature(task).bind(*context, *args, **kwargs)
+    except TypeError as error:
+        raise TypeError(f"{task.module_path}: {error}") from None
+
+
+def _find_task(client: "Client", namespace: str, result_id: str) -> "TaskInfo | None":
+    if _DEFERRED_ID.fullmatch(result_id):
+        return next(iter(client.tasks(namespace=namespace, labels={payload.ID_LABEL: result_id})), None)
+    if not is_task_id(result_id):
+        return None
+    try:
+        info = client.task(result_id)
+    except NotFoundError:
+        return None
+    return info if info.namespace == namespace else None
+
+
+def _attempts(client: "Client", info: "TaskInfo") -> tuple[list[str], datetime | None]:
+    """Return the peer of each attempt, or "" if the timeline no longer has it, and the start of the first attempt."""
+    peers, started_at = {info.attempt: info.peer}, info.started_at
+    if info.attempt > 1:
+        events = [event for event in client.timeline(info.id) if event.attempt and event.peer]
+        peers = {event.attempt: event.peer for event in reversed(events)} | peers
+        started_at = events[0].at if events else started_at
+    return [peers.get(attempt) or "" for attempt in range(1, info.attempt + 1)], started_at
+
+
+def _errors(info: "TaskInfo") -> list[TaskError]:
+    if info.state is State.CANCELLED:
+        return [TaskError(exception_class_path="quorate.TaskCancelledError", traceback=info.reason or "")]
+    if (error := info.error) is None or not error.type:
+        return []
+    traceback = error.traceback or f"{error.type}: {error.message}"
+    return [TaskError(exception_class_path=exception_class_path(error.type, error.traceback), traceback=traceback)]
+
+
+def exception_class_path(name: str, traceback: str) -> str:
+    """Find the import path of an exception class, of which the cluster stores only the name, in its traceback.
+
+    Errors that are not Python exceptions, such as a timeout that the cluster enforced, map to `TaskFailedError`.
+    """
+    modules = re.findall(rf"^(?:  \| )?((?:[\w<>]+\.)*){re.escape(name)}(?::|$)", traceback, re.MULTILINE)
+    if modules and modules[-1]:
+        return f"{modules[-1]}{name}"
+    return f"builtins.{name}" if hasattr(builtins, name) else "quorate.TaskFailedError"

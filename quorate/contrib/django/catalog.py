@@ -1,0 +1,69 @@
+"""The Django tasks that this process has declared, by handler name.
+
+Invariant: a name from a request or from the cluster is only ever looked up here. It is never used as an import path.
+"""
+
+import importlib
+import sys
+from collections.abc import Iterator
+from typing import Any
+
+import msgspec
+from django.apps import apps
+from django.utils.module_loading import module_has_submodule
+
+from quorate.api.types import Identifier
+from quorate.contrib.django.api import Task
+from quorate.scheduling.model.handler import NAME_DESCRIPTION, NAME_PATTERN
+
+_tasks: dict[str, Task] = {}
+
+
+def add(task: Task) -> None:
+    """Record a task, unless it is a copy of a recorded one that `Task.using` has made."""
+    known = _tasks.get(task.module_path)
+    if known is None or known.func is not task.func:
+        _tasks[task.module_path] = task
+
+
+def find(name: str) -> Task | None:
+    """Look up a task. Import the `tasks` modules of the installed apps if it has not been declared yet."""
+    return _tasks.get(name) or load().get(name)
+
+
+def load() -> dict[str, Task]:
+    """Import the `tasks` modules of the installed apps, and return all declared tasks.
+
+    The result includes the tasks in those modules that default to another backend, because `Task.using` can send them
+    to Quorate.
+    """
+    for value in module_attributes():
+        if issubclass(type(value), Task) and not task_problem(value):
+            add(value)
+    return dict(_tasks)
+
+
+def module_attributes() -> Iterator[Any]:
+    """Yield the attributes of each installed app's `tasks` module, and of the submodules that it imports."""
+    packages = [f"{app.name}.tasks" for app in apps.get_app_configs() if module_has_submodule(app.module, "tasks")]
+    for package in packages:
+        importlib.import_module(package)
+    for package in packages:
+        for name, module in sorted(sys.modules.copy().items()):
+            if f"{name}.".startswith(f"{package}."):
+                yield from list(vars(module).values())
+
+
+def task_problem(task: Task) -> str:
+    """Return the reason why a cluster cannot run a task, or "" if it can."""
+    if not NAME_PATTERN.fullmatch(task.module_path):
+        return f"cannot use {task.module_path!r} as a handler name: expected {NAME_DESCRIPTION}"
+    return queue_problem(task.queue_name)
+
+
+def queue_problem(queue: str) -> str:
+    try:
+        msgspec.convert(queue, Identifier)
+    except msgspec.ValidationError:
+        return f"invalid queue name {queue!r}: expected 1 to 63 letters, digits, `.`, `_` or `-`"
+    return ""

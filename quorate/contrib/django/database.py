@@ -1,0 +1,71 @@
+"""Attempt middleware that manages Django's database connections, as Django does around each request.
+
+Invariants:
+- An attempt never starts with a connection that the server has closed, even without `CONN_HEALTH_CHECKS`.
+- A worker's async handlers use at most `DATABASE_THREADS` connections per database, however many of them run.
+"""
+
+from collections.abc import AsyncIterator, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass, field
+
+from asgiref.sync import ThreadSensitiveContext, sync_to_async
+from django.db import close_old_connections, connections, reset_queries
+
+from quorate.context import Context
+from quorate.scheduling.model.hooks import attempt_middleware
+
+DATABASE_THREADS = 8
+
+
+@dataclass(slots=True)
+class _DatabaseThread:
+    """A thread that runs the ORM calls of async attempts, and therefore owns their connections."""
+
+    executor: ThreadPoolExecutor = field(default_factory=lambda: ThreadPoolExecutor(1, "quorate-django"))
+    attempts: int = 0
+
+
+_threads = [_DatabaseThread() for _ in range(DATABASE_THREADS)]
+
+
+@attempt_middleware
+def manage_connections(context: Context) -> Iterator[None]:
+    """Close broken and expired connections before and after a synchronous attempt."""
+    if context.definition is not None and context.definition.is_async:
+        yield
+        return
+    _prepare_connections(shared=False)
+    try:
+        yield
+    finally:
+        close_old_connections()
+
+
+@attempt_middleware
+async def manage_async_connections(_context: Context) -> AsyncIterator[None]:
+    """Send the `sync_to_async` calls of an async attempt to the least busy database thread, and clean up there.
+
+    Django's ASGI handler starts a thread for every request. With a thousand concurrent attempts, that would exceed the
+    connection limit of most database servers.
+    """
+    thread = min(_threads, key=lambda thread: thread.attempts)
+    async with ThreadSensitiveContext(executor=thread.executor):
+        thread.attempts += 1
+        try:
+            await sync_to_async(_prepare_connections)(shared=thread.attempts > 1)
+            yield
+        finally:
+            thread.attempts -= 1
+            # Closing a working connection would break the server-side cursor of another attempt on this thread.
+            if not thread.attempts:
+                await sync_to_async(close_old_connections)()
+
+
+def _prepare_connections(*, shared: bool) -> None:
+    reset_queries()
+    if not shared:
+        close_old_connections()
+    for connection in connections.all(initialized_only=True):
+        if connection.connection is not None and not connection.is_usable():
+            connection.close()

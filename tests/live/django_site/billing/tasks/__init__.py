@@ -1,0 +1,1 @@
+from billing.tasks import invoices  # noqa: F401

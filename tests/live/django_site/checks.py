@@ -1,0 +1,309 @@
+"""Tests that need Django to be set up in the test process. `tests/live/test_django.py` runs them."""
+
+import contextlib
+import os
+import uuid
+from datetime import timedelta
+from pathlib import Path
+
+import django
+import pytest
+from asgiref.sync import async_to_sync
+from django.core import checks
+from django.db import connection, connections, transaction
+from django.test import override_settings
+from django.utils import timezone
+
+import quorate
+from quorate.contrib.django import get_client, submit_on_commit
+from quorate.contrib.django.api import InvalidTask, TaskResultDoesNotExist, signals, task_backends
+from quorate.contrib.django.database import DATABASE_THREADS
+from tests.live.postgres import PostgresServer
+from tests.live.processes import ROOT, LiveCluster
+from tests.polling import eventually
+
+BACKEND = "quorate.contrib.django.QuorateBackend"
+
+
+@pytest.fixture(scope="module")
+def postgres():
+    with PostgresServer() as server:
+        yield server
+
+
+@pytest.fixture(scope="module")
+def tasks(postgres, tmp_path_factory):
+    """Start a peer for the site, set up Django, and return the module `shop.tasks`."""
+    more = "modules: [quorate.contrib.django]\nworkers: {min: 4, max: 4}\n"
+    cluster = LiveCluster(tmp_path_factory.mktemp("cluster"), "a", more)
+    os.environ.update(
+        DJANGO_SETTINGS_MODULE="site_settings", SITE_DATABASE_PORT=str(postgres.port), SITE_ENDPOINT=cluster.url("a")
+    )
+    postgres.query("CREATE TABLE shop_order (id serial PRIMARY KEY, name text)")
+    with cluster.processes:
+        environment = cluster.environment({"PYTHONPATH": f"{ROOT}{os.pathsep}{Path(__file__).parent}"})
+        cluster.processes.start("a", cluster.command("a"), env=environment)
+        django.setup()
+        from shop import tasks
+
+        cluster.wait_until_ready()
+        yield tasks
+
+
+@pytest.fixture(autouse=True)
+def _close_connections(tasks):
+    yield
+    connections.close_all()
+
+
+@contextlib.contextmanager
+def rolled_back(using="default"):
+    with transaction.atomic(using):
+        yield
+        transaction.set_rollback(True, using)
+
+
+def finished(result):
+    eventually(lambda: result.refresh() or result.is_finished, 60, "the task has finished")
+    return result
+
+
+def value_of(result):
+    assert finished(result).status == "SUCCESSFUL", result.errors
+    return result.return_value
+
+
+def exists(result):
+    try:
+        result.refresh()
+    except TaskResultDoesNotExist:
+        return False
+    return True
+
+
+# --- The Tasks API ---
+
+
+def test_result_reports_arguments_and_times(tasks):
+    result = tasks.echo.enqueue(1, ("a", b"b"), two={2: None})
+    assert (result.status, result.attempts) == ("READY", 0)
+    assert value_of(result) == [[1, ["a", "b"]], {"two": {"2": None}}]
+    loaded = tasks.echo.get_result(result.id)
+    assert (loaded.args, loaded.kwargs) == ([1, ["a", "b"]], {"two": {"2": None}})
+    assert (loaded.worker_ids, loaded.errors, loaded.backend) == (["a"], [], "default")
+    assert loaded.enqueued_at <= loaded.started_at == loaded.last_attempted_at <= loaded.finished_at
+
+
+def test_async_api(tasks):
+    result = async_to_sync(tasks.create_async.aenqueue)("async")
+    assert value_of(result) == "async"
+    assert async_to_sync(tasks.create_async.aget_result)(result.id).return_value == "async"
+
+
+def test_priority_and_queue_reach_the_cluster(tasks):
+    results = [tasks.add.enqueue(1), tasks.add.using(priority=-3, queue_name="default").enqueue(1)]
+    stored = [get_client().task(result.id) for result in results]
+    loaded = [tasks.add.get_result(result.id).task for result in results]
+    assert [(task.priority, task.queue) for task in stored] == [(7, "mail"), (-3, "default")]
+    assert [(task.priority, task.queue_name) for task in loaded] == [(7, "mail"), (-3, "default")]
+
+
+@pytest.mark.parametrize("use_tz", [True, False])
+def test_run_after_delays_the_task_and_cancellation_fails_it(tasks, use_tz):
+    expected = timezone.now() + timedelta(hours=1)
+    with override_settings(USE_TZ=use_tz):
+        run_after = timezone.now() + timedelta(hours=1)
+        result = tasks.add.using(run_after=run_after).enqueue(1)
+        loaded = tasks.add.get_result(result.id)
+    assert (loaded.status, loaded.task.run_after) == ("READY", run_after)
+    stored = get_client().task(result.id)
+    assert stored.state == "scheduled"
+    assert abs(stored.not_before - expected) < timedelta(minutes=10)
+    get_client().cancel(result.id)
+    assert finished(result).errors[0].exception_class is quorate.TaskCancelledError
+
+
+def test_context_and_signals(tasks, postgres):
+    enqueued = []
+
+    def on_enqueued(task_result, **_kwargs):
+        enqueued.append(task_result.id)
+
+    signals.task_enqueued.connect(on_enqueued)
+    with transaction.atomic():
+        deferred = tasks.describe.using(priority=2).enqueue("x")
+        assert (enqueued, deferred.enqueued_at) == ([], None)
+    direct = tasks.describe.using(backend="eager").enqueue(word="y")
+    assert enqueued == [deferred.id, direct.id]
+    assert value_of(deferred) == [deferred.id, 1, "RUNNING", ["x"], 2, "default", "x"]
+    assert value_of(direct) == [direct.id, 1, "RUNNING", [], 0, "eager", "y"]
+    sent = postgres.query(f"SELECT name FROM shop_order WHERE name LIKE '{deferred.id}%' ORDER BY id")
+    assert sent == [f"{deferred.id} QuorateBackend {status}" for status in ("RUNNING", "SUCCESSFUL")]
+
+
+def test_attempts_are_counted(tasks):
+    result = task_backends["default"].get_result(
+        get_client().options(retry=quorate.Retry(max=1)).submit("shop.tasks.second_attempt").id
+    )
+    assert value_of(result) == 2
+    assert result.worker_ids == ["a", "a"]
+    assert result.started_at < result.last_attempted_at
+
+
+def test_errors_have_their_class_and_traceback(tasks, postgres):
+    expected = [
+        (tasks.fail.enqueue("own"), tasks.OutOfStockError),
+        (tasks.fail.enqueue("builtin"), ValueError),
+        (tasks.fail.enqueue("result"), TypeError),
+        (tasks.fail_async.enqueue(), tasks.OutOfStockError),
+    ]
+    for result, kind in expected:
+        assert finished(result).status == "FAILED"
+        assert [error.exception_class for error in result.errors] == [kind]
+        assert f"{result.id} QuorateBackend FAILED" in postgres.query("SELECT name FROM shop_order")
+    assert "KeyError: 'cause'" in expected[0][0].errors[0].traceback
+
+
+@pytest.mark.parametrize(
+    ("args", "kwargs", "error"),
+    [((), {}, TypeError), ((1,), {"c": 1}, TypeError), ((object(),), {}, TypeError), ((float("nan"),), {}, ValueError)],
+)
+def test_invalid_arguments_fail_before_the_commit(tasks, args, kwargs, error):
+    with transaction.atomic(), pytest.raises(error):
+        tasks.add.enqueue(*args, **kwargs)
+
+
+def test_decorated_tasks_and_tasks_of_other_backends_run(tasks):
+    assert value_of(tasks.price.enqueue(5)) == "5 EUR"
+    assert value_of(tasks.elsewhere.using(backend="default").enqueue()) == "moved"
+
+
+def test_django_task_is_an_ordinary_handler(tasks):
+    handle = get_client().submit("shop.tasks.add", a=1, b=2)
+    assert handle.result(60) == tasks.add.get_result(handle.id).return_value == 3
+    with pytest.raises(quorate.RequestRejectedError, match="unknown"):
+        get_client().submit("shop.tasks.add", a=1, unknown=2)
+
+
+@pytest.mark.parametrize("name", ["shop.tasks.not_a_task", "os.getpid"])
+def test_undeclared_functions_do_not_run(tasks, name):
+    with pytest.raises(quorate.RequestRejectedError, match=name):
+        get_client().submit(name)
+
+
+def test_unknown_results_do_not_exist(tasks):
+    native = get_client().submit("builtin.echo").id
+    for result_id in ("", "../cluster", uuid.uuid4().hex, "01JD2X5Q8ZK4M7N9P3R6T1V0WB", native):
+        with pytest.raises(TaskResultDoesNotExist):
+            tasks.add.get_result(result_id)
+
+
+def test_system_checks(tasks):
+    assert checks.run_checks() == []
+    invalid = {
+        "default": {"BACKEND": BACKEND, "OPTIONS": {"ENDPOINT": "a:1"}},
+        "address": {"BACKEND": BACKEND, "OPTIONS": {"ENDPOINTS": "a:port"}},
+        "queue": {"BACKEND": BACKEND, "QUEUES": ["two words"]},
+    }
+    with override_settings(TASKS=invalid):
+        assert [message.id for message in checks.run_checks()] == ["quorate.E001", "quorate.E002", "quorate.E003"]
+        with pytest.raises(InvalidTask, match="invalid queue name"):
+            tasks.add.using(backend="queue", queue_name="two words")
+
+
+# --- Transactions ---
+
+
+def test_only_committed_tasks_are_submitted(tasks):
+    with rolled_back():
+        discarded = tasks.add.enqueue(1)
+        eager = tasks.echo.using(backend="eager").enqueue()
+    with transaction.atomic():
+        with rolled_back():
+            in_savepoint = async_to_sync(tasks.add.aenqueue)(2)
+        with transaction.atomic():
+            items = [1]
+            kept = tasks.echo.enqueue(items)
+        items.append(2)
+        assert not exists(kept)
+    assert value_of(kept) == [[[1]], {}]
+    assert [exists(result) for result in (discarded, in_savepoint, eager)] == [False, False, True]
+
+
+def test_task_waits_for_the_transactions_of_all_databases(tasks):
+    with transaction.atomic(), rolled_back("other"):
+        discarded = tasks.add.enqueue(1)
+    with transaction.atomic("other"):
+        with transaction.atomic():
+            kept = tasks.add.enqueue(2)
+        assert not exists(kept)
+    assert value_of(kept) == 2
+    assert not exists(discarded)
+
+
+def test_enqueue_outside_a_transaction_does_not_connect(tasks):
+    tasks.add.enqueue(1)
+    assert connection.connection is None
+
+
+def test_submit_on_commit(tasks):
+    from billing.tasks.invoices import invoice
+
+    with rolled_back():
+        submit_on_commit(invoice, ["rolled back"])
+    with transaction.atomic():
+        with rolled_back():
+            submit_on_commit(invoice, ["savepoint"])
+        names = ["committed"]
+        submit_on_commit(invoice.options(priority=3), names)
+        names.clear()
+        tasks.Order.objects.create(name="committed")
+        with pytest.raises(TypeError):
+            submit_on_commit(invoice)
+    submit_on_commit(invoice, names=["no transaction"])
+
+    client = get_client()
+    last, first = client.tasks(handler=invoice.name)
+    assert (first.args, first.priority, last.args) == ({"names": ["committed"]}, 3, {"names": ["no transaction"]})
+    assert client.task_handle(first.id).result(60) == 1
+
+
+# --- Connections ---
+
+
+def create_orders(tasks):
+    results = [task.enqueue(str(number)) for number in range(20) for task in (tasks.create, tasks.create_async)]
+    assert [value_of(result) for result in results] == [result.args[0] for result in results]
+
+
+def count_connections(postgres, condition="true"):
+    others = "backend_type = 'client backend' AND pid <> pg_backend_pid()"
+    return postgres.query(f"SELECT count(*) FROM pg_stat_activity WHERE {others} AND {condition}")[0]
+
+
+def test_database_restart_between_tasks_fails_none(tasks, postgres):
+    create_orders(tasks)
+    if connection.settings_dict["CONN_MAX_AGE"]:
+        assert count_connections(postgres) > 0
+    else:
+        eventually(lambda: count_connections(postgres) == 0, 30, "the workers have closed their connections")
+    postgres.restart()
+    create_orders(tasks)
+
+
+def test_database_restart_during_tasks_is_retried(tasks, postgres):
+    handles = [get_client().submit(task) for task in (tasks.interrupted, tasks.interrupted_async)]
+    eventually(lambda: count_connections(postgres, "wait_event = 'PgSleep'") == 2, 60, "both tasks are in a query")
+    postgres.stop()
+    failed = finished(tasks.create.enqueue("while down"))
+    postgres.start()
+    assert failed.errors[0].exception_class is django.db.OperationalError
+    assert all(handle.result(60) > 1 for handle in handles)
+    create_orders(tasks)
+
+
+def test_database_connections_of_async_tasks_are_limited(tasks, postgres):
+    assert tasks.EVERYONE > postgres.MAX_CONNECTIONS > DATABASE_THREADS
+    postgres.query("INSERT INTO shop_order (name) VALUES ('row'), ('row'), ('row')")
+    results = [tasks.read_together.enqueue(number) for number in range(tasks.EVERYONE)]
+    assert [value_of(result) for result in results] == [2] * tasks.EVERYONE

@@ -1,0 +1,130 @@
+import asyncio
+import functools
+
+from asgiref.sync import sync_to_async
+from django.db import connection
+from django.dispatch import receiver
+
+import quorate
+from quorate.contrib.django.api import signals
+from shop.models import Order
+
+try:
+    from django.tasks import task
+except ImportError:
+    from django_tasks import task
+
+EVERYONE = 100
+arrived = set()
+everyone_arrived = asyncio.Event()
+
+
+class OutOfStockError(Exception):
+    pass
+
+
+def not_a_task():
+    return "this function must never run"
+
+
+def with_currency(function):
+    @functools.wraps(function)
+    def wrapper(*args, **kwargs):
+        return function("EUR", *args, **kwargs)
+
+    return wrapper
+
+
+@task
+def echo(*args, **kwargs):
+    return [args, kwargs]
+
+
+@task(priority=7, queue_name="mail")
+def add(a: int, b: int = 0):
+    return a + b
+
+
+@task
+@with_currency
+def price(currency, amount):
+    return f"{amount} {currency}"
+
+
+@task(backend="dummy")
+def elsewhere():
+    return "moved"
+
+
+@task(takes_context=True)
+def describe(context, word):
+    result = context.task_result
+    return [result.id, context.attempt, result.status, result.args, result.task.priority, result.backend, word]
+
+
+@task(takes_context=True)
+def second_attempt(context):
+    if context.attempt == 1:
+        raise quorate.RetryAfter(0)
+    return context.attempt
+
+
+@task
+def fail(kind):
+    if kind == "result":
+        return object()
+    try:
+        raise KeyError("cause")
+    except KeyError as error:
+        raise {"own": OutOfStockError, "builtin": ValueError}[kind]("sold out") from error
+
+
+@task
+async def fail_async():
+    raise OutOfStockError("sold out")
+
+
+@task
+def create(name):
+    return Order.objects.create(name=name).name
+
+
+@task
+async def create_async(name):
+    return (await Order.objects.acreate(name=name)).name
+
+
+@task
+async def read_together(number):
+    """Keep a server-side cursor open until all of these tasks are running, and then read the rest of it."""
+    rows = Order.objects.filter(name="row").aiterator(chunk_size=1)
+    await anext(rows)
+    arrived.add(number)
+    if len(arrived) == EVERYONE:
+        everyone_arrived.set()
+    await everyone_arrived.wait()
+    return len([row async for row in rows])
+
+
+def sleep_in_first_attempt():
+    with connection.cursor() as cursor:
+        cursor.execute("SELECT pg_sleep(%s)", [300 if quorate.current().attempt == 1 else 0])
+    return quorate.current().attempt
+
+
+@quorate.task("shop.interrupted", retry=quorate.Retry(max=100, schedule=(0.2,), on=("OperationalError",)))
+def interrupted() -> int:
+    return sleep_in_first_attempt()
+
+
+@quorate.task("shop.interrupted_async", retry=quorate.Retry(max=100, schedule=(0.2,), on=("OperationalError",)))
+async def interrupted_async() -> int:
+    return await sync_to_async(sleep_in_first_attempt)()
+
+
+@receiver([signals.task_started, signals.task_finished])
+def record_signal(sender, task_result, **kwargs):
+    if task_result.task.name in ("describe", "fail", "fail_async"):
+        Order.objects.create(name=f"{task_result.id} {sender.__name__} {task_result.status}")
+    elif task_result.task.name == "price":
+        raise RuntimeError("a broken receiver must not fail the task")
