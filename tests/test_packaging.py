@@ -1,6 +1,9 @@
 """Check that the wheel contains exactly the product and works without the checkout."""
 
+import json
 import os
+import re
+import signal
 import subprocess
 import sys
 import sysconfig
@@ -9,6 +12,10 @@ import zipfile
 from pathlib import Path
 
 import pytest
+
+from quorate.launcher import ProcessLauncher
+from quorate.netsim.live.network.ports import free_ports
+from tests.polling import eventually
 
 pytestmark = pytest.mark.xdist_group("the wheel")  # built once
 
@@ -27,13 +34,16 @@ print(*names)
 """
 
 
+def user_environment() -> dict[str, str]:
+    return {name: value for name, value in os.environ.items() if not name.startswith("PYTHON")}
+
+
 def run(*command: str | Path, cwd: Path) -> str:
     """Run a command without `PYTHON*` environment variables and return its output."""
-    environment = {name: value for name, value in os.environ.items() if not name.startswith("PYTHON")}
     ran = subprocess.run(
         [str(part) for part in command],
         cwd=cwd,
-        env=environment,
+        env=user_environment(),
         capture_output=True,
         text=True,
         check=False,
@@ -117,3 +127,29 @@ def test_installed_simulator_writes_html_report(installed: Path) -> None:
 
 def test_installed_cli_prints_help(installed: Path) -> None:
     assert "Usage: quorate" in run(installed / "bin" / "quorate", "--help", cwd=installed)
+
+
+@pytest.mark.slow
+def test_three_commands_lead_from_the_wheel_to_a_typed_result(
+    installed: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (port,) = free_ports(1)  # The default port may be in use on this host.
+    monkeypatch.setenv("QUORATE_DEV_PORT", str(port))
+    monkeypatch.setenv("QUORATE_ENDPOINTS", f"127.0.0.1:{port}")
+    monkeypatch.setenv("PATH", f"{installed / 'bin'}{os.pathsep}{os.environ['PATH']}")
+    project = tmp_path / "shop"
+    project.mkdir()
+
+    dev, submit = re.findall(r"^  (quorate .*)$", run("quorate", "init", cwd=project), re.MULTILINE)
+    tutorial = (ROOT / "docs/tutorial/quickstart.md").read_text("utf-8")
+    assert dev in tutorial
+    assert submit in tutorial
+    with ProcessLauncher(tmp_path) as processes:
+        processes.start("dev", dev.split(), cwd=project, env=user_environment())
+        eventually(lambda: "Ready at" in processes.read_log("dev"), 120, "the cluster is ready")
+        assert json.loads(run(*submit.split(), "-o", "json", cwd=project))["result"] == "59.97"
+        (project / "order.py").write_text((ROOT / "examples/quickstart/order.py").read_text("utf-8"))
+        assert run("python", "order.py", cwd=project) == "Decimal('59.97')\n"
+        processes["dev"].send_signal(signal.SIGINT)
+        assert processes.wait("dev", 60) == 0
+    assert "1 passed" in run("python", "-m", "pytest", cwd=project)

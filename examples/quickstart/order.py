@@ -1,7 +1,9 @@
-from shop import charge
+from decimal import Decimal
+
+from shop import total
 
 import quorate
 
 with quorate.Client() as client:  # connects to ports 8101-8103 by default
-    handle = client.submit(charge, order="o-1", cents=1250)
-    print(handle.result(timeout=30))
+    handle = client.submit(total, price=Decimal("19.99"), quantity=3)
+    print(repr(handle.result(timeout=30)))

@@ -1,6 +1,8 @@
+from decimal import Decimal
+
 import quorate
 
 
-@quorate.task("shop.charge", retry=quorate.Retry(max=5, on=("ConnectionError",)), timeout=30)
-def charge(order: str, cents: int) -> str:
-    return f"charged {cents} cents for {order}"
+@quorate.task("shop.total", retry=quorate.Retry(max=3), timeout=30)
+def total(price: Decimal, quantity: int) -> Decimal:
+    return price * quantity

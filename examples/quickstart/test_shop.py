@@ -1,11 +1,13 @@
-from shop import charge
+from decimal import Decimal
+
+from shop import total
 
 from quorate.testing import Cluster
 
 
-def test_charge_survives_leader_partition(cluster: Cluster) -> None:
-    cluster.register(charge)
-    handle = cluster.submit(charge, order="o-2", cents=500)
+def test_total_survives_leader_partition(cluster: Cluster) -> None:
+    cluster.register(total)
+    handle = cluster.submit(total, price=Decimal("19.99"), quantity=3)
     with cluster.partition(cluster.leader):
         cluster.run(30)  # virtual seconds
-    assert handle.result(timeout=60) == "charged 500 cents for o-2"
+    assert handle.result(timeout=60) == Decimal("59.97")

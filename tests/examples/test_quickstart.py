@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from quorate.cli.cluster import init
 from quorate.node.config import load
 from tests.live.processes import ROOT, LiveCluster
 
@@ -47,17 +48,18 @@ def peers(tmp_path: Path) -> Iterator[LiveCluster]:
 
 
 def test_code_in_documentation_pages_matches_the_example_files() -> None:
-    files = [(EXAMPLE / name).read_text("utf-8") for name in ("shop.py", "cluster.yaml", "order.py", "test_shop.py")]
+    files = [(EXAMPLE / name).read_text("utf-8") for name in ("shop.py", "order.py", "cluster.yaml", "test_shop.py")]
     assert code_blocks(TUTORIAL, "python|yaml") == files
-    assert code_blocks("README.md", "python|yaml") == files[:3]
+    assert code_blocks("README.md", "python|yaml") == files[:2]
+    assert {name: (EXAMPLE / name).read_text("utf-8") for name in init.FILES} == init.FILES
     assert [peer.http.port for peer in load(EXAMPLE / "cluster.yaml").peers] == [8101, 8102, 8103]
 
 
 @pytest.mark.slow
 def test_tutorial_works_before_and_after_a_peer_is_killed(peers: LiveCluster) -> None:
-    assert "charged 999 cents for o-0" in run_script(peers, "".join(code_blocks(TUTORIAL, "sh")))
+    assert "59.97" in run_script(peers, "".join(code_blocks(TUTORIAL, "sh")))
     peers.kill("a")
-    assert run_script(peers, "python order.py") == "charged 1250 cents for o-1\n"
+    assert run_script(peers, "python order.py") == "Decimal('59.97')\n"
     run_script(peers, "mypy --strict shop.py order.py test_shop.py")
 
 

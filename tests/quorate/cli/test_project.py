@@ -5,7 +5,8 @@ from pathlib import Path
 import pytest
 
 from quorate.cli import main
-from quorate.cli.cluster.dev import resolve_module, watched_directories
+from quorate.cli.cluster.dev import HOST, dev, resolve_module, watched_directories
+from quorate.client.protocol.settings import DEFAULT_ENDPOINTS
 from quorate.node.config import load
 
 
@@ -72,3 +73,8 @@ def test_dev_watches_packages_outside_the_project(tmp_path: Path, monkeypatch: p
     monkeypatch.syspath_prepend(tmp_path / "elsewhere")
     watched = watched_directories(["inside.tasks", "outside.tasks"], [tmp_path / "project"])
     assert watched == [tmp_path / "elsewhere/outside", tmp_path / "project"]
+
+
+def test_dev_listens_on_a_default_endpoint_of_the_client() -> None:
+    port = dev.make_context("dev", ["app"]).params["port"]
+    assert f"http://{HOST}:{port}" == DEFAULT_ENDPOINTS[0]
