@@ -365,7 +365,8 @@ def public_operations() -> Iterator[tuple[type, str, Any]]:
     pending: list[type] = [BlockingWrapper, GrantBase]
     while pending:
         classes.add(found := pending.pop())
-        pending += [subclass for subclass in found.__subclasses__() if not subclass.__name__.startswith("Async")]
+        subclasses: list[type] = found.__subclasses__()
+        pending += [subclass for subclass in subclasses if not subclass.__name__.startswith("Async")]
     for cls in classes:
         for name, member in vars(cls).items():
             is_operation = inspect.isfunction(member) or isinstance(member, property)
