@@ -84,6 +84,7 @@ nav:
       - Administration:
           - guide/troubleshooting.md
           - guide/bulk-actions.md
+          - guide/deploys.md
           - guide/rollouts.md
           - guide/namespaces.md
           - guide/access-control.md

@@ -16,6 +16,7 @@ from typing import Protocol
 
 from quorate.consensus.execution.delegation import NEVER, DelegatedClaims
 from quorate.consensus.execution.load import LoadMeter
+from quorate.consensus.execution.placement import is_distant
 from quorate.consensus.execution.planner import Planner, UrgentQueue
 from quorate.consensus.execution.plugins import RecoveryPlanner, TaskAnnotator
 from quorate.consensus.execution.proctor import Proctor
@@ -125,11 +126,6 @@ A proposal that times out is sent again, because the task stays in the running s
 TRANSIENT_REJECTIONS = frozenset({"no_quorum", "overloaded"})
 """Rejection codes meaning that the command never reached the log."""
 CLAIM_DEADLINE_S = 5.0
-NEARBY_RTT_MS = 10
-"""The longest round trip to the leader at which a peer gets tasks that it has not claimed itself.
-
-A more distant peer would add wide-area round trips to the latency of each such task.
-"""
 
 ProposeFunction = Callable[[Command, float, Reply], None]
 
@@ -276,8 +272,7 @@ class AttemptManager:
         if not claimable:
             return
         claimable.sort(key=lambda task: -requested_priority_offset(task))
-        me = self._settings.me
-        free = self.free_slots() if machine.takes_tasks(me) else 0
+        free = self.free_slots()
         placed = self.planner.place_new(machine, claimable, self._nearby_peers(), len(self._held), free)
         for peer, assigned in placed.items():
             self._claim(peer, [(task.id, 0, task.handler) for task in assigned], self._replica.propose)
@@ -290,9 +285,8 @@ class AttemptManager:
             for peer, session in sorted(machine.sessions.items())
             if peer != me
             and not session.missed_claim
-            and (session.load.leader_rtt_ms <= NEARBY_RTT_MS or peer == raft.leader)
+            and (not is_distant(session) or peer == raft.leader)
             and raft.is_reachable(peer)
-            and machine.takes_tasks(peer)
         ]
 
     def _can_claim_immediately(self, task: NewTask) -> bool:
@@ -323,8 +317,9 @@ class AttemptManager:
         """
         self._hit("claim.propose")
         machine = self._replica.machine
+        is_async = {handler: machine.is_async(handler, peer) for handler in {handler for _, _, handler in claims}}
         for task, _, handler in claims:
-            self.planner.on_claim_sent(task, peer, machine.is_async(handler, peer))
+            self.planner.on_claim_sent(task, peer, is_async[handler])
 
         def on_outcome(_outcome: Outcome, _index: int) -> None:
             for task, _, _ in claims:

@@ -23,6 +23,14 @@ from quorate.scheduling.placement.resources import free_resources
 from quorate.scheduling.placement.score import Score, score_candidates
 from quorate.scheduling.placement.strategies import SPREAD, PlacementPolicy
 
+NEARBY_RTT_MS = 10
+"""The longest round trip to the leader at which a peer counts as nearby."""
+
+
+def is_distant(session: PeerSession) -> bool:
+    """Return whether moving a task to this peer would add wide-area round trips to the task's latency."""
+    return session.load.leader_rtt_ms > NEARBY_RTT_MS
+
 
 def strategy_of(task: Task, policy: PlacementPolicy) -> str:
     """Return the task's placement strategy if it is installed on this peer, otherwise the default."""
@@ -63,8 +71,6 @@ def rank_peers(
         usage: The slots of each peer for the task's kind of handler.
         policy: The installed placement strategies and the name of the default one.
     """
-    if task.options is None and policy.default == SPREAD:
-        return by_affinity(task.id, sessions)
     suitable = [session for session in sessions.values() if is_suitable(session, task)]
     if is_spread(task, policy):
         return by_affinity(task.id, [session.peer for session in suitable])

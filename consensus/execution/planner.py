@@ -16,7 +16,7 @@ from functools import cache
 from heapq import merge
 from typing import NamedTuple
 
-from quorate.consensus.execution.placement import is_spread, placement_policy_for, rank_peers
+from quorate.consensus.execution.placement import is_distant, is_spread, placement_policy_for, rank_peers
 from quorate.consensus.fsm import PeerSession, StateMachine
 from quorate.consensus.fsm.records.sort_keys import order_key, priority_offset_of
 from quorate.consensus.fsm.store.slots import SlotUsage
@@ -24,6 +24,7 @@ from quorate.consensus.protocol.commands import PeerDescriptor
 from quorate.consensus.protocol.ports import PeerId
 from quorate.scheduling.model.hlc import wall_ms_of
 from quorate.scheduling.model.task import NewTask, State, Task, TaskId
+from quorate.scheduling.placement.affinity import by_affinity
 from quorate.scheduling.placement.balance import load_bound
 from quorate.scheduling.placement.strategies import SPREAD, PlacementPolicy
 from quorate.scheduling.policy.priority import PRIORITY_STEP_MS
@@ -104,10 +105,11 @@ class SlotLedger:
 
     def __init__(self, machine: StateMachine, for_async: bool) -> None:
         usage = {peer: machine.slot_usage(session, for_async) for peer, session in machine.sessions.items()}
-        self.free = {peer: slots.free for peer, slots in usage.items()}
+        self.free = {peer: slots.free if machine.takes_tasks(peer) else 0 for peer, slots in usage.items()}
         self.running = {peer: slots.running for peer, slots in usage.items()}
         self.workers = {peer: slots.workers for peer, slots in usage.items()}
         self._avoided = {peer for peer, session in machine.sessions.items() if session.missed_claim}
+        self._distant = {peer for peer, session in machine.sessions.items() if is_distant(session)}
         self.bound = NEVER
         """A peer whose load exceeds this value gets a task only if no other peer can take it."""
 
@@ -131,10 +133,15 @@ class SlotLedger:
             self.bound = load_bound([(self.running[peer], self.workers[peer]) for peer in available], tasks)
 
     def by_load(self, peers: list[PeerId]) -> list[PeerId]:
-        """Move the peers that exceed the bound to the end, least loaded first, followed by unresponsive ones."""
+        """Reorder a hash ranking: peers within the bound come first, and the others follow, least loaded first.
+
+        A distant peer keeps the tasks that hash to it, but is the last resort for the others. So is a peer that has
+        just missed a claim.
+        """
         if self.bound == NEVER and not self._avoided:
             return peers
-        return sorted(peers, key=lambda peer: (peer in self._avoided, max(self.load(peer), self.bound)))
+        last = self._avoided | (self._distant - {peers[0]}) if self._distant else self._avoided
+        return sorted(peers, key=lambda peer: (peer in last, max(self.load(peer), self.bound)))
 
 
 class CapacityLedger:
@@ -294,8 +301,8 @@ class Planner:
                 chosen.append(task)
                 taken[kind] += 1
                 slots.assign(me)
-                capacity.hold(me, requires)
                 if requires:
+                    capacity.hold(me, requires)
                     self._pending_resources[task.id] = requires
             if not has_worker or not slots.free[me]:
                 del ledgers[kind]
@@ -369,6 +376,9 @@ class Planner:
     def _observe(
         self, task: Task, machine: StateMachine, capacity: CapacityLedger, slots: SlotLedger, now: float
     ) -> ObservedTask:
+        is_plain = task.options is None and not machine.rollouts and self._policy.default == SPREAD
+        if is_plain and not machine.router.is_mixed(task.handler):
+            return ObservedTask(now, by_affinity(task.id, machine.sessions), True)
         policy = placement_policy_for(task, machine.rollouts, self._policy)
         spread = is_spread(task, policy)
         usage = {} if spread else slots.usage()
@@ -448,7 +458,9 @@ class Planner:
         return known[1]
 
     def on_claim_sent(self, task: TaskId, peer: PeerId, is_async: bool) -> None:
-        self._forget_claim(task)
+        if task in self._claiming:
+            self._forget_claim(task)
+        self._last_empty_plan = None
         claim = self._claiming[task] = PendingClaim(peer, is_async)
         self._claim_counts[claim] += 1
         self.claiming += peer == self._me

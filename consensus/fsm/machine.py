@@ -37,7 +37,7 @@ from quorate.consensus.fsm.records.namespaces import NamespaceRecord, PauseRecor
 from quorate.consensus.fsm.records.peer_failures import PeerFailure
 from quorate.consensus.fsm.records.rollouts import RolloutRecord
 from quorate.consensus.fsm.records.sort_keys import SEQ_MASK, SortedInts
-from quorate.consensus.fsm.resources import join_tokens
+from quorate.consensus.fsm.resources import breakers, join_tokens
 from quorate.consensus.fsm.resources.priority import expected_ms
 from quorate.consensus.fsm.resources.priority_recompute import recompute_priorities
 from quorate.consensus.fsm.snapshot import IncrementalSnapshot, StoreLoader
@@ -248,10 +248,10 @@ class StateMachine:
 
     def takes_tasks(self, peer: str) -> bool:
         """Return whether a peer is neither paused nor held back by its circuit breaker."""
-        return ("peer", peer) not in self.pauses and ("peer", peer) not in self._store.breaker_index.tripped
+        return ("peer", peer) not in self.pauses and not breakers.blocks_peer(self._store, peer)
 
     def is_async(self, handler: str, peer: str) -> bool:
-        """Return whether a peer declares the handler as `async def`."""
+        """Return whether attempts of a handler use a peer's async slots."""
         return slots.is_async(self._store, handler, peer)
 
     def slot_usage(self, session: PeerSession, for_async: bool) -> SlotUsage:

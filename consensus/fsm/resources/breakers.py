@@ -230,9 +230,14 @@ def blocking_reason(store: Store, task: Task, session: PeerSession | None) -> st
         return ""
     if _blocks_claims(tripped.get(("handler", task.current_handler))):
         return CIRCUIT_OPEN
-    if session is not None and _blocks_claims(tripped.get(("peer", session.peer))):
+    if session is not None and blocks_peer(store, session.peer):
         return CIRCUIT_OPEN
     return ""
+
+
+def blocks_peer(store: Store, peer: str) -> bool:
+    """Return whether a peer's circuit breaker keeps it from starting any task."""
+    return _blocks_claims(store.breaker_index.tripped.get(("peer", peer)))
 
 
 def _blocks_claims(breaker: Breaker | None) -> bool:

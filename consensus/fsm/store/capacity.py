@@ -30,19 +30,15 @@ class ResourceUsage:
 
     def __init__(self) -> None:
         self._by_peer: dict[str, dict[str, int]] = {}
-        self._attempts: dict[str, dict[str, int]] = {}
-
-    def attempts_by_handler(self, peer: str) -> Mapping[str, int]:
-        return self._attempts.get(peer, NOTHING)
+        self.attempts: dict[tuple[str, str], int] = {}
+        """The number of running attempts by (peer, handler)."""
 
     def count_attempt(self, task: Task, change: int) -> None:
         """Add `change` to the number of attempts of the task's handler on the task's peer."""
-        counts, handler = self._attempts.setdefault(task.peer, {}), task.current_handler
-        count = counts[handler] = counts.get(handler, 0) + change
+        key = (task.peer, task.handler if task.runtime is None else task.current_handler)
+        count = self.attempts[key] = self.attempts.get(key, 0) + change
         if not count:
-            del counts[handler]
-            if not counts:
-                del self._attempts[task.peer]
+            del self.attempts[key]
 
     def on_peer(self, peer: str) -> Mapping[str, int]:
         return self._by_peer.get(peer, NOTHING)

@@ -26,10 +26,10 @@ class SlotUsage(NamedTuple):
 
 
 def is_async(store: "Store", handler: str, peer: str) -> bool:
-    """Return whether a peer declares the handler as `async def`."""
+    """Return whether attempts of a handler use a peer's async slots. With process isolation, they do not."""
     record = store.handlers.records.get(handler)
     declaration = None if record is None else record.declaration_on(peer)
-    return declaration is not None and declaration.is_async
+    return declaration is not None and declaration.is_async and declaration.isolation != "process"
 
 
 def slot_usage(store: "Store", session: "PeerSession", for_async: bool) -> SlotUsage:
@@ -39,8 +39,8 @@ def slot_usage(store: "Store", session: "PeerSession", for_async: bool) -> SlotU
     """
     info, running, limit = session.info, session.running, session.slots
     if info.async_slots:
-        by_handler = store.resource_usage.attempts_by_handler(session.peer)
-        running_async = sum([count for name, count in by_handler.items() if is_async(store, name, session.peer)])
+        attempts = store.resource_usage.attempts.items()
+        running_async = sum([n for (peer, name), n in attempts if peer == session.peer and is_async(store, name, peer)])
         async_limit = min(info.async_slots, limit)
         running, limit = (running_async, async_limit) if for_async else (running - running_async, limit - async_limit)
     workers = min(info.threads, limit) if info.threads and not for_async else limit

@@ -9,11 +9,19 @@ from quorate.consensus.execution.placement import explain_placement
 from quorate.consensus.execution.planner import Planner
 from quorate.consensus.fsm import StateMachine
 from quorate.consensus.fsm.records.core import PeerSession
-from quorate.consensus.protocol.commands import FinishRollout, OpenSession, PeerDescriptor, SetRollout, Submit
+from quorate.consensus.protocol.commands import (
+    FinishRollout,
+    OpenSession,
+    Pause,
+    PeerDescriptor,
+    RenewSession,
+    SetRollout,
+    Submit,
+)
 from quorate.scheduling.model.options import Constraint, TaskOptions
 from quorate.scheduling.model.task import Task, TaskId
 from quorate.scheduling.placement.affinity import by_affinity
-from quorate.scheduling.placement.candidate import Candidate, PlacementRequest
+from quorate.scheduling.placement.candidate import Candidate, PeerLoad, PlacementRequest
 from quorate.scheduling.placement.score import Weights
 from quorate.scheduling.placement.strategies import PlacementPolicy
 from tests.consensus.execution.support import make_planner
@@ -74,6 +82,23 @@ def test_load_is_relative_to_threads_and_ignores_prefetch_slots() -> None:
     log = cluster(a={"threads": 2, "slots": 500}, b={"threads": 8})
     submit(log, 10)
     assert [len(chosen(log.machine, peer)) for peer in "ab"] == [2, 8]
+
+
+def test_paused_peer_does_not_delay_tasks_although_it_is_the_least_loaded() -> None:
+    log = cluster(a={}, b={}, c={})
+    log.done(Pause("peer", "c"))
+    submit(log, 12)
+    assert [len(chosen(log.machine, peer)) for peer in "abc"] == [6, 6, 0]
+
+
+def test_distant_peer_gets_only_the_tasks_that_hash_to_it() -> None:
+    log = cluster(a={}, b={}, c={})
+    log.done(RenewSession("c", 1, 10, PeerLoad(leader_rtt_ms=80)), "c")
+    tasks = submit(log, 16)
+    for number, peer in enumerate("aaaaabbbbb", 1):
+        log.claim(number, peer)
+    assert chosen(log.machine, "c") == [task for task in tasks[10:] if by_affinity(task, "abc")[0] == "c"]
+    assert sum(len(chosen(log.machine, peer)) for peer in "abc") == 6
 
 
 def test_assignment_is_unchanged_after_one_peer_has_claimed_its_share() -> None:

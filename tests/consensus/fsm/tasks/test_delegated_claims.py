@@ -1,0 +1,49 @@
+"""Tests for claims that one peer makes on behalf of another, and for withdrawing them."""
+
+from quorate.consensus.protocol.commands import (
+    Claim,
+    Finish,
+    OpenSession,
+    PeerDescriptor,
+    RenewSession,
+    SetResult,
+    WithdrawClaim,
+)
+from tests.consensus.fsm.harness import TTL_MS, LogHarness, id_of, new
+
+
+def claimed_for_b(*, delegated: bool) -> LogHarness:
+    log = LogHarness()
+    for peer in "ab":
+        log.done(OpenSession(peer, 1, TTL_MS, PeerDescriptor("", 10, ("h",))), peer)
+    log.submit(new(1))
+    log.done(Claim("b", 1, ((id_of(1), 0),), delegated))
+    return log
+
+
+def test_withdrawn_claim_counts_neither_as_an_attempt_nor_as_a_failure() -> None:
+    log = claimed_for_b(delegated=True)
+    fence = log.task(1).fence
+    log.done(WithdrawClaim(id_of(1), fence, "no response"))
+    task = log.task(1)
+    assert (task.state, task.peer, task.attempt, task.failures, task.peer_failures) == ("ready", "", 0, 0, 0)
+    assert log.machine.sessions["b"].running == 0
+    log.claim(1, "a")
+    assert (task.attempt, task.delegated) == (1, False)
+    assert task.fence > fence
+    log.rejected(Finish(id_of(1), fence, (SetResult(b"1"),)), "stale_fence", "fence")
+    log.rejected(WithdrawClaim(id_of(1), fence, "again"), "stale_fence", "fence")
+
+
+def test_peer_is_avoided_from_a_withdrawal_until_its_next_renewal() -> None:
+    log = claimed_for_b(delegated=True)
+    log.done(WithdrawClaim(id_of(1), log.task(1).fence, "no response"))
+    missed = [log.machine.sessions["b"].missed_claim]
+    log.done(RenewSession("b", 1, 10), "b")
+    assert [*missed, log.machine.sessions["b"].missed_claim] == [True, False]
+
+
+def test_claim_that_a_peer_made_for_itself_cannot_be_withdrawn() -> None:
+    log = claimed_for_b(delegated=False)
+    log.rejected(WithdrawClaim(id_of(1), log.task(1).fence, "no response"), "stale_fence", "fence")
+    assert log.task(1).state == "running"
