@@ -1,5 +1,5 @@
-# A peer freezes for longer than its session TTL while it runs tasks. Other peers run the tasks again. When the first
-# peer resumes, its results are rejected because its fencing tokens are stale.
+# A peer freezes for longer than its session TTL while it runs a task. Another peer runs the task again. When the first
+# peer resumes, its result is rejected because its fencing token is stale.
 name: a frozen worker resumes after its lease has expired
 seed: 6
 seconds: 22

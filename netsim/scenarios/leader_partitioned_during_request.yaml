@@ -4,7 +4,7 @@ name: the leader is partitioned during a request
 seed: 1
 seconds: 8
 faults:
-  - {at: 3.0005, do: partition, on: [leader], for_s: 4}
+  - {at: 3.00005, do: partition, on: [leader], for_s: 4}
 operations:
   - {at: 2, do: submit, via: leader, key: before, flow: {type: task}}
   - {at: 3, do: submit, via: leader, key: taken-along, flow: {type: task}}

@@ -31,7 +31,7 @@ def retype(value: int):
 
 @quorate.task("shop.stage")
 def stage():
-    return [quorate.current().submit(rename, before=number) for number in range(12)]
+    return [quorate.current().submit(rename, before=number).id for number in range(12)]
 """
 NEW = """
 import quorate
@@ -78,7 +78,7 @@ def cluster(tmp_path: Path) -> Iterator[LiveCluster]:
 
 def run(cluster: LiveCluster, via: str, handler: str, args: Any) -> Any:
     task = cluster.wait_for_task(via, cluster.submit(via, handler, args=args))
-    assert task["state"] == "succeeded", task
+    assert task["state"] == "succeeded", task["error"]
     return task
 
 
@@ -112,6 +112,8 @@ def test_rolling_deploy_sends_each_task_to_a_peer_that_accepts_its_arguments(clu
         ("shop.mail", [1, "de"], "new"),
         ("shop.rename", {"after": 1}, "new"),
         ("shop.rename", {"before": 1}, "old"),
+        ("shop.retype", {"value": [1]}, "new"),
+        ("shop.retype", {"value": 1}, "old"),
     ]
     for via in cluster.ids:
         for handler, args, expected in cases:

@@ -83,6 +83,8 @@ def claimers(log: LogHarness, number: int = 1) -> str:
         (renamed, {"recipient": 1}, "c"),
         (renamed, {"to": 1}, "ab"),
         (renamed, [1], "abc"),
+        (retyped, {"to": [1]}, "c"),
+        (retyped, [1], "ab"),
     ],
 )
 def test_only_peers_that_accept_the_arguments_claim_the_task(

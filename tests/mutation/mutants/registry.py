@@ -77,7 +77,7 @@ _ALL = (
     ),
     Mutant(membership.overlap_membership_changes, "S5", ("two_disks_replaced_at_once",)),
     Mutant(membership.change_membership_before_first_commit, "", ("concurrent_membership_changes_across_terms",)),
-    Mutant(membership.promote_lagging_learner, "", (), (("members", 0),)),
+    Mutant(membership.promote_lagging_learner, "", (), (("members", 4),)),
     Mutant(membership.count_nonvoters_in_quorum, "", (), (("members", 0),)),
     Mutant(membership.commit_with_the_old_majority, "", (), (("members", 0),)),
     Mutant(membership.keep_leading_after_removal, "", ("leader_removes_itself",)),
