@@ -7,7 +7,7 @@ state of the task. If waiting fails, for example with a connection error, the ca
 import os
 import weakref
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from concurrent.futures import Future
+from concurrent.futures import CancelledError, Future
 from concurrent.futures import as_completed as futures_as_completed
 from typing import Any, Generic, TypeVar, cast
 
@@ -177,12 +177,13 @@ def watch_all(handles: Iterable[Handle[Any]]) -> None:
     """Start polling for the completion of each task that is not being polled yet, with one request per client."""
     by_runner: dict[BlockingRunner, list[tuple[str, Future[TaskInfo]]]] = {}
     started: list[Handle[Any]] = []
+    pid = os.getpid()
     try:
         for handle in filter(_needs_watch, handles):
             started.append(handle)
-            future = Future[TaskInfo]()
+            future: Future[TaskInfo] = Future()
             handle._runner.prepare_future(future)
-            handle._future, handle._pid = future, os.getpid()
+            handle._future, handle._pid = future, pid
             if handle._info is None:
                 by_runner.setdefault(handle._runner, []).append((handle.id, future))
             else:
@@ -200,7 +201,10 @@ def _needs_watch(handle: Handle[Any]) -> bool:
     future = handle._future
     if future is None or handle._pid != os.getpid():
         return True
-    return future.done() and (future.cancelled() or future.exception() is not None)
+    try:
+        return future.done() and future.exception() is not None
+    except CancelledError:
+        return True
 
 
 def as_completed(handles: Iterable[Handle[R]], timeout: float | None = None) -> Iterator[Handle[R]]:

@@ -173,7 +173,7 @@ def test_forked_child_uses_its_own_connections_and_idempotency_keys(cluster: Fak
     program = (
         "import os, quorate; c = quorate.Client(); a = c.submit('builtin.echo', 1); pid = os.fork();"
         " b = c.submit('builtin.echo', 2); b.result(10);"
-        " print(b.key, flush=True); os._exit(0) if pid == 0 else os.waitpid(pid, 0); c.close()"
+        " os.write(1, b.key.encode() + b' '); os._exit(0) if pid == 0 else os.waitpid(pid, 0); c.close()"
     )
     environment = {**os.environ, "QUORATE_ENDPOINTS": ",".join(cluster.endpoints)}
     result = subprocess.run(
