@@ -2,6 +2,7 @@
 
 import pytest
 
+from quorate.netsim.runner import crossover
 from quorate.netsim.runner.crossover import combine_profiles
 from quorate.netsim.runner.play import run
 from quorate.netsim.runner.profiles import PROFILES
@@ -44,5 +45,7 @@ FALSE_ALARMS = {
 
 @pytest.mark.slow
 @pytest.mark.parametrize("case", FALSE_ALARMS)
-def test_checkers_report_no_false_positive(case: str) -> None:
+def test_checkers_report_no_false_positive(case: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    # A seed selects profiles by position, and these seeds were found without the `deploys` profile.
+    monkeypatch.setattr(crossover, "PROFILES", {name: PROFILES[name] for name in PROFILES if name != "deploys"})
     run(FALSE_ALARMS[case], CROSSED)
