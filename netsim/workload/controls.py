@@ -14,6 +14,7 @@ import msgspec
 
 from quorate.consensus.peer import Peer
 from quorate.consensus.protocol.commands import (
+    Cancel,
     ChangeValue,
     CloseGroup,
     Command,
@@ -56,7 +57,7 @@ from quorate.netsim.workload.dags import RETRY, TIMEOUT_MS
 from quorate.netsim.workload.groups import build_group, group_command
 from quorate.netsim.workload.slow_clients import pick_live_host
 from quorate.netsim.workload.unique_keys import UniqueKeyClient
-from quorate.netsim.world.clock import SeededEntropy
+from quorate.netsim.world.clock import WALL_START_MS, SeededEntropy
 from quorate.netsim.world.workers import HANDLER, HandlerBehavior
 from quorate.netsim.world.world import World
 from quorate.scheduling.cron.calendar import next_ms, parse_rule
@@ -64,8 +65,9 @@ from quorate.scheduling.cron.schedule import ScheduleSpec
 from quorate.scheduling.model.breaker import BreakerRule
 from quorate.scheduling.model.declaration import Declaration
 from quorate.scheduling.model.effects import DeleteValue, PutValue
+from quorate.scheduling.model.hlc import wall_ms_of
 from quorate.scheduling.model.schedules import ScheduleDeclaration
-from quorate.scheduling.model.task import NewTask, TaskId
+from quorate.scheduling.model.task import NewTask, State, TaskId
 
 SCHEDULE_NAMESPACE = "calendar"
 KV_NAMESPACE = "default"
@@ -81,6 +83,7 @@ DELETE_SCHEDULES_AFTER_S = 6.0
 It is long enough for the cluster to have processed every overdue scheduled run.
 """
 GROUP_TRIES = 20
+STALLED_CLOCK_MS = 10_000
 
 
 class ControlClient:
@@ -349,6 +352,7 @@ class ControlClient:
             self._remove_declarations()
         if leader is not None:
             commands = self._cleanup_commands(leader, schedules=self._world.now >= schedules_at)
+            commands += self._cancel_stalled_delays(leader)
             for command in commands:
                 leader.propose(command, leader.now() + self._deadline_s, _ignore_reply)
             self._world.wake(leader.id)
@@ -358,6 +362,14 @@ class ControlClient:
         self._done = clean_checks * CLEANUP_INTERVAL_S > self._deadline_s
         if not self._done:
             self._world.after(CLEANUP_INTERVAL_S, self._clean_up, schedules_at, clean_checks)
+
+    def _cancel_stalled_delays(self, leader: Peer) -> list[Command]:
+        """Cancel delayed tasks that wait for the cluster's clock, which stands still after it has jumped ahead."""
+        now_ms = WALL_START_MS + self._world.now * 1000
+        if wall_ms_of(leader.machine.stamp) <= now_ms + STALLED_CLOCK_MS:
+            return []
+        delayed = [task for task in leader.machine.tasks.values() if self._record.delays_ms.get(task.id)]
+        return [Cancel(task.id) for task in delayed if task.state is State.SCHEDULED]
 
     @staticmethod
     def _cleanup_commands(leader: Peer, *, schedules: bool) -> list[Command]:

@@ -56,7 +56,7 @@ def client(live: LiveCluster) -> Iterator[quorate.Client]:
 
 
 def test_declared_schedule_follows_rolling_deploys(live: LiveCluster, client: quorate.Client) -> None:
-    first = eventually(lambda: client.schedules.get("shop.report").last_task, 30.0)
+    first = eventually(lambda: client.schedules.get("shop.report").last_task or "", 30.0)
     assert client.task_handle(first).result(30) == "Berlin"
     assert client.schedules.pause("shop.report").declared_by == ["a", "b", "c"]
     with pytest.raises(quorate.ConflictError, match="declared in the code"):
@@ -69,7 +69,12 @@ def test_declared_schedule_follows_rolling_deploys(live: LiveCluster, client: qu
 
     deploy(live, "None")
     restart(live, "b", "c")
-    assert client.schedules.get("shop.report").declared_by == ["a"]
+    deploy(live, 'quorate.Cron("0 23 L * *", zone="Europe/Berlin")')
+    restart(live, "a")
+    kept = client.schedules.get("shop.report")
+    assert (kept.declared_by, kept.paused, kept.changed_at) == (["a"], True, changed.changed_at)
+
+    deploy(live, "None")
     restart(live, "a")
     assert client.schedules.list() == []
 

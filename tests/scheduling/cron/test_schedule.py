@@ -10,12 +10,12 @@ from quorate.scheduling.cron.calendar import parse_rule
 from quorate.scheduling.cron.schedule import (
     MAX_MISSED_COUNT,
     MISFIRE_GRACE_MS,
-    CatchUp,
     FireDecision,
     ScheduleSpec,
     decide,
     fits_window,
 )
+from quorate.scheduling.model.schedules import CatchUp
 from quorate.scheduling.model.task import NewTask, TaskId
 
 TASK = NewTask(TaskId(""), "h", b"{}")

@@ -110,7 +110,7 @@ def test_schedule_is_deleted_when_the_last_peer_stops_declaring_it(log: Deploys)
     log.start("ab")
     assert log.version == 1
     log.start("c")
-    assert log.version is None
+    assert not log.machine.schedules.records
     assert log.machine.live_bytes == 0
 
 
