@@ -18,9 +18,6 @@ from quorate.node.admission.errors import ProblemError
 from quorate.node.http.settings import HttpLimits
 from quorate.node.system.open_files import open_file_limit
 
-EVICTION_MARGIN: Final = 8
-"""Eviction starts this many descriptors before the ceiling, because an evicted connection takes a moment to close."""
-
 CloseCallback = Callable[[ProblemError], None]
 
 
@@ -59,10 +56,7 @@ class ConnectionLimiter:
 
     def admit(self, address: str, now: float, descriptor: int = 0) -> ConnectionSlot:
         """Register a new pending connection. Raise `ProblemError` if the server is full and none can be evicted."""
-        spare_files = self.spare_files(descriptor)
-        if spare_files <= EVICTION_MARGIN and (oldest := self._oldest_evictable()) is not None:
-            self._evict(oldest, TOO_MANY_FILES)
-        if spare_files <= 0:
+        if self.is_reserved(descriptor):
             self.rejected += 1
             raise TOO_MANY_FILES.with_traceback(None)
         group = address_group(address)
@@ -81,9 +75,16 @@ class ConnectionLimiter:
         self._by_address.setdefault(group, {})[slot] = None
         return slot
 
-    def spare_files(self, descriptor: int) -> int:
-        """Return how many descriptor numbers connections may use, from `descriptor` upwards."""
-        return self._limits.files.http_ceiling(open_file_limit()) - descriptor
+    def is_reserved(self, descriptor: int) -> bool:
+        """Return whether a descriptor number is reserved for purposes other than HTTP connections."""
+        return descriptor >= self._limits.files.http_ceiling(open_file_limit())
+
+    def free_descriptor(self) -> bool:
+        """Evict the oldest pending or idle connection. Return False if there is none."""
+        oldest = self._oldest_evictable()
+        if oldest is not None:
+            self._evict(oldest, TOO_MANY_FILES)
+        return oldest is not None
 
     def _oldest_evictable(self) -> ConnectionSlot | None:
         return next(iter(self._pending), None) or next(iter(self._idle), None)

@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import errno
+import os
 import socket
 import ssl
 from collections.abc import Callable
@@ -11,7 +12,7 @@ from typing import Final
 import structlog
 
 from quorate.node.admission.errors import ProblemError
-from quorate.node.http.connection_limits import EVICTION_MARGIN, ConnectionLimiter, ConnectionSlot
+from quorate.node.http.connection_limits import ConnectionLimiter, ConnectionSlot
 from quorate.node.http.response import serialize_problem
 
 TLS_SHUTDOWN_TIMEOUT_S: Final = 1.0
@@ -70,7 +71,11 @@ class HttpListener:
             task.cancel()
 
     def _accept(self, listening: socket.socket) -> None:
-        for _ in range(ACCEPT_BATCH_SIZE):
+        for accepted in range(ACCEPT_BATCH_SIZE):
+            # Only the first connection is known to be waiting, so only that one justifies an eviction. The event loop
+            # calls this method again while it closes the evicted connection.
+            if not self._has_free_descriptor(listening) and (accepted or self._limiter.free_descriptor()):
+                return
             try:
                 connected, address = listening.accept()
             except (BlockingIOError, InterruptedError, ConnectionAbortedError):
@@ -81,10 +86,16 @@ class HttpListener:
                 log.warning("http.accept_paused", reason=failure.strerror, pause_s=PAUSE_S)
                 self._pause(listening)
                 return
-            is_crowded = self._limiter.spare_files(connected.fileno()) <= EVICTION_MARGIN
             self._admit(connected, str(address[0]))
-            if is_crowded:
-                return  # Let the event loop close the evicted connection before accepting another.
+
+    def _has_free_descriptor(self, listening: socket.socket) -> bool:
+        """Return whether the next accepted socket would get a descriptor that it may keep."""
+        try:
+            probe = os.dup(listening.fileno())
+        except OSError:
+            return False
+        os.close(probe)
+        return not self._limiter.is_reserved(probe)
 
     def _admit(self, connected: socket.socket, address: str) -> None:
         connected.setblocking(False)

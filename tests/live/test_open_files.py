@@ -119,5 +119,6 @@ def test_restarted_peer_can_connect_during_a_flood(pair: LiveCluster) -> None:
 
 def test_idle_connections_are_evicted_for_a_new_client(single: LiveCluster) -> None:
     with ExitStack() as stack:
-        flood(stack, single.http_port["a"], b"GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n")
+        idle = flood(stack, single.http_port["a"], b"GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n")
+        assert {connection.recv(12) for connection in idle} == {b"HTTP/1.1 200"}
         assert single.wait_for_task("a", single.submit("a", "builtin.noop"))["state"] == "succeeded"
