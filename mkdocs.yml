@@ -53,6 +53,7 @@ nav:
   - How-to guides:
       - guide/index.md
       - Running tasks:
+          - guide/types.md
           - guide/hooks.md
           - guide/retries.md
           - guide/timeouts.md

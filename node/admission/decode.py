@@ -13,7 +13,7 @@ import msgspec
 from quorate.api.groups import AddTasksRequest, GroupRequest
 from quorate.api.schedules import ScheduleRequest
 from quorate.api.tasks import CancelRequest, ReadyRequest, RetryRequest, TaskBatchRequest, TaskRequest, WaitRequest
-from quorate.conversion.plain import parse_exact_number
+from quorate.conversion.plain import NumberOutOfRangeError, parse_exact_number
 from quorate.node.admission.errors import ProblemError, invalid_field
 
 T = TypeVar("T", bound=msgspec.Struct)
@@ -43,7 +43,7 @@ def _decoder(request_type: type[msgspec.Struct]) -> msgspec.json.Decoder[Any]:
 def _decode_json(body: bytes, request_type: type[msgspec.Struct]) -> Any:
     try:
         return _decoder(request_type).decode(body)
-    except OverflowError:
+    except NumberOutOfRangeError:
         # Without the hook for exact numbers, msgspec rejects the number itself and reports its location.
         return msgspec.json.decode(body, type=request_type)
 

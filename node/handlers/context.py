@@ -19,6 +19,7 @@ from quorate.consensus.protocol.commands import RejectCheckpoint, SaveCheckpoint
 from quorate.consensus.protocol.handler_rpc import GetValue
 from quorate.consensus.protocol.ports import Clock
 from quorate.consensus.protocol.rejections import expand_message
+from quorate.conversion.durations import Duration, to_seconds
 from quorate.errors import QuorateError
 from quorate.node.handlers.barriers import build_barrier_arrival, build_latch_arrival
 from quorate.node.handlers.checkpoints import CheckpointValidator, latest_valid_checkpoint
@@ -71,6 +72,8 @@ class Context:
 
     Methods that *stage* an effect, such as `submit` and `put`, only record it. Staged effects commit atomically with
     the handler's result and are discarded if the attempt does not succeed.
+
+    Every parameter that takes seconds also accepts a `timedelta`.
 
     Attributes:
         args: The handler's arguments, with `$result` references resolved and converted to the annotated types.
@@ -270,7 +273,7 @@ class Context:
         """
         return self.cancelled.reason or (self.lost.reason if self._attempt.on_partition == "stop" else "")
 
-    def sleep(self, seconds: float) -> bool:
+    def sleep(self, seconds: Duration) -> bool:
         """Sleep, but wake up early if the handler should stop.
 
         Args:
@@ -279,7 +282,7 @@ class Context:
         Returns:
             True if the full time elapsed, or False if `stop_reason` is set.
         """
-        return not self.notifier.wait_until(lambda: self.stop_reason != "", seconds)
+        return not self.notifier.wait_until(lambda: self.stop_reason != "", to_seconds(seconds))
 
     @overload
     def submit(self, handler: TaskRequestBuilder[P], /, *args: P.args, **kwargs: P.kwargs) -> StagedHandle: ...
@@ -379,7 +382,7 @@ class Context:
         parties: int,
         *,
         party: str = "",
-        timeout: float = 60.0,
+        timeout: Duration = 60.0,
         on_death: OnDeath = "break",
         style: BarrierStyle = "cyclic",
         namespace: str | None = None,
@@ -399,7 +402,13 @@ class Context:
             InvalidEffectError: An argument is invalid, or the namespace is not permitted.
         """
         check_identifier("namespace", scope := namespace or self.namespace)
-        fields = {"parties": parties, "party": party, "timeout": timeout, "on_death": on_death, "style": style}
+        fields = {
+            "parties": parties,
+            "party": party,
+            "timeout": to_seconds(timeout),
+            "on_death": on_death,
+            "style": style,
+        }
         self._effect_buffer().arrive(build_barrier_arrival(self._attempt, scope, name, fields))
 
     def count_down(self, name: str, count: int, *, party: str = "", namespace: str | None = None) -> None:

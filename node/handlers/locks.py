@@ -15,6 +15,7 @@ import msgspec
 
 from quorate.consensus.protocol.commands import Acquire, Release, Withdraw
 from quorate.consensus.protocol.handler_rpc import AwaitGrant
+from quorate.conversion.durations import Duration, convert_durations
 from quorate.node.handlers.effects import InvalidEffectError
 from quorate.node.handlers.rpc import OperationFailedError, OperationTimeoutError, RpcChannel, expect_success
 from quorate.node.handlers.signals import CancellationSignal
@@ -46,10 +47,10 @@ class LockOptions(TypedDict, total=False):
         delay: Seconds for which the lock stays unavailable if the attempt is lost while holding it.
     """
 
-    wait: float | None
+    wait: Duration | None
     shared: bool
     priority: int
-    delay: float
+    delay: Duration
 
 
 class SemaphoreOptions(TypedDict, total=False):
@@ -64,7 +65,7 @@ class SemaphoreOptions(TypedDict, total=False):
 
     limit: Required[int]
     permits: int
-    wait: float | None
+    wait: Duration | None
     priority: int
 
 
@@ -216,7 +217,7 @@ def build_attempt_acquire(
     from quorate.node.admission.locks import build_acquire, parse_acquire
 
     first, *others = sorted(set(names)) or [""]
-    fields = dict(options) | ({"also": others} if others else {})
+    fields = convert_durations(options) | ({"also": others} if others else {})
     if fields.get("wait") is None:
         fields["wait"] = UNLIMITED_WAIT_S
     try:

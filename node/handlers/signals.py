@@ -11,6 +11,7 @@ from collections.abc import Callable
 from datetime import UTC, datetime
 
 from quorate.consensus.protocol.ports import Clock
+from quorate.conversion.durations import Duration, to_seconds
 from quorate.scheduling.model.task import Attempt
 
 NO_LIMIT_S = float("inf")
@@ -98,7 +99,7 @@ class CancellationSignal:
         """Return whether the signal is set."""
         return self.reason != ""
 
-    def wait(self, timeout: float | None = None) -> bool:
+    def wait(self, timeout: Duration | None = None) -> bool:
         """Block until the signal is set.
 
         Args:
@@ -107,7 +108,7 @@ class CancellationSignal:
         Returns:
             True if the signal is set, or False on timeout.
         """
-        return self._notifier.wait_until(self.is_set, timeout)
+        return self._notifier.wait_until(self.is_set, to_seconds(timeout))
 
     def set(self, reason: str) -> None:
         """Set the signal, unless it is already set. The worker pool calls this method."""

@@ -19,6 +19,7 @@ from quorate.client.protocol.tasks import RequestFactory, TaskOptions, TypedHand
 from quorate.client.resources.root import AsyncResources
 from quorate.client.sessions.specs import BarrierSpec, LimiterSpec, LockSpec
 from quorate.client.transport.asyncio_backend import AsyncioBackend
+from quorate.conversion.durations import Duration, to_seconds
 from quorate.conversion.requests import find_converter
 from quorate.scheduling.model.hooks import Hook
 
@@ -144,6 +145,8 @@ class AsyncClient(
     Every method that contacts the cluster retries until `timeout`, and can raise `RequestRejectedError`,
     `NoQuorumError`, `ConnectError` or `OutcomeUnknownError`. The individual methods list only their specific errors.
 
+    Every parameter that takes seconds also accepts a `timedelta`.
+
     Args:
         endpoints: Peer addresses (`host:port` or URL), tried in order. With two or more, the client also discovers the
             other members. The URL of a reverse proxy may include a path prefix. Defaults to `QUORATE_ENDPOINTS`, then
@@ -170,13 +173,16 @@ class AsyncClient(
         ca: str | None = None,
         cert: str | None = None,
         key: str | None = None,
-        timeout: float = TIMEOUT_S,
-        connect_timeout: float = CONNECT_TIMEOUT_S,
+        timeout: Duration = TIMEOUT_S,
+        connect_timeout: Duration = CONNECT_TIMEOUT_S,
         middleware: Iterable[Hook] = (),
     ) -> None:
         self._settings = resolve_settings(endpoints, token=token, ca=ca, cert=cert, key=key)
         AsyncResources.__init__(
-            self, ClientCore(AsyncioBackend(self._settings), self._settings, timeout, connect_timeout)
+            self,
+            ClientCore(
+                AsyncioBackend(self._settings), self._settings, to_seconds(timeout), to_seconds(connect_timeout)
+            ),
         )
         self._core.set_middleware(middleware)
         AsyncSubmitter.__init__(self, self, {})

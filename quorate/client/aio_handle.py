@@ -13,6 +13,7 @@ from quorate.client.core import ClientCore
 from quorate.client.protocol import completion_token
 from quorate.client.protocol.responses import task_error, task_result
 from quorate.conversion.converter import Converter
+from quorate.conversion.durations import Duration, to_seconds
 from quorate.conversion.requests import find_converter
 from quorate.errors import ConflictError, TaskCancelledError, TaskFailedError
 from quorate.scheduling.model.task import State
@@ -45,7 +46,7 @@ class AsyncHandle(Generic[R]):
         """A serializable completion token. Any process can pass it to `client.handle()` to recreate this handle."""
         return completion_token.encode(self.id, self.key)
 
-    async def result(self, timeout: float | None = None) -> R:  # noqa: ASYNC109  # as in concurrent.futures
+    async def result(self, timeout: Duration | None = None) -> R:  # noqa: ASYNC109  # as in concurrent.futures
         """Wait for the task to finish and return its result.
 
         Args:
@@ -60,9 +61,9 @@ class AsyncHandle(Generic[R]):
             TaskCancelledError: The task was cancelled.
             TimeoutError: The task did not finish in time.
         """
-        return cast(R, task_result(await self._wait(timeout), self._converter))
+        return cast(R, task_result(await self._wait(to_seconds(timeout)), self._converter))
 
-    async def exception(self, timeout: float | None = None) -> TaskFailedError | TaskCancelledError | None:  # noqa: ASYNC109
+    async def exception(self, timeout: Duration | None = None) -> TaskFailedError | TaskCancelledError | None:  # noqa: ASYNC109
         """Wait for the task to finish and return its error instead of raising it.
 
         Args:
@@ -74,7 +75,7 @@ class AsyncHandle(Generic[R]):
         Raises:
             TimeoutError: The task did not finish in time.
         """
-        return task_error(await self._wait(timeout))
+        return task_error(await self._wait(to_seconds(timeout)))
 
     async def done(self) -> bool:
         """Return whether the task has succeeded, failed or been cancelled."""
@@ -178,7 +179,7 @@ def _needs_watch(handle: AsyncHandle[Any]) -> bool:
 
 async def as_completed(
     handles: Iterable[AsyncHandle[R]],
-    timeout: float | None = None,  # noqa: ASYNC109  # as in concurrent.futures
+    timeout: Duration | None = None,  # noqa: ASYNC109  # as in concurrent.futures
 ) -> AsyncIterator[AsyncHandle[R]]:
     """Iterate over handles in the order in which their tasks finish.
 
@@ -192,6 +193,7 @@ async def as_completed(
     Raises:
         TimeoutError: Some tasks did not finish in time.
     """
+    timeout = to_seconds(timeout)
     pending = list(handles)
     watch_all(pending)
     done: asyncio.Queue[AsyncHandle[R]] = asyncio.Queue(maxsize=len(pending) or 1)
@@ -211,7 +213,7 @@ async def as_completed(
         yield handle
 
 
-async def gather(handles: Iterable[AsyncHandle[R]], timeout: float | None = None) -> list[R]:  # noqa: ASYNC109
+async def gather(handles: Iterable[AsyncHandle[R]], timeout: Duration | None = None) -> list[R]:  # noqa: ASYNC109
     """Wait for several tasks and return their results.
 
     Args:
@@ -226,6 +228,7 @@ async def gather(handles: Iterable[AsyncHandle[R]], timeout: float | None = None
         TaskCancelledError: The first unsuccessful task in `handles` was cancelled.
         TimeoutError: Some tasks did not finish in time.
     """
+    timeout = to_seconds(timeout)
     pending = list(handles)
     watch_all(pending)
     loop = asyncio.get_running_loop()

@@ -63,6 +63,7 @@ from quorate.client.resources.root import AsyncResources
 from quorate.client.resources.schedules import AsyncSchedules, ScheduleOptions
 from quorate.client.runner import BlockingRunner, BlockingWrapper
 from quorate.conversion.converter import Converter
+from quorate.conversion.durations import Duration
 from quorate.scheduling.model.barrier import BarrierKind
 from quorate.scheduling.model.limits import ConflictResolution, PrimitiveKind
 from quorate.scheduling.policy.votes import Choice, VoteRule
@@ -91,7 +92,7 @@ class GroupHandle(BlockingWrapper[AsyncGroupHandle]):
         """Return the percentage of the group's work that has finished."""
         return self._call(lambda target: target.progress())
 
-    def wait(self, timeout: float | None = None) -> GroupInfo:
+    def wait(self, timeout: Duration | None = None) -> GroupInfo:
         """Wait until the group ends, or until it is stuck and needs manual intervention.
 
         Args:
@@ -105,7 +106,7 @@ class GroupHandle(BlockingWrapper[AsyncGroupHandle]):
         """
         return self._call(lambda target: target.wait(timeout))
 
-    def result(self, timeout: float | None = None) -> Any:
+    def result(self, timeout: Duration | None = None) -> Any:
         """Wait for the group to finish and return its result.
 
         Args:
@@ -202,7 +203,7 @@ class GroupHandle(BlockingWrapper[AsyncGroupHandle]):
 class RateLimiter(BlockingWrapper[AsyncRateLimiter]):
     """A rate limiter shared by all clients, created by `client.limiter`."""
 
-    def acquire(self, count: int = 1, *, wait: float = 300.0) -> None:
+    def acquire(self, count: int = 1, *, wait: Duration = 300.0) -> None:
         """Wait until the rate limit allows `count` more operations.
 
         Args:
@@ -226,8 +227,8 @@ class VoteHandle(BlockingWrapper[AsyncVoteHandle]):
         rule: VoteRule = "majority",
         quorum: int | None = None,
         veto: Sequence[str] = (),
-        timeout: float = MINUTE_S,
-        retention: float = DAY_S,
+        timeout: Duration = MINUTE_S,
+        retention: Duration = DAY_S,
     ) -> VoteInfo:
         """Start the vote. Repeating an identical proposal returns the existing vote.
 
@@ -267,7 +268,7 @@ class VoteHandle(BlockingWrapper[AsyncVoteHandle]):
         """
         return self._call(lambda target: target.cast(voter, choice))
 
-    def result(self, timeout: float | None = None) -> VoteInfo:
+    def result(self, timeout: Duration | None = None) -> VoteInfo:
         """Wait until the vote is decided.
 
         Args:
@@ -536,7 +537,7 @@ class Groups(BlockingWrapper[AsyncGroups]):
         """
         return GroupHandle(self._runner, group)
 
-    def get(self, group: str, wait: float = 0.0) -> GroupInfo:
+    def get(self, group: str, wait: Duration = 0.0) -> GroupInfo:
         """Get a group.
 
         Args:
@@ -590,7 +591,7 @@ class KeyValues(BlockingWrapper[AsyncKeyValues]):
         value: Any,
         *,
         expect: int | None = None,
-        ttl: float = 0,
+        ttl: Duration = 0,
         session: str = "",
         keep_versions: int = 0,
         namespace: str = DEFAULT_NAMESPACE,
@@ -746,7 +747,7 @@ class Operations(BlockingWrapper[AsyncOperations]):
         """
         return self._call(lambda target: target.raise_level(to))
 
-    def drain(self, peer: str, grace_period: float = DRAIN_S, *, reason: str = "") -> DrainInfo:
+    def drain(self, peer: str, grace_period: Duration = DRAIN_S, *, reason: str = "") -> DrainInfo:
         """Move all tasks and the leadership off a peer, and wait until that is complete.
 
         The peer claims no tasks until `client.resume("peer", peer)` is called.
@@ -776,7 +777,7 @@ class Operations(BlockingWrapper[AsyncOperations]):
         return self._call(lambda target: target.backup(write))
 
     def create_join_token(
-        self, *, uses: int = 1, ttl: float = 3600.0, role: MemberRole = "nonvoter"
+        self, *, uses: int = 1, ttl: Duration = 3600.0, role: MemberRole = "nonvoter"
     ) -> NewJoinTokenInfo:
         """Create a token with which new peers can join the cluster.
 

@@ -12,6 +12,7 @@ from quorate.api.tasks import TaskInfo
 from quorate.client.handle import Handle, watch_all
 from quorate.client.protocol.responses import task_error, task_result
 from quorate.client.protocol.tasks import RequestFactory, TaskOptions, TypedHandler, build_task_request
+from quorate.conversion.durations import Duration, to_seconds
 from quorate.conversion.plain import ConversionError
 from quorate.errors import TaskCancelledError
 
@@ -114,7 +115,7 @@ class Executor(BaseExecutor):
         self,
         fn: Any,
         *iterables: Iterable[Any],
-        timeout: float | None = None,
+        timeout: Duration | None = None,
         chunksize: int = 1,  # noqa: ARG002  # required by the base class
     ) -> Iterator[Any]:
         """Submit one task for each tuple of arguments. All tasks are submitted before this method returns.
@@ -132,6 +133,7 @@ class Executor(BaseExecutor):
             TypeError: `fn` is not a handler, or the arguments do not match its signature.
             RuntimeError: The executor has been shut down.
         """
+        timeout = to_seconds(timeout)
         self._check(fn)
         tasks = [build_task_request(fn, args, {}, self._options) for args in zip(*iterables, strict=False)]
         futures = self._make_futures(self._client.submit_stream(tasks)) if tasks else []

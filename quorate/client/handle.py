@@ -18,6 +18,7 @@ from quorate.client.protocol.responses import task_error, task_result
 from quorate.client.resources.tasks import AsyncTaskMethods
 from quorate.client.runner import BlockingRunner
 from quorate.conversion.converter import Converter
+from quorate.conversion.durations import Duration, to_seconds
 from quorate.conversion.requests import find_converter
 from quorate.errors import ConflictError, TaskCancelledError, TaskFailedError
 from quorate.scheduling.model.task import State
@@ -54,7 +55,7 @@ class Handle(Generic[R]):
         """A serializable completion token. Any process can pass it to `client.handle()` to recreate this handle."""
         return completion_token.encode(self.id, self.key)
 
-    def result(self, timeout: float | None = None) -> R:
+    def result(self, timeout: Duration | None = None) -> R:
         """Wait for the task to finish and return its result.
 
         Args:
@@ -69,9 +70,9 @@ class Handle(Generic[R]):
             TaskCancelledError: The task was cancelled.
             TimeoutError: The task did not finish in time.
         """
-        return cast(R, task_result(self._wait(timeout), self._converter))
+        return cast(R, task_result(self._wait(to_seconds(timeout)), self._converter))
 
-    def exception(self, timeout: float | None = None) -> TaskFailedError | TaskCancelledError | None:
+    def exception(self, timeout: Duration | None = None) -> TaskFailedError | TaskCancelledError | None:
         """Wait for the task to finish and return its error instead of raising it.
 
         Args:
@@ -83,7 +84,7 @@ class Handle(Generic[R]):
         Raises:
             TimeoutError: The task did not finish in time.
         """
-        return task_error(self._wait(timeout))
+        return task_error(self._wait(to_seconds(timeout)))
 
     def done(self) -> bool:
         """Return whether the task has succeeded, failed or been cancelled."""
@@ -207,7 +208,7 @@ def _needs_watch(handle: Handle[Any]) -> bool:
         return True
 
 
-def as_completed(handles: Iterable[Handle[R]], timeout: float | None = None) -> Iterator[Handle[R]]:
+def as_completed(handles: Iterable[Handle[R]], timeout: Duration | None = None) -> Iterator[Handle[R]]:
     """Iterate over handles in the order in which their tasks finish.
 
     Args:
@@ -223,12 +224,12 @@ def as_completed(handles: Iterable[Handle[R]], timeout: float | None = None) -> 
     pending = list(handles)
     watch_all(pending)
     by_future = {handle.future(): handle for handle in pending}
-    for future in futures_as_completed(by_future, timeout):
+    for future in futures_as_completed(by_future, to_seconds(timeout)):
         future.result()
         yield by_future[future]
 
 
-def gather(handles: Iterable[Handle[R]], timeout: float | None = None) -> list[R]:
+def gather(handles: Iterable[Handle[R]], timeout: Duration | None = None) -> list[R]:
     """Wait for several tasks and return their results.
 
     Args:
@@ -243,6 +244,7 @@ def gather(handles: Iterable[Handle[R]], timeout: float | None = None) -> list[R
         TaskCancelledError: The first unsuccessful task in `handles` was cancelled.
         TimeoutError: Some tasks did not finish in time.
     """
+    timeout = to_seconds(timeout)
     pending = list(handles)
     watch_all(pending)
     if timeout is None or not pending:

@@ -25,6 +25,7 @@ from quorate.client.coordination.locks import Election
 from quorate.client.sessions.specs import task_owner, thread_owner
 from quorate.client.sync import Client
 from quorate.client.transport.backend import boottime_s, process_label
+from quorate.conversion.durations import Duration, to_seconds
 from quorate.errors import ConnectError, LeaseLostError, NoQuorumError, OutcomeUnknownError
 from quorate.supervise.settings import INTERVAL_S, StandbySettings, parse_settings
 
@@ -283,8 +284,8 @@ def standby(
     *,
     group: str,
     task: str,
-    heartbeat_frequency: float | None = None,
-    liveness_check_interval: float = INTERVAL_S,
+    heartbeat_frequency: Duration | None = None,
+    liveness_check_interval: Duration = INTERVAL_S,
     namespace: str = "default",
     client: "Client | AsyncClient | None" = None,
 ) -> Standby:
@@ -308,7 +309,12 @@ def standby(
     Raises:
         ValueError: A setting is invalid.
     """
-    given: dict[str, object] = {"group_id": group, "task_id": task, "liveness_check_interval": liveness_check_interval}
+    heartbeat_frequency = to_seconds(heartbeat_frequency)
+    given: dict[str, object] = {
+        "group_id": group,
+        "task_id": task,
+        "liveness_check_interval": to_seconds(liveness_check_interval),
+    }
     if heartbeat_frequency is not None:
         given["heartbeat_frequency"] = heartbeat_frequency
     return Standby(parse_settings(given), namespace, client)

@@ -21,6 +21,7 @@ from quorate.client.resources.root import AsyncResources
 from quorate.client.runner import BlockingRunner
 from quorate.client.sessions.specs import BarrierSpec, LimiterSpec, LockSpec
 from quorate.client.transport.blocking_backend import BlockingBackend
+from quorate.conversion.durations import Duration, to_seconds
 from quorate.conversion.requests import find_converter
 from quorate.scheduling.model.hooks import Hook
 
@@ -130,6 +131,8 @@ class Client(
     Every method that contacts the cluster retries until `timeout`, and can raise `RequestRejectedError`,
     `NoQuorumError`, `ConnectError` or `OutcomeUnknownError`. The individual methods list only their specific errors.
 
+    Every parameter that takes seconds also accepts a `timedelta`.
+
     Args:
         endpoints: Peer addresses (`host:port` or URL), tried in order. With two or more, the client also discovers the
             other members. The URL of a reverse proxy may include a path prefix. Defaults to `QUORATE_ENDPOINTS`, then
@@ -156,12 +159,12 @@ class Client(
         ca: str | None = None,
         cert: str | None = None,
         key: str | None = None,
-        timeout: float = TIMEOUT_S,
-        connect_timeout: float = CONNECT_TIMEOUT_S,
+        timeout: Duration = TIMEOUT_S,
+        connect_timeout: Duration = CONNECT_TIMEOUT_S,
         middleware: Iterable[Hook] = (),
     ) -> None:
         self._settings = resolve_settings(endpoints, token=token, ca=ca, cert=cert, key=key)
-        Resources.__init__(self, self._make_runner(timeout, connect_timeout), AsyncResources)
+        Resources.__init__(self, self._make_runner(to_seconds(timeout), to_seconds(connect_timeout)), AsyncResources)
         self._runner.core.set_middleware(middleware)
         Submitter.__init__(self, self, {})
 

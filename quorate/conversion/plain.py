@@ -54,6 +54,10 @@ class UntypedValueError(ConversionError):
     """A value that is not plain JSON has no annotation that could restore it."""
 
 
+class NumberOutOfRangeError(msgspec.DecodeError):
+    """A JSON number is too large for a float."""
+
+
 def format_step(step: str | int) -> str:
     return f"[{step}]" if isinstance(step, int) else f".{step[:NAME_MAX]}"
 
@@ -139,7 +143,7 @@ def parse_exact_number(text: str) -> float | msgspec.Raw:
     """Parse a JSON number, but keep its text if a float would lose digits that a `Decimal` parameter needs."""
     number = float(text)
     if math.isinf(number):
-        raise OverflowError("the number is too large for a float")
+        raise NumberOutOfRangeError("Number out of range")
     return number if repr(number) == text else msgspec.Raw(text.encode())
 
 

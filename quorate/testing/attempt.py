@@ -10,6 +10,7 @@ from typing import Any, Protocol
 
 from quorate.consensus.protocol.handler_rpc import RpcRequest, RpcResponse
 from quorate.consensus.protocol.ports import Clock
+from quorate.conversion.durations import Duration, to_seconds
 from quorate.netsim.world.clock import VirtualClock
 from quorate.node.handlers.context import Context
 from quorate.node.handlers.effects import DEFAULT_STAGING, StagedHandle, TaskRequestBuilder
@@ -113,8 +114,8 @@ class VirtualSignal(CancellationSignal):
     def is_set(self) -> bool:
         return bool(self)
 
-    def wait(self, timeout: float | None = None) -> bool:
-        return self._notifier.wait_until(lambda: self.reason != "", timeout)
+    def wait(self, timeout: Duration | None = None) -> bool:
+        return self._notifier.wait_until(lambda: self.reason != "", to_seconds(timeout))
 
 
 class VirtualContext(Context):

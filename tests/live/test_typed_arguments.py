@@ -13,7 +13,21 @@ import pytest
 import quorate
 from quorate.cli.app import main
 from tests.live.processes import LiveCluster
-from tests.live.typed_handlers import Order, add, due, link, load, mean, pair, reject, stage, store, total, weekday
+from tests.live.typed_handlers import (
+    Order,
+    add,
+    due,
+    link,
+    load,
+    mean,
+    pair,
+    pause,
+    reject,
+    stage,
+    store,
+    total,
+    weekday,
+)
 
 pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("typed-arguments")]
 
@@ -159,7 +173,7 @@ def test_http_keeps_the_digits_of_a_decimal(live: LiveCluster, price: str, resul
     [
         ('"args": {"price": "cheap"}', "args.price"),
         ('"args": ["1", true]', "args.count"),
-        ('"args": {"price": 1e999}', "args.price"),
+        ('"args": {"price": 1e999}', "args[...]"),
         (f'"args": [1], "on_failure": {{"handler": "{weekday.name}", "args": [1]}}', "on_failure.args.day"),
         (f'"args": [1], "island": "run", "compensate": {{"handler": "{weekday.name}"}}', "compensate.args.day"),
     ],
@@ -175,5 +189,22 @@ def test_cli_converts_and_checks_arguments(
     monkeypatch.setenv("QUORATE_ENDPOINTS", live.url("a"))
     assert main(["submit", total.name, "price=19.90", "--wait", "-o", "json"]) == 0
     assert '"39.80"' in capsys.readouterr().out
+    assert main(["submit", load.name, "number=1.10", "--wait", "-o", "json"]) == 0
+    assert '"1.10"' in capsys.readouterr().out
+    assert main(["schedule", "set", "cli", "@yearly", load.name, "number=12"]) == 0
     assert main(["submit", total.name, "price=cheap"]) == 1
     assert "argument price: expected a decimal number" in capsys.readouterr().err
+
+
+def test_client_and_context_accept_timedelta(live: LiveCluster) -> None:
+    span = timedelta(seconds=30)
+    with quorate.Client(live.url("a"), timeout=span, connect_timeout=span) as client:
+        handle = client.options(timeout=span, total_timeout=span).submit(pause, timedelta(milliseconds=1))
+        assert quorate.gather([handle], span) == [handle.result(span)] == [True]
+        assert handle.info().timeout == 30
+        with client.lock("typed", ttl=span, wait=span, delay=span):
+            client.kv.put("typed", 1, ttl=span)
+        client.limiter("typed", 1, per=span).acquire(wait=span)
+        client.barrier("typed", 1, timeout=span, ttl=span).wait(span)
+        client.configs.set("typed", timeout=2 * span)
+        assert client.options(config="typed").submit(load, "o-1").info().timeout == 60

@@ -74,3 +74,10 @@ def reject() -> None:
 @quorate.task
 def weekday(day: date) -> str:
     return day.strftime("%A")
+
+
+@quorate.task
+def pause(span: timedelta) -> bool:
+    context = quorate.current()
+    with context.lock("pause", wait=span * 1000):
+        return not context.cancelled.wait(span) and context.sleep(span)

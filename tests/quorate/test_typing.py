@@ -1,19 +1,27 @@
-"""Tests that mypy infers result types and rejects invalid arguments in user code."""
+"""Tests that mypy and pyright infer result types and reject invalid arguments in user code."""
 
+import json
+import os
+import subprocess
+import sys
 from pathlib import Path
+from typing import Any
 
+import pytest
 from mypy import api
 
 ROOT = Path(__file__).resolve().parents[2]
 
 PROGRAM = """
+from datetime import timedelta
+
 import quorate
 
-@quorate.task("orders.charge")
+@quorate.task("orders.charge", timeout=timedelta(1), retry=quorate.Retry(schedule=[timedelta(1)], on=[OSError, "A"]))
 def charge(order: str, cents: int) -> dict[str, int]:
     return {order: cents}
 
-@quorate.task("orders.fetch")
+@quorate.task
 async def fetch(order: str) -> bytes:
     return order.encode()
 
@@ -24,6 +32,8 @@ reveal_type(client.run(fetch, "o-1"))
 reveal_type(client.options(priority=1).submit(charge, "o-1", 1))
 reveal_type(client.submit("by.name", anything=1).result())
 reveal_type(list(client.map(fetch, ["o-1"])))
+reveal_type(client.submit(fetch, "o-1"))
+reveal_type(client.task_handle("id", fetch).result(timedelta(1)))
 reveal_type(quorate.gather([handle]))
 reveal_type(quorate.Executor(client).submit(charge, "o-1", 1).result())
 client.submit(charge, "o-1", cents="999")  # wrong
@@ -31,6 +41,10 @@ client.submit(charge, "o-1")  # wrong
 client.run(fetch, order=1)  # wrong
 client.map(fetch, [1])  # wrong
 client.options(prio=1)  # wrong
+quorate.Retry(on=[3])  # wrong
+quorate.current().submit(charge.options(timeout=timedelta(1)), "o-1", 3)
+quorate.current().submit(charge, "o-1", "bad")  # wrong
+quorate.current().submit_detached(charge.options(priority=1), "o-1")  # wrong
 
 async def main() -> None:
     twin = quorate.AsyncClient()
@@ -45,11 +59,14 @@ REVEALED = [
     "Handle[dict[str, int]]",
     "Any",
     "list[bytes]",
+    "Handle[bytes]",
+    "bytes",
     "list[dict[str, int]]",
     "dict[str, int]",
     "dict[str, int]",
     "bytes",
 ]
+WRONG = {n for n, line in enumerate(PROGRAM.splitlines(), 1) if line.endswith("# wrong")}
 
 
 def test_results_are_typed_and_wrong_arguments_are_errors(tmp_path: Path) -> None:
@@ -60,5 +77,32 @@ def test_results_are_typed_and_wrong_arguments_are_errors(tmp_path: Path) -> Non
     messages = [line.partition(": ") for line in out.splitlines() if "program.py" in line]
     revealed = [text.split('"')[1] for _, _, text in messages if "Revealed type is" in text]
     assert [name.replace("builtins.", "").replace("quorate.client.handle.", "") for name in revealed] == REVEALED
-    wrong = {n for n, line in enumerate(PROGRAM.splitlines(), 1) if line.endswith("# wrong")}
-    assert {int(location.rpartition(":")[2]) for location, _, text in messages if text.startswith("error")} == wrong
+    assert {int(location.rpartition(":")[2]) for location, _, text in messages if text.startswith("error")} == WRONG
+
+
+def run_pyright(directory: Path, *paths: Path) -> list[dict[str, Any]]:
+    config = directory / "pyrightconfig.json"
+    config.write_text(json.dumps({"extraPaths": [str(ROOT)], "pythonVersion": "3.11"}))
+    command = [sys.executable, "-m", "pyright", "--outputjson", "--pythonpath", sys.executable, "-p", str(config)]
+    # The variable stops the launcher from asking PyPI for a newer version.
+    env = {**os.environ, "PYRIGHT_PYTHON_IGNORE_WARNINGS": "1"}
+    checked = subprocess.run([*command, *map(str, paths)], env=env, capture_output=True, text=True, check=False)
+    report = json.loads(checked.stdout)
+    assert report["summary"]["filesAnalyzed"] >= len(paths)
+    return list(report["generalDiagnostics"])
+
+
+@pytest.mark.slow
+def test_pyright_agrees_with_mypy(tmp_path: Path) -> None:
+    program = tmp_path / "program.py"
+    program.write_text(PROGRAM)
+    found = run_pyright(tmp_path, program)
+    assert [item["message"].split('"')[-2] for item in found if item["severity"] == "information"] == REVEALED
+    assert {item["range"]["start"]["line"] + 1 for item in found if item["severity"] == "error"} == WRONG
+
+
+@pytest.mark.slow
+def test_examples_pass_pyright(tmp_path: Path) -> None:
+    found = run_pyright(tmp_path, *(ROOT / "examples").rglob("*.py"))
+    errors = [item for item in found if item["severity"] == "error"]
+    assert [f"{item['file']}:{item['range']['start']['line'] + 1}: {item['message']}" for item in errors] == []

@@ -5,7 +5,7 @@ from typing import Any
 import click
 import msgspec
 
-from quorate.cli.common.arguments import parse_args
+from quorate.cli.common.arguments import submit_with_args
 from quorate.cli.common.connection import CliConnection, with_connection
 from quorate.cli.common.help import examples
 from quorate.cli.common.options import KEY, with_options
@@ -38,7 +38,7 @@ def put(connection: CliConnection, handler: str, args: tuple[str, ...], **fields
     """
     given = {name: value for name, value in fields.items() if value is not None}
     with connection.client() as client:
-        entry = client.outbox.put({"handler": handler, "args": parse_args(args), **given})
+        entry = submit_with_args(args, lambda parsed: client.outbox.put({"handler": handler, "args": parsed, **given}))
     connection.output.record(msgspec.to_builtins(entry))
 
 

@@ -5,12 +5,15 @@ A value is parsed as JSON if possible and is otherwise a string. `cents=999` is 
 """
 
 from collections.abc import Callable, Sequence
-from typing import Any
+from typing import Any, TypeVar
 
 import click
 import msgspec
 
 from quorate.conversion.plain import decode_exact
+from quorate.errors import RequestRejectedError
+
+T = TypeVar("T")
 
 
 def parse_args(words: Sequence[str]) -> dict[str, Any] | list[Any]:
@@ -28,17 +31,33 @@ def parse_args(words: Sequence[str]) -> dict[str, Any] | list[Any]:
     return args
 
 
+def submit_with_args(words: Sequence[str], submit: Callable[[Any], T]) -> T:
+    """Call `submit` with the parsed arguments. If the handler wants a string for `order=12`, repeat it with "12"."""
+    args = parse_args(words)
+    texts = dict(word.split("=", 1) for word in words if "=" in word)
+    while True:
+        try:
+            return submit(args)
+        except RequestRejectedError as error:
+            name = error.field.removeprefix("task.").removeprefix("args.")
+            if not isinstance(args, dict) or name not in texts or "expected a string" not in error.detail:
+                raise
+            if args[name] is None or isinstance(args[name], str):
+                raise
+            args[name] = texts[name]
+
+
 def parse_value(text: str, decode: Callable[[str], Any] = msgspec.json.decode) -> Any:
     try:
         return decode(text)
-    except (msgspec.DecodeError, UnicodeDecodeError, OverflowError):
+    except (msgspec.DecodeError, UnicodeDecodeError):
         return text
 
 
 def _parse_document(text: str) -> dict[str, Any] | list[Any]:
     try:
         document = decode_exact(text)
-    except (msgspec.DecodeError, OverflowError) as error:
+    except msgspec.DecodeError as error:
         raise click.BadParameter(f"the task arguments are not JSON: {error}") from None
     assert isinstance(document, dict | list)
     return document

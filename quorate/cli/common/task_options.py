@@ -8,6 +8,8 @@ from typing import Any
 import click
 import msgspec
 
+from quorate.conversion.plain import decode_exact
+
 
 def parse_handler_call(_ctx: click.Context, _param: click.Parameter, given: str | None) -> dict[str, Any] | None:
     """Parse `HANDLER` or `HANDLER=JSON`, where the JSON holds the arguments."""
@@ -15,7 +17,7 @@ def parse_handler_call(_ctx: click.Context, _param: click.Parameter, given: str 
         return None
     handler, equals, args = given.partition("=")
     try:
-        return {"handler": handler, "args": msgspec.json.decode(args)} if equals else {"handler": handler}
+        return {"handler": handler, "args": decode_exact(args)} if equals else {"handler": handler}
     except msgspec.DecodeError as error:
         raise click.BadParameter(f"the arguments of {handler} are not JSON: {error}") from None
 

@@ -70,9 +70,13 @@ def set_schedule(
     fields |= {"timeout": timeout_, "retry": None if retries is None else {"max": retries}}
     given = {field: value for field, value in fields.items() if value is not None}
     settings: Any = {field: given.pop(field) for field in SCHEDULE_FIELDS if field in given}
-    task = {"handler": handler, "args": arguments.parse_args(args), **given}
+    task = {"handler": handler, **given}
     with connection.client() as client:
-        connection.output.record(to_dict(client.schedules.set(name, rule, task, namespace=namespace, **settings)))
+        info = arguments.submit_with_args(
+            args,
+            lambda parsed: client.schedules.set(name, rule, task | {"args": parsed}, namespace=namespace, **settings),
+        )
+    connection.output.record(to_dict(info))
 
 
 SCHEDULE_FIELDS = ("zone", "jitter", "overlap", "catch_up", "catch_up_window", "deadline_after")

@@ -12,6 +12,7 @@ from quorate.cli.common.help import examples
 from quorate.cli.common.options import KEY, LIMIT, REASON
 from quorate.cli.common.output import to_dict
 from quorate.cli.tasks.wait import WAIT_TIMEOUT
+from quorate.conversion.plain import parse_exact_number
 
 COLUMNS = ("id", "mode", "name", "health", "progress", "members", "submitted_at", "ended_at")
 MEMBER_COLUMNS = ("number", "ref", "stage", "state", "handler", "attempt", "peer", "compensation_state", "error", "id")
@@ -37,7 +38,7 @@ def submit(
     FILE has the format of the `POST /v1/groups` request body. Use - for standard input.
     """
     try:
-        request = msgspec.json.decode(source.read(), type=dict[str, Any])
+        request = msgspec.json.Decoder(dict[str, Any], float_hook=parse_exact_number).decode(source.read())
     except msgspec.DecodeError as error:
         raise click.UsageError(f"{source.name} is not a JSON object: {error}") from None
     if key:

@@ -16,6 +16,7 @@ from quorate.cli.common.task_options import DELAY, PARTITION_OPTIONS, TASK_OPTIO
 from quorate.cli.tasks.placement import parse_amounts, parse_constraint_options
 from quorate.cli.tasks.wait import WAIT_TIMEOUT, print_results, wait_for_tasks
 from quorate.client.protocol.tasks import KeyGenerator
+from quorate.conversion.plain import decode_exact
 from quorate.errors import OutcomeUnknownError
 
 
@@ -138,10 +139,11 @@ def submit(
     if not handler:
         raise click.UsageError("Specify HANDLER or --file.")
     given["key"] = given.get("key") or KeyGenerator()()
-    task = {"handler": handler, "args": arguments.parse_args(args), **given}
     with connection.client() as client:
         try:
-            handle = client.submit_task(task)
+            handle = arguments.submit_with_args(
+                args, lambda parsed: client.submit_task({"handler": handler, "args": parsed, **given})
+            )
         except OutcomeUnknownError as error:
             hint = f"Retry the command with --key {given['key']}: the task will be created at most once."
             raise CommandError(str(error), hint, ExitCode.UNKNOWN) from error
@@ -171,7 +173,7 @@ def _submit_file(connection: CliConnection, source: BinaryIO, *, wait: bool, tim
 
 def _parse_task(number: int, line: bytes) -> dict[str, Any]:
     try:
-        task = msgspec.json.decode(line)
+        task = decode_exact(line)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise click.BadParameter(f"line {number} is not JSON: {error}", param_hint="--file") from None
     if not isinstance(task, dict):

@@ -21,6 +21,7 @@ from quorate.client.protocol.messages import ClientResponse, build_request
 from quorate.client.sessions.session import KeepaliveSession
 from quorate.client.sessions.specs import BarrierSpec, Slot, party_name, task_owner
 from quorate.client.transport.http import LONG_POLL_S
+from quorate.conversion.durations import Duration, to_seconds
 from quorate.errors import LeaseLostError, NotFoundError, QuorateError, RequestRejectedError
 
 MIN_POLL_S = 0.5
@@ -100,7 +101,7 @@ class AsyncBarrier(AsyncBarrierBase):
         self._suffix = self._backend.random_token(4)
         self._entered: dict[str, _Participation] = {}
 
-    async def wait(self, timeout: float | None = None) -> GenerationInfo:  # noqa: ASYNC109
+    async def wait(self, timeout: Duration | None = None) -> GenerationInfo:  # noqa: ASYNC109
         """Arrive at the barrier and wait for all other parties.
 
         Args:
@@ -114,11 +115,11 @@ class AsyncBarrier(AsyncBarrierBase):
             ConflictError: The barrier timed out (`kind` is "timed_out") or lost a party (`kind` is "broken").
             LeaseLostError: This party's session expired.
         """
-        generation, participation = await self._arrive(timeout)
+        generation, participation = await self._arrive(to_seconds(timeout))
         participation.detach()
         return generation
 
-    async def leave(self, timeout: float | None = None) -> GenerationInfo:  # noqa: ASYNC109
+    async def leave(self, timeout: Duration | None = None) -> GenerationInfo:  # noqa: ASYNC109
         """Signal that this participant has finished its work, and wait until all the others have finished too.
 
         This applies to a barrier with `style="double"`, which synchronizes both the start and the end of the work.
@@ -133,7 +134,9 @@ class AsyncBarrier(AsyncBarrierBase):
         Raises:
             ConflictError: The barrier timed out (`kind` is "timed_out") or lost a party (`kind` is "broken").
         """
-        return await self._poll(barriers_api.LEAVE, {"party": self._party_name()}, self._backend.new_key(), timeout)
+        return await self._poll(
+            barriers_api.LEAVE, {"party": self._party_name()}, self._backend.new_key(), to_seconds(timeout)
+        )
 
     async def __aenter__(self) -> GenerationInfo:
         generation, self._entered[self._party_name()] = await self._arrive(None)
@@ -208,7 +211,7 @@ class AsyncLatch(AsyncBarrierBase):
         )
         return barriers_api.COUNT_DOWN.decode(response.body)
 
-    async def wait(self, timeout: float | None = None) -> bool:  # noqa: ASYNC109
+    async def wait(self, timeout: Duration | None = None) -> bool:  # noqa: ASYNC109
         """Wait for the latch to open.
 
         Args:
@@ -220,7 +223,7 @@ class AsyncLatch(AsyncBarrierBase):
         Raises:
             ConflictError: The latch expired or was broken by an operator.
         """
-        deadline = self._backend.deadline_after(timeout)
+        deadline = self._backend.deadline_after(to_seconds(timeout))
         while True:
             wait_s = max(0.0, min(LONG_POLL_S, deadline - self._backend.now()))
             response = await self._post(barriers_api.WAIT_LATCH, self._spec.options, self._backend.new_key(), wait_s)

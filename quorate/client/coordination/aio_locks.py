@@ -16,6 +16,7 @@ from quorate.client.core import AsyncResource, ClientCore
 from quorate.client.sessions.acquisition import Acquisition, acquire
 from quorate.client.sessions.specs import LockSpec, task_owner
 from quorate.client.transport.streams import AsyncStream
+from quorate.conversion.durations import Duration, to_seconds
 from quorate.errors import LeaseLostError
 
 G = TypeVar("G", bound=AsyncGrant)
@@ -43,7 +44,7 @@ class AsyncLock(AsyncResource, Generic[G]):
         self._owner = owner
         self._entered: dict[str, list[G]] = {}
 
-    async def acquire(self, wait: float | None = None) -> G:
+    async def acquire(self, wait: Duration | None = None) -> G:
         """Wait until the lock is held.
 
         Args:
@@ -55,6 +56,7 @@ class AsyncLock(AsyncResource, Generic[G]):
         Raises:
             ConflictError: The wait timed out (`kind` is "held") or would deadlock (`kind` is "deadlock").
         """
+        wait = to_seconds(wait)
         owner, wait_s = self._owner or task_owner(), self._wait if wait is None else wait
         return self._make_grant(await acquire(self._core.sessions, self._spec, owner, wait_s))
 
@@ -115,7 +117,7 @@ class AsyncElection(AsyncLock[AsyncLeadership]):
     As a context manager, it waits to become the leader on entry and resigns on exit.
     """
 
-    async def campaign(self, wait: float | None = None) -> AsyncLeadership:
+    async def campaign(self, wait: Duration | None = None) -> AsyncLeadership:
         """Wait until this candidate is the leader.
 
         Args:
@@ -127,7 +129,7 @@ class AsyncElection(AsyncLock[AsyncLeadership]):
         Raises:
             ConflictError: Another candidate was still the leader when the wait ended (`kind` is "held").
         """
-        return await self.acquire(wait)
+        return await self.acquire(to_seconds(wait))
 
     async def leader(self) -> HolderInfo | None:
         """Return the current leader and its published value, or None if there is no leader."""
@@ -146,7 +148,7 @@ class AsyncElection(AsyncLock[AsyncLeadership]):
 class AsyncMembership(AsyncLock[AsyncLeadership]):
     """A group of live processes, created by `client.membership`. As a context manager, it joins and then leaves."""
 
-    async def join(self, wait: float | None = None) -> AsyncLeadership:
+    async def join(self, wait: Duration | None = None) -> AsyncLeadership:
         """Join the group. The membership lasts until it is released or the client's session ends.
 
         Args:
@@ -158,7 +160,7 @@ class AsyncMembership(AsyncLock[AsyncLeadership]):
         Raises:
             ConflictError: The group is full.
         """
-        return await self.acquire(wait)
+        return await self.acquire(to_seconds(wait))
 
     async def members(self) -> Holders:
         """Return the current members, in the order in which they joined."""

@@ -12,6 +12,7 @@ from quorate.client.coordination.aio_barriers import AsyncBarrier, AsyncBarrierB
 from quorate.client.core import ClientCore
 from quorate.client.runner import BlockingRunner, BlockingWrapper
 from quorate.client.sessions.specs import BarrierSpec, party_name
+from quorate.conversion.durations import Duration, to_seconds
 
 B = TypeVar("B", bound=AsyncBarrierBase)
 
@@ -62,7 +63,7 @@ class Barrier(BarrierBase[AsyncBarrier]):
         )
         self._entered: dict[str, AsyncBarrier] = {}
 
-    def wait(self, timeout: float | None = None) -> GenerationInfo:
+    def wait(self, timeout: Duration | None = None) -> GenerationInfo:
         """Arrive at the barrier and wait for all other parties.
 
         Args:
@@ -76,9 +77,9 @@ class Barrier(BarrierBase[AsyncBarrier]):
             ConflictError: The barrier timed out (`kind` is "timed_out") or lost a party (`kind` is "broken").
             LeaseLostError: This party's session expired.
         """
-        return self._call(lambda barrier: barrier.wait(timeout))
+        return self._call(lambda barrier: barrier.wait(to_seconds(timeout)))
 
-    def leave(self, timeout: float | None = None) -> GenerationInfo:
+    def leave(self, timeout: Duration | None = None) -> GenerationInfo:
         """Signal that this participant has finished its work, and wait until all the others have finished too.
 
         This applies to a barrier with `style="double"`, which synchronizes both the start and the end of the work.
@@ -93,7 +94,7 @@ class Barrier(BarrierBase[AsyncBarrier]):
         Raises:
             ConflictError: The barrier timed out (`kind` is "timed_out") or lost a party (`kind` is "broken").
         """
-        return self._call(lambda barrier: barrier.leave(timeout))
+        return self._call(lambda barrier: barrier.leave(to_seconds(timeout)))
 
     def __enter__(self) -> GenerationInfo:
         async def enter(barrier: AsyncBarrier) -> tuple[GenerationInfo, AsyncBarrier]:
@@ -126,7 +127,7 @@ class Latch(BarrierBase[AsyncLatch]):
         """
         return self._call(lambda latch: latch.count_down(party))
 
-    def wait(self, timeout: float | None = None) -> bool:
+    def wait(self, timeout: Duration | None = None) -> bool:
         """Wait for the latch to open.
 
         Args:
@@ -138,4 +139,4 @@ class Latch(BarrierBase[AsyncLatch]):
         Raises:
             ConflictError: The latch expired or was broken by an operator.
         """
-        return self._call(lambda latch: latch.wait(timeout))
+        return self._call(lambda latch: latch.wait(to_seconds(timeout)))

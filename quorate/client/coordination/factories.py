@@ -20,6 +20,7 @@ from quorate.client.sessions.specs import (
     ring_spec,
     semaphore_spec,
 )
+from quorate.conversion.durations import Duration, to_seconds
 from quorate.scheduling.model.barrier import BarrierStyle, OnDeath
 
 LockT = TypeVar("LockT")
@@ -40,11 +41,11 @@ class CoordinationFactories(ABC, Generic[LockT, ElectionT, BarrierT, LatchT, Mem
     def lock(
         self,
         *names: str,
-        ttl: float = TTL_S,
-        wait: float | None = None,
+        ttl: Duration = TTL_S,
+        wait: Duration | None = None,
         shared: bool = False,
         priority: int = 0,
-        delay: float = 0,
+        delay: Duration = 0,
         namespace: str = DEFAULT_NAMESPACE,
     ) -> LockT:
         """Create a distributed lock, which is reentrant for the thread or asyncio task that holds it.
@@ -66,7 +67,9 @@ class CoordinationFactories(ABC, Generic[LockT, ElectionT, BarrierT, LatchT, Mem
         Raises:
             ValueError: No name was given, or a name is empty.
         """
-        return self._make_lock(lock_spec(names, namespace, ttl, shared, priority, delay), wait)
+        return self._make_lock(
+            lock_spec(names, namespace, to_seconds(ttl), shared, priority, to_seconds(delay)), to_seconds(wait)
+        )
 
     def semaphore(
         self,
@@ -74,8 +77,8 @@ class CoordinationFactories(ABC, Generic[LockT, ElectionT, BarrierT, LatchT, Mem
         limit: int,
         *,
         permits: int = 1,
-        ttl: float = TTL_S,
-        wait: float | None = None,
+        ttl: Duration = TTL_S,
+        wait: Duration | None = None,
         priority: int = 0,
         namespace: str = DEFAULT_NAMESPACE,
     ) -> LockT:
@@ -93,19 +96,21 @@ class CoordinationFactories(ABC, Generic[LockT, ElectionT, BarrierT, LatchT, Mem
         Returns:
             A lock object that acquires and releases the permits.
         """
-        return self._make_lock(semaphore_spec(name, limit, permits, namespace, ttl, priority), wait)
+        return self._make_lock(
+            semaphore_spec(name, limit, permits, namespace, to_seconds(ttl), priority), to_seconds(wait)
+        )
 
     def election(  # noqa: PLR0913  # optional keyword arguments
         self,
         name: str,
         value: Any = None,
         *,
-        ttl: float = TTL_S,
-        wait: float | None = None,
+        ttl: Duration = TTL_S,
+        wait: Duration | None = None,
         priority: int = 0,
         region: str = "",
         prefer: Sequence[str] = (),
-        heartbeat: float | None = None,
+        heartbeat: Duration | None = None,
         namespace: str = DEFAULT_NAMESPACE,
     ) -> ElectionT:
         """Create a candidacy in a leader election.
@@ -126,17 +131,19 @@ class CoordinationFactories(ABC, Generic[LockT, ElectionT, BarrierT, LatchT, Mem
         Returns:
             An object for campaigning in the election or observing it.
         """
-        spec = election_spec(name, value, namespace, ttl, priority, region, prefer)._replace(renew_interval_s=heartbeat)
-        return self._make_election(spec, wait)
+        spec = election_spec(name, value, namespace, to_seconds(ttl), priority, region, prefer)._replace(
+            renew_interval_s=to_seconds(heartbeat)
+        )
+        return self._make_election(spec, to_seconds(wait))
 
     def ring(
         self,
         name: str,
         *,
         priority: int = 0,
-        hold: float = 10.0,
-        ttl: float = TTL_S,
-        wait: float | None = None,
+        hold: Duration = 10.0,
+        ttl: Duration = TTL_S,
+        wait: Duration | None = None,
         namespace: str = DEFAULT_NAMESPACE,
     ) -> LockT:
         """Create a participant in a token ring: a lock that rotates among its waiters.
@@ -154,7 +161,9 @@ class CoordinationFactories(ABC, Generic[LockT, ElectionT, BarrierT, LatchT, Mem
         Returns:
             A lock object that acquires the token and passes it on.
         """
-        return self._make_lock(ring_spec(name, priority, hold, namespace, ttl), wait)
+        return self._make_lock(
+            ring_spec(name, priority, to_seconds(hold), namespace, to_seconds(ttl)), to_seconds(wait)
+        )
 
     def barrier(
         self,
@@ -162,10 +171,10 @@ class CoordinationFactories(ABC, Generic[LockT, ElectionT, BarrierT, LatchT, Mem
         parties: int,
         *,
         party: str = "",
-        timeout: float = MINUTE_S,
+        timeout: Duration = MINUTE_S,
         style: BarrierStyle = "cyclic",
         on_death: OnDeath = "break",
-        ttl: float = TTL_S,
+        ttl: Duration = TTL_S,
         namespace: str = DEFAULT_NAMESPACE,
     ) -> BarrierT:
         """Create a barrier, which blocks its parties until all of them have arrived.
@@ -187,7 +196,9 @@ class CoordinationFactories(ABC, Generic[LockT, ElectionT, BarrierT, LatchT, Mem
             The barrier. Call its `wait` method to arrive.
         """
         options = {"parties": parties, "style": style, "on_death": on_death}
-        return self._make_barrier(BarrierSpec("barrier", name, namespace, ttl, options), party, timeout)
+        return self._make_barrier(
+            BarrierSpec("barrier", name, namespace, to_seconds(ttl), options), party, to_seconds(timeout)
+        )
 
     def latch(self, name: str, count: int, *, namespace: str = DEFAULT_NAMESPACE) -> LatchT:
         """Create a countdown latch.
@@ -203,7 +214,13 @@ class CoordinationFactories(ABC, Generic[LockT, ElectionT, BarrierT, LatchT, Mem
         return self._make_latch(BarrierSpec("latch", name, namespace, options={"count": count}))
 
     def membership(
-        self, name: str, value: Any = None, *, member: str = "", ttl: float = TTL_S, namespace: str = DEFAULT_NAMESPACE
+        self,
+        name: str,
+        value: Any = None,
+        *,
+        member: str = "",
+        ttl: Duration = TTL_S,
+        namespace: str = DEFAULT_NAMESPACE,
     ) -> MembershipT:
         """Create a group membership, for service discovery or sharding.
 
@@ -219,10 +236,10 @@ class CoordinationFactories(ABC, Generic[LockT, ElectionT, BarrierT, LatchT, Mem
         Returns:
             An object for joining the group or observing it.
         """
-        return self._make_membership(membership_spec(name, value, namespace, ttl), member)
+        return self._make_membership(membership_spec(name, value, namespace, to_seconds(ttl)), member)
 
     def limiter(
-        self, name: str, rate: int, *, per: float = 1, burst: int = 0, namespace: str = DEFAULT_NAMESPACE
+        self, name: str, rate: int, *, per: Duration = 1, burst: int = 0, namespace: str = DEFAULT_NAMESPACE
     ) -> LimiterT:
         """Create a cluster-wide rate limiter. All users must specify the same rate.
 
@@ -236,7 +253,7 @@ class CoordinationFactories(ABC, Generic[LockT, ElectionT, BarrierT, LatchT, Mem
         Returns:
             The rate limiter.
         """
-        return self._make_limiter(LimiterSpec(name, rate, per, burst or rate, namespace))
+        return self._make_limiter(LimiterSpec(name, rate, to_seconds(per), burst or rate, namespace))
 
     def vote(self, name: str, *, namespace: str = DEFAULT_NAMESPACE) -> VoteT:
         """Return a handle for a vote, in which named voters accept or reject a proposal.

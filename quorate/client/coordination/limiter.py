@@ -8,6 +8,7 @@ from quorate.api import limiters as limiters_api
 from quorate.api.limiters import RateLimitRequest
 from quorate.client.core import AsyncResource, ClientCore
 from quorate.client.sessions.specs import LimiterSpec
+from quorate.conversion.durations import Duration, to_seconds
 
 
 class AsyncRateLimiter(AsyncResource):
@@ -17,7 +18,7 @@ class AsyncRateLimiter(AsyncResource):
         super().__init__(core)
         self._spec = spec
 
-    async def acquire(self, count: int = 1, *, wait: float = 300.0) -> None:
+    async def acquire(self, count: int = 1, *, wait: Duration = 300.0) -> None:
         """Wait until the rate limit allows `count` more operations.
 
         Args:
@@ -27,6 +28,7 @@ class AsyncRateLimiter(AsyncResource):
         Raises:
             ConflictError: The wait would exceed `wait`. This is raised immediately.
         """
+        wait = to_seconds(wait)
         spec = self._spec
         body = RateLimitRequest(spec.rate, spec.per, spec.burst, count, wait)
         await self._transport.call(

@@ -14,6 +14,7 @@ from quorate.client.coordination.holders import Holders
 from quorate.client.runner import BlockingRunner, BlockingWrapper
 from quorate.client.sessions.acquisition import Acquisition, acquire
 from quorate.client.sessions.specs import LockSpec
+from quorate.conversion.durations import Duration, to_seconds
 from quorate.errors import LeaseLostError
 
 G = TypeVar("G", bound=Grant)
@@ -41,7 +42,7 @@ class Lock(BlockingWrapper[AsyncLock[AsyncGrant]], Generic[G]):
         self._owner = owner
         self._entered: dict[str, list[G]] = {}
 
-    def acquire(self, wait: float | None = None) -> G:
+    def acquire(self, wait: Duration | None = None) -> G:
         """Wait until the lock is held.
 
         Args:
@@ -53,6 +54,7 @@ class Lock(BlockingWrapper[AsyncLock[AsyncGrant]], Generic[G]):
         Raises:
             ConflictError: The wait timed out (`kind` is "held") or would deadlock (`kind` is "deadlock").
         """
+        wait = to_seconds(wait)
         owner, wait_s = self._owner or self._runner.thread_owner(), self._wait if wait is None else wait
         acquisition = self._runner.run(lambda core: acquire(core.sessions, self._spec, owner, wait_s))
         return self._make_grant(acquisition, self._runner)
@@ -108,7 +110,7 @@ class Election(Lock[Leadership]):
     As a context manager, it waits to become the leader on entry and resigns on exit.
     """
 
-    def campaign(self, wait: float | None = None) -> Leadership:
+    def campaign(self, wait: Duration | None = None) -> Leadership:
         """Wait until this candidate is the leader.
 
         Args:
@@ -120,7 +122,7 @@ class Election(Lock[Leadership]):
         Raises:
             ConflictError: Another candidate was still the leader when the wait ended (`kind` is "held").
         """
-        return self.acquire(wait)
+        return self.acquire(to_seconds(wait))
 
     def leader(self) -> HolderInfo | None:
         """Return the current leader and its published value, or None if there is no leader."""
@@ -139,7 +141,7 @@ class Election(Lock[Leadership]):
 class Membership(Lock[Leadership]):
     """A group of live processes, created by `client.membership`. As a context manager, it joins and then leaves."""
 
-    def join(self, wait: float | None = None) -> Leadership:
+    def join(self, wait: Duration | None = None) -> Leadership:
         """Join the group. The membership lasts until it is released or the client's session ends.
 
         Args:
@@ -151,7 +153,7 @@ class Membership(Lock[Leadership]):
         Raises:
             ConflictError: The group is full.
         """
-        return self.acquire(wait)
+        return self.acquire(to_seconds(wait))
 
     def members(self) -> Holders:
         """Return the current members, in the order in which they joined."""

@@ -14,6 +14,7 @@ from quorate.api.votes import BallotRequest, ProposalRequest, VoteInfo
 from quorate.client.core import AsyncResource, ClientCore
 from quorate.client.protocol.messages import format_seconds
 from quorate.client.transport.http import LONG_POLL_S
+from quorate.conversion.durations import Duration, to_seconds
 from quorate.scheduling.policy.votes import Choice, VoteRule
 
 
@@ -33,8 +34,8 @@ class AsyncVoteHandle(AsyncResource):
         rule: VoteRule = "majority",
         quorum: int | None = None,
         veto: Sequence[str] = (),
-        timeout: float = MINUTE_S,  # noqa: ASYNC109
-        retention: float = DAY_S,
+        timeout: Duration = MINUTE_S,  # noqa: ASYNC109
+        retention: Duration = DAY_S,
     ) -> VoteInfo:
         """Start the vote. Repeating an identical proposal returns the existing vote.
 
@@ -59,8 +60,8 @@ class AsyncVoteHandle(AsyncResource):
             rule=rule,
             quorum=quorum,
             veto=list(veto),
-            timeout=timeout,
-            retention=retention,
+            timeout=to_seconds(timeout),
+            retention=to_seconds(retention),
         )
         return await self._transport.call(votes_api.PROPOSE, self._name, body=body, query=self._query)
 
@@ -80,7 +81,7 @@ class AsyncVoteHandle(AsyncResource):
         body = BallotRequest(voter=voter, choice=choice)
         return await self._transport.call(votes_api.CAST, self._name, body=body, query=self._query)
 
-    async def result(self, timeout: float | None = None) -> VoteInfo:  # noqa: ASYNC109
+    async def result(self, timeout: Duration | None = None) -> VoteInfo:  # noqa: ASYNC109
         """Wait until the vote is decided.
 
         Args:
@@ -93,7 +94,7 @@ class AsyncVoteHandle(AsyncResource):
             TimeoutError: The vote is still open.
             NotFoundError: The vote does not exist, or its result has expired.
         """
-        deadline = self._backend.deadline_after(timeout)
+        deadline = self._backend.deadline_after(to_seconds(timeout))
         while True:
             wait_s = max(0.0, min(LONG_POLL_S, deadline - self._backend.now()))
             query = {**self._query, "wait": format_seconds(wait_s)}

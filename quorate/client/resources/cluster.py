@@ -30,6 +30,7 @@ from quorate.api.peer_failures import PeerFailureInfo
 from quorate.client.core import AsyncResource
 from quorate.client.protocol.filters import Consistency
 from quorate.client.protocol.messages import build_request
+from quorate.conversion.durations import Duration, to_seconds
 from quorate.errors import OutcomeUnknownError
 
 MemberRole = Literal["voter", "nonvoter"]
@@ -151,7 +152,7 @@ class AsyncOperations(AsyncResource):
         """
         return await self._transport.call(cluster_api.RAISE_LEVEL, body=FeatureLevelRequest(to))
 
-    async def drain(self, peer: str, grace_period: float = DRAIN_S, *, reason: str = "") -> DrainInfo:
+    async def drain(self, peer: str, grace_period: Duration = DRAIN_S, *, reason: str = "") -> DrainInfo:
         """Move all tasks and the leadership off a peer, and wait until that is complete.
 
         The peer claims no tasks until `client.resume("peer", peer)` is called.
@@ -167,6 +168,7 @@ class AsyncOperations(AsyncResource):
         Raises:
             OutcomeUnknownError: The peer is still draining after the grace period and the client's timeout.
         """
+        grace_period = to_seconds(grace_period)
         drain = await self._transport.call(cluster_api.DRAIN, peer, body=DrainRequest(grace_period, reason))
         deadline = self._backend.deadline_after(grace_period + self._transport.timeout_s)
         while drain.state != "drained":
@@ -192,7 +194,7 @@ class AsyncOperations(AsyncResource):
                 await self._backend.call(partial(write, chunk))
 
     async def create_join_token(
-        self, *, uses: int = 1, ttl: float = 3600.0, role: MemberRole = "nonvoter"
+        self, *, uses: int = 1, ttl: Duration = 3600.0, role: MemberRole = "nonvoter"
     ) -> NewJoinTokenInfo:
         """Create a token with which new peers can join the cluster.
 
@@ -204,7 +206,7 @@ class AsyncOperations(AsyncResource):
         Returns:
             The token, whose secret cannot be retrieved again.
         """
-        return await self._transport.call(join_tokens_api.CREATE, body=JoinTokenRequest(uses, ttl, role))
+        return await self._transport.call(join_tokens_api.CREATE, body=JoinTokenRequest(uses, to_seconds(ttl), role))
 
     async def join_tokens(self) -> Sequence[JoinTokenInfo]:
         """Return the join tokens, without their secrets, and the peers that have used them."""

@@ -6,6 +6,7 @@ from typing import TypedDict, Unpack
 from quorate.api import configs as configs_api
 from quorate.api.configs import ConfigInfo
 from quorate.client.core import AsyncResource
+from quorate.conversion.durations import Duration, convert_durations
 
 
 class ConfigFields(TypedDict, total=False):
@@ -25,10 +26,10 @@ class ConfigFields(TypedDict, total=False):
     strategy: str
     mode: str
     max_parallel: int
-    timeout: float
+    timeout: Duration
     retries: int
     failure_tolerance: int
-    checkpoint_interval: float
+    checkpoint_interval: Duration
     active: bool
 
 
@@ -45,7 +46,7 @@ class AsyncConfigs(AsyncResource):
         Returns:
             The config, with its new version.
         """
-        return await self._transport.call(configs_api.PUT, name, body=fields)
+        return await self._transport.call(configs_api.PUT, name, body=convert_durations(fields))
 
     async def get(self, name: str) -> ConfigInfo:
         """Get a config.

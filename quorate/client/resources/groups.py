@@ -30,6 +30,7 @@ from quorate.client.protocol.tasks import ensure_key
 from quorate.client.transport.http import LONG_POLL_S
 from quorate.client.transport.streams import AsyncStream, collect
 from quorate.conversion.converter import Converter
+from quorate.conversion.durations import Duration, to_seconds
 
 
 class AsyncGroupHandle(AsyncResource):
@@ -55,7 +56,7 @@ class AsyncGroupHandle(AsyncResource):
         """Return the percentage of the group's work that has finished."""
         return (await self.info()).progress
 
-    async def wait(self, timeout: float | None = None) -> GroupInfo:  # noqa: ASYNC109
+    async def wait(self, timeout: Duration | None = None) -> GroupInfo:  # noqa: ASYNC109
         """Wait until the group ends, or until it is stuck and needs manual intervention.
 
         Args:
@@ -67,6 +68,7 @@ class AsyncGroupHandle(AsyncResource):
         Raises:
             TimeoutError: The group is still running.
         """
+        timeout = to_seconds(timeout)
         deadline = self._backend.deadline_after(timeout)
         while True:
             wait_s = max(0.0, min(LONG_POLL_S, deadline - self._backend.now()))
@@ -76,7 +78,7 @@ class AsyncGroupHandle(AsyncResource):
             if self._backend.now() >= deadline:
                 raise TimeoutError(f"group {self.id} did not finish within {timeout} s; it is {info.phase}")
 
-    async def result(self, timeout: float | None = None) -> Any:  # noqa: ASYNC109
+    async def result(self, timeout: Duration | None = None) -> Any:  # noqa: ASYNC109
         """Wait for the group to finish and return its result.
 
         Args:
@@ -91,7 +93,7 @@ class AsyncGroupHandle(AsyncResource):
             GroupFailedError: The group failed, was cancelled or compensated, or needs intervention.
             TimeoutError: The group is still running.
         """
-        info = await self.wait(timeout)
+        info = await self.wait(to_seconds(timeout))
         if error := group_error(info):
             raise error
         members = select_result_members(info.mode, await self.members())
@@ -314,7 +316,7 @@ class AsyncGroups(AsyncResource):
         """
         return AsyncGroupHandle(self._core, group)
 
-    async def get(self, group: str, wait: float = 0.0) -> GroupInfo:
+    async def get(self, group: str, wait: Duration = 0.0) -> GroupInfo:
         """Get a group.
 
         Args:
@@ -327,6 +329,7 @@ class AsyncGroups(AsyncResource):
         Raises:
             NotFoundError: The group does not exist.
         """
+        wait = to_seconds(wait)
         return await self._transport.call(groups_api.GET, group, query={"wait": format_seconds(wait)}, wait_s=wait)
 
     def list(self, namespace: str = "") -> AsyncStream[GroupInfo]:

@@ -11,6 +11,7 @@ from quorate.client.core import AsyncResource
 from quorate.client.protocol.filters import DEFAULT_NAMESPACE, Consistency
 from quorate.client.protocol.messages import Query, build_request, format_seconds
 from quorate.client.transport.streams import AsyncStream
+from quorate.conversion.durations import Duration, to_seconds
 from quorate.conversion.plain import require_plain
 
 
@@ -42,7 +43,7 @@ class AsyncKeyValues(AsyncResource):
         value: Any,
         *,
         expect: int | None = None,
-        ttl: float = 0,
+        ttl: Duration = 0,
         session: str = "",
         keep_versions: int = 0,
         namespace: str = DEFAULT_NAMESPACE,
@@ -68,7 +69,7 @@ class AsyncKeyValues(AsyncResource):
         """
         query: Query = {
             "namespace": namespace,
-            "ttl": format_seconds(ttl),
+            "ttl": format_seconds(to_seconds(ttl)),
             "session": session or None,
             "keep_versions": keep_versions or None,
         }

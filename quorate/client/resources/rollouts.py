@@ -1,11 +1,12 @@
 """Manage canary rollouts of handler versions, strategies, policies and feature flags."""
 
 from collections.abc import Sequence
-from typing import Literal, TypedDict, Unpack
+from typing import Any, Literal, TypedDict, Unpack
 
 from quorate.api import rollouts as rollouts_api
 from quorate.api.rollouts import RolloutDecisionRequest, RolloutInfo
 from quorate.client.core import AsyncResource
+from quorate.conversion.durations import Duration, convert_durations
 
 
 class AutoRollback(TypedDict, total=False):
@@ -22,7 +23,7 @@ class AutoRollback(TypedDict, total=False):
 
     percent: int
     failures: int
-    window: float
+    window: Duration
 
 
 class RolloutFields(TypedDict, total=False):
@@ -59,7 +60,10 @@ class AsyncRollouts(AsyncResource):
         Returns:
             The rollout.
         """
-        return await self._transport.call(rollouts_api.PUT, name, body={"new": new, **fields})
+        body: dict[str, Any] = {"new": new, **fields}
+        if rollback := fields.get("auto_rollback"):
+            body["auto_rollback"] = convert_durations(rollback)
+        return await self._transport.call(rollouts_api.PUT, name, body=body)
 
     async def promote(self, name: str, reason: str = "") -> RolloutInfo:
         """Complete a rollout by switching all tasks to the new version.
