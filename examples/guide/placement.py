@@ -21,7 +21,7 @@ def run(client: quorate.Client) -> dict[str, Any]:
     impossible.cancel("no peer has fifty licences")
     return {
         "regions": sorted({region_of(client, handle.future().result().peer) for handle in constrained}),
-        "licences held by": sorted({handle.future().result().peer for handle in licensed}),
+        "licences held by": sorted({str(handle.future().result().peer) for handle in licensed}),
         "preferred region": region_of(client, preferred.future().result().peer),
         "reason": reason,
         "missing": {peer.peer: list(peer.missing) for peer in unsuitable},

@@ -100,6 +100,10 @@ class Compiler:
         if origin is typing.Annotated:
             return self._compile_annotated(annotation, scope, bindings)
         if origin is typing.Union or origin is types.UnionType:
+            models = [arg for arg in args if arg is not NoneType]
+            if len(models) > 1 and all(uses_pydantic(arg) and arg not in REGISTERED for arg in models):
+                # Models ignore unknown fields, so the first match can be wrong. Pydantic chooses the best one.
+                return self._compile_pydantic(annotation)
             return self._compile_union(args, scope, bindings)
         if origin is typing.Literal:
             return _compile_choices(repr(annotation).removeprefix("typing."), args)

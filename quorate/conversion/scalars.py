@@ -3,10 +3,10 @@
 # ruff: noqa: ARG002 - a scalar cannot contain a reference
 
 import enum
-from collections.abc import Sequence
-from datetime import datetime, time
+from collections.abc import Callable, Sequence
+from datetime import date, datetime, time, timedelta
 from decimal import Decimal
-from typing import Any
+from typing import Any, Final
 
 import msgspec
 
@@ -24,6 +24,16 @@ from quorate.conversion.plain import (
     unwrap_numpy,
 )
 from quorate.conversion.schema import PRIMITIVES, TypeNode, describe_choices, require_json
+
+_TO_BASE_CLASS: Final[dict[type, Callable[[Any], Any]]] = {
+    Decimal: Decimal,
+    datetime: lambda value: datetime.combine(value.date(), value.timetz()),
+    date: lambda value: date(value.year, value.month, value.day),
+    time: lambda value: datetime.combine(date.min, value).timetz(),
+    timedelta: lambda value: timedelta(value.days, value.seconds, value.microseconds),
+    FORMATS["uuid"].cls: lambda value: FORMATS["uuid"].cls(int=value.int),
+}
+"""Conversions for instances of subclasses, such as those of freezegun or asyncpg, which msgspec does not format."""
 
 
 class PrimitiveCodec(Codec):
@@ -105,10 +115,7 @@ class FormatCodec(Codec):
     def _format(self, value: Any) -> str:
         if isinstance(value, time) and value.tzinfo is not None and value.utcoffset() is None:
             raise ConversionError("a time cannot keep a time zone without a fixed offset; use a datetime")
-        try:
-            return str(msgspec.to_builtins(value))
-        except TypeError:
-            raise self._wrong_value(value) from None
+        return str(msgspec.to_builtins(value if type(value) is self._cls else _TO_BASE_CLASS[self._cls](value)))
 
     def decode(self, data: Any) -> Any:
         value = parse_formatted(self._kind, data)
@@ -125,8 +132,7 @@ class DatetimeCodec(FormatCodec):
         super().__init__("datetime")
 
     def _format(self, value: Any) -> str:
-        # msgspec does not format subclasses.
-        text = super()._format(datetime.combine(value.date(), value.timetz()))
+        text = super()._format(value)
         zone = value.tzinfo
         if zone is None or zone.utcoffset(None) is not None:
             return text

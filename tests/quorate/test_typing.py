@@ -82,7 +82,9 @@ def test_results_are_typed_and_wrong_arguments_are_errors(tmp_path: Path) -> Non
 
 def run_pyright(directory: Path, *paths: Path) -> list[dict[str, Any]]:
     config = directory / "pyrightconfig.json"
-    config.write_text(json.dumps({"extraPaths": [str(ROOT)], "pythonVersion": "3.11"}))
+    config.write_text(
+        json.dumps({"extraPaths": [str(ROOT), str(ROOT / "examples" / "quickstart")], "pythonVersion": "3.11"})
+    )
     command = [sys.executable, "-m", "pyright", "--outputjson", "--pythonpath", sys.executable, "-p", str(config)]
     # The variable stops the launcher from asking PyPI for a newer version.
     env = {**os.environ, "PYRIGHT_PYTHON_IGNORE_WARNINGS": "1"}

@@ -30,7 +30,7 @@ def single_transfer(transfer: Literal["charge", "refund"], cents: int) -> Sales:
 
 
 def add(parts: Iterable[Sales]) -> Sales:
-    total = NO_SALES
+    total: Sales = NO_SALES
     for part in parts:
         total = {
             "charges": total["charges"] + part["charges"],

@@ -207,6 +207,7 @@ PRESERVED: list[tuple[Any, Any]] = [
     (User, User(name="a", joinedAt=datetime(2030, 1, 1, tzinfo=UTC), nickname="b")),
     (dict[int, list[User | None]], {1: [User.model_validate({"name": "a"}), None]}),
     (User | str, "a"),
+    (User | Admin | None, Admin.model_validate({"name": "a", "level": 2})),
     (pydantic.PositiveInt, 1),
     (Annotated[int, msgspec.Meta(ge=0), "comment"], 0),
     (numpy.float32, numpy.float32(0.1)),

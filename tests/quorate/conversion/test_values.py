@@ -73,6 +73,9 @@ def test_argument_and_result_keep_value_and_type(annotation: Any, value: Any) ->
     ("annotation", "value", "expected"),
     [
         (float, 3, 3.0),
+        (date, type("FakeDate", (date,), {})(2030, 1, 1), date(2030, 1, 1)),
+        (datetime, type("FakeDatetime", (datetime,), {})(2030, 1, 1, tzinfo=UTC), datetime(2030, 1, 1, tzinfo=UTC)),
+        (UUID, type("DriverUuid", (UUID,), {})(int=7), m.ID),
         (Decimal, 3, Decimal(3)),
         (str, m.Size.SMALL, "s"),
         (Sequence[int] | None, (1, 2), [1, 2]),
