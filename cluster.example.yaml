@@ -45,11 +45,15 @@ peers:
 #  - shop.handlers
 modules: []
 
-# Size of each peer's handler thread pool, which scales with the load. `max` defaults to 8 per CPU and at least 16,
-# limited by the available memory.
+# The worker processes and threads that run each peer's handlers (docs/guide/workers.md).
 workers:
-  min: 2
-  max: 16
+  min: 2                           # Idle threads that each worker keeps.
+  max: 16                          # Synchronous attempts at once. Defaults to 8 per CPU and at least 16.
+  #max_async: 1000                 # Attempts of `async def` handlers at once.
+  #processes: 4                    # Shared worker processes under CPU load. Defaults to the number of CPUs.
+  #recycle_after_tasks: 10000      # Replace a worker after this many attempts. Off by default.
+  #recycle_above_bytes: 1073741824 # Replace a worker above this resident memory. Off by default.
+  #unresponsive_s: 5               # Replace a shared worker whose GIL or event loop is blocked for this long.
 
 # Default task placement (docs/guide/placement.md). The strategy is spread, round-robin, load, capability, geographic,
 # cost, or the name of a plugin. The weights of the placement score are relative to each other.
@@ -145,7 +149,7 @@ timeouts:
   #attempt_s: 300               # Default timeout of one attempt. 0 disables it.
   #attempt_grace_s: 5           # The cluster revokes an attempt this long after its timeout.
   #request_s: 10                # Timeout of HTTP requests without a `Quorate-Timeout` header.
-  #shutdown_s: 10               # Time allowed for a graceful shutdown. Unfinished tasks are requeued.
+  #shutdown_s: 10               # Time for running handlers to finish at shutdown. Unfinished tasks are requeued.
 
 # Mutual TLS, required for non-loopback addresses. Uncomment this section, then run
 # `quorate certs create cluster.example.yaml`. `{id}` is replaced by the peer ID. Peers reload changed files.

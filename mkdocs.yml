@@ -54,7 +54,9 @@ nav:
       - guide/index.md
       - Running tasks:
           - guide/types.md
+          - guide/workers.md
           - guide/hooks.md
+          - guide/logging.md
           - guide/retries.md
           - guide/timeouts.md
           - guide/unique-tasks.md

@@ -1,6 +1,6 @@
-"""Measure the overhead of dispatching no-op attempts to worker threads, without a cluster.
+"""Measure the overhead of dispatching no-op attempts to a worker process, without a cluster.
 
-Prints throughput and CPU time per task (user and system, all threads) at several concurrency levels.
+Prints throughput and CPU time per task in the peer process at several concurrency levels.
 
 Usage: python -m bench.dispatch [TASKS]
 """
@@ -9,9 +9,9 @@ import asyncio
 import sys
 import time
 
-from quorate.node.handlers.registry import HandlerRegistry
+from quorate.node.handlers.registry import HandlerSources
+from quorate.node.workers.ipc import WorkerSettings
 from quorate.node.workers.pool import WorkerPool
-from quorate.scheduling.model.handler import Handler
 from quorate.scheduling.model.task import Attempt, AttemptOutcome, TaskId
 
 IN_FLIGHT = (1, 16, 64, 256)
@@ -27,7 +27,7 @@ async def measure(tasks: int, in_flight: int) -> tuple[float, float]:
         nonlocal started
         started += 1
         name = TaskId(f"{started:026d}")
-        pool.start(Attempt(name, "noop", b"{}", 1, 1, 300_000, 0, {}, "default", "default", "", {}, ""))
+        pool.start(Attempt(name, "builtin.noop", b"{}", 1, 1, 300_000, 0, {}, "default", "default", "", {}, ""))
 
     def on_done(_task: TaskId, _fence: int, _outcome: AttemptOutcome) -> None:
         nonlocal ended
@@ -37,13 +37,15 @@ async def measure(tasks: int, in_flight: int) -> tuple[float, float]:
         elif ended == tasks:
             all_ended.set_result(None)
 
-    pool = WorkerPool(HandlerRegistry([Handler("noop", lambda: None)]), 2, 16, on_done, loop, max_processes=1)
+    pool = WorkerPool(HandlerSources(), WorkerSettings(), on_done)
+    pool.supervisor.set_lease(float("inf"))
+    await pool.open()
     wall, cpu = time.perf_counter(), time.process_time()
     for _ in range(min(in_flight, tasks)):
         start()
     await all_ended
     wall, cpu = time.perf_counter() - wall, time.process_time() - cpu
-    await pool.stop(1.0)
+    await pool.close(1.0)
     return tasks / wall, cpu / tasks * 1e6
 
 

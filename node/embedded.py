@@ -15,9 +15,9 @@ import structlog
 
 from quorate.node.config import ClusterConfig, load, validate
 from quorate.node.disk.lock import DirectoryInUseError, DirectoryLock
+from quorate.node.handlers.registry import Definition
 from quorate.node.server import Node
 from quorate.node.system.logs import configure_embedded_logging
-from quorate.scheduling.model.handler import Handler, HandlerDefinition
 
 HOST_LOCK_DIRECTORY = "host"
 """Subdirectory of the data directory whose lock selects the process that hosts a shared peer."""
@@ -33,13 +33,16 @@ class Peer:
     With `async with`, the peer runs on the current event loop. With `with`, it runs in a background thread. Entering
     either block raises the same exceptions as `start`.
 
-    The peer logs to the `quorate` logger. It lowers the interpreter's thread switch interval to keep heartbeats on
-    time. If the cluster file lists `modules`, the file's directory is added to `sys.path`.
+    The peer logs to the `quorate` logger. If the cluster file lists `modules`, the file's directory is added to
+    `sys.path`.
 
     Args:
         config: Path of the cluster file, or a `ClusterConfig`.
         peer_id: ID of this peer in the cluster file.
-        handlers: `@quorate.task` functions to serve in addition to those in the file's `modules`.
+        handlers: `@quorate.task` functions and hooks to serve in addition to those in the file's `modules`.
+        processes: Run handlers in worker processes, as `quorate peer` does. They must then be defined at the top level
+            of an importable module. By default, handlers run in threads of this process and share its memory, so a
+            handler that crashes or holds the GIL also stops the application and the peer.
         bootstrap: Form a new cluster without waiting for every listed peer.
         shared: Let several processes on this machine, such as the workers of a web server, start the same peer. One of
             them hosts it. In the others, `start` returns immediately, and one takes over when the host stops or dies.
@@ -58,14 +61,16 @@ class Peer:
         self,
         config: ClusterConfig | str | PathLike[str],
         peer_id: str,
-        handlers: Iterable[Handler | HandlerDefinition] = (),
+        handlers: Iterable[Definition] = (),
         *,
+        processes: bool = False,
         bootstrap: bool = False,
         shared: bool = False,
     ) -> None:
         self.config = validate(config, peer_id) if isinstance(config, ClusterConfig) else load(Path(config), peer_id)
         self.id = peer_id
         self._handlers = tuple(handlers)
+        self._processes = processes
         self._bootstrap = bootstrap
         self._shared = shared
         self._host_lock: DirectoryLock | None = None
@@ -97,7 +102,8 @@ class Peer:
         Raises:
             OSError: The data directory or a port is unavailable.
             DirectoryInUseError: Another peer is using the data directory.
-            HandlerModuleError: A module in `modules` cannot be imported or has no handlers.
+            HandlerModuleError: A module in `modules` cannot be imported or has no handlers, or a start hook failed.
+            ValueError: A worker process needs a handler or hook that it cannot import.
             PluginError: An installed plugin is invalid.
         """
         configure_embedded_logging()
@@ -107,7 +113,7 @@ class Peer:
             self._takeover = asyncio.create_task(self._take_over())
 
     async def _start_node(self) -> None:
-        node = Node(self.config, self.id, self._handlers, bootstrap=self._bootstrap)
+        node = Node(self.config, self.id, self._handlers, in_process=not self._processes, bootstrap=self._bootstrap)
         await node.start()
         self._node = node
 
@@ -144,7 +150,7 @@ class Peer:
             lock.release()
 
     async def stop(self) -> None:
-        """Shut down gracefully within `timeouts.shutdown_s`. Does nothing if the peer is not running."""
+        """Shut down gracefully. Running handlers get `timeouts.shutdown_s`. Does nothing if the peer is not running."""
         takeover, self._takeover = self._takeover, None
         if takeover is not None and takeover.cancel():
             await asyncio.wait([takeover])

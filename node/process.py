@@ -24,11 +24,12 @@ from quorate.consensus.storage.wal_recovery import CorruptWalError, ForeignWalEr
 from quorate.node.config import ClusterConfig
 from quorate.node.config.certificate import UntrustedCertificateError
 from quorate.node.disk.lock import DirectoryInUseError
-from quorate.node.handlers.registry import DuplicateHandlerError, HandlerModuleError
+from quorate.node.handlers.registry import HandlerModuleError
 from quorate.node.history.database import HistoryError
 from quorate.node.server import Node
 from quorate.node.settings import file_budget
 from quorate.node.system.gc import tune_gc
+from quorate.node.system.logs import DEFAULT_LOGGING, LogSettings
 from quorate.node.system.plugins import PluginError
 
 EXIT_FATAL = 70
@@ -48,7 +49,6 @@ DATA_DIRECTORY_ERRORS = (
 )
 ENVIRONMENT_ERRORS = (
     HandlerModuleError,
-    DuplicateHandlerError,
     PluginError,
     UnauditedEngineError,
     UntrustedCertificateError,
@@ -66,12 +66,12 @@ class StartupError(Exception):
         self.hint = hint
 
 
-def run(config: ClusterConfig, peer_id: str, *, bootstrap: bool = False) -> int:
+def run(config: ClusterConfig, peer_id: str, logging: LogSettings = DEFAULT_LOGGING, *, bootstrap: bool = False) -> int:
     """Run a peer until it is signalled or fails, and return the exit code. Raises StartupError."""
     _raise_open_file_limit(config, peer_id)
     try:
         with asyncio.Runner(loop_factory=_loop_factory()) as runner:
-            return runner.run(_run(config, peer_id, bootstrap))
+            return runner.run(_run(config, peer_id, logging, bootstrap))
     except DATA_DIRECTORY_ERRORS as error:
         hint = f"The log and snapshots in {config.peer(peer_id).data} were not modified."
         raise StartupError(peer_id, str(error), hint) from error
@@ -92,10 +92,10 @@ def _loop_factory() -> Callable[[], asyncio.AbstractEventLoop]:
     return factory
 
 
-async def _run(config: ClusterConfig, peer_id: str, bootstrap: bool) -> int:
+async def _run(config: ClusterConfig, peer_id: str, logging: LogSettings, bootstrap: bool) -> int:
     stop_requested = asyncio.ensure_future(_wait_for_stop_signal())
     await asyncio.sleep(0)  # Let that task install the signal handlers.
-    node = Node(config, peer_id, bootstrap=bootstrap)
+    node = Node(config, peer_id, logging=logging, bootstrap=bootstrap)
     starting = asyncio.ensure_future(node.start(tune_gc))
     await asyncio.wait([starting, stop_requested], return_when=FIRST_COMPLETED)
     if stop_requested.done() and starting.cancel():

@@ -4,22 +4,24 @@ Invariants:
 - All validation happens before the first port is opened or the first byte is written.
 - A disk error or an exception in `step()` is fatal. The peer logs it and exits with a non-zero code instead of
   retrying.
-- Shutdown is graceful and takes at most `timeouts.shutdown_s`: the peer stops claiming tasks, finishes or requeues
-  running ones, and transfers leadership.
+- Unless handlers run in this process by request, it imports no handler module.
+- Shutdown is graceful: the peer stops claiming tasks, lets running ones finish for `timeouts.shutdown_s`, requeues the
+  rest and transfers leadership. It takes at most five seconds longer than that.
 """
 
 import asyncio
 import sys
 from asyncio import FIRST_COMPLETED
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 
+import msgspec
 import structlog
 from prometheus_client import CollectorRegistry
 
 from quorate.consensus.fsm import SeqRange, TaskFilter
 from quorate.consensus.peer import Peer
-from quorate.consensus.protocol.commands import Outcome, PeerDescriptor
+from quorate.consensus.protocol.commands import MAX_SLOTS, Outcome
 from quorate.consensus.protocol.handler_rpc import RpcRequest, RpcResponse
 from quorate.consensus.protocol.messages import Hello
 from quorate.consensus.protocol.ports import Ports
@@ -28,8 +30,7 @@ from quorate.consensus.status import ReadinessCheck
 from quorate.node.config import ClusterConfig
 from quorate.node.disk.backend import resolve_storage
 from quorate.node.driver import EventLoopDriver
-from quorate.node.handlers.builtin import builtin_handlers
-from quorate.node.handlers.registry import HandlerRegistry
+from quorate.node.handlers.registry import Definition, HandlerRegistry, HandlerSources, find_reference
 from quorate.node.history import SqliteHistory
 from quorate.node.http import HttpServer, create_server
 from quorate.node.http.ports import RetentionFloor
@@ -42,17 +43,20 @@ from quorate.node.settings import (
     resolve_placement,
     resolve_policy,
     resolve_recoveries,
-    staging_settings,
     transport_settings,
+    worker_settings,
 )
 from quorate.node.startup import POLL_INTERVAL_S, CatchUpProgress, StartupReporter
 from quorate.node.system import plugins
 from quorate.node.system.clock import BootClock, seeded_entropy
-from quorate.node.system.host import default_max_threads, detect_resources, measure_usage
+from quorate.node.system.host import detect_resources, measure_usage
+from quorate.node.system.logs import DEFAULT_LOGGING, LogSettings
 from quorate.node.system.loop_lag import LoopLag
 from quorate.node.system.zones import load_zone
 from quorate.node.transport import PeerTls, Transport, TransportCallbacks
-from quorate.node.workers import WorkerPool
+from quorate.node.workers.ipc import WorkerSettings
+from quorate.node.workers.pool import OnDone, WorkerPool
+from quorate.scheduling.model.declaration import Declaration
 from quorate.scheduling.model.handler import Handler, HandlerDefinition
 from quorate.scheduling.model.task import AttemptOutcome, Task, TaskId
 
@@ -69,6 +73,10 @@ JOIN_POLL_INTERVAL_S = 0.5
 While a join token exists, the HTTPS port accepts connections without a client certificate, because a joining peer does
 not have one yet.
 """
+STOP_HOOKS_S = 2.0
+"""Minimum time for the workers' stop hooks at shutdown. They also get what the handlers leave of `shutdown_s`."""
+CLOSE_SESSION_S = 3.0
+CLOSE_HTTP_S = 1.0
 MIB = 1024 * 1024
 LAG_WINDOW_S = 5.0
 MAX_READY_LAG_MS = 1_000.0
@@ -82,15 +90,18 @@ class Node:
         self,
         config: ClusterConfig,
         peer_id: str,
-        handlers: Iterable[Handler | HandlerDefinition] = (),
+        handlers: Sequence[Definition] = (),
         *,
+        in_process: bool = False,
+        logging: LogSettings = DEFAULT_LOGGING,
         bootstrap: bool = False,
     ) -> None:
-        """Load handlers and plugins without opening ports or files.
+        """Load plugins without opening ports or files. With `in_process`, also import the handlers.
 
         Raises:
             HandlerModuleError: A handler module cannot be imported.
             DuplicateHandlerError: Two handlers have the same name and version.
+            ValueError: A handler or hook is needed in a worker process, which cannot import it.
             PluginError: An installed plugin is invalid.
             ConfigError: The cluster file names a plugin that is not installed.
         """
@@ -106,10 +117,15 @@ class Node:
             config, peer_id, resolve_placement(config, strategies), priority_policy, policies, recoveries
         )
         self._open_storage = resolve_storage(config, plugins.load(plugins.STORAGES))
-        self.registry = HandlerRegistry((*builtin_handlers(config), *handlers))
-        _add_config_directory_to_path(config)
-        for module in config.modules:
-            self.registry.load(module)
+        self.pool = _create_pool(
+            config,
+            worker_settings(config, peer_id, self.host, logging),
+            handlers,
+            self._on_work_done,
+            in_process=in_process,
+        )
+        self._declarations: dict[str, Declaration] = {}
+        """The declarations of this peer's handlers. The HTTP server shares this dictionary."""
         self._bootstrap = bootstrap
         self._loop = asyncio.get_running_loop()
         self._failure: asyncio.Future[BaseException] = self._loop.create_future()
@@ -137,13 +153,12 @@ class Node:
     async def _start(self, on_loaded: Callable[[], None]) -> StartupRecovery:
         loop = self._loop
         self._tls = ReloadableTls(self.config, self.me.id) if self.config.tls is not None else None
+        self._cleanups.append(lambda: self.pool.close(STOP_HOOKS_S))
+        await self.pool.open()
         self.disk = self._open_storage(self.me.data, loop, self._on_flushed, self._on_disk_error)
         self._cleanups.append(self.disk.close)
         self.history = SqliteHistory(self.me.data, loop, self._on_disk_error)
         self._cleanups.append(self.history.close)
-        self.pool = self._create_pool()
-        self.pool.channel.listener = self._on_handler_request
-        self._cleanups.append(lambda: self.pool.stop(0.0))
         entropy = seeded_entropy()
         self.transport = self._create_transport(entropy.random)
         ports = Ports(
@@ -161,7 +176,10 @@ class Node:
         on_loaded()
         self.driver = EventLoopDriver(loop, self.peer, self._on_step_error)
         self._cleanups.append(self.driver.stop)
-        self.peer.describe(self._peer_descriptor())
+        self.peer.execution.proctor.on_lease_changed = self.pool.supervisor.set_lease
+        self.pool.request_listener = self._on_handler_request
+        self.pool.manifest_listener = self._advertise_handlers
+        self._advertise_handlers()
         self._update_slots()
         await self._wait_for_durable_incarnation()
         await self.transport.start()
@@ -187,20 +205,6 @@ class Node:
         )
         self._call_every(POLL_INTERVAL_S, self.startup.poll)
         return recovery
-
-    def _create_pool(self) -> WorkerPool:
-        workers = self.config.workers_of(self.me.id)
-        max_threads = workers.effective_max(default_max_threads(self.host))
-        return WorkerPool(
-            self.registry,
-            workers.min,
-            max_threads,
-            self._on_work_done,
-            self._loop,
-            max_processes=max_threads,
-            result_max_bytes=self.config.limits.result_bytes,
-            staging=staging_settings(self.config),
-        )
 
     def _create_transport(self, random: Callable[[], float]) -> Transport:
         tls = self._tls
@@ -229,7 +233,7 @@ class Node:
 
         return create_server(
             self.peer,
-            http_settings(config, self.settings, tokens, self.registry.declarations()),
+            http_settings(config, self.settings, tokens, self._declarations),
             history_list,
             wake=self.driver.wake,
             registry=self.metrics,
@@ -248,10 +252,12 @@ class Node:
         """Return the readiness checks that the consensus layer cannot perform, such as disk space and loop lag."""
         free, floor = self.disk.free_bytes(), self.config.limits.free_disk_bytes
         lag_ms = self._lag.max_recent_ms
+        worker_problem = self.pool.problem
         return {
             "start": self.startup.check,
             "admitted": check_admitted(self.transport.rejection_reason, is_leader=self.peer.raft.leading),
             "disk": ReadinessCheck(free >= floor, f"{free // MIB:,} MiB free (minimum {floor // MIB:,} MiB)"),
+            "workers": ReadinessCheck(not worker_problem, worker_problem or "able to run tasks"),
             "loop": ReadinessCheck(
                 lag_ms < MAX_READY_LAG_MS, f"maximum event-loop lag {lag_ms:.0f} ms in the last {LAG_WINDOW_S:g} s"
             ),
@@ -272,9 +278,13 @@ class Node:
             if self._failure.done():
                 raise self._failure.result()
 
-    def _peer_descriptor(self) -> PeerDescriptor:
-        strategies = self.settings.placement.plugins
-        return peer_descriptor(self.config, self.me.id, self.host, self.registry, self.pool.threads_max, strategies)
+    def _advertise_handlers(self) -> None:
+        manifest, strategies = self.pool.manifest, self.settings.placement.plugins
+        self._declarations.clear()
+        self._declarations.update({declared.name: declared for declared in manifest.declarations})
+        slots = min(self.pool.settings.max_threads, MAX_SLOTS)
+        self.peer.describe(peer_descriptor(self.config, self.me.id, self.host, manifest, slots, strategies))
+        self.driver.wake()
 
     # --- Input callbacks ---
 
@@ -312,7 +322,7 @@ class Node:
         self.driver.wake()
 
     def _update_slots(self) -> None:
-        self.peer.set_slots(self.pool.slots)
+        self.peer.set_slots(min(self.pool.slots, MAX_SLOTS))
         self.driver.wake()
 
     def _sample_host_usage(self) -> None:
@@ -375,12 +385,16 @@ class Node:
         """Finish or requeue running tasks, close the session, transfer leadership and release all resources."""
         self._stopping = True
         shutdown_s = self.config.timeouts.shutdown_s
-        if not self._failure.done():
+        ends_at = self._loop.time() + shutdown_s
+        if self._failure.done():
+            await self.pool.close(0.0)
+        else:
             self.peer.replica.stopping = True
-            await self.pool.stop(shutdown_s * 0.6)
-            await self._close_session(shutdown_s * 0.3)
+            await self.pool.drain(shutdown_s)
+            hooks_s = max(STOP_HOOKS_S, ends_at - self._loop.time())
+            await asyncio.gather(self.pool.close(hooks_s), self._close_session(min(CLOSE_SESSION_S, shutdown_s)))
         self._lag.stop()
-        await self.http.stop(shutdown_s * 0.1)
+        await self.http.stop(min(CLOSE_HTTP_S, shutdown_s / 10))
         self.driver.stop()
         await self.transport.close()
         self.history.close()
@@ -399,6 +413,33 @@ class Node:
         self.peer.stop(self.peer.now() + timeout_s, reply)
         self.driver.wake()
         await asyncio.wait([closed], timeout=timeout_s)
+
+
+def _create_pool(
+    config: ClusterConfig,
+    settings: WorkerSettings,
+    definitions: Sequence[Definition],
+    on_done: OnDone,
+    *,
+    in_process: bool,
+) -> WorkerPool:
+    """Create a pool for the cluster file's modules and the handlers and hooks that an application passed."""
+    _add_config_directory_to_path(config)
+    sources = HandlerSources(config.modules, (), config.http_allow, config.builtin_shell)
+    registry = None
+    if in_process:
+        registry = HandlerRegistry(definitions)
+        registry.load_sources(sources)
+        # Worker processes then run only isolated handlers, but need the hooks as well.
+        has_isolated = any(handler.isolation == "process" for handler in registry)
+        definitions = [each for each in definitions if has_isolated and _is_hook_or_isolated(each)]
+    references = tuple([find_reference(definition) for definition in definitions])
+    return WorkerPool(msgspec.structs.replace(sources, references=references), settings, on_done, registry)
+
+
+def _is_hook_or_isolated(definition: Definition) -> bool:
+    handler = definition.handler if isinstance(definition, HandlerDefinition) else definition
+    return not isinstance(handler, Handler) or handler.isolation == "process"
 
 
 def _add_config_directory_to_path(config: ClusterConfig) -> None:

@@ -12,13 +12,15 @@ from quorate.node.admin.join_bundle import JoinBundleIssuer
 from quorate.node.config import ClusterConfig, ConfigError
 from quorate.node.config.model import PrincipalConfig
 from quorate.node.handlers.effects import StagingSettings
-from quorate.node.handlers.registry import HandlerRegistry
+from quorate.node.handlers.registry import HandlerManifest
 from quorate.node.http import HttpLimits, HttpSettings
 from quorate.node.security.authorization import PERMISSIONS, Permissions
 from quorate.node.system.host import HostResources, default_max_threads, detect_resources
+from quorate.node.system.logs import DEFAULT_LOGGING, LogSettings
 from quorate.node.system.open_files import FileBudget
 from quorate.node.system.version import VERSION
 from quorate.node.transport import TransportSettings
+from quorate.node.workers.ipc import WorkerSettings
 from quorate.scheduling.cron.declared import ClusterDefaults
 from quorate.scheduling.model.declaration import Declaration
 from quorate.scheduling.placement.resources import CPU, MEMORY, SCALE, parse_amount
@@ -118,7 +120,7 @@ def peer_descriptor(
     config: ClusterConfig,
     peer_id: str,
     host: HostResources,
-    registry: HandlerRegistry,
+    manifest: HandlerManifest,
     slots: int,
     strategies: Iterable[str],
 ) -> PeerDescriptor:
@@ -129,22 +131,22 @@ def peer_descriptor(
     return PeerDescriptor(
         http=f"{config.http_scheme}://{peer.http}",
         slots=slots,
-        handlers=registry.names(),
+        handlers=manifest.names(),
         region=peer.region,
         capabilities=peer.capabilities,
         version=VERSION,
-        declared=registry.declarations(),
+        declared=manifest.declarations,
         resources=resources,
         labels=peer.labels,
         cost=round(peer.cost * SCALE),
         strategies=tuple(sorted(strategies)),
-        versions=registry.versions(),
         threads=slots,
+        versions=manifest.versions(),
     )
 
 
 def http_settings(
-    config: ClusterConfig, peer: PeerSettings, tokens: Mapping[str, str], handlers: Iterable[Declaration]
+    config: ClusterConfig, peer: PeerSettings, tokens: Mapping[str, str], handlers: Mapping[str, Declaration]
 ) -> HttpSettings:
     limits = config.limits
     return HttpSettings(
@@ -154,7 +156,7 @@ def http_settings(
         attempt_timeout_s=config.timeouts.attempt_s,
         retry=config.failures.retry.rule,
         queues=config.queues,
-        handlers={declared.name: declared for declared in handlers},
+        handlers=handlers,
         host_names=frozenset(peer.http.host.lower() for peer in config.peers),
         requires_auth=config.http_requires_auth,
         tokens=tokens,
@@ -175,15 +177,30 @@ def http_settings(
 
 def file_budget(config: ClusterConfig, peer_id: str) -> FileBudget:
     """Count the links and processes that a peer may need. Each worker thread can have a process of its own."""
-    host = detect_resources()
-    max_threads = config.workers_of(peer_id).effective_max(default_max_threads(host))
-    return FileBudget(len(config.peers), max_threads + math.ceil(host.cpus))
+    workers = worker_settings(config, peer_id, detect_resources(), DEFAULT_LOGGING)
+    return FileBudget(len(config.peers), workers.max_workers)
 
 
 def transport_settings(config: ClusterConfig, peer_id: str) -> TransportSettings:
     peer = config.peer(peer_id)
     raft = peer.bind_address(peer.raft)
     return TransportSettings(me=peer_id, listen=(raft.host, raft.port), handshake_timeout_s=config.limits.pre_auth_s)
+
+
+def worker_settings(config: ClusterConfig, peer_id: str, host: HostResources, logging: LogSettings) -> WorkerSettings:
+    workers = config.workers_of(peer_id)
+    return WorkerSettings(
+        min_threads=workers.min,
+        max_threads=workers.effective_max(default_max_threads(host)),
+        max_async=workers.max_async,
+        max_processes=workers.processes or math.ceil(host.cpus),
+        recycle_after_tasks=workers.recycle_after_tasks,
+        recycle_above_bytes=workers.recycle_above_bytes,
+        unresponsive_s=workers.unresponsive_s,
+        result_max_bytes=config.limits.result_bytes,
+        staging=staging_settings(config),
+        logging=logging,
+    )
 
 
 def staging_settings(config: ClusterConfig) -> StagingSettings:

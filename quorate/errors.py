@@ -90,7 +90,7 @@ class TaskFailedError(QuorateError):
         type: Class name of the exception that the last attempt raised.
         message: Message of that exception.
         code: Application-specific error code, or an empty string.
-        traceback: Formatted traceback from the peer that ran the attempt.
+        traceback: Formatted traceback from the peer that ran the attempt. Python prints it with this exception.
     """
 
     def __init__(self, task: str, error: Mapping[str, str]) -> None:
@@ -100,6 +100,8 @@ class TaskFailedError(QuorateError):
         self.code = error.get("code", "")
         self.traceback = error.get("traceback", "")
         super().__init__(f"task {task} failed: {self.type}: {self.message}")
+        if self.traceback:
+            self.add_note(f"\nRemote traceback of task {task}:\n{self.traceback.rstrip()}")
 
 
 class TaskCancelledError(QuorateError):

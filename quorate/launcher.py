@@ -7,6 +7,7 @@ Invariant: a process started by a launcher does not outlive it, even if the pare
 
 import contextlib
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -233,3 +234,13 @@ class _OrphanReaper:
         with self._lock, contextlib.suppress(BrokenPipeError):
             if self._process is not None and self._process.stdin is not None:
                 self._process.stdin.write(line)
+
+
+def remove_attempt_failures(log: str) -> str:
+    """Remove the records of failed attempts, including their tracebacks, from a peer's text log.
+
+    Any error that remains comes from the peer itself or from a handler's own logging.
+    """
+    records = re.split(r"(?m)^(?=\d{4}-\d\d-\d\d[T ])", log)
+    failure = re.compile(r"\S+ \[error *\] (Attempt \d+ of \S+ failed|attempt_failed)")
+    return "".join([record for record in records if not failure.match(record)])

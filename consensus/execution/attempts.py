@@ -106,6 +106,7 @@ def build_attempt(machine: StateMachine, task: Task, fence: int, now: float) -> 
         on_partition=on_partition(task),
         version="" if task.runtime is None else task.runtime.version,
         rollouts=() if task.runtime is None else task.runtime.rollouts,
+        isolated=task.runtime is not None and task.runtime.isolated,
         clock_offset_ms=clock_offset_ms(machine.stamp, now),
     )
 
@@ -455,7 +456,7 @@ class AttemptManager:
         if isinstance(result, Succeeded):
             return (*result.effects, SetResult(result.result))
         if isinstance(result, Returned):
-            return (Requeue(result.reason),)
+            return (Requeue(result.reason, result.isolate),)
         if isinstance(result, Snoozed):
             return (SnoozeAttempt(result.delay_ms, result.reason),)
         record = self._replica.machine.tasks.get(task)

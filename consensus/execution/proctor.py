@@ -40,6 +40,8 @@ class Proctor:
         self._replica = replica
         self._meter = meter
         self._settings = replica.settings
+        self.on_lease_changed: Callable[[float], None] = lambda _valid_until: None
+        """Called with the monotonic time until which the lease can be relied on, so that workers can watch it too."""
         self._incarnation = IncarnationAdvancer(replica)
         self._had_session = False
         self._open = False
@@ -83,6 +85,7 @@ class Proctor:
     def distrust(self, now: float) -> None:
         """Treat the lease as lost until the next successful renewal."""
         self._trusted_until = min(self._trusted_until, now)
+        self.on_lease_changed(self._trusted_until)
         if self._was_trusted:
             self._was_trusted = False
             self._notify_lease_lost()
@@ -135,6 +138,7 @@ class Proctor:
             self._open = sent_info is self._info  # Reopen if the descriptor has changed in the meantime.
             lease_s = self._settings.session_ttl_s * (1.0 - self._settings.clock_rate_bound)
             self._trusted_until = max(self._trusted_until, sent_at + lease_s)
+            self.on_lease_changed(self._trusted_until)
             self._was_trusted = self._had_session = True
         else:
             self._open = False

@@ -42,7 +42,7 @@ from quorate.netsim.checkers.tasks.dependencies import DependencyOrder
 from quorate.netsim.checkers.tasks.effects import AtomicEffects
 from quorate.netsim.checkers.tasks.failure_handlers import FailureHandledOnce
 from quorate.netsim.checkers.tasks.groups import GroupConcurrency, GroupCountsChecker, GroupOutcomeChecker, GroupsFinish
-from quorate.netsim.checkers.tasks.handlers import HandlersStopped, HandlersWarned, ValidStart
+from quorate.netsim.checkers.tasks.handlers import HandlersStopped, HandlersWarned, SuspectsIsolated, ValidStart
 from quorate.netsim.checkers.tasks.leases import LeaseSafety
 from quorate.netsim.checkers.tasks.linearizability import Linearizable
 from quorate.netsim.checkers.tasks.peer_failures import RecoveryTracked
@@ -73,6 +73,7 @@ def all_checkers(world: World, record: ClientRecord) -> list[Checker]:
         RetriesEnforced(event_log),
         DependencyOrder(event_log),
         ValidStart(world, progress, event_log),
+        SuspectsIsolated(world, event_log),
         HandlersStopped(),
         HandlersWarned(),
         LeaseSafety(world, event_log),

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import msgspec
 
-from quorate.launcher import ProcessLauncher
+from quorate.launcher import ProcessLauncher, remove_attempt_failures
 from quorate.netsim.live.checks.evidence import Evidence, Incident, ObservedTask, RecordedRequest, read_effects
 from quorate.netsim.live.cluster import convergence
 from quorate.netsim.live.cluster.http_client import PeerCredentials, PeerHttpClient
@@ -119,7 +119,7 @@ class LiveHarness:
         await convergence.wait_until_idle(self.http, key_prefix, {})
         final = await convergence.wait_for_same_index(self._monitor, len(self._cluster.peers))
         for peer in self._cluster.peers:
-            if "Traceback" in (log := self._cluster.processes.read_log(peer)):
+            if "Traceback" in (log := remove_attempt_failures(self._cluster.processes.read_log(peer))):
                 self._record_incident(peer, f"the peer logged an exception: {log[log.index('Traceback') :][:1500]}")
         reported = {peer: await self._fetch_tasks(peer, key_prefix) for peer in self._cluster.peers}
         self._run_log.record_event("settled", "")

@@ -65,12 +65,14 @@ class HandlerScript(StrictSpec, frozen=True):
         snoozes: Number of attempts that postpone the task (snooze) instead of finishing.
         staged_tasks: Number of tasks that are committed with the result, along with a key-value write.
         stage_invalid: Whether to also stage a task that the cluster will reject.
+        loses_worker: Whether attempts are lost with their shared worker until the task runs isolated.
     """
 
     checkpoints: NonNegative = 0
     snoozes: NonNegative = 0
     staged_tasks: NonNegative = 0
     stage_invalid: bool = False
+    loses_worker: bool = False
 
 
 class ScheduleParams(StrictSpec, frozen=True, tag="schedule"):

@@ -103,7 +103,13 @@ def behavior_of(leaf: TaskFlow) -> HandlerBehavior:
     if script is None:
         return HandlerBehavior(leaf.run_s, leaf.failures)
     return HandlerBehavior(
-        leaf.run_s, leaf.failures, script.snoozes, script.checkpoints, script.staged_tasks, script.stage_invalid
+        leaf.run_s,
+        leaf.failures,
+        script.snoozes,
+        script.checkpoints,
+        script.staged_tasks,
+        script.stage_invalid,
+        loses_worker=script.loses_worker,
     )
 
 

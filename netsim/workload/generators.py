@@ -103,6 +103,7 @@ def _random_script(rng: SeededEntropy) -> HandlerScript:
         snoozes=rng.below(3) if rng.with_probability(0.4) else 0,
         staged_tasks=rng.below(3),
         stage_invalid=rng.with_probability(0.15),
+        loses_worker=rng.with_probability(0.15),
     )
 
 

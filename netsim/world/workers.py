@@ -37,6 +37,7 @@ SLOTS = 8
 """Number of attempts that a peer runs concurrently."""
 MERGE_S = 0.2
 SNOOZE_MS = 150
+WORKER_LOST = "the simulated worker was lost"
 QUEUE_POLL_S = 0.1
 """Interval at which a worker polls an empty work queue."""
 
@@ -77,6 +78,7 @@ class HandlerBehavior(msgspec.Struct, frozen=True, omit_defaults=True):
         stages: Number of child tasks to commit together with the result.
         invalid: Whether to also stage a task that the cluster will reject.
         worker: Whether the handler consumes its group's work queue.
+        loses_worker: Whether each attempt is lost with its worker until the task runs isolated.
     """
 
     run_s: float
@@ -86,6 +88,7 @@ class HandlerBehavior(msgspec.Struct, frozen=True, omit_defaults=True):
     stages: int = 0
     invalid: bool = False
     worker: bool = False
+    loses_worker: bool = False
 
 
 class ProcessedItem(NamedTuple):
@@ -208,7 +211,9 @@ class SimWorkers:
             return
         for n in range(behavior.saves):
             self._schedule(behavior.run_s * (n + 1) / (behavior.saves + 1), self._save, attempt, n)
-        if attempt.attempt <= behavior.snoozes:
+        if behavior.loses_worker and not attempt.isolated and attempt.fence:
+            self._schedule(behavior.run_s, self._finish, attempt, "lost", Returned(WORKER_LOST, isolate=True))
+        elif attempt.attempt <= behavior.snoozes:
             self._schedule(behavior.run_s, self._finish, attempt, "snoozed", Snoozed(SNOOZE_MS))
         elif attempt.attempt > behavior.snoozes + behavior.failures and behavior.stages:
             self._schedule(behavior.run_s, self._finish, attempt, "succeeded", success_with_effects(attempt, behavior))

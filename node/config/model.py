@@ -59,6 +59,7 @@ PermissionName = Annotated[
 ]
 Count = Annotated[int, Meta(ge=1, le=1_000_000_000, description="a whole number from 1 to 1,000,000,000")]
 Threads = Annotated[int, Meta(ge=1, le=1_024, description="a whole number from 1 to 1,024")]
+AsyncAttempts = Annotated[int, Meta(ge=1, le=5_000, description="a whole number from 1 to 5,000")]
 Bytes = Annotated[int, Meta(ge=1 * KIB, le=1 << 40, description="a number of bytes, at least 1024")]
 Seconds = Annotated[float, Meta(gt=0, le=86_400, description="seconds, more than 0 and at most 86,400")]
 SecondsOrNone = Annotated[float, Meta(ge=0, le=31_536_000, description="seconds, at most 31,536,000; 0 for no limit")]
@@ -110,12 +111,25 @@ class Address(msgspec.Struct, frozen=True):
 
 
 class WorkersConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Size of the thread pool that runs handlers. The pool grows and shrinks with the load."""
+    """The worker processes and threads that run handlers. Their number grows and shrinks with the load."""
 
     min: Threads = 2
-    """Minimum number of threads."""
+    """Number of idle threads that each worker keeps."""
     max: Threads | None = None
-    """Maximum number of threads. Defaults to 8 per CPU and at least 16, limited by the available memory."""
+    """Maximum number of synchronous attempts that the peer runs at once, over all of its workers.
+
+    Defaults to 8 per CPU and at least 16, limited by the available memory.
+    """
+    max_async: AsyncAttempts = 1_000
+    """Maximum number of attempts of `async def` handlers that the peer runs at once."""
+    processes: Threads | None = None
+    """Maximum number of shared worker processes, which the peer adds under CPU load. Defaults to the number of CPUs."""
+    recycle_after_tasks: Count | None = None
+    """Replace a worker process after it has run this many attempts. By default, there is no limit."""
+    recycle_above_bytes: Bytes | None = None
+    """Replace a worker process when its resident memory exceeds this size. By default, there is no limit."""
+    unresponsive_s: Annotated[float, Meta(ge=1, le=86_400, description="seconds from 1 to 86,400")] = 5.0
+    """Replace a shared worker process in which a handler holds the GIL or blocks the event loop for this long."""
 
     def effective_max(self, host_default: int) -> int:
         return max(self.min, host_default) if self.max is None else self.max
@@ -271,7 +285,7 @@ class TimeoutsConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     request_s: Seconds = 10.0
     """Timeout in seconds for HTTP requests without a `Quorate-Timeout` header."""
     shutdown_s: Seconds = 10.0
-    """Seconds allowed for a graceful shutdown. Handlers get 60% of it before their tasks are requeued."""
+    """Seconds that running handlers get to finish at shutdown. The peer exits at most five seconds after that."""
 
 
 class TlsConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

@@ -9,10 +9,9 @@ import os
 import signal
 import subprocess
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import Any
 
-from quorate.node.config import ClusterConfig
 from quorate.node.handlers.builtin_http import HttpCaller
 from quorate.node.handlers.context import current
 from quorate.scheduling.model.handler import Handler
@@ -30,13 +29,13 @@ class ShellCommandError(Exception):
         self.code = code
 
 
-def builtin_handlers(config: ClusterConfig) -> Iterator[Handler]:
+def builtin_handlers(http_allow: Sequence[str], *, shell: bool) -> Iterator[Handler]:
     yield Handler("builtin.echo", echo, idempotent=True)
     yield Handler("builtin.noop", noop, idempotent=True)
     yield Handler("builtin.sleep", sleep, idempotent=True)
     yield Handler("builtin.fail", fail, idempotent=True)
-    yield Handler("builtin.http", HttpCaller(config.http_allow).call)
-    if config.builtin_shell:
+    yield Handler("builtin.http", HttpCaller(http_allow).call)
+    if shell:
         yield Handler("builtin.shell", run_command)
 
 

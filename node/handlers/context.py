@@ -1,6 +1,6 @@
 """The handler context returned by `quorate.current()`.
 
-The same class serves threaded handlers, `async def` handlers and handlers in child processes.
+The same class serves regular and `async def` handlers.
 
 Invariant: a context belongs to one attempt. Effects staged through it commit atomically with that attempt's result, or
 not at all.
@@ -10,10 +10,9 @@ import asyncio
 from collections.abc import Callable, Iterator, Mapping
 from contextvars import ContextVar
 from datetime import UTC, datetime
-from typing import Any, NamedTuple, ParamSpec, Unpack, overload
+from typing import TYPE_CHECKING, Any, NamedTuple, ParamSpec, Unpack, overload
 
 import msgspec
-import structlog
 
 from quorate.consensus.protocol.commands import RejectCheckpoint, SaveCheckpoint
 from quorate.consensus.protocol.handler_rpc import GetValue
@@ -36,12 +35,16 @@ from quorate.node.handlers.rpc import NullChannel, OperationTimeoutError, RpcCha
 from quorate.node.handlers.signals import CancellationSignal, Deadline, SignalNotifier
 from quorate.node.handlers.work_queue import iter_work_items
 from quorate.node.system.clock import BOOT_CLOCK, THREAD_CLOCK
+from quorate.node.system.logs import get_structured_logger
 from quorate.scheduling.model.barrier import BarrierStyle, OnDeath
 from quorate.scheduling.model.effects import Effect
 from quorate.scheduling.model.handler import Arguments, Handler
 from quorate.scheduling.model.hooks import Hooks
 from quorate.scheduling.model.limits import PrimitiveKind
 from quorate.scheduling.model.task import Attempt, NewTask, TaskError, TaskId
+
+if TYPE_CHECKING:
+    import structlog
 
 P = ParamSpec("P")
 
@@ -254,7 +257,7 @@ class Context:
     def log(self) -> "structlog.stdlib.BoundLogger":
         """A structlog logger bound to the task ID, attempt, fencing token, handler and namespace."""
         if self._log is None:
-            self._log = structlog.get_logger("quorate.handler").bind(
+            self._log = get_structured_logger("quorate.handler").bind(
                 task=self.task, attempt=self.attempt, fence=self.fence, handler=self.handler, namespace=self.namespace
             )
         return self._log
@@ -275,6 +278,8 @@ class Context:
 
     def sleep(self, seconds: Duration) -> bool:
         """Sleep, but wake up early if the handler should stop.
+
+        This call blocks. In an `async def` handler, use `asyncio.sleep`, which is cancelled instead.
 
         Args:
             seconds: Time to sleep.
@@ -323,7 +328,8 @@ class Context:
     def lock(self, *names: str, namespace: str | None = None, **options: Unpack[LockOptions]) -> AttemptLock:
         """Create a distributed lock that this attempt owns.
 
-        Use it as `with context.lock("ledger") as held:`. The lock is released when the block or the attempt ends.
+        Use it as `with context.lock("ledger") as held:`, or with `async with` in an async handler. The lock is released
+        when the block or the attempt ends.
 
         Args:
             *names: Lock names. Several locks are acquired atomically.
@@ -605,6 +611,11 @@ _CURRENT: ContextVar[Context] = ContextVar("quorate_context")
 
 set_current = _CURRENT.set
 reset_current = _CURRENT.reset
+
+
+def current_or_none() -> Context | None:
+    """Get the context of the running attempt, or None outside a handler."""
+    return _CURRENT.get(None)
 
 
 def current() -> Context:

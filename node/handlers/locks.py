@@ -5,9 +5,12 @@ Invariants:
 - A staged release commits atomically with the result. If the lock was revoked earlier, neither commits.
 """
 
+import asyncio
 import contextlib
 import itertools
+import threading
 from collections.abc import Mapping
+from concurrent.futures import ThreadPoolExecutor
 from types import TracebackType
 from typing import Any, Protocol, Required, TypedDict
 
@@ -136,7 +139,7 @@ class HeldLock:
 
 
 class AttemptLock:
-    """A lock or semaphore request. Use it as a context manager or call `acquire`."""
+    """A lock or semaphore request. Use it in a `with` or `async with` statement, or call `acquire`."""
 
     def __init__(self, context: LockContext, command: Acquire) -> None:
         self._context = context
@@ -146,7 +149,7 @@ class AttemptLock:
     def acquire(self) -> HeldLock:
         """Block until the lock is granted.
 
-        In an `async def` handler, use `await asyncio.to_thread(lock.acquire)`.
+        In an `async def` handler, use `async with` instead.
 
         Returns:
             The held lock.
@@ -155,13 +158,16 @@ class AttemptLock:
             OperationFailedError: The lock was not granted. `reason` is "held" if the wait timed out, "deadlock" if
                 waiting would deadlock, or the attempt's `stop_reason`.
         """
+        return self._acquire(threading.Event())
+
+    def _acquire(self, abandoned: threading.Event) -> HeldLock:
         command = msgspec.structs.replace(self._command, key=f"{next(_request_numbers)}")
         request, fences = 0, list[str]()
         while not fences:
-            if self._context.stop_reason:
+            if self._context.stop_reason or abandoned.is_set():
                 self._withdraw(command)
                 detail = f"the attempt was stopped while waiting for {command.kind} {command.names[0]!r}"
-                raise OperationFailedError(self._context.stop_reason, detail)
+                raise OperationFailedError(self._context.stop_reason or "cancelled", detail)
             with contextlib.suppress(OperationTimeoutError):  # The request is idempotent, so retry it.
                 if request:
                     fences = self._await_grant(command, request)
@@ -190,6 +196,11 @@ class AttemptLock:
         self._context.channel.call(withdraw)
 
     def __enter__(self) -> HeldLock:
+        if asyncio._get_running_loop() is not None:
+            raise RuntimeError(
+                f"`with` would block the event loop that the holder of {self._command.kind} "
+                f"{self._command.names[0]!r} may need; use `async with` in an async handler"
+            )
         self._entered.append(self.acquire())
         return self._entered[-1]
 
@@ -203,6 +214,37 @@ class AttemptLock:
             if error is None:
                 raise
 
+    async def __aenter__(self) -> HeldLock:
+        abandoned = threading.Event()
+        # Waiters get threads of their own. In a shared executor, they could keep the holder from releasing the lock.
+        executor = ThreadPoolExecutor(1, "quorate-lock")
+        acquisition = asyncio.get_running_loop().run_in_executor(executor, self._acquire, abandoned)
+        executor.shutdown(wait=False)
+        try:
+            self._entered.append(await asyncio.shield(acquisition))
+        except asyncio.CancelledError:
+            abandoned.set()
+            acquisition.add_done_callback(_release_if_granted)
+            raise
+        return self._entered[-1]
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> None:
+        await asyncio.to_thread(self.__exit__, kind, error, traceback)
+
+
+def _release_if_granted(acquisition: "asyncio.Future[HeldLock]") -> None:
+    """Release a lock that was granted after its waiter had been cancelled."""
+    if acquisition.cancelled() or acquisition.exception() is not None:
+        return
+
+    def release() -> None:
+        with contextlib.suppress(OperationFailedError):
+            acquisition.result().release()
+
+    _ = acquisition.get_loop().run_in_executor(None, release)
+
 
 def build_attempt_acquire(
     kind: PrimitiveKind, names: tuple[str, ...], namespace: str, attempt: Attempt, options: Mapping[str, Any]
@@ -211,7 +253,7 @@ def build_attempt_acquire(
 
     The options must satisfy the same rules as in the HTTP API. Otherwise this raises InvalidEffectError.
     """
-    # Imported lazily to keep child process startup fast.
+    # Imported lazily to keep worker startup fast.
     from quorate.api.types import PrimitiveName
     from quorate.node.admission.errors import ProblemError
     from quorate.node.admission.locks import build_acquire, parse_acquire

@@ -8,18 +8,23 @@ Invariants:
 import importlib
 import sys
 import traceback
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 from types import ModuleType
+from typing import TypeVar
 
+import msgspec
 from msgspec.structs import replace
 
 from quorate.errors import QuorateError
+from quorate.node.handlers.builtin import builtin_handlers
 from quorate.scheduling.model.declaration import Declaration, declare
 from quorate.scheduling.model.handler import Handler, HandlerDefinition
 from quorate.scheduling.model.hooks import Hook, Hooks
 from quorate.scheduling.model.rollout import FIRST_VERSION, oldest_version
 from quorate.scheduling.model.schedules import MAX_DECLARED
+
+T = TypeVar("T")
 
 Definition = Handler | HandlerDefinition | Hook
 """An object that can be registered: a handler or a hook."""
@@ -29,18 +34,67 @@ _PACKAGE_ROOT = str(Path(__file__).parents[2])
 
 
 class HandlerModuleError(QuorateError):
-    """A handler module cannot be imported or has no handlers. `file` and `line` locate the error, if known."""
-
-    def __init__(self, module: str, problem: str, file: str = "", line: int = 0) -> None:
-        location = f" ({file}, line {line})" if file else ""
-        super().__init__(f"cannot load handler module {module!r}: {problem}{location}")
-        self.module = module
-        self.file = file
-        self.line = line
+    """A handler module cannot be imported or has no handlers, or one of its start hooks failed."""
 
 
 class DuplicateHandlerError(QuorateError, ValueError):
     """Two handlers have the same name and version."""
+
+
+class HandlerSources(msgspec.Struct, frozen=True):
+    """Where a peer's handlers and hooks come from.
+
+    Attributes:
+        modules: Modules to import and scan.
+        references: The module and attribute name of each definition that an application passed to `quorate.Peer`.
+        http_allow: The URL prefixes that `builtin.http` may call.
+        builtin_shell: Whether `builtin.shell` is available.
+    """
+
+    modules: tuple[str, ...] = ()
+    references: tuple[tuple[str, str], ...] = ()
+    http_allow: tuple[str, ...] = ()
+    builtin_shell: bool = False
+
+
+class HandlerTraits(msgspec.Struct, frozen=True):
+    """How one version of a handler runs."""
+
+    is_async: bool = False
+    isolated: bool = False
+
+
+class HandlerManifest(msgspec.Struct, frozen=True):
+    """What a peer knows about its handlers without importing them.
+
+    Attributes:
+        declarations: The options that the peer advertises, sorted by handler name.
+        traits: The traits of each handler, by name and then by version.
+    """
+
+    declarations: tuple[Declaration, ...] = ()
+    traits: dict[str, dict[str, HandlerTraits]] = {}
+
+    def find(self, name: str, version: str = "") -> HandlerTraits | None:
+        """Look up a handler. An empty `version` selects the oldest version."""
+        return _find_version(self.traits.get(name), version)
+
+    @property
+    def has_async(self) -> bool:
+        """Whether any handler runs on the event loop of a shared worker."""
+        return any(HandlerTraits(is_async=True) in versions.values() for versions in self.traits.values())
+
+    def names(self) -> tuple[str, ...]:
+        return tuple(sorted(self.traits))
+
+    def versions(self) -> dict[str, tuple[str, ...]]:
+        """Return the versions of each handler, omitting handlers that have only the default version."""
+        by_name = {name: tuple(sorted(self.traits[name])) for name in self.names()}
+        return {name: versions for name, versions in by_name.items() if versions != (FIRST_VERSION,)}
+
+
+def _find_version(versions: Mapping[str, T] | None, version: str) -> T | None:
+    return None if versions is None else versions.get(version or oldest_version(versions))
 
 
 class HandlerRegistry:
@@ -56,7 +110,6 @@ class HandlerRegistry:
 
         Raises:
             DuplicateHandlerError: Another handler has the same name and version.
-            ValueError: The handler uses process isolation but is not importable.
             TypeError: The object is not a handler.
         """
         if isinstance(handler, Hook):
@@ -67,7 +120,6 @@ class HandlerRegistry:
             raise TypeError(
                 f"cannot register the handler: got {added!r}, expected a function decorated with `@quorate.task(...)`"
             )
-        _check_importable(added)
         if added.schedules:
             self._check_schedules(added)
         existing = self._handlers.setdefault(added.name, {}).setdefault(added.version, added)
@@ -101,7 +153,7 @@ class HandlerRegistry:
         """
         found = _load_definitions(module)
         if not found:
-            raise HandlerModuleError(
+            raise _load_error(
                 module,
                 (
                     "no handlers found; decorate a function with `@quorate.task(...)` or remove the module "
@@ -111,10 +163,21 @@ class HandlerRegistry:
         for declared in found:
             self.add(declared)
 
+    def load_sources(self, sources: HandlerSources) -> None:
+        """Register the built-in handlers and everything that `sources` names. Raises the same errors as `load`."""
+        for handler in builtin_handlers(sources.http_allow, shell=sources.builtin_shell):
+            self.add(handler)
+        for module, name in sources.references:
+            definition = getattr(_import_module(module), name, None)
+            if definition is None:
+                raise _load_error(module, f"importing it does not define {name!r}")
+            self.add(definition)
+        for module in sources.modules:
+            self.load(module)
+
     def get(self, name: str, version: str = "") -> Handler | None:
         """Look up a handler. An empty `version` selects the oldest registered version."""
-        versions = self._handlers.get(name)
-        return None if versions is None else versions.get(version or oldest_version(versions))
+        return _find_version(self._handlers.get(name), version)
 
     def names(self) -> tuple[str, ...]:
         """Return the sorted handler names."""
@@ -124,10 +187,15 @@ class HandlerRegistry:
         """Return the `@quorate.task` options that the peer advertises, from the oldest version of each handler."""
         return tuple(_declare_versions(versions) for _, versions in sorted(self._handlers.items()))
 
-    def versions(self) -> dict[str, tuple[str, ...]]:
-        """Return the versions of each handler, omitting handlers that have only the default version."""
-        by_name = {name: tuple(sorted(self._handlers[name])) for name in self.names()}
-        return {name: versions for name, versions in by_name.items() if versions != (FIRST_VERSION,)}
+    def manifest(self) -> HandlerManifest:
+        traits = {
+            name: {
+                version: HandlerTraits(handler.is_async, handler.isolation == "process")
+                for version, handler in versions.items()
+            }
+            for name, versions in self._handlers.items()
+        }
+        return HandlerManifest(self.declarations(), traits)
 
     def __iter__(self) -> Iterator[Handler]:
         return (handler for versions in self._handlers.values() for handler in versions.values())
@@ -144,16 +212,27 @@ def _declare_versions(versions: dict[str, Handler]) -> Declaration:
     return replace(declare(oldest, versions.values()), schedules=tuple(schedules.values()))
 
 
-def _check_importable(handler: Handler) -> None:
-    """Check that a child process can import a handler that uses process isolation."""
-    if handler.isolation != "process":
-        return
-    function = handler.function
-    if function.__module__ == "__main__" or "<locals>" in function.__qualname__:
-        raise ValueError(
-            f"handler {handler.name!r} at {handler.source_location} uses isolation='process', but a child "
-            "process cannot import it; define it at the top level of an importable module"
-        )
+def find_reference(definition: Definition) -> tuple[str, str]:
+    """Return the module and attribute name through which a worker process can import a handler or hook.
+
+    Raises:
+        ValueError: The definition is not at the top level of an importable module.
+    """
+    source = definition.function if isinstance(definition, Handler) else definition
+    module = getattr(source, "__module__", "__main__")
+    if module != "__main__" and module in sys.modules:
+        for name, value in vars(sys.modules[module]).items():
+            if value is definition or (issubclass(type(value), HandlerDefinition) and value.handler is definition):
+                return module, name
+    raise ValueError(
+        f"a worker process cannot import {getattr(source, '__qualname__', source)} from the module {module!r}; "
+        "define it at the top level of a module other than the main script"
+    )
+
+
+def _load_error(module: str, problem: str, file: str = "", line: int = 0) -> HandlerModuleError:
+    location = f" ({file}, line {line})" if file else ""
+    return HandlerModuleError(f"cannot load handler module {module!r}: {problem}{location}")
 
 
 def _load_definitions(module: str) -> list[Definition]:
@@ -169,12 +248,12 @@ def _load_definitions(module: str) -> list[Definition]:
 def _module_error(module: str, error: BaseException) -> HandlerModuleError:
     problem = f"{type(error).__name__}: {error}"
     if isinstance(error, ModuleNotFoundError) and error.name is not None and f"{module}.".startswith(f"{error.name}."):
-        return HandlerModuleError(
+        return _load_error(
             module,
             f"no module {error.name!r} on the import path; put it next to the cluster file or add it to PYTHONPATH",
         )
     if isinstance(error, SyntaxError):
-        return HandlerModuleError(module, problem, error.filename or "", error.lineno or 0)
+        return _load_error(module, problem, error.filename or "", error.lineno or 0)
     frames = [
         frame
         for frame in traceback.extract_tb(error.__traceback__)
@@ -183,8 +262,8 @@ def _module_error(module: str, error: BaseException) -> HandlerModuleError:
     # Point to the last frame in user code, skipping Quorate and importlib.
     user_frames = [frame for frame in frames if not frame.filename.startswith((_PACKAGE_ROOT, importlib.__file__))]
     if not user_frames:
-        return HandlerModuleError(module, problem)
-    return HandlerModuleError(module, problem, user_frames[-1].filename, user_frames[-1].lineno or 0)
+        return _load_error(module, problem)
+    return _load_error(module, problem, user_frames[-1].filename, user_frames[-1].lineno or 0)
 
 
 def _find_handlers(module: ModuleType) -> Iterator[HandlerDefinition | Hook]:

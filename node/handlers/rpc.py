@@ -1,23 +1,13 @@
 """Blocking calls from a running handler to its peer.
 
-Invariants:
-- Every call returns one response within a bounded time. A timeout is reported as an unknown outcome.
-- The peer is accessed only on its event-loop thread.
+Invariant: every call returns one response within a bounded time. A timeout is reported as an unknown outcome.
 """
 
-import asyncio
-from collections.abc import Callable
-from concurrent.futures import Future
 from typing import Protocol
 
 from quorate.consensus.protocol.commands import Done, Refused, Unknown
-from quorate.consensus.protocol.handler_rpc import RPC_TIMEOUT_S, RpcRequest, RpcResponse, ValueReply
+from quorate.consensus.protocol.handler_rpc import RpcRequest, RpcResponse, ValueReply
 from quorate.errors import LeaseLostError, QuorateError
-
-GRACE_S = 2.0
-"""Seconds that a handler keeps waiting after its request's timeout, so that the peer can report the timeout itself."""
-
-RpcListener = Callable[[RpcRequest, Callable[[RpcResponse], None]], None]
 
 
 class RpcChannel(Protocol):
@@ -50,30 +40,6 @@ class NullChannel:
 
     def call(self, request: RpcRequest) -> RpcResponse:
         return Unknown(f"cannot send {type(request).__name__}: the context is not attached to a peer")
-
-
-def null_listener(request: RpcRequest, reply: Callable[[RpcResponse], None]) -> None:
-    """Answer a handler's RPC request with "outcome unknown". This is used until a peer starts serving the requests."""
-    reply(NullChannel().call(request))
-
-
-class EventLoopChannel:
-    """A channel from worker threads to the peer's event loop."""
-
-    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
-        self.listener: RpcListener = null_listener
-        """Handles each request on the event-loop thread."""
-        self._loop = loop
-
-    def call(self, request: RpcRequest) -> RpcResponse:
-        response: Future[RpcResponse] = Future()
-        try:
-            self._loop.call_soon_threadsafe(self.listener, request, response.set_result)
-            return response.result(RPC_TIMEOUT_S + GRACE_S)
-        except TimeoutError:
-            return Unknown("the peer did not respond in time to the handler's request, which may still be applied")
-        except RuntimeError:
-            return Unknown("the handler's request cannot be sent, because the peer has stopped")
 
 
 def expect_value(response: RpcResponse) -> ValueReply:

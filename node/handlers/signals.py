@@ -117,3 +117,35 @@ class CancellationSignal:
                 return
             self.reason = reason
             self._notifier.notify()
+
+
+class LeaseSignal(CancellationSignal):
+    """A `lost` signal that also consults the clock whenever it is read.
+
+    The worker sets the signal from another thread when the lease expires. That thread may run later than the handler,
+    for example after the process was frozen.
+    """
+
+    __slots__ = ("_is_notified", "_reason", "_remaining_s")
+
+    def __init__(self, notifier: SignalNotifier, remaining_s: Callable[[], float]) -> None:
+        self._reason = ""
+        super().__init__(notifier)
+        self._remaining_s = remaining_s
+        self._is_notified = False
+
+    @property
+    def reason(self) -> str:
+        if not self._reason and self._remaining_s() <= 0:
+            self._reason = "lost"
+        return self._reason
+
+    @reason.setter
+    def reason(self, reason: str) -> None:
+        self._reason = reason
+
+    def set(self, reason: str) -> None:
+        with self._notifier.lock:
+            if not self._is_notified:
+                self._reason, self._is_notified = reason, True
+                self._notifier.notify()

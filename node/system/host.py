@@ -4,7 +4,9 @@ Invariant: cgroup limits take precedence over host totals. Unreadable limits fal
 raising.
 """
 
+import ctypes
 import os
+import time
 from pathlib import Path
 from typing import Final
 
@@ -18,6 +20,7 @@ MIN_THREADS: Final = 16
 MEMORY_PER_THREAD: Final = 32 * MIB
 """Estimated memory use of a running handler. It caps the thread count on small hosts."""
 MAX_THREADS: Final = 1_024
+_LIBC: Final = ctypes.CDLL(None)
 
 
 class HostResources(msgspec.Struct, frozen=True):
@@ -54,6 +57,23 @@ def measure_usage(host: HostResources, root: Path = ROOT) -> HostUsage:
         meminfo = _meminfo(root)
         used = meminfo.get("MemTotal", 0) - meminfo.get("MemAvailable", 0)
     return HostUsage(min(1.0, busy), min(1.0, used / host.memory_bytes) if host.memory_bytes else 0.0)
+
+
+def process_cpu_s(pid: int) -> float:
+    """Return the CPU time that a process has used, or 0 if it has exited. This is more precise than /proc."""
+    clock = ctypes.c_int()
+    if _LIBC.clock_getcpuclockid(pid, ctypes.byref(clock)):
+        return 0.0
+    try:
+        return time.clock_gettime(clock.value)
+    except OSError:
+        return 0.0
+
+
+def process_memory_bytes(pid: int) -> int:
+    """Return the resident memory of a process, or 0 if it has exited."""
+    fields = _read_text(ROOT / f"proc/{pid}/statm").split()
+    return int(fields[1]) * os.sysconf("SC_PAGE_SIZE") if fields else 0
 
 
 def default_max_threads(host: HostResources) -> int:

@@ -1,62 +1,129 @@
-"""Logging setup for standalone and embedded peers.
+"""Logging setup for standalone peers, their worker processes and embedded peers.
 
-A standalone peer writes one event per line to standard error, as text or JSON, including records from libraries that
-use `logging`. An embedded peer logs to the application's `quorate` logger.
+A standalone peer and its workers write one event per line to standard error, as text or JSON, including records from
+libraries that use `logging`. An embedded peer logs to the application's `quorate` logger.
+
+structlog is imported on first use, because it would add a third to the memory of an idle worker.
 
 Invariants:
 - A failed log write, such as a closed pipe or a full disk, drops the line and does not affect the peer.
-- An application's existing logging configuration is never changed.
+- An application's own log handlers and structlog configuration are never changed.
+- Tracebacks never contain local variables.
 """
 
 import contextlib
+import functools
 import logging
 import sys
-from typing import Literal, TextIO, cast
+from typing import TYPE_CHECKING, Literal, TextIO, cast
 
-import structlog
-from structlog.typing import Processor
+import msgspec
+
+if TYPE_CHECKING:
+    from structlog.stdlib import BoundLogger
+    from structlog.typing import EventDict, Processor
 
 LogFormat = Literal["text", "json"]
+LogLevel = Literal["debug", "info", "warning", "error"]
+
+TASK_FIELDS = {"quorate_task": "task", "quorate_handler": "handler", "quorate_attempt": "attempt"}
+"""The attributes that a worker adds to log records, and their names in a log line."""
 
 
-class _SafeStderr:
-    """A wrapper around standard error that ignores write errors."""
+class LogSettings(msgspec.Struct, frozen=True):
+    """The format of log lines, and the level of the root logger in worker processes."""
+
+    format: LogFormat = "text"
+    level: LogLevel = "info"
+
+
+DEFAULT_LOGGING = LogSettings()
+
+
+class _SafeStream:
+    """A wrapper around a stream that ignores write errors."""
+
+    def __init__(self, stream: TextIO) -> None:
+        self._stream = stream
 
     def write(self, text: str) -> int:
         with contextlib.suppress(OSError):
-            sys.stderr.write(text)
+            self._stream.write(text)
         return len(text)
 
     def flush(self) -> None:
         with contextlib.suppress(OSError):
-            sys.stderr.flush()
+            self._stream.flush()
 
 
-def configure_logging(log_format: LogFormat) -> None:
+class LineFormatter(logging.Formatter):
+    """Formats a standard log record like the peer's own events."""
+
+    def __init__(self, log_format: LogFormat) -> None:
+        super().__init__()
+        self._log_format = log_format
+
+    def format(self, record: logging.LogRecord) -> str:
+        return self._formatter.format(record)
+
+    @functools.cached_property
+    def _formatter(self) -> logging.Formatter:
+        from structlog import stdlib
+
+        return stdlib.ProcessorFormatter(
+            foreign_pre_chain=[*_shared_processors(), stdlib.add_logger_name, stdlib.ExtraAdder(), _rename_task_fields],
+            processors=[stdlib.ProcessorFormatter.remove_processors_meta, *_renderers(self._log_format)],
+        )
+
+
+_worker_stream: tuple[LogSettings, TextIO] | None = None
+"""The settings and the standard error of this process if it is a worker, for configuring structlog on first use."""
+
+
+def configure_logging(settings: LogSettings) -> None:
     """Configure logging for a standalone peer. Call this once at startup."""
-    shared: list[Processor] = [
-        structlog.contextvars.merge_contextvars,
-        structlog.stdlib.add_log_level,
-        structlog.processors.TimeStamper(fmt="iso", utc=True),
-    ]
-    renderers = _renderers(log_format)
-    stream = _SafeStderr()
-    structlog.configure(
-        processors=[*shared, *renderers],
-        wrapper_class=structlog.make_filtering_bound_logger(logging.INFO),
-        logger_factory=structlog.WriteLoggerFactory(cast("TextIO", stream)),
-        cache_logger_on_first_use=False,
-    )
-    handler = logging.StreamHandler(stream)
-    remove_metadata = structlog.stdlib.ProcessorFormatter.remove_processors_meta
-    handler.setFormatter(
-        structlog.stdlib.ProcessorFormatter(foreign_pre_chain=shared, processors=[remove_metadata, *renderers])
-    )
-    logging.basicConfig(level=logging.WARNING, handlers=[handler], force=True)
+    _configure_structlog(settings, sys.stderr)
+    logging.basicConfig(level=max(logging.WARNING, _level(settings)), handlers=[_handler(settings)], force=True)
+
+
+def configure_worker_logging(settings: LogSettings) -> logging.Formatter:
+    """Complete the logging configuration that the handler modules made when they were imported.
+
+    A plain `logging.basicConfig(level=...)` keeps its level and gets the peer's format, which shows the task ID.
+
+    Returns:
+        The formatter for lines that handlers print.
+    """
+    global _worker_stream  # noqa: PLW0603 - logging is configured once for the whole process
+    _worker_stream = settings, sys.stderr
+    if "structlog" in sys.modules:
+        get_structured_logger("quorate.handler")
+    root, formatter = logging.getLogger(), LineFormatter(settings.format)
+    if not root.handlers:
+        root.addHandler(_handler(settings))
+        if root.level == logging.WARNING:
+            root.setLevel(_level(settings))
+    for handler in root.handlers:
+        if handler.formatter is not None and handler.formatter._fmt == logging.BASIC_FORMAT:
+            handler.setFormatter(formatter)
+    # By default, `dictConfig` disables the loggers that already exist, which would hide failed attempts.
+    logging.getLogger("quorate.worker").disabled = False
+    return formatter
+
+
+def get_structured_logger(name: str) -> "BoundLogger":
+    """Return a structlog logger. In a worker process, configure structlog first unless the application has."""
+    import structlog
+
+    if _worker_stream is not None and not structlog.is_configured():
+        _configure_structlog(*_worker_stream)
+    return cast("BoundLogger", structlog.get_logger(name))
 
 
 def configure_embedded_logging() -> None:
     """Route structlog events to `logging`, unless the application has configured structlog itself."""
+    import structlog
+
     if structlog.is_configured():
         return
     text = structlog.dev.ConsoleRenderer(
@@ -70,8 +137,48 @@ def configure_embedded_logging() -> None:
     )
 
 
-def _renderers(log_format: LogFormat) -> list[Processor]:
+def _level(settings: LogSettings) -> int:
+    return logging.getLevelNamesMapping()[settings.level.upper()]
+
+
+def _handler(settings: LogSettings) -> logging.Handler:
+    handler = logging.StreamHandler(_SafeStream(sys.stderr))
+    handler.setFormatter(LineFormatter(settings.format))
+    return handler
+
+
+def _configure_structlog(settings: LogSettings, stream: TextIO) -> None:
+    import structlog
+
+    structlog.configure(
+        processors=[*_shared_processors(), *_renderers(settings.format)],
+        wrapper_class=structlog.make_filtering_bound_logger(_level(settings)),
+        logger_factory=structlog.WriteLoggerFactory(cast("TextIO", _SafeStream(stream))),
+        cache_logger_on_first_use=False,
+    )
+
+
+def _shared_processors() -> list["Processor"]:
+    import structlog
+
+    return [
+        structlog.contextvars.merge_contextvars,
+        structlog.stdlib.add_log_level,
+        structlog.processors.TimeStamper(fmt="iso", utc=True),
+    ]
+
+
+def _rename_task_fields(_logger: object, _method: str, event: "EventDict") -> "EventDict":
+    for attribute, name in TASK_FIELDS.items():
+        if value := event.pop(attribute, None):
+            event[name] = value
+    return event
+
+
+def _renderers(log_format: LogFormat) -> list["Processor"]:
+    import structlog
+
     if log_format == "json":
-        return [structlog.processors.dict_tracebacks, structlog.processors.JSONRenderer(sort_keys=True)]
+        return [structlog.processors.format_exc_info, structlog.processors.JSONRenderer(sort_keys=True)]
     plain = structlog.dev.plain_traceback
     return [structlog.dev.ConsoleRenderer(colors=sys.stderr.isatty(), exception_formatter=plain, pad_event_to=28)]

@@ -1,9 +1,8 @@
-"""The threads and child processes that run handlers.
+"""The workers that run handlers, and the peer's pool that supervises them.
+
+The peer uses `pool`, `supervisor` and `worker`. A worker process uses `child`, `runner` and the modules that they
+import. This package imports nothing itself, so that a worker process does not load the peer's side.
 
 Invariant: the outcome of every started attempt is reported exactly once, on the event-loop thread. A handler's errors
 reach the event loop in no other way.
 """
-
-from quorate.node.workers.pool import WorkerPool
-
-__all__ = ["WorkerPool"]

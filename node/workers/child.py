@@ -1,186 +1,172 @@
-"""Entry point of a child process that runs `isolation="process"` handlers, one attempt at a time.
+"""The entry point of a worker process.
+
+Usage: python -P -m quorate.node.workers.child SOCKET_FD MEMORY_FD
 
 Invariants:
-- The child never outlives its parent. It exits when its input closes, and Linux kills it when the thread that started
-  it exits.
-- Standard output is redirected to standard error, so handler output cannot corrupt the pipe to the parent.
+- SIGTERM and SIGINT do not interrupt handlers. The peer decides when the worker stops.
+- A process that a handler forks or starts inherits neither the connection to the peer nor these signal handlers.
 """
 
-import ctypes
+import contextlib
+import faulthandler
 import os
 import signal
+import socket
 import sys
 import threading
-import time
-from queue import Queue
+import traceback
+from pathlib import Path
+from types import FrameType
 
-from quorate.consensus.protocol.commands import Refused
-from quorate.consensus.protocol.handler_rpc import RpcRequest, RpcResponse
-from quorate.node.handlers.context import Context
-from quorate.node.handlers.effects import StagingSettings
+import msgspec
+
 from quorate.node.handlers.registry import HandlerModuleError, HandlerRegistry
-from quorate.node.workers.invocation import invoke_handler
+from quorate.node.system.logs import configure_worker_logging
 from quorate.node.workers.ipc import (
-    AttemptFinished,
-    ChildReady,
-    ChildRequest,
-    InitChild,
-    ParentResponse,
-    RunAttempt,
-    SignalAttempt,
-    decode_to_child,
+    FrameReader,
+    FromWorker,
+    InitWorker,
+    ToWorker,
+    WorkerFailed,
+    WorkerReady,
+    WorkerSignalled,
     encode_frame,
-    read_frame,
 )
-from quorate.scheduling.model.task import Attempt, AttemptOutcome, Failed, TaskError
+from quorate.node.workers.output import capture_printed_lines, finish_printed_lines, install_record_factory
+from quorate.node.workers.reaper import PR_SET_PDEATHSIG, STOP_SIGNALS, prctl
+from quorate.node.workers.runner import AttemptRunner
+from quorate.node.workers.shared_state import SharedState
 
-PR_SET_PDEATHSIG = 1
-NO_ATTEMPT = -1
-"""Placeholder for the current fencing token while no attempt is running."""
-
-WorkItem = tuple[Attempt, Context]
+READ_BYTES = 64 * 1024
+OOM_SCORE_ADJUSTMENT = 1_000
+"""Makes the kernel kill a worker rather than the peer when memory runs out."""
 
 
-class ParentPipe:
-    """Sends RPC requests and outcomes to the parent process.
+class PeerConnection:
+    """The socket to the peer. The process exits when it closes."""
 
-    Invariant: at most one request is outstanding, and it belongs to the running attempt.
-    """
-
-    def __init__(self, output_fd: int) -> None:
-        self._output_fd = output_fd
+    def __init__(self, fd: int) -> None:
+        self._socket = socket.socket(fileno=fd)
+        self._socket.set_inheritable(False)
+        os.register_at_fork(after_in_child=self._socket.close)
+        self._frames: list[bytes] = []
+        """Messages that wait to be sent. There is about one for each attempt that the worker holds."""
         self._write_lock = threading.Lock()
-        self._call_lock = threading.Lock()
-        self._responses: Queue[RpcResponse] = Queue(maxsize=1)
-        self._fence = NO_ATTEMPT
+        self._has_batch = threading.Event()
 
-    def begin(self, fence: int) -> None:
-        self._fence = fence
+    def read_init(self) -> InitWorker:
+        """Read the first message. The peer sends no other message until the worker is ready."""
+        reader = FrameReader(msgspec.msgpack.Decoder(InitWorker))
+        while not (messages := reader.feed(self._read())):
+            continue
+        return messages[0]
 
-    def channel_for(self, fence: int) -> "PipeChannel":
-        return PipeChannel(self, fence)
+    def start_threads(self, runner: AttemptRunner) -> None:
+        threading.Thread(target=self._deliver, args=(runner,), name="quorate-reader", daemon=True).start()
+        threading.Thread(target=self._write_batches, name="quorate-writer", daemon=True).start()
 
-    def call(self, fence: int, request: RpcRequest) -> RpcResponse:
-        with self._call_lock:
-            with self._write_lock:
-                if self._fence != fence:
-                    return Refused(
-                        "stale_fence", "the handler's context can no longer be used, because this attempt has ended"
-                    )
-                _write(self._output_fd, encode_frame(ChildRequest(request)))
-            # No timeout is needed: the parent either responds or exits, which also ends this process.
-            return self._responses.get()
+    def send(self, message: FromWorker, batch: bool) -> None:
+        self._frames.append(encode_frame(message))
+        if not batch:
+            self._flush()
+        elif not self._has_batch.is_set():
+            # The writer thread gets the GIL when the handlers pause, so it sends a burst of outcomes together.
+            self._has_batch.set()
 
-    def deliver(self, fence: int, response: RpcResponse) -> None:
-        if fence == self._fence:
-            self._responses.put(response)
+    def _deliver(self, runner: AttemptRunner) -> None:
+        reader = FrameReader[ToWorker](msgspec.msgpack.Decoder(ToWorker))
+        try:
+            while True:
+                for message in reader.feed(self._read()):
+                    runner.receive(message)
+        except Exception:  # noqa: BLE001 - the peer replaces a worker that can no longer receive attempts
+            traceback.print_exc()
+            os._exit(1)
 
-    def end(self, outcome: AttemptOutcome) -> None:
-        """Send the attempt's outcome to the parent process.
+    def _read(self) -> bytes:
+        with contextlib.suppress(OSError):
+            if data := self._socket.recv(READ_BYTES):
+                return data
+        os._exit(1)
 
-        If the handler left threads running, their later RPC requests are rejected.
-        """
-        with self._call_lock, self._write_lock:
-            self._fence = NO_ATTEMPT
-            _write(self._output_fd, encode_frame(AttemptFinished(outcome)))
+    def _write_batches(self) -> None:
+        while self._has_batch.wait():
+            self._has_batch.clear()
+            self._flush()
+
+    def _flush(self) -> None:
+        with self._write_lock:
+            frames = self._frames[:]
+            del self._frames[: len(frames)]
+            try:
+                self._socket.sendall(b"".join(frames))
+            except OSError:
+                os._exit(1)
 
 
-class PipeChannel:
-    """The `RpcChannel` of one attempt in a child process."""
+class StopSignals:
+    """Handles SIGTERM and SIGINT in the worker, and restores their default behavior in forked children."""
 
-    def __init__(self, pipe: ParentPipe, fence: int) -> None:
-        self._pipe = pipe
-        self._fence = fence
+    def __init__(self, runner: AttemptRunner, connection: PeerConnection) -> None:
+        self._runner = runner
+        self._connection = connection
+        self._saved = threading.local()
+        # `multiprocessing.Pool` may signal a child before it runs. Blocking keeps the signal pending until then.
+        os.register_at_fork(before=self._block, after_in_parent=self._unblock, after_in_child=self._restore_defaults)
 
-    def call(self, request: RpcRequest) -> RpcResponse:
-        return self._pipe.call(self._fence, request)
+    def install(self) -> None:
+        for signum in STOP_SIGNALS:
+            signal.signal(signum, self._handle)
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, STOP_SIGNALS)
+
+    def _handle(self, _signum: int, _frame: FrameType | None) -> None:
+        if not self._runner.signalled:
+            self._runner.signalled = True
+            # This thread may have been interrupted while it held the connection's lock.
+            threading.Thread(target=self._connection.send, args=(WorkerSignalled(), False), daemon=True).start()
+
+    def _block(self) -> None:
+        self._saved.mask = signal.pthread_sigmask(signal.SIG_BLOCK, STOP_SIGNALS)
+
+    def _unblock(self) -> None:
+        signal.pthread_sigmask(signal.SIG_SETMASK, self._saved.mask)
+
+    def _restore_defaults(self) -> None:
+        for signum, default in ((signal.SIGTERM, signal.SIG_DFL), (signal.SIGINT, signal.default_int_handler)):
+            if signal.getsignal(signum) == self._handle:
+                signal.signal(signum, default)
+        self._unblock()
 
 
-def main() -> None:
-    input_fd, output_fd = _detach_stdio()
-    init = read_frame(input_fd, decode_to_child)
-    if not isinstance(init, InitChild):
-        return
-    _exit_with_parent(init.parent)
+def main(socket_fd: int, memory_fd: int) -> None:
+    prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
+    with contextlib.suppress(OSError):
+        Path("/proc/self/oom_score_adj").write_text(str(OOM_SCORE_ADJUSTMENT), "ascii")
+    if sys.stderr is not None:
+        faulthandler.enable(sys.stderr.fileno(), all_threads=False)
+    connection, state = PeerConnection(socket_fd), SharedState(memory_fd)
+    os.close(memory_fd)
+    init = connection.read_init()
     sys.path[:] = init.import_path
-    registry = HandlerRegistry()
-    _write(output_fd, encode_frame(ChildReady(_load_modules(registry, init.modules))))
-    # The parent sends the next attempt only after the previous one has finished.
-    work: Queue[WorkItem] = Queue(maxsize=1)
-    pipe = ParentPipe(output_fd)
-    listener_args = (input_fd, work, init.staging, pipe)
-    threading.Thread(target=_listen, args=listener_args, name="quorate-commands", daemon=True).start()
-    while True:
-        attempt, context = work.get()
-        context.started_at = time.monotonic()
-        pipe.end(_run_attempt(registry, attempt, context, init.result_max_bytes))
-
-
-def _run_attempt(
-    registry: HandlerRegistry, attempt: Attempt, context: Context, result_max_bytes: int
-) -> AttemptOutcome:
-    handler = registry.get(attempt.handler, attempt.version)
-    if handler is None:
-        return Failed(
-            TaskError("UnknownHandler", f"the child process found no handler {attempt.handler!r} in its modules")
-        )
-    return invoke_handler(handler, attempt, context, result_max_bytes)
-
-
-def _listen(input_fd: int, work: "Queue[WorkItem]", settings: StagingSettings, pipe: ParentPipe) -> None:
-    """Read the parent's messages in a separate thread, so that signals and EOF are seen while a handler runs."""
-    context: Context | None = None
-    while True:
-        message = read_frame(input_fd, decode_to_child)
-        match message:
-            case RunAttempt(attempt):
-                context = Context(attempt, settings)
-                pipe.begin(context.raw_fence)
-                context.channel = pipe.channel_for(context.raw_fence)
-                work.put((attempt, context))
-            case ParentResponse(fence, response):
-                pipe.deliver(fence, response)
-            case SignalAttempt(fence, cancelled, lost) if context is not None and context.raw_fence == fence:
-                if cancelled:
-                    context.cancelled.set(cancelled)
-                if lost:
-                    context.lost.set(lost)
-            case None:
-                os._exit(0)
-
-
-def _load_modules(registry: HandlerRegistry, modules: list[str]) -> str:
+    del sys.argv[1:]
+    registry = HandlerRegistry([finish_printed_lines])
+    runner = AttemptRunner(registry, init.settings, state, connection.send, isolated=init.isolated)
+    stop_signals = StopSignals(runner, connection)
+    stop_signals.install()
+    install_record_factory()
     try:
-        for module in modules:
-            registry.load(module)
+        # Logging is configured after the imports, so that an application can configure it first.
+        registry.load_sources(init.sources)
+        capture_printed_lines(configure_worker_logging(init.settings.logging))
+        runner.start()
     except (HandlerModuleError, ValueError) as error:
-        return str(error)
-    return ""
-
-
-def _detach_stdio() -> tuple[int, int]:
-    """Move the parent's pipes to non-inheritable descriptors and redirect standard input and output."""
-    input_fd, output_fd = os.dup(0), os.dup(1)
-    devnull = os.open(os.devnull, os.O_RDONLY)
-    os.dup2(devnull, 0)
-    os.close(devnull)
-    os.dup2(2, 1)
-    return input_fd, output_fd
-
-
-def _exit_with_parent(parent: int) -> None:
-    if sys.platform == "linux":
-        ctypes.CDLL(None, use_errno=True).prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
-    if os.getppid() != parent:
-        # The parent exited before prctl() took effect.
-        os._exit(0)
-
-
-def _write(fd: int, data: bytes) -> None:
-    view = memoryview(data)
-    while view:
-        view = view[os.write(fd, view) :]
+        connection.send(WorkerFailed(str(error)), False)
+        return
+    stop_signals.install()  # An imported library may have replaced the signal handlers.
+    connection.start_threads(runner)
+    connection.send(WorkerReady(os.getpid(), registry.manifest()), False)
+    runner.serve()
 
 
 if __name__ == "__main__":
-    main()
+    main(int(sys.argv[1]), int(sys.argv[2]))

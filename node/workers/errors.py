@@ -5,13 +5,15 @@ Invariant: the conversion never raises, and its result is valid text of bounded 
 
 import errno
 import traceback
+from types import TracebackType
 
 from quorate.scheduling.model.task import TaskError
 
 MESSAGE_MAX = 2_000
 TRACEBACK_MAX = 8_000
-"""Maximum traceback length in characters. The end of a longer traceback is kept."""
-FRAMES_MAX = 20
+"""Maximum traceback length in characters."""
+DETAIL_LEVELS = ((20, 1_000), (8, 400), (2, 200))
+"""Frames per exception and characters per message. A traceback uses the first level at which it fits."""
 CODE_MAX = 100
 KINDS_MAX = 16
 """Maximum number of class names recorded from the exception's MRO."""
@@ -19,8 +21,8 @@ CODE_ATTRIBUTES = ("code", "sqlstate", "pgcode", "status_code", "status", "errno
 """Attributes in which HTTP clients, database drivers and the OS store error codes."""
 
 
-def to_task_error(exception: BaseException, own_files: frozenset[str]) -> TaskError:
-    """Build a `TaskError` from an exception, omitting leading traceback frames from `own_files`.
+def to_task_error(exception: BaseException) -> TaskError:
+    """Build a `TaskError` from an exception.
 
     The code is the first string or integer among `CODE_ATTRIBUTES` of the exception or its `response`. An errno is
     converted to its name, such as `ECONNREFUSED`.
@@ -29,7 +31,7 @@ def to_task_error(exception: BaseException, own_files: frozenset[str]) -> TaskEr
         type=sanitize(type(exception).__name__, CODE_MAX),
         message=sanitize(_message(exception), MESSAGE_MAX),
         code=_code(exception),
-        traceback=_traceback(exception, own_files),
+        traceback=_traceback(exception),
     )
 
 
@@ -66,19 +68,40 @@ def _safe_getattr(source: object, name: str) -> object:
         return None
 
 
-def _traceback(exception: BaseException, own_files: frozenset[str]) -> str:
-    trace = exception.__traceback__
-    while trace is not None and trace.tb_frame.f_code.co_filename in own_files:
+def skip_own_frames(trace: TracebackType | None, own_file: str) -> TracebackType | None:
+    """Return the part of a traceback that follows the last frame in `own_file`, which called the user's code."""
+    start = trace
+    while trace is not None:
+        if trace.tb_frame.f_code.co_filename == own_file and trace.tb_next is not None:
+            start = trace.tb_next
         trace = trace.tb_next
-    try:
-        lines = traceback.format_exception(type(exception), exception, trace, limit=-FRAMES_MAX)
-    # Formatting calls the user-defined `__str__`.
-    except Exception:  # noqa: BLE001
-        lines = traceback.format_tb(trace, limit=-FRAMES_MAX)
-    text = "".join(lines)
+    return start
+
+
+def _traceback(exception: BaseException) -> str:
+    """Format an exception and its causes. Long messages and deep stacks are shortened before any cause is dropped."""
+    text = ""
+    for frames, message_chars in DETAIL_LEVELS:
+        try:
+            parts = traceback.format_exception(exception, limit=-frames)
+        # Formatting calls user-defined methods.
+        except Exception:  # noqa: BLE001
+            parts = traceback.format_tb(exception.__traceback__, limit=-frames)
+        text = _shorten_parts(parts, message_chars)
+        if len(text) <= TRACEBACK_MAX:
+            break
     if len(text) > TRACEBACK_MAX:
-        text = f"...\n{text[-TRACEBACK_MAX:]}"
+        # Keep the root cause at the start and the final exception at the end.
+        text = f"{text[: TRACEBACK_MAX // 2]}\n...\n{text[-TRACEBACK_MAX // 2 :]}"
     return sanitize(text, TRACEBACK_MAX + 10)
+
+
+def _shorten_parts(parts: list[str], limit: int) -> str:
+    return "".join([part if len(part) <= limit or _is_frame(part) else f"{part[:limit]}...\n" for part in parts])
+
+
+def _is_frame(part: str) -> bool:
+    return part.lstrip(" |").startswith('File "') and len(part) < MESSAGE_MAX
 
 
 def sanitize(text: str, limit: int) -> str:

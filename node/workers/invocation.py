@@ -1,57 +1,160 @@
-"""Run one attempt on the calling thread: decode and check the arguments, call the handler and encode the result.
+"""Run one attempt: convert the arguments, call the handler inside its middleware and encode the result.
 
-Invariant: `invoke_handler` never raises. A failure in any step becomes the attempt's outcome, with a distinct error
-type.
+Invariants:
+- These functions never raise. A failure in any step becomes the attempt's outcome, with a distinct error type.
+- Every failure is logged, with its exception if there is one. Arguments and local variables are never logged.
 """
 
 import asyncio
-from collections.abc import Mapping
+import contextlib
+import inspect
+import logging
+import sys
+from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from typing import Any
 
 from quorate.node.handlers.context import Context, reset_current, set_current
 from quorate.node.workers.arguments import encode_result, prepare_arguments
-from quorate.node.workers.errors import exception_class_names, sanitize, to_task_error
+from quorate.node.workers.errors import exception_class_names, sanitize, skip_own_frames, to_task_error
 from quorate.scheduling.model.handler import Handler
 from quorate.scheduling.model.outcomes import Fail, RetryAfter, Snooze
 from quorate.scheduling.model.task import Attempt, AttemptOutcome, Failed, Returned, Snoozed, Succeeded, TaskError
 
-OWN_FILES = frozenset({__file__, asyncio.runners.__file__, asyncio.base_events.__file__})
-
 SNOOZE_REASON_MAX = 200
 """Maximum number of characters recorded from the reason that a handler gives when it postpones its task."""
+FAILURE_MESSAGE = "Attempt %d of %s failed: %s"
+
+CoroutineRunner = Callable[[Coroutine[Any, Any, Any]], Any]
+"""Runs a coroutine on an event loop and returns its result to the calling thread."""
+
+log = logging.getLogger("quorate.worker")
 
 
-def invoke_handler(handler: Handler, attempt: Attempt, context: Context, result_max_bytes: int) -> AttemptOutcome:
-    """Run a handler and return the attempt's outcome.
+def invoke_handler(
+    handler: Handler, attempt: Attempt, context: Context, result_max_bytes: int, run: CoroutineRunner | None = None
+) -> AttemptOutcome:
+    """Run a handler and block until its outcome is known.
 
     If the handler raises after it was asked to stop, for example at shutdown, the attempt does not count as failed.
+    Async code runs through `run`, or by default on a new event loop in this thread.
     """
-    context.definition = handler
+    if handler.is_async:
+        outcome: AttemptOutcome = _run(invoke_async_handler(handler, attempt, context, result_max_bytes), context, run)
+        return outcome
     token = set_current(context)
     try:
-        arguments = prepare_arguments(attempt, handler)
-        if isinstance(arguments, TaskError):
-            return Failed(arguments, context.elapsed_ms)
-        context.args = arguments
-        value = _call(handler, context)
-        result = encode_result(value, handler, result_max_bytes)
+        if (error := _prepare(handler, attempt, context)) is not None:
+            return _fail(error, context)
+        value = None
+        with contextlib.ExitStack() as stack:
+            for middleware in context.hooks.attempt_middleware:
+                if not middleware.is_async:
+                    stack.enter_context(middleware(context))
+            value = _call(handler, context)
+            # A regular decorator around an `async def` function hides that it is async until it is called.
+            if value is not None and inspect.isawaitable(value):
+                value = _run(_await_until_stopped(value, context), context, run)
+        return _succeed(value, handler, context, result_max_bytes)
     # Also catch SystemExit and similar exceptions, because the worker must survive.
     except BaseException as exception:  # noqa: BLE001
-        if context.stop_reason:
-            return Returned(context.stop_reason)
-        return _outcome_from_exception(exception, context.elapsed_ms)
+        return _outcome_from_exception(exception, context)
     finally:
         reset_current(token)
+
+
+async def invoke_async_handler(
+    handler: Handler, attempt: Attempt, context: Context, result_max_bytes: int
+) -> AttemptOutcome:
+    """Run an `async def` handler in the current asyncio task, which a request to stop cancels."""
+    token = set_current(context)
+    try:
+        if (error := _prepare(handler, attempt, context)) is not None:
+            return _fail(error, context)
+        value = await _await_until_stopped(_call_async(handler, context), context)
+        return _succeed(value, handler, context, result_max_bytes)
+    except GeneratorExit:
+        raise
+    # Also catch cancellation and SystemExit, because they are outcomes of the attempt.
+    except BaseException as exception:  # noqa: BLE001
+        return _outcome_from_exception(exception, context)
+    finally:
+        reset_current(token)
+
+
+def _prepare(handler: Handler, attempt: Attempt, context: Context) -> TaskError | None:
+    context.definition = handler
+    arguments = prepare_arguments(attempt, handler)
+    if isinstance(arguments, TaskError):
+        return arguments
+    context.args = arguments
+    return None
+
+
+def _call(handler: Handler, context: Context) -> Any:
+    args = context.args
+    return handler.function(**args) if isinstance(args, Mapping) else handler.function(*args)
+
+
+async def _call_async(handler: Handler, context: Context) -> Any:
+    stack: contextlib.AsyncExitStack[bool] = contextlib.AsyncExitStack()
+    async with stack:
+        for middleware in context.hooks.attempt_middleware:
+            if middleware.is_async:
+                await stack.enter_async_context(middleware(context))
+            else:
+                stack.enter_context(middleware(context))
+        return await _call(handler, context)
+    return None  # A middleware suppressed the handler's exception.
+
+
+def _run(coroutine: Coroutine[Any, Any, Any], context: Context, run: CoroutineRunner | None) -> Any:
+    if run is not None:
+        return run(coroutine)
+    with asyncio.Runner(loop_factory=context.loop_factory) as runner:
+        return runner.run(coroutine)
+
+
+async def _await_until_stopped(awaitable: Awaitable[Any], context: Context) -> Any:
+    """Await an object, and cancel the current task once if the attempt is asked to stop."""
+    loop, task = asyncio.get_running_loop(), asyncio.current_task()
+    is_cancelled = False
+
+    def cancel_if_stopped() -> None:
+        nonlocal is_cancelled
+        # A second cancellation would interrupt the handler's cleanup.
+        if task is not None and context.stop_reason and not is_cancelled:
+            is_cancelled = True
+            loop.call_soon_threadsafe(task.cancel)
+
+    context.notifier.set_listener(cancel_if_stopped)
+    try:
+        cancel_if_stopped()
+        return await awaitable
+    finally:
+        context.notifier.clear_listener()
+
+
+def _succeed(value: Any, handler: Handler, context: Context, result_max_bytes: int) -> AttemptOutcome:
+    result = encode_result(value, handler, result_max_bytes)
     if isinstance(result, TaskError):
-        return Failed(result, context.elapsed_ms)
+        return _fail(result, context)
     return Succeeded(result, context.staged, context.elapsed_ms, context.effects)
 
 
-def _outcome_from_exception(exception: BaseException, elapsed_ms: int) -> AttemptOutcome:
+def _fail(error: TaskError, context: Context) -> Failed:
+    log_failure(context, error)
+    return Failed(error, context.elapsed_ms)
+
+
+def _outcome_from_exception(exception: BaseException, context: Context) -> AttemptOutcome:
     """Map `Snooze`, `Fail` and `RetryAfter` to their outcomes. Other exceptions follow the retry policy."""
+    if context.stop_reason:
+        return Returned(context.stop_reason)
     if isinstance(exception, Snooze):
         return Snoozed(round(exception.seconds * 1000), sanitize(str(exception.reason), SNOOZE_REASON_MAX))
-    error, class_names = to_task_error(exception, OWN_FILES), exception_class_names(exception)
+    exception.__traceback__ = skip_own_frames(exception.__traceback__, __file__)
+    error, class_names, elapsed_ms = to_task_error(exception), exception_class_names(exception), context.elapsed_ms
+    log_failure(context, error, exception)
     if isinstance(exception, Fail):
         return Failed(error, elapsed_ms, class_names, "fail")
     if isinstance(exception, RetryAfter):
@@ -59,32 +162,13 @@ def _outcome_from_exception(exception: BaseException, elapsed_ms: int) -> Attemp
     return Failed(error, elapsed_ms, class_names)
 
 
-def _call(handler: Handler, context: Context) -> Any:
-    args = context.args
-    call = handler.function
-    if handler.is_async:
-        return _call_async(handler, context)
-    return call(**args) if isinstance(args, Mapping) else call(*args)
-
-
-def _call_async(handler: Handler, context: Context) -> Any:
-    """Run an async handler on a new event loop in this thread. A stop request cancels its asyncio task."""
-
-    async def main() -> Any:
-        loop, main_task = asyncio.get_running_loop(), asyncio.current_task()
-
-        def stop() -> None:
-            if main_task is not None and context.stop_reason:
-                loop.call_soon_threadsafe(main_task.cancel)
-
-        context.notifier.set_listener(stop)
-        try:
-            if context.stop_reason:
-                stop()
-            args = context.args
-            return await (handler.function(**args) if isinstance(args, Mapping) else handler.function(*args))
-        finally:
-            context.notifier.clear_listener()
-
-    with asyncio.Runner(loop_factory=context.loop_factory) as runner:
-        return runner.run(main())
+def log_failure(context: Context, error: TaskError, exception: BaseException | None = None) -> None:
+    """Log a failed attempt. If no exception caused the failure, log one that has the error's type and message."""
+    if exception is None:
+        exception = type(error.type, (Exception,), {"__module__": "builtins"})(error.message)
+    # An application's log filter or handler can raise anything, and must not change the attempt's outcome.
+    with contextlib.suppress(Exception):
+        log.error(FAILURE_MESSAGE, context.attempt, context.handler, error.type, exc_info=exception)
+        # Since version 3, Sentry's SDK ignores log records by default. It drops this exception if it has just seen it.
+        if (sentry := sys.modules.get("sentry_sdk")) is not None:
+            sentry.capture_exception(exception)

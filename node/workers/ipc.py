@@ -1,99 +1,163 @@
-"""Length-prefixed msgpack messages between a peer and its child processes.
+"""The messages between a peer and its workers, sent as length-prefixed msgpack.
 
-Invariant: messages contain only data, never code, and a frame's length is checked before memory is allocated.
+Invariant: messages contain only data, never code, and a frame's length is checked before the frame is buffered.
 """
 
-import os
-from collections.abc import Callable
-from typing import TypeVar
+from typing import Generic, TypeVar
 
 import msgspec
 
 from quorate.consensus.protocol.handler_rpc import RpcRequest, RpcResponse
-from quorate.node.handlers.effects import StagingSettings
-from quorate.scheduling.model.task import Attempt, AttemptOutcome
+from quorate.node.handlers.effects import DEFAULT_STAGING, StagingSettings
+from quorate.node.handlers.registry import HandlerManifest, HandlerSources
+from quorate.node.system.logs import DEFAULT_LOGGING, LogSettings
+from quorate.scheduling.model.task import Attempt, AttemptOutcome, TaskError, TaskId
 
-FRAME_MAX_BYTES = 256 * 1024 * 1024
-"""Maximum size of a message. No valid arguments or result come near it, so a larger size indicates corruption."""
+FRAME_MAX_BYTES = 1024 * 1024 * 1024
+"""Maximum size of a message. No valid attempt or result comes near it, so a larger size indicates corruption."""
 _HEADER_BYTES = 4
-
-
-class InitChild(msgspec.Struct, frozen=True, tag=True):
-    """The first message to a child. `parent` is the PID of the process that the child must not outlive."""
-
-    parent: int
-    import_path: list[str]
-    modules: list[str]
-    result_max_bytes: int
-    staging: StagingSettings
-
-
-class RunAttempt(msgspec.Struct, frozen=True, tag=True):
-    attempt: Attempt
-
-
-class SignalAttempt(msgspec.Struct, frozen=True, tag=True):
-    """Tells the child process that its running attempt was cancelled or that the peer lost its lease, and why."""
-
-    fence: int
-    cancelled: str
-    lost: str
-
-
-class ChildReady(msgspec.Struct, frozen=True, tag=True):
-    """Sent by the child after importing its modules. `problem` is the import error, or "" on success."""
-
-    problem: str
-
-
-class AttemptFinished(msgspec.Struct, frozen=True, tag=True):
-    outcome: AttemptOutcome
-
-
-class ChildRequest(msgspec.Struct, frozen=True, tag=True):
-    """An RPC request from the running attempt. The child waits for the `ParentResponse` before sending another."""
-
-    request: RpcRequest
-
-
-class ParentResponse(msgspec.Struct, frozen=True, tag=True):
-    fence: int
-    response: RpcResponse
-
-
-ToChild = InitChild | RunAttempt | SignalAttempt | ParentResponse
-FromChild = ChildReady | AttemptFinished | ChildRequest
 
 T = TypeVar("T")
 
 
-def encode_frame(message: ToChild | FromChild) -> bytes:
-    body = msgspec.msgpack.encode(message)
+class WorkerSettings(msgspec.Struct, frozen=True):
+    """The settings of a peer's workers. The configuration reference describes the `workers` section they come from."""
+
+    min_threads: int = 1
+    max_threads: int = 16
+    max_async: int = 1_000
+    max_processes: int = 1
+    recycle_after_tasks: int | None = None
+    recycle_above_bytes: int | None = None
+    unresponsive_s: float = 5.0
+    result_max_bytes: int = 256 * 1024
+    staging: StagingSettings = DEFAULT_STAGING
+    logging: LogSettings = DEFAULT_LOGGING
+
+    @property
+    def max_workers(self) -> int:
+        """The limit on all workers: an isolated one for each thread, the shared ones and their replacements."""
+        return self.max_threads + 2 * self.max_processes
+
+
+# --- From the peer to a worker ---
+
+
+class InitWorker(msgspec.Struct, frozen=True, tag=True):
+    """The first message to a worker process. An `isolated` worker receives one attempt at a time."""
+
+    import_path: list[str]
+    sources: HandlerSources
+    settings: WorkerSettings
+    isolated: bool
+
+
+class RunAttempt(msgspec.Struct, frozen=True, array_like=True, tag=True):
+    """Queue an attempt. `slot` is its position in the `SharedState`, which the worker returns in `AttemptFinished`."""
+
+    slot: int
+    attempt: Attempt
+
+
+class SetThreadLimit(msgspec.Struct, frozen=True, array_like=True, tag=True):
+    """Set how many synchronous attempts the worker may run at once."""
+
+    limit: int
+
+
+class SignalAttempt(msgspec.Struct, frozen=True, array_like=True, tag=True):
+    """Tell an attempt why it was cancelled, that the peer lost its lease, or both."""
+
+    slot: int
+    cancelled: str
+    lost: bool
+
+
+class HandlerResponse(msgspec.Struct, frozen=True, array_like=True, tag=True):
+    number: int
+    response: RpcResponse
+
+
+class LogFailure(msgspec.Struct, frozen=True, array_like=True, tag=True):
+    """Log a failure that the peer detected, so that the application's log handlers and error trackers receive it."""
+
+    attempt: Attempt
+    error: TaskError
+
+
+class StopWorker(msgspec.Struct, frozen=True, array_like=True, tag=True):
+    """Run the stop hooks and exit. The peer sends this only to a worker without running attempts."""
+
+
+# --- From a worker to the peer ---
+
+
+class WorkerReady(msgspec.Struct, frozen=True, array_like=True, tag=True):
+    """The worker has imported its modules and run its start hooks."""
+
+    pid: int
+    manifest: HandlerManifest
+
+
+class WorkerFailed(msgspec.Struct, frozen=True, array_like=True, tag=True):
+    """The worker could not start."""
+
+    problem: str
+
+
+class WorkerSignalled(msgspec.Struct, frozen=True, array_like=True, tag=True):
+    """The worker process received SIGTERM or SIGINT, and asks the peer to stop it gracefully."""
+
+
+class AttemptFinished(msgspec.Struct, frozen=True, array_like=True, tag=True):
+    """The outcome of an attempt, and the elapsed and CPU time that a synchronous handler took."""
+
+    slot: int
+    outcome: AttemptOutcome
+    ran_ms: float = 0.0
+    cpu_ms: float = 0.0
+
+
+class HandlerRequest(msgspec.Struct, frozen=True, array_like=True, tag=True):
+    """An RPC request from a running attempt. The `HandlerResponse` has the same `number`."""
+
+    number: int
+    task: TaskId
+    fence: int
+    request: RpcRequest
+
+
+ToWorker = RunAttempt | SetThreadLimit | SignalAttempt | HandlerResponse | LogFailure | StopWorker
+FromWorker = WorkerReady | WorkerFailed | WorkerSignalled | AttemptFinished | HandlerRequest
+
+_encode = msgspec.msgpack.Encoder().encode
+
+
+def encode_frame(message: InitWorker | ToWorker | FromWorker) -> bytes:
+    body = _encode(message)
     return len(body).to_bytes(_HEADER_BYTES) + body
 
 
-def read_frame(fd: int, decode: Callable[[bytes], T]) -> T | None:
-    """Block until the next message arrives, or return None at EOF. Raises msgspec.DecodeError for an invalid frame."""
-    header = _read_exactly(fd, _HEADER_BYTES)
-    if header is None:
-        return None
-    size = int.from_bytes(header)
-    if size > FRAME_MAX_BYTES:
-        raise msgspec.DecodeError(f"frame too large: {size} bytes, expected at most {FRAME_MAX_BYTES}")
-    body = _read_exactly(fd, size)
-    return None if body is None else decode(body)
+class FrameReader(Generic[T]):
+    """Splits a byte stream into messages."""
 
+    def __init__(self, decoder: "msgspec.msgpack.Decoder[T]") -> None:
+        self._decode = decoder.decode
+        self._buffer = bytearray()
 
-def _read_exactly(fd: int, size: int) -> bytes | None:
-    parts: list[bytes] = []
-    while size:
-        part = os.read(fd, min(size, 1 << 20))
-        if not part:
-            return None
-        parts.append(part)
-        size -= len(part)
-    return b"".join(parts)
-
-
-decode_to_child = msgspec.msgpack.Decoder(ToChild).decode
-decode_from_child = msgspec.msgpack.Decoder(FromChild).decode
+    def feed(self, data: bytes) -> list[T]:
+        """Return the messages that `data` completes. Raises `msgspec.DecodeError` for an invalid frame."""
+        buffer = self._buffer
+        buffer += data
+        messages: list[T] = []
+        position = 0
+        while (start := position + _HEADER_BYTES) <= len(buffer):
+            size = int.from_bytes(buffer[position:start])
+            if size > FRAME_MAX_BYTES:
+                raise msgspec.DecodeError(f"frame too large: {size} bytes, expected at most {FRAME_MAX_BYTES}")
+            if start + size > len(buffer):
+                break
+            position = start + size
+            messages.append(self._decode(buffer[start:position]))
+        del buffer[:position]
+        return messages

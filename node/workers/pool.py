@@ -1,356 +1,475 @@
-"""A peer's worker pool, which runs attempts in threads or child processes.
+"""A peer's worker pool, which assigns attempts to workers and reports their outcomes.
 
 Invariants:
 - Every started attempt is reported exactly once, on the event-loop thread and never from inside `start`.
-- A timeout is reported immediately. If the handler keeps running, its thread is abandoned and replaced, and its result
-  is discarded. With too many abandoned threads, the pool rejects work until some exit.
-- The event-loop thread makes all decisions. Worker threads only run handlers.
+- At most `max_threads` synchronous or isolated attempts and `max_async` async attempts run at once, over all workers.
+- The end of a worker fails an attempt only if the attempt was isolated. Attempts that ran in a shared worker are
+  requeued without using a retry, and run isolated from then on.
+- A timeout is reported immediately, and the handler's own outcome is then discarded.
 """
 
 import asyncio
 import time
 from collections.abc import Callable, Iterable
 
+import msgspec
 import structlog
 
-from quorate.node.handlers.effects import DEFAULT_STAGING, StagingSettings
-from quorate.node.handlers.registry import HandlerRegistry
-from quorate.node.handlers.rpc import EventLoopChannel
-from quorate.node.workers.autoscale import MAX_PREFETCH, PROCESS_STALL_TIMEOUT_S, STALL_TIMEOUT_S, MovingMean
-from quorate.node.workers.invocation import invoke_handler
-from quorate.node.workers.job import WorkerJob
-from quorate.node.workers.processes import ProcessRunner
-from quorate.node.workers.switch_interval import shorten_switch_interval
-from quorate.node.workers.thread_pool import ThreadPool
-from quorate.scheduling.model.task import Attempt, AttemptOutcome, Failed, Returned, TaskError, TaskId
+from quorate.consensus.protocol.commands import Acquire, Refused, Release, Unknown, Withdraw
+from quorate.consensus.protocol.handler_rpc import AwaitGrant, GetDefaults, GetValue, RpcRequest, RpcResponse
+from quorate.node.handlers.effects import verify_child_effects
+from quorate.node.handlers.registry import HandlerManifest, HandlerRegistry, HandlerSources, HandlerTraits
+from quorate.node.workers.estimates import MAX_PREFETCH, HandlerEstimate, prefetch_count
+from quorate.node.workers.ipc import (
+    AttemptFinished,
+    HandlerRequest,
+    HandlerResponse,
+    LogFailure,
+    SignalAttempt,
+    WorkerSettings,
+)
+from quorate.node.workers.supervisor import WorkerSupervisor, wait_for_event
+from quorate.node.workers.worker import STALL_S, Worker, WorkerJob
+from quorate.scheduling.model.task import Attempt, AttemptOutcome, Failed, Returned, Succeeded, TaskError, TaskId
 
-RESULT_MAX_BYTES = 256 * 1024
-MAX_ABANDONED_THREADS = 8
-"""The pool rejects work while more threads than this are stuck in timed-out handlers."""
-KILL_AFTER_S = 1.0
-"""Grace period between asking a child process to stop and killing it."""
-CANCEL_LEAD_S = 1.0
-"""At shutdown, running handlers are cancelled this many seconds before the grace period ends.
+BUSY_CHECK_S = 0.05
+IDLE_CHECK_S = 0.25
+"""Intervals between checks of timeouts and workers, with and without attempts."""
+NO_PROGRESS_S = 1.0
+"""Attempts that wait for a thread are returned to the cluster if no attempt has finished for this long."""
+WORKER_WAIT_S = (3.0, 30.0)
+"""Bounds on how long an attempt waits for a worker to start, which is otherwise a tenth of its timeout.
 
-If a fifth of the grace period is shorter, that is used instead.
+The cluster measures the timeout from the claim, so a long wait could make it revoke the attempt early.
 """
-HANDLER_MEAN_WEIGHT = 1 / 8
-NO_SAMPLES = MovingMean(HANDLER_MEAN_WEIGHT)
-"""An empty moving average, used for a handler that has not yet completed an attempt on this peer."""
+CANCEL_GRACE_S = 1.0
+"""At shutdown, handlers that have not finished in time are cancelled and have this long to react."""
+NO_ESTIMATE = HandlerEstimate()
 
 OnDone = Callable[[TaskId, int, AttemptOutcome], None]
+RpcListener = Callable[[RpcRequest, Callable[[RpcResponse], None]], None]
 
 log = structlog.get_logger("quorate.workers")
 
 
-class ThreadRunner:
-    """Runs attempts directly on the worker thread."""
-
-    def __init__(self, result_max_bytes: int) -> None:
-        self._result_max_bytes = result_max_bytes
-
-    def run(self, job: WorkerJob) -> AttemptOutcome:
-        return invoke_handler(job.handler, job.attempt, job.context, self._result_max_bytes)
-
-    def close(self) -> None:
-        """Do nothing, because this runner holds no resources."""
+def _reject_request(_request: RpcRequest, reply: Callable[[RpcResponse], None]) -> None:
+    reply(Unknown("the worker pool is not attached to a peer"))
 
 
 class WorkerPool:
     def __init__(
         self,
-        registry: HandlerRegistry,
-        min_threads: int,
-        max_threads: int,
+        sources: HandlerSources,
+        settings: WorkerSettings,
         on_done: OnDone,
-        loop: asyncio.AbstractEventLoop,
-        *,
-        max_processes: int,
-        result_max_bytes: int = RESULT_MAX_BYTES,
-        staging: StagingSettings = DEFAULT_STAGING,
+        local_registry: HandlerRegistry | None = None,
     ) -> None:
-        """Create the pool on the event-loop thread. `on_done` is called there for each finished attempt."""
-        shorten_switch_interval()
-        self.max_jobs = max_threads + max_processes + 2 * MAX_PREFETCH
-        """Hard limit on queued and running jobs. Further attempts are returned to the cluster."""
-        self._registry = registry
-        self._staging = staging
-        self._on_done = on_done
-        self._loop = loop
-        self.channel = EventLoopChannel(loop)
-        self._jobs: dict[tuple[TaskId, int], WorkerJob] = {}
-        """Jobs whose outcome has not been reported yet."""
-        self._means: dict[str, MovingMean] = {}
-        self._stopping = False
-        self._saturated = False
-        self._idle = asyncio.Event()
-        self._timeout_timer: asyncio.TimerHandle | None = None
-        self._timeout_at = float("inf")
-        self._threads = ThreadPool(
-            "worker",
-            min_threads,
-            max_threads,
-            lambda: ThreadRunner(result_max_bytes),
-            self._on_finished,
-            self._on_stalled,
-            STALL_TIMEOUT_S,
-            loop,
-        )
-        self._processes = ThreadPool(
-            "isolated",
-            0,
-            max_processes,
-            lambda: ProcessRunner(self._isolated_modules, result_max_bytes, staging),
-            self._on_finished,
-            self._on_stalled,
-            PROCESS_STALL_TIMEOUT_S,
-            loop,
-        )
-        self._threads.open()
+        """Create the pool on the event-loop thread.
 
-    # --- Starting and cancelling attempts ---
+        Args:
+            sources: What a worker process imports.
+            settings: Limits of the pool and its workers.
+            on_done: Called with the outcome of each attempt.
+            local_registry: Handlers to run in threads of this process. Only those with `isolation="process"` then use
+                worker processes.
+        """
+        self.settings = settings
+        self.max_jobs = settings.max_threads + settings.max_async + 2 * MAX_PREFETCH
+        """Hard limit on queued and running attempts. Further attempts are returned to the cluster."""
+        self.request_listener: RpcListener = _reject_request
+        """Handles the RPC requests of running handlers."""
+        self.manifest_listener: Callable[[], None] = lambda: None
+        """Called when a new worker has different handlers, because the modules have changed on disk."""
+        self.supervisor = WorkerSupervisor(sources, local_registry, settings, self)
+        self._in_process = local_registry is not None
+        self._on_done = on_done
+        self._loop = asyncio.get_running_loop()
+        self._jobs: dict[tuple[TaskId, int], WorkerJob] = {}
+        """Attempts whose outcome has not been reported yet."""
+        self._queue: list[WorkerJob] = []
+        """Attempts that have no worker yet."""
+        self._async_jobs = 0
+        self._estimates: dict[str, HandlerEstimate] = {}
+        self._overall = HandlerEstimate()
+        self._progress_at = self._checked_at = time.monotonic()
+        self._check_timer: asyncio.TimerHandle | None = None
+        self._checking_often = False
+        self._dispatch_scheduled = False
+        self._stopping = False
+        self._idle = asyncio.Event()
+
+    @property
+    def manifest(self) -> HandlerManifest:
+        return self.supervisor.manifest
+
+    async def open(self) -> None:
+        """Start the first worker and learn its handlers. Raises HandlerModuleError."""
+        await self.supervisor.start()
+        self._schedule_check()
+
+    # --- The interface that the peer uses ---
 
     def start(self, attempt: Attempt) -> None:
-        handler = self._registry.get(attempt.handler, attempt.version)
-        if handler is None and attempt.version and self._registry.get(attempt.handler) is not None:
-            # The cluster may have an outdated list of this peer's handler versions.
-            self._report_soon(attempt, Returned(f"this peer has no version {attempt.version} of {attempt.handler}"))
+        traits = self.manifest.find(attempt.handler, attempt.version)
+        if traits is None:
+            self._loop.call_soon(self._on_done, attempt.task, attempt.fence, self._unknown_handler_outcome(attempt))
             return
-        if handler is None:
-            error = TaskError(
-                "UnknownHandler", f"this peer has no handler {attempt.handler!r}; see `modules` in its cluster file"
-            )
-            self._report_soon(attempt, Failed(error))
+        if reason := self._unavailable_reason():
+            self._loop.call_soon(self._on_done, attempt.task, attempt.fence, Returned(reason))
             return
-        reason = self._unavailable_reason()
-        if reason:
-            self._report_soon(attempt, Returned(reason))
-            return
-        job = WorkerJob(attempt, handler, self._staging, self.channel)
+        isolated = traits.isolated or (attempt.isolated and not self._in_process)
+        shares_threads = not (isolated or traits.is_async)
+        may_need_core = shares_threads and self._estimates.get(attempt.handler, NO_ESTIMATE).may_need_core
+        job = WorkerJob(attempt, is_async=traits.is_async, isolated=isolated, may_need_core=may_need_core)
+        if self._thread_jobs < self.settings.max_threads:
+            self._progress_at = job.queued_at
         self._jobs[job.key] = job
-        self._pool_for(job).put(job)
-        if attempt.timeout_ms:
-            self._schedule_timeout_check(job.queued_at + job.timeout_s)
+        self._async_jobs += not job.needs_thread
+        self._queue.append(job)
+        self._schedule_dispatch()
+        if not self._checking_often:
+            self._schedule_check()
+
+    def _unknown_handler_outcome(self, attempt: Attempt) -> AttemptOutcome:
+        if self.manifest.find(attempt.handler) is not None:
+            # The cluster may have an outdated list of this peer's handler versions.
+            return Returned(f"this peer has no version {attempt.version} of {attempt.handler}")
+        message = f"this peer has no handler {attempt.handler!r}; see `modules` in its cluster file"
+        return self._log_failure(attempt, Failed(TaskError("UnknownHandler", message)))
 
     def cancel(self, task: TaskId, fence: int) -> None:
         job = self._jobs.get((task, fence))
         if job is not None:
-            job.context.cancelled.set("cancelled")
-            self._kill_later(job)
+            self._signal(job, cancelled="cancelled")
 
     def notify_lease_lost(self) -> None:
         for job in self._jobs.values():
-            job.context.lost.set("lost")
-            if job.context.stop_reason:
-                self._kill_later(job)
+            self._signal(job, lost=True)
+
+    def _signal(self, job: WorkerJob, *, cancelled: str = "", lost: bool = False) -> None:
+        job.cancelled, job.lost = job.cancelled or cancelled, job.lost or lost
+        if job.stop_reason:
+            job.stopped_at = min(job.stopped_at, time.monotonic())
+        if job.worker is not None:
+            job.worker.send(SignalAttempt(job.slot, job.cancelled, job.lost))
+        self._schedule_dispatch()
 
     # --- Capacity ---
 
     @property
-    def threads_max(self) -> int:
-        return self._threads.threads_max
-
-    @property
-    def threads(self) -> int:
-        """The number of live threads, including those that are stuck in a timed-out handler."""
-        return self._threads.threads + self._processes.threads
-
-    @property
-    def busy(self) -> int:
-        return self._threads.busy + self._processes.busy
-
-    @property
-    def queued(self) -> int:
-        """The number of attempts that are waiting for a thread."""
-        return self._threads.queued + self._processes.queued
-
-    @property
-    def saturated(self) -> bool:
-        """Whether the pool rejects work because too many threads are stuck in timed-out handlers."""
-        return self._saturated
-
-    @property
-    def abandoned_threads(self) -> int:
-        return self._threads.abandoned
-
-    @property
-    def prefetch(self) -> int:
-        """How many extra attempts to claim and queue so that threads stay busy, based on recent handler durations."""
-        return 0 if self._unavailable_reason() else self._threads.prefetch
+    def problem(self) -> str:
+        """The reason why the peer cannot run tasks, or "" if it can."""
+        return self.supervisor.problem
 
     @property
     def slots(self) -> int:
         """The total number of attempts that the pool should hold, running or queued."""
-        return 0 if self._unavailable_reason() else self.threads_max + self._threads.prefetch
-
-    @property
-    def capacity(self) -> int:
-        """The number of free slots."""
-        return max(0, self.slots - len(self._jobs))
+        if self._unavailable_reason():
+            return 0
+        async_slots = self.settings.max_async if self.manifest.has_async else 0
+        return self.settings.max_threads + self._prefetch(self._overall) + async_slots
 
     def slots_for(self, handler: str) -> int:
-        definition = self._registry.get(handler)
-        if definition is None or definition.isolation == "process" or self._unavailable_reason():
-            return self.slots
-        return self.threads_max + self._threads.prefetch_for(self._means.get(handler, NO_SAMPLES))
+        """Return how many attempts the pool may hold in total if the next one has this handler."""
+        if self._unavailable_reason():
+            return 0
+        traits = self.manifest.find(handler) or HandlerTraits()
+        if traits.is_async and not traits.isolated:
+            return self._thread_jobs + self.settings.max_async
+        prefetch = 0 if traits.isolated else self._prefetch(self._estimates.get(handler, NO_ESTIMATE))
+        return self._async_jobs + self.settings.max_threads + prefetch
 
-    def mean_run_ms(self, handler: str) -> float | None:
-        """Return the moving average of a handler's duration, or None if it has not finished here yet."""
-        mean = self._means.get(handler)
-        return None if mean is None else mean.value
+    @property
+    def _thread_jobs(self) -> int:
+        return len(self._jobs) - self._async_jobs
 
-    # --- Draining and shutdown ---
-
-    def take_queued(self) -> list[tuple[TaskId, int]]:
-        """Remove and return the attempts that have not started. The pool reports no outcome for them."""
-        return [key for pool in (self._threads, self._processes) for key in self._take_queued_from(pool)]
-
-    def _take_queued_from(self, pool: ThreadPool) -> list[tuple[TaskId, int]]:
-        keys = [job.key for job in pool.take_queued()]
-        for key in keys:
-            del self._jobs[key]
-        self._update_idle()
-        return keys
-
-    def _return_queued(self, pools: Iterable[ThreadPool], reason: str) -> None:
-        for pool in pools:
-            for task, fence in self._take_queued_from(pool):
-                self._on_done(task, fence, Returned(reason))
-
-    def _on_stalled(self, pool: ThreadPool) -> None:
-        self._return_queued((pool,), "no_free_thread")
-
-    async def stop(self, grace_s: float) -> None:
-        """Shut down, reporting every attempt within `grace_s` seconds.
-
-        Queued attempts are returned immediately. Running attempts may finish and are cancelled shortly before the grace
-        period ends. Any that remain are then returned, and their child processes are killed.
-        """
-        self._stopping = True
-        self._return_queued((self._threads, self._processes), "draining")
-        cancel_lead_s = min(CANCEL_LEAD_S, grace_s / 5)
-        if not await self._wait_until_idle(grace_s - cancel_lead_s):
-            for job in list(self._jobs.values()):
-                job.context.cancelled.set("draining")
-            await self._wait_until_idle(cancel_lead_s)
-        for job in list(self._jobs.values()):
-            self._kill(job)
-            self._report_early(job, Returned("draining"))
-        if self._timeout_timer is not None:
-            self._timeout_timer.cancel()
-        self._threads.close()
-        self._processes.close()
-
-    async def _wait_until_idle(self, seconds: float) -> bool:
-        self._idle.clear()
-        self._update_idle()
-        try:
-            async with asyncio.timeout(seconds):
-                await self._idle.wait()
-        except TimeoutError:
-            return False
-        return True
-
-    def _update_idle(self) -> None:
-        if not self._jobs:
-            self._idle.set()
-
-    # --- Reporting ---
+    def _prefetch(self, estimate: HandlerEstimate) -> int:
+        threads = self.settings.max_threads
+        stalled_ms = (time.monotonic() - self._progress_at) * 1000 if self._thread_jobs > threads else 0.0
+        return prefetch_count(threads, estimate.ran_ms, stalled_ms)
 
     def _unavailable_reason(self) -> str:
         if self._stopping:
             return "draining"
         if len(self._jobs) >= self.max_jobs:
             return "full"
-        return "saturated" if self._saturated else ""
+        return "no_worker" if self.problem else ""
 
-    def _pool_for(self, job: WorkerJob) -> ThreadPool:
-        return self._processes if job.handler.isolation == "process" else self._threads
+    # --- Assignment ---
 
-    def _isolated_modules(self) -> list[str]:
-        return sorted({handler.function.__module__ for handler in self._registry if handler.isolation == "process"})
+    def _schedule_dispatch(self) -> None:
+        """Assign attempts and send messages in the next iteration of the event loop, as one batch per worker."""
+        if not self._dispatch_scheduled:
+            self._dispatch_scheduled = True
+            self._loop.call_soon(self._dispatch)
 
-    def _report_soon(self, attempt: Attempt, outcome: AttemptOutcome) -> None:
-        self._loop.call_soon(self._on_done, attempt.task, attempt.fence, outcome)
+    def _dispatch(self) -> None:
+        self._dispatch_scheduled = False
+        workers = self.supervisor.workers
+        free_threads = self.settings.max_threads - sum([worker.thread_limit for worker in workers])
+        for worker in workers:
+            # Prefetched attempts have waited longer than those in the queue.
+            granted = min(free_threads, worker.thread_jobs - worker.thread_limit)
+            worker.thread_limit += granted
+            free_threads -= granted
+        if self._queue:
+            self._assign_queue(free_threads)
+        for worker in workers:
+            worker.flush()
 
-    def _report_early(self, job: WorkerJob, outcome: AttemptOutcome) -> None:
-        """Report an attempt's outcome, such as a timeout, without waiting for its handler to return."""
-        job.reported = True
-        del self._jobs[job.key]
-        if job.handler.isolation == "thread":
-            self._threads.abandon_thread()
-            self._update_saturation()
-        self._on_done(job.attempt.task, job.attempt.fence, outcome)
-        self._update_idle()
+    def _assign_queue(self, free_threads: int) -> None:
+        queue, self._queue = sorted(self._queue, key=lambda job: -max(0, job.attempt.priority)), []
+        free_async = self.settings.max_async - self._async_jobs + sum([not job.needs_thread for job in queue])
+        may_prefetch, waiting_for_isolated = True, 0
+        shared, can_grow = self.supervisor.serving(isolated=False), self.supervisor.can_grow
+        for job in queue:
+            if job.stop_reason:
+                self._report(job, Returned(job.stop_reason))
+                continue
+            worker = None
+            if not job.needs_thread:
+                worker = _choose_shared(job, shared, can_grow=False) if free_async > 0 else None
+                free_async -= 1
+            elif free_threads > 0:
+                worker = self._find_isolated() if job.isolated else _choose_shared(job, shared, can_grow=can_grow)
+                # An attempt that waits for an isolated worker keeps its thread, so that others cannot starve it.
+                free_threads -= worker is not None or job.isolated
+                waiting_for_isolated += worker is None and job.isolated
+                if worker is not None:
+                    worker.thread_limit += 1
+            elif may_prefetch:
+                if not job.isolated and not job.may_need_core:
+                    worker = _choose_shared(job, [each for each in shared if each.thread_limit], can_grow=False)
+                # Later attempts must not overtake one that waits for a thread.
+                may_prefetch = worker is not None and not waiting_for_isolated
+            if worker is None:
+                self._queue.append(job)
+            else:
+                worker.assign(job)
+                self.supervisor.recycle_if_used_up(worker)
+        self.supervisor.request_isolated(waiting_for_isolated)
 
-    def _on_finished(self, job: WorkerJob) -> None:
-        if job.reported:
-            if job.handler.isolation == "thread":
-                self._threads.reclaim_thread()
-                self._update_saturation()
+    def _find_isolated(self) -> Worker | None:
+        idle = (worker for worker in self.supervisor.serving(isolated=True) if not worker.jobs and not worker.abandoned)
+        return next(idle, None)
+
+    def _take_back(self, job: WorkerJob) -> bool:
+        """Move an attempt that has not started from its worker to the queue. Return False if it has started."""
+        worker = job.worker
+        if worker is not None:
+            if not worker.state.revoke(job.slot):
+                return False
+            worker.detach(job)
+            self._queue.append(job)
+        return True
+
+    def _return_waiting(self, jobs: Iterable[WorkerJob], reason: str) -> None:
+        """Return those of the attempts that have not started to the cluster."""
+        returned = dict.fromkeys([job for job in list(jobs) if self._take_back(job)])
+        if returned:
+            self._queue = [job for job in self._queue if job not in returned]
+            for job in returned:
+                self._report(job, Returned(job.stop_reason or reason))
+
+    # --- Events from the supervisor ---
+
+    def on_workers_changed(self) -> None:
+        self._dispatch()
+
+    def on_manifest(self, _manifest: HandlerManifest) -> None:
+        self._estimates.clear()
+        self.manifest_listener()
+
+    def on_finished(self, worker: Worker, message: AttemptFinished) -> None:
+        job = worker.release_slot(message.slot)
+        if job is None:
             return
+        outcome = message.outcome
+        if message.ran_ms:
+            self._progress_at = time.monotonic()
+            self._overall.add(message.ran_ms, message.cpu_ms)
+            if job.attempt.handler not in self._estimates:
+                self._estimates[job.attempt.handler] = HandlerEstimate()
+            self._estimates[job.attempt.handler].add(message.ran_ms, message.cpu_ms)
+        if isinstance(outcome, Succeeded) and (outcome.staged or outcome.effects):
+            # User code could have bypassed the validation in the worker.
+            denial = verify_child_effects(job.attempt, self.settings.staging, outcome.staged, outcome.effects)
+            if denial:
+                failure = Failed(TaskError("StagedRefused", denial, "forbidden"), outcome.ran_ms)
+                outcome = self._log_failure(job.attempt, failure)
+        self.supervisor.on_attempt_finished()
+        self._report(job, outcome)
+
+    def on_request(self, worker: Worker, message: HandlerRequest) -> None:
+        def reply(response: RpcResponse) -> None:
+            worker.send(HandlerResponse(message.number, response))
+            self._schedule_dispatch()
+
+        job = self._jobs.get((message.task, message.fence))
+        if job is None or job.worker is not worker:
+            reply(Refused("stale_fence", "the handler's context can no longer be used, because this attempt has ended"))
+        else:
+            self.request_listener(_bind_to_attempt(job.attempt, message.request), reply)
+
+    def on_worker_lost(self, worker: Worker, description: str) -> None:
+        reason = f"the worker process {description}"
+        for job in list(worker.jobs.values()):
+            if self._take_back(job):
+                continue
+            ran_ms = round((time.monotonic() - job.started_at) * 1000)
+            worker.detach(job)
+            if job.stop_reason:
+                self._report(job, Returned(job.stop_reason))
+            elif self._stopping:
+                self._report(job, Returned("draining"))
+            elif job.isolated:
+                self._report(job, self._log_failure(job.attempt, Failed(TaskError("ProcessDied", reason), ran_ms)))
+            elif job.attempt.fence:
+                self._report(job, Returned(reason, isolate=True))
+            else:
+                # The attempt runs without a quorum, so the cluster cannot record that it is a suspect.
+                self._async_jobs -= not job.needs_thread
+                job.isolated, job.may_need_core, job.queued_at = True, False, time.monotonic()
+                self._queue.append(job)
+
+    # --- Reporting ---
+
+    def _report(self, job: WorkerJob, outcome: AttemptOutcome) -> None:
         del self._jobs[job.key]
-        if job.started_at is not None:
-            mean = self._means.get(job.handler.name)
-            if mean is None:
-                mean = self._means[job.handler.name] = MovingMean(HANDLER_MEAN_WEIGHT)
-            mean.add((job.ended_at - job.started_at) * 1000)
-        if job.outcome is not None:
-            self._on_done(job.attempt.task, job.attempt.fence, job.outcome)
+        self._async_jobs -= not job.needs_thread
         if not self._jobs:
             self._idle.set()
+        self._on_done(job.attempt.task, job.attempt.fence, outcome)
 
-    def _update_saturation(self) -> None:
-        saturated = self._threads.abandoned > MAX_ABANDONED_THREADS
-        if saturated == self._saturated or self._stopping:
-            return
-        self._saturated = saturated
-        if not saturated:
-            log.info("workers_recovered", abandoned_threads=self._threads.abandoned)
-            return
-        log.error(
-            "workers_saturated",
-            abandoned_threads=self._threads.abandoned,
-            limit=MAX_ABANDONED_THREADS,
-            hint="handlers are ignoring timeouts; check quorate.current().cancelled or use isolation='process'",
-        )
-        self._return_queued((self._threads, self._processes), "saturated")
+    def _abandon(self, job: WorkerJob, outcome: AttemptOutcome) -> None:
+        """Report the outcome of a running attempt without waiting for its handler to return."""
+        worker = job.worker
+        assert worker is not None
+        worker.detach(job)
+        worker.abandoned[job.slot] = (job, time.monotonic())
+        self._report(job, outcome)
 
-    # --- Timeouts ---
+    def _log_failure(self, attempt: Attempt, failure: Failed) -> Failed:
+        """Log a failure that the handler's worker cannot log itself, and return it."""
+        workers = [worker for worker in self.supervisor.serving(isolated=False) if worker.silent_s < STALL_S / 2]
+        if workers:
+            workers[0].send(LogFailure(msgspec.structs.replace(attempt, args=b"", results={}), failure.error))
+            self._schedule_dispatch()
+        else:
+            error = f"{failure.error.type}: {failure.error.message}"
+            log.error(
+                "attempt_failed", task=attempt.task, handler=attempt.handler, attempt=attempt.attempt, error=error
+            )
+        return failure
 
-    def _schedule_timeout_check(self, at: float) -> None:
-        """Ensure that the timer that checks all attempts for timeouts fires no later than `at`."""
-        if at >= self._timeout_at:
-            return
-        if self._timeout_timer is not None:
-            self._timeout_timer.cancel()
-        self._timeout_at = at
-        self._timeout_timer = self._loop.call_later(max(0.0, at - time.monotonic()), self._check_timeouts)
+    # --- Periodic checks ---
 
-    def _check_timeouts(self) -> None:
-        self._timeout_timer, self._timeout_at = None, float("inf")
+    def _schedule_check(self) -> None:
+        if self._check_timer is not None:
+            self._check_timer.cancel()
+        self._checking_often = bool(self._jobs)
+        self._check_timer = self._loop.call_later(BUSY_CHECK_S if self._jobs else IDLE_CHECK_S, self._check)
+
+    def _check(self) -> None:
+        self._schedule_check()
         now = time.monotonic()
-        for job in list(self._jobs.values()):
-            if job.started_at is not None and job.timeout_at(now) <= now:
-                self._time_out(job)
-        next_at = min((job.timeout_at(now) for job in self._jobs.values()), default=float("inf"))
-        if next_at < float("inf"):
-            self._schedule_timeout_check(next_at)
+        # Time during which the peer itself was frozen or starved says nothing about its workers.
+        elapsed_s, self._checked_at = min(now - self._checked_at, IDLE_CHECK_S), now
+        self.supervisor.check(now, elapsed_s, sum([job.may_need_core for job in self._queue]))
+        for worker in self.supervisor.workers:
+            self._check_jobs(worker, now)
+        if self.problem:
+            self._return_waiting(self._jobs.values(), "no_worker")
+        elif self._thread_jobs > self.settings.max_threads and now - self._progress_at >= NO_PROGRESS_S:
+            self._return_surplus()
+        self._return_waiting([job for job in self._queue if _has_waited_too_long(job, now)], "no_worker")
+        self._dispatch()
+
+    def _return_surplus(self) -> None:
+        """Return the newest waiting attempts for which there is no thread."""
+        waiting = [job for job in self._jobs.values() if job.needs_thread and not job.started_at]
+        self._return_waiting(waiting[self.settings.max_threads - self._thread_jobs :], "no_free_thread")
+
+    def _check_jobs(self, worker: Worker, now: float) -> None:
+        is_stalled = worker.silent_s >= STALL_S
+        for job in list(worker.jobs.values()):
+            started_at = job.started_at
+            if not started_at:
+                if is_stalled:
+                    self._take_back(job)
+                elif _has_waited_too_long(job, now):
+                    self._return_waiting([job], "no_free_thread")
+            elif job.attempt.timeout_ms and (now - started_at) * 1000 >= job.attempt.timeout_ms:
+                if not self.supervisor.kill_if_stalled(worker):
+                    self._time_out(job)
+            elif job.may_need_core and not worker.saturated and started_at <= worker.cpu_window[0]:
+                # The worker was mostly idle while the attempt ran, so the handler waits for I/O.
+                job.may_need_core = False
+                worker.core_jobs -= 1
+                for waiting in self._queue:
+                    waiting.may_need_core &= waiting.attempt.handler != job.attempt.handler
 
     def _time_out(self, job: WorkerJob) -> None:
-        job.context.cancelled.set("timeout")
-        self._kill_later(job)
-        error = TaskError("TimeoutError", f"{job.handler.name} timed out after {job.timeout_s:g} s")
-        self._report_early(job, Failed(error, round(job.timeout_s * 1000)))
+        attempt = job.attempt
+        self._signal(job, cancelled="timeout")
+        error = TaskError("TimeoutError", f"{attempt.handler} timed out after {attempt.timeout_ms / 1000:g} s")
+        self._abandon(job, self._log_failure(attempt, Failed(error, attempt.timeout_ms)))
 
-    def _kill_later(self, job: WorkerJob) -> None:
-        if job.handler.isolation == "process":
-            self._loop.call_later(KILL_AFTER_S, self._kill, job)
+    # --- Shutdown ---
 
-    def _kill(self, job: WorkerJob) -> None:
-        # This method sets `kill_requested` and then reads `kill`, while the worker thread sets `kill` and then reads
-        # `kill_requested`. At least one of them therefore sees the other's write and kills the child process.
-        job.kill_requested = True
-        kill = job.kill
-        if kill is not None:
-            kill()
+    async def drain(self, grace_s: float) -> None:
+        """Report every attempt within `grace_s` plus `CANCEL_GRACE_S` seconds, and accept no more.
+
+        Attempts that have not started are returned immediately. Running attempts may finish for `grace_s` seconds and
+        are then cancelled. Any that still do not stop are returned.
+        """
+        self._stopping = True
+        self.supervisor.stop_replacing()
+        self._return_waiting(self._jobs.values(), "draining")
+        if not await self._wait_until_idle(grace_s):
+            for job in self._jobs.values():
+                self._signal(job, cancelled="draining")
+            await self._wait_until_idle(CANCEL_GRACE_S)
+        self._return_waiting(self._jobs.values(), "draining")
+        for job in list(self._jobs.values()):
+            self._abandon(job, Returned("draining"))
+
+    async def close(self, timeout_s: float) -> None:
+        """Stop the workers after `drain`, and allow their stop hooks `timeout_s` seconds."""
+        self._stopping = True
+        if self._check_timer is not None:
+            self._check_timer.cancel()
+        await self.supervisor.stop(timeout_s)
+
+    async def _wait_until_idle(self, timeout_s: float) -> bool:
+        self._idle.clear()
+        return not self._jobs or await wait_for_event(self._idle, timeout_s)
+
+
+def _choose_shared(job: WorkerJob, workers: list[Worker], *, can_grow: bool) -> Worker | None:
+    """Choose the shared worker with the least CPU-bound work. Ties go to the oldest, so that the others can stop.
+
+    While another worker could be started, two attempts that may be CPU-bound do not share a worker, because an attempt
+    cannot move once it has started.
+    """
+    candidates = [worker for worker in workers if worker.has_room and not worker.retired]
+    if len(candidates) > 1:
+        candidates.sort(key=lambda worker: (worker.core_jobs, len(worker.jobs) if worker.saturated else 0))
+    if not candidates or (can_grow and job.may_need_core and candidates[0].core_jobs):
+        return None
+    return candidates[0]
+
+
+def _has_waited_too_long(job: WorkerJob, now: float) -> bool:
+    shortest_s, longest_s = WORKER_WAIT_S
+    tenth_s = job.attempt.timeout_ms / 10_000 or longest_s
+    return now - job.queued_at >= min(longest_s, max(shortest_s, tenth_s))
+
+
+def _bind_to_attempt(attempt: Attempt, request: RpcRequest) -> RpcRequest:
+    """Overwrite the attempt identity in a request, so that a handler cannot act for an attempt of another worker."""
+    if isinstance(request, GetValue | GetDefaults | AwaitGrant):
+        return request
+    if isinstance(request, Acquire | Release | Withdraw):
+        return msgspec.structs.replace(request, lease=attempt.owner_id)
+    return msgspec.structs.replace(request, task=attempt.task, fence=attempt.fence)

@@ -141,7 +141,7 @@ class Cluster(SimulatedClient):
             slots=SLOTS,
             handlers=self._registry.names(),
             declared=self._registry.declarations(),
-            versions=self._registry.versions(),
+            versions=self._registry.manifest().versions(),
         )
         self._servers.declarations.update((declared.name, declared) for declared in self._world.info.declared)
         for host in self._world.hosts.values():

@@ -26,7 +26,7 @@ class Hook:
         self.is_async = inspect.iscoroutinefunction(function) or inspect.isasyncgenfunction(function)
         is_generator = inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function)
         is_middleware = kind.endswith("middleware")
-        if not callable(function) or is_generator != is_middleware:
+        if is_generator != is_middleware:
             expected = "a generator function that yields once" if is_middleware else "a function that does not yield"
             raise TypeError(f"@quorate.{kind} cannot decorate {self.name}: expected {expected}")
         try:

@@ -202,3 +202,5 @@ class TaskRuntime(msgspec.Struct, omit_defaults=True, gc=False):
     """The handler version that a rollout selected for the latest attempt, or "" if no rollout applied."""
     rollouts: tuple[str, ...] = ()
     """Names of the rollouts that assigned this task to their new variant instead of the old one."""
+    isolated: bool = False
+    """Whether the task was running when a shared worker was lost. Its later attempts each get a worker of their own."""

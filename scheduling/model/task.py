@@ -300,6 +300,8 @@ class Attempt(msgspec.Struct, frozen=True):
     """The handler version. If empty, the peer uses its oldest version."""
     rollouts: tuple[str, ...] = ()
     """Names of the rollouts that assign this attempt to their new variant, including feature flags that are on."""
+    isolated: bool = False
+    """Whether the attempt needs a worker process to itself, because the task was running when a worker was lost."""
     clock_offset_ms: int | None = None
     """The cluster's Unix time minus the monotonic clock of the peer's host, or None if no peer started the attempt."""
 
@@ -350,10 +352,11 @@ class Returned(msgspec.Struct, frozen=True, tag=True):
     """The outcome of an attempt that ended without a result or an error. It does not count as a failure.
 
     Either the handler never started, or it was stopped because the task was cancelled, the peer lost its session or the
-    peer is being drained.
+    peer is being drained. `isolate` is true if the attempt was lost with a worker that it shared with other attempts.
     """
 
     reason: str
+    isolate: bool = False
 
 
 AttemptOutcome = Succeeded | Failed | Snoozed | Returned

@@ -17,7 +17,7 @@ from quorate.node.config import (
     TimeoutsConfig,
     WeightsConfig,
 )
-from quorate.node.handlers.registry import HandlerRegistry
+from quorate.node.handlers.registry import HandlerManifest
 from quorate.node.settings import (
     http_settings,
     peer_descriptor,
@@ -46,7 +46,7 @@ def all_settings(config: ClusterConfig) -> tuple[object, ...]:
     peer = peer_settings(config, "a", resolve_placement(config, {}), None, {}, {})
     return (
         peer,
-        http_settings(config, peer, {}, ()),
+        http_settings(config, peer, {}, {}),
         transport_settings(config, "a"),
         staging_settings(config),
     )
@@ -82,9 +82,7 @@ def by_name(_request: PlacementRequest, candidates: Sequence[Candidate], _weight
 def test_configured_resources_override_detected_ones() -> None:
     peer = structs.replace(PEER, resources={"cpu": 1.5, "licences": 3.0}, labels={"zone": "1"}, cost=2.5)
     config = structs.replace(CONFIG, peers=(peer,))
-    info = peer_descriptor(
-        config, "a", HostResources(cpus=8.0, memory_bytes=2**30), HandlerRegistry(()), 4, ("by-name",)
-    )
+    info = peer_descriptor(config, "a", HostResources(cpus=8.0, memory_bytes=2**30), HandlerManifest(), 4, ("by-name",))
     assert info.resources == {"cpu": 1_500, "memory": 2**30 * 1_000, "licences": 3_000}
     assert (info.labels, info.cost, info.strategies) == ({"zone": "1"}, 2_500, ("by-name",))
 

@@ -49,7 +49,7 @@ def finish(store: Store, command: Finish) -> Applied:
     elif isinstance(outcome, SnoozeAttempt):
         failures.snooze(store, task, outcome)
     else:
-        transitions.requeue(store, task, "handed_back", outcome.reason)
+        failures.hand_back(store, task, outcome)
     return DONE
 
 

@@ -13,7 +13,7 @@ from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks import transitions
 from quorate.consensus.fsm.tasks.group_members import record_member_failure
 from quorate.consensus.fsm.tasks.recovery_plans import add_plan, close_plan
-from quorate.consensus.protocol.commands import PlannedRecovery, SnoozeAttempt
+from quorate.consensus.protocol.commands import PlannedRecovery, Requeue, SnoozeAttempt
 from quorate.scheduling.model.outcomes import SNOOZES_MAX
 from quorate.scheduling.model.task import Task, TaskError, TaskRuntime
 from quorate.scheduling.policy.recovery import BUILT_IN, TIMEOUT_ERROR_TYPE, FailureType, RecoveryAction
@@ -149,6 +149,13 @@ def snooze(store: Store, task: Task, outcome: SnoozeAttempt) -> None:
         return
     runtime.snoozes += 1
     transitions.snooze(store, task, outcome.delay_ms, outcome.reason)
+
+
+def hand_back(store: Store, task: Task, op: Requeue) -> None:
+    """Make a running task ready again without using a retry."""
+    transitions.requeue(store, task, "handed_back", op.reason)
+    if op.isolate:
+        _ensure_runtime(task).isolated = True
 
 
 def is_in_failure_handler(task: Task) -> bool:

@@ -112,9 +112,13 @@ class SnoozeAttempt(msgspec.Struct, frozen=True, array_like=True, forbid_unknown
 
 
 class Requeue(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="requeue"):
-    """Make the task ready again without counting a failure, because its attempt never started or was interrupted."""
+    """Make the task ready again without counting a failure, because its attempt never started or was interrupted.
+
+    With `isolate`, every later attempt of the task gets a worker process of its own, on whichever peer it runs.
+    """
 
     reason: str
+    isolate: bool = False
 
 
 class StageTasks(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="stage"):

@@ -6,6 +6,7 @@ from collections.abc import Mapping, Sequence
 from examples.orders.checks.books import CheckResult
 from examples.orders.demo.incidents import MIN_INTERRUPTED_ATTEMPTS, Incident
 from examples.orders.shop.attempts import AttemptStart
+from quorate.launcher import remove_attempt_failures
 
 MAX_FAILOVER_S = 2.0
 # Warnings about an unreachable peer are expected. An error indicates a bug in Quorate or in the demo.
@@ -30,13 +31,16 @@ def check_recovery(incidents: Sequence[Incident], attempt_starts: Sequence[Attem
 
 
 def logs_clean(logs: Mapping[str, Sequence[str]]) -> CheckResult:
-    """Check that no log contains an error or a traceback, and that no peer's log is empty."""
+    """Check that no log contains an error other than a failed attempt, and that no peer's log is empty."""
     name = "no errors logged"
     silent = sorted(process for process, lines in logs.items() if not lines and process != "gateway")
     if silent:
         return CheckResult(name, ok=False, detail=f"nothing was logged by {', '.join(silent)}")
     alarms = [
-        f"{process}: {line}" for process, lines in logs.items() for line in lines if _ALARM.match(_without_time(line))
+        f"{process}: {line}"
+        for process, lines in logs.items()
+        for line in remove_attempt_failures("\n".join(lines)).splitlines()
+        if _ALARM.match(_without_time(line))
     ]
     if alarms:
         return CheckResult(name, ok=False, detail=f"{alarms[0]} ({len(alarms):,} such lines)")

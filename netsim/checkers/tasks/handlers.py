@@ -7,6 +7,7 @@ Invariants:
 - The handler receives the result of every dependency that has succeeded.
 - A handler is cancelled as soon as its peer's replica stops showing the attempt as running.
 - Handlers are notified when their peer considers its session lost.
+- After a task was requeued because its shared worker was lost, every later attempt runs isolated.
 """
 
 from typing import NamedTuple
@@ -16,7 +17,7 @@ from quorate.netsim.checkers.core.event_log import MergedEventLog
 from quorate.netsim.checkers.core.progress import ProgressTracker
 from quorate.netsim.scenario.violation import Violation
 from quorate.netsim.world.host import SimHost
-from quorate.netsim.world.workers import SimWorkers, StartedAttempt
+from quorate.netsim.world.workers import WORKER_LOST, SimWorkers, StartedAttempt
 from quorate.netsim.world.world import World
 from quorate.scheduling.model.task import State, TaskId
 
@@ -150,6 +151,39 @@ class ValidStart:
                     "was assigned to it"
                 ),
             )
+
+
+class SuspectsIsolated:
+    name = "suspects_isolated"
+    trigger = CheckTrigger.STATE_CHANGE
+
+    def __init__(self, world: World, event_log: MergedEventLog) -> None:
+        self._world = world
+        self._event_log = event_log
+        self._lost_fences: dict[TaskId, int] = {}
+        """The fencing token of the first attempt that each task lost with a shared worker."""
+
+    def step(self, _host: SimHost) -> None:
+        for _, event in self._event_log.tasks:
+            if event.kind == "handed_back" and event.detail == WORKER_LOST:
+                self._lost_fences.setdefault(event.task, event.fence)
+                self._check_later_attempts(event.task)
+
+    def end(self) -> None:
+        for task in self._lost_fences:
+            self._check_later_attempts(task)
+
+    def _check_later_attempts(self, task: TaskId) -> None:
+        for start in self._world.started_attempts:
+            attempt = start.attempt
+            if attempt.task == task and attempt.fence > self._lost_fences[task] and not attempt.isolated:
+                raise Violation(
+                    self.name,
+                    (
+                        f"peer {start.peer} ran task {task} (fencing token {attempt.fence}) in a shared worker, "
+                        "although an earlier attempt was lost with its worker"
+                    ),
+                )
 
 
 class HandlersStopped:

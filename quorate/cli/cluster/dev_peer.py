@@ -13,7 +13,7 @@ from quorate.cli.cluster.dev import DEFAULT_PORT, HOST, PEER
 from quorate.cli.common.errors import ExitCode
 from quorate.node.config import Address, ClusterConfig, PeerConfig, TimeoutsConfig
 from quorate.node.process import StartupError, run
-from quorate.node.system.logs import configure_logging
+from quorate.node.system.logs import DEFAULT_LOGGING, configure_logging
 
 TIMEOUTS = TimeoutsConfig(heartbeat_ms=50, election_min_ms=200, election_max_ms=400, shutdown_s=3.0)
 """Short timeouts make reloads quick. A single peer cannot lose an election."""
@@ -32,7 +32,7 @@ def main() -> int:
     # No other peer connects to the Raft port, so the kernel may choose it.
     peer = PeerConfig(PEER, raft=Address(HOST, 0), http=Address(HOST, arguments.port), data=arguments.data)
     config = ClusterConfig(cluster=PEER, peers=(peer,), modules=tuple(arguments.modules), timeouts=TIMEOUTS)
-    configure_logging("text")
+    configure_logging(DEFAULT_LOGGING)
     threading.Thread(target=_announce_when_ready, args=(arguments.port,), daemon=True).start()
     try:
         return run(config, PEER)

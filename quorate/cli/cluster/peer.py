@@ -45,6 +45,12 @@ JOIN_TIMEOUT_S = 60.0
     default="text",
     help="Format of the log on stderr (default: text).",
 )
+@click.option(
+    "--log-level",
+    type=click.Choice(["debug", "info", "warning", "error"]),
+    default="info",
+    help="Lowest level to log, unless the handler modules configure logging themselves (default: info).",
+)
 def peer(
     file: Path | None,
     peer_id: str | None,
@@ -58,6 +64,7 @@ def peer(
     no_start: bool,
     bootstrap: bool,
     log_format: Literal["text", "json"],
+    log_level: Literal["debug", "info", "warning", "error"],
 ) -> int:
     """Run one peer, or join a running cluster.
 
@@ -66,9 +73,10 @@ def peer(
     """
     from quorate.node.config import load
     from quorate.node.process import StartupError, run
-    from quorate.node.system.logs import configure_logging
+    from quorate.node.system.logs import LogSettings, configure_logging
 
-    configure_logging(log_format)
+    logging = LogSettings(log_format, log_level)
+    configure_logging(logging)
     if address is not None:
         if not token:
             raise click.UsageError("--join requires --token. Create one with `quorate member join-token create`.")
@@ -78,7 +86,7 @@ def peer(
     if file is None or peer_id is None:
         raise click.UsageError("Specify FILE and ID, or --join and --token.")
     try:
-        return run(load(file, peer_id), peer_id, bootstrap=bootstrap)
+        return run(load(file, peer_id), peer_id, logging, bootstrap=bootstrap)
     except StartupError as error:
         raise CommandError(str(error), error.hint, ExitCode.REJECTED) from error
 

@@ -25,7 +25,7 @@ from quorate.node.config import ClusterConfig, load
 from quorate.node.security import certs
 
 COLOURS = ("cyan", "magenta", "yellow", "green", "blue", "red")
-KILL_AFTER_S = 5.0
+KILL_AFTER_S = 8.0
 """Extra seconds to wait after the peers' shutdown timeout before killing them."""
 POLL_INTERVAL_S = 0.25
 STARTUP_TIMEOUT_S = 60.0

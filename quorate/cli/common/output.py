@@ -32,14 +32,18 @@ class Output:
         click.echo(msgspec.json.encode(value))
 
     def record(self, value: Mapping[str, Any]) -> None:
-        """Print one object, as JSON or with one non-empty field per line."""
+        """Print one object, as JSON or with one non-empty field per line, followed by its traceback if it has one."""
         if self.is_json:
             self.document(value)
             return
-        fields = {name: text for name, part in value.items() if (text := format_value(part))}
+        error = value.get("error")
+        traceback = error.get("traceback", "") if isinstance(error, dict) else ""
+        fields = {name: text for name, part in value.items() if (text := format_field(name, part))}
         width = max(map(len, fields), default=0)
         for name, text in fields.items():
             click.echo(f"{name:<{width}}  {text}")
+        if traceback:
+            click.echo("\n".join(["", *map(format_value, traceback.splitlines())]))
 
     def rows(self, columns: Sequence[str], values: Iterable[Mapping[str, Any]]) -> None:
         """Print a table of the given columns, or a JSON array of the complete objects."""
@@ -54,8 +58,16 @@ class Output:
         for column in columns:
             table.add_column(column.replace("_", " ").upper(), no_wrap=column in NO_WRAP_COLUMNS, overflow="fold")
         for value in values:
-            table.add_row(*(Text(format_value(value.get(column))) for column in columns))
+            table.add_row(*(Text(format_field(column, value.get(column))) for column in columns))
         Console(width=None if sys.stdout.isatty() else PIPE_WIDTH).print(table)
+
+
+def format_field(name: str, value: object) -> str:
+    """Format a field of a response. A task's error is shown like the last line of a traceback."""
+    if name == "error" and isinstance(value, dict) and "type" in value:
+        code = f" (code {value['code']})" if value.get("code") else ""
+        return format_value(f"{value['type']}: {value.get('message', '')}{code}")
+    return format_value(value)
 
 
 def format_value(value: object) -> str:

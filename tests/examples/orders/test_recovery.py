@@ -79,5 +79,16 @@ def test_log_check_fails_and_quotes_the_error_when_a_peer_logged_one(line: str) 
     assert line in finding.detail
 
 
+def test_log_check_tolerates_failed_attempts_but_not_a_later_error() -> None:
+    failed = [
+        "2026-11-20T22:39:51.123456Z [error    ] Attempt 1 of shop.charge failed: GatewayError [quorate.worker]",
+        "Traceback (most recent call last):",
+        "",
+        "GatewayError: unavailable",
+    ]
+    assert logs_clean({"a": [*CALM, *failed]}).ok
+    assert not logs_clean({"a": [*failed, "2026-11-20T22:39:52.123456Z [error    ] step_failed"]}).ok
+
+
 def test_log_check_fails_when_a_peer_log_is_empty() -> None:
     assert not logs_clean({"gateway": [], "a": CALM, "b": []}).ok

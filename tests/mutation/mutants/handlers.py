@@ -11,7 +11,7 @@ from quorate.consensus.fsm import StateMachine, housekeeping
 from quorate.consensus.fsm.records.core import Tombstone
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.store.timers import TaskTimers
-from quorate.consensus.fsm.tasks import tombstones
+from quorate.consensus.fsm.tasks import failures, tombstones
 from quorate.consensus.protocol.commands import PlannedRecovery
 from quorate.consensus.protocol.events import Event
 from quorate.consensus.replica.divergence import DivergenceDetector
@@ -33,6 +33,12 @@ def start_attempt_with_expired_session(patch: Patcher) -> None:
         Proctor.trusted = trusted  # type: ignore[method-assign]
 
     patch.setattr(AttemptManager, "_start", start_without_lease_check)
+
+
+def forget_suspects(patch: Patcher) -> None:
+    """Requeue a task that was lost with its worker without recording that it must run isolated."""
+    hand_back = failures.hand_back
+    patch.setattr(failures, "hand_back", lambda store, task, op: hand_back(store, task, replace(op, isolate=False)))
 
 
 def start_attempt_twice(patch: Patcher) -> None:

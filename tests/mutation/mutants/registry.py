@@ -150,6 +150,7 @@ _ALL = (
     Mutant(elections.persist_term_without_vote, "", ("voter_restarts_after_voting",)),
     Mutant(replication.keep_a_log_that_contradicts_a_snapshot, "", ("snapshot_conflicts_with_longer_log",)),
     Mutant(handlers.start_attempt_with_expired_session, "", ("claim_granted_to_frozen_peer",)),
+    Mutant(handlers.forget_suspects, "", ("attempt_lost_with_its_worker",)),
     Mutant(handlers.start_attempt_twice, "", (), (("plain", 0),)),
     Mutant(handlers.skip_handler_cancellation, "", (), (("long-work", 0),)),
     Mutant(handlers.skip_session_loss_signal, "", (), (("transfer", 0),)),

@@ -1,8 +1,10 @@
 """Scenarios for starting handlers, passing results to them and timing them out."""
 
+from msgspec import json
 from msgspec.structs import replace
 
 from quorate.consensus.fsm.tasks.transitions import TOMBSTONE_MS
+from quorate.netsim.world.workers import HandlerBehavior
 from quorate.scheduling.model.task import State
 from tests.mutation.scenarios.harness import ScenarioCluster, require
 
@@ -20,6 +22,19 @@ def handler_hangs_past_timeout() -> None:
     cluster.run_until(lambda: cluster.ended_everywhere(task.id), 20.0, "the attempt times out")
     found = cluster.find(leader, task.id)
     require(found is not None and found.state is State.FAILED, "attempt_timeout", "the timed-out task did not fail")
+    cluster.finish()
+
+
+def attempt_lost_with_its_worker() -> None:
+    """Lose an attempt with its shared worker. The task has no retries, but must run again, isolated, and succeed."""
+    cluster = ScenarioCluster(94)
+    leader = cluster.leader()
+    task = replace(cluster.new_task(leader), args=json.encode(HandlerBehavior(0.1, 0, loses_worker=True)), retry=None)
+    cluster.submit(leader, [task])
+    cluster.run_until(lambda: cluster.ended_everywhere(task.id), 20.0, "the task ends")
+    found = cluster.find(leader, task.id)
+    succeeded = found is not None and (found.state, found.attempt, found.failures) == (State.SUCCEEDED, 2, 0)
+    require(succeeded, "suspects_isolated", "the task did not succeed in its second attempt without using a retry")
     cluster.finish()
 
 

@@ -290,6 +290,7 @@ INJECTED_BUGS = [
     InjectedBug("retries_enforced", handlers.disable_task_retries, QUIET),
     InjectedBug("valid_start", handlers.start_attempt_twice, QUIET),
     InjectedBug("valid_start", handlers.omit_dependency_results, QUIET),
+    InjectedBug("suspects_isolated", handlers.forget_suspects, TASK_OPTIONS),
     InjectedBug("handlers_stopped", handlers.skip_handler_cancellation, FROZEN),
     InjectedBug("handlers_warned", handlers.skip_session_loss_signal, FROZEN),
     InjectedBug("no_false_alarm", bugs.report_false_divergence, QUIET),

@@ -8,7 +8,6 @@ from typing import Any, ClassVar
 
 import pytest
 
-from quorate.node.config import ClusterConfig
 from quorate.node.handlers.builtin import builtin_handlers
 from quorate.node.handlers.context import Context
 from quorate.node.handlers.effects import StagingSettings
@@ -19,9 +18,7 @@ from tests.node.workers.harness import error_type, make_attempt, pool_harness, v
 
 
 def builtin_registry(*allow: str, with_shell: bool = False) -> HandlerRegistry:
-    return HandlerRegistry(
-        builtin_handlers(ClusterConfig(cluster="t", peers=(), http_allow=allow, builtin_shell=with_shell))
-    )
+    return HandlerRegistry(builtin_handlers(allow, shell=with_shell))
 
 
 def run(registry: HandlerRegistry, name: str, args: Any = None, **fields: Any) -> AttemptOutcome:
@@ -80,7 +77,7 @@ def test_invalid_argument_is_named_in_error(name: str, args: dict[str, Any], fie
 async def test_sleep_wakes_on_cancellation() -> None:
     async with pool_harness(registry=builtin_registry()) as harness:
         attempt = harness.start("builtin.sleep", {"seconds": 3600})
-        await harness.wait_until(lambda: harness.pool.queued == 0, "the handler is running")
+        await harness.wait_until_started(attempt)
         harness.pool.cancel(attempt.task, attempt.fence)
         assert await harness.outcome(attempt) == Returned("cancelled")
 
@@ -107,7 +104,7 @@ def test_shell_keeps_tail_of_long_output() -> None:
 async def test_shell_command_is_killed_on_cancellation() -> None:
     async with pool_harness(registry=builtin_registry(with_shell=True)) as harness:
         attempt = harness.start("builtin.shell", {"command": "sleep 3600 & sleep 3600"})
-        await harness.wait_until(lambda: harness.pool.queued == 0, "the handler is running")
+        await harness.wait_until_started(attempt)
         harness.pool.cancel(attempt.task, attempt.fence)
         assert await harness.outcome(attempt) == Returned("cancelled")
 

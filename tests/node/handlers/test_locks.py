@@ -1,15 +1,18 @@
 """Tests of distributed locks that a task handler acquires through its context."""
 
+import asyncio
+import threading
 from collections.abc import Callable
 
 import pytest
 
 from quorate.consensus.protocol.commands import Acquire, Done, Refused, Release, Unknown, Withdraw
-from quorate.consensus.protocol.handler_rpc import AwaitGrant
+from quorate.consensus.protocol.handler_rpc import AwaitGrant, RpcRequest, RpcResponse
 from quorate.context import InvalidEffectError, OperationFailedError
 from quorate.node.handlers.context import Context
 from quorate.scheduling.model.effects import StagedRelease
 from tests.node.handlers.test_effects import context_with
+from tests.polling import eventually_async
 
 
 def test_lock_belongs_to_task_attempt_and_is_released_when_with_block_ends() -> None:
@@ -95,3 +98,36 @@ def test_invalid_lock_options_are_rejected_locally(operation: Callable[[Context]
         operation(context)
     assert raised.value.field == field
     assert channel.requests == []
+
+
+async def test_async_handler_acquires_and_releases_a_lock_without_blocking_the_loop() -> None:
+    context, channel = context_with(Done(["1", "7"]), Done())
+    with pytest.raises(RuntimeError, match="use `async with`"), context.lock("door"):
+        pytest.fail("the lock was acquired")
+    async with context.lock("door") as held:
+        assert held.fence == 7
+    assert [type(request) for request in channel.requests] == [Acquire, Release]
+
+
+@pytest.mark.parametrize(("response", "last"), [(Done(["3"]), Withdraw), (Done(["3", "7"]), Release)])
+async def test_cancelled_async_waiter_gives_up_its_place_or_its_grant(response: Done, last: type) -> None:
+    context, channel = context_with(response, Done())
+    cancelled, call = threading.Event(), channel.call
+    requested = asyncio.Event()
+    loop = asyncio.get_running_loop()
+
+    def respond_after_cancellation(request: RpcRequest) -> RpcResponse:
+        loop.call_soon_threadsafe(requested.set)
+        cancelled.wait()
+        return call(request)
+
+    async def has_given_up() -> bool:
+        return [type(request) for request in channel.requests] == [Acquire, last]
+
+    channel.call = respond_after_cancellation  # type: ignore[method-assign]
+    waiter = asyncio.create_task(context.lock("door").__aenter__())
+    await requested.wait()
+    waiter.cancel()
+    await asyncio.wait([waiter])
+    cancelled.set()
+    await eventually_async(has_given_up, within_s=20, what="the request is withdrawn or released")

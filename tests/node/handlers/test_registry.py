@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from quorate.node.handlers.registry import DuplicateHandlerError, HandlerModuleError, HandlerRegistry
+from quorate.node.handlers.registry import DuplicateHandlerError, HandlerModuleError, HandlerRegistry, find_reference
 from quorate.tasks import task
 
 Write = Callable[[str, str], str]
@@ -79,8 +79,7 @@ def test_import_error_reports_file_and_line(write: Write, code: str, message: st
         registry.load(name)
     assert message in str(caught.value)
     assert "'brokenx'" in str(caught.value)
-    assert caught.value.file.endswith("brokenx.py")
-    assert caught.value.line == line
+    assert str(caught.value).endswith(f"brokenx.py, line {line})")
     assert len(registry) == 0
 
 
@@ -101,12 +100,12 @@ def test_handlers_can_be_passed_directly() -> None:
     assert registry.names() == ("x.local",)
 
 
-def test_process_isolation_requires_importable_handler() -> None:
+def test_reference_to_local_function_is_rejected() -> None:
     @task("x.local", isolation="process")
     def local() -> None: ...
 
-    with pytest.raises(ValueError, match="cannot import it"):
-        HandlerRegistry([local])
+    with pytest.raises(ValueError, match=r"cannot import .*local.*define it at the top level"):
+        find_reference(local)
 
 
 def test_undecorated_function_is_rejected() -> None:

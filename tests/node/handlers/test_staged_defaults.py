@@ -83,7 +83,7 @@ def test_default_options_are_fetched_once_for_each_submitted_handler_name() -> N
 
 async def test_defaults_apply_in_child_process() -> None:
     async with pool_harness() as harness:
-        harness.pool.channel.listener = lambda _request, reply: reply(DefaultsReply(DECLARED, None, GENTLE))
+        harness.pool.request_listener = lambda _request, reply: reply(DefaultsReply(DECLARED, None, GENTLE))
         outcome = await harness.run("t.stage_bare_isolated")
         value_of(outcome)
         (task,) = outcome.staged  # type: ignore[union-attr]  # `value_of` asserted success.

@@ -1,19 +1,26 @@
-"""Handlers for the worker tests, in a module that child processes can import."""
+"""Handlers for the worker tests, in a module that worker processes can import."""
 
 import asyncio
 import ctypes
+import functools
+import multiprocessing
 import os
+import signal
+import subprocess
 import sys
 import threading
-import time
+from collections.abc import Callable
+from contextvars import ContextVar
+from pathlib import Path
 from typing import Any
 
 from quorate.context import StaleFenceError, current
 from quorate.scheduling.model.effects import PutValue
 from quorate.tasks import task
+from tests.polling import eventually, eventually_async
 
-GATES: dict[str, threading.Event] = {}
-"""Events that block the `t.gate` handler until the test sets them."""
+LEAKED: list[bytes] = []
+VARIABLE = ContextVar("variable", default="unset")
 
 
 class GatewayDown(Exception):
@@ -139,10 +146,21 @@ def cheat_isolated() -> None:
 
 
 @task("t.gate")
-def gate(name: str) -> str:
-    """Block until the test sets the named event in `GATES`, ignoring cancellation."""
-    GATES[name].wait()
-    return name
+def gate(path: str) -> int:
+    """Block until a file exists, ignoring cancellation. Return the process ID."""
+    eventually(Path(path).exists, 60, "the gate opens")
+    return os.getpid()
+
+
+@task("t.async_gate")
+async def async_gate(path: str) -> int:
+    """Wait until a file exists, and return the identity of the event loop."""
+
+    async def exists() -> bool:
+        return os.access(path, os.F_OK)
+
+    await eventually_async(exists, within_s=60, what="the gate opens")
+    return id(asyncio.get_running_loop())
 
 
 @task("t.wait")
@@ -199,9 +217,119 @@ def print_isolated() -> str:
 
 
 @task("t.spin")
-def spin(until: float) -> int:
-    """Run CPU-bound code until the monotonic time `until`."""
-    count = 0
-    while time.monotonic() < until:
-        count += 1
-    return count
+def spin(path: str) -> int:
+    """Use the CPU until a file exists. Return the process ID."""
+    while not Path(path).exists():
+        sum(range(10_000))
+    return os.getpid()
+
+
+@task("t.pid")
+def pid() -> int:
+    return os.getpid()
+
+
+@task("t.crash")
+def crash() -> None:
+    ctypes.string_at(0)
+
+
+@task("t.hold_gil")
+def hold_gil(seconds: int) -> int:
+    ctypes.PyDLL(None).sleep(seconds)
+    return os.getpid()
+
+
+@task("t.block_loop")
+async def block_loop() -> None:
+    threading.Event().wait()
+
+
+@task("t.leak")
+def leak(size: int) -> int:
+    LEAKED.append(b"x" * size)
+    return os.getpid()
+
+
+@task("t.commands")
+def commands(path: str) -> None:
+    """Start a command, a command in its own session and a fork, write their process IDs to a file and hold the GIL."""
+    children = [subprocess.Popen(["sleep", "600"], start_new_session=detach).pid for detach in (False, True)]
+    if not (forked := os.fork()):
+        signal.pause()
+    Path(f"{path}.part").write_text(" ".join(map(str, [os.getpid(), forked, *children])), "ascii")
+    Path(f"{path}.part").rename(path)
+    hold_gil(600)
+
+
+@task("t.command")
+def command(path: str) -> None:
+    subprocess.run(["sh", "-c", 'echo $$ > "$0.part"; mv "$0.part" "$0"; exec sleep 600', path], check=True)
+
+
+def describe_process() -> dict[str, Any]:
+    """Describe the sockets and signal settings of this process."""
+    links = [os.path.realpath(f"/proc/self/fd/{fd}") for fd in os.listdir("/proc/self/fd")]
+    return {
+        "sockets": sum("socket:" in link for link in links),
+        "sigterm_is_default": signal.getsignal(signal.SIGTERM) == signal.SIG_DFL,
+        "blocked": sorted(map(int, signal.pthread_sigmask(signal.SIG_BLOCK, ()))),
+    }
+
+
+@task("t.process_pool")
+def process_pool(method: str) -> dict[str, Any]:
+    with multiprocessing.get_context(method).Pool(1) as workers:
+        return workers.apply(describe_process)
+
+
+@task("t.fork_and_return")
+def fork_and_return() -> str:
+    if not (child := os.fork()):
+        return "child"
+    os.waitpid(child, 0)
+    return "parent"
+
+
+@task("t.main_thread", isolation="process")
+def main_thread() -> bool:
+    return threading.current_thread() is threading.main_thread()
+
+
+def passing_through(function: Callable[[], Any]) -> Callable[[], Any]:
+    @functools.wraps(function)
+    def wrapper() -> Any:
+        return function()
+
+    return wrapper
+
+
+@task("t.decorated")
+@passing_through
+async def decorated() -> Any:
+    await asyncio.sleep(0)
+    return [current().task, id(asyncio.get_running_loop())]
+
+
+@task("t.sabotage_loop")
+async def sabotage_loop() -> None:
+    loop = asyncio.get_running_loop()
+    loop.call_soon(sys.exit)
+    loop.stop()
+    for _ in range(3):
+        await asyncio.sleep(0)
+
+
+@task("t.async_cleanup")
+async def async_cleanup(path: str) -> None:
+    try:
+        await asyncio.Event().wait()
+    finally:
+        await asyncio.to_thread(Path(path).touch)
+
+
+@task("t.set_variable")
+def set_variable() -> str:
+    before = VARIABLE.get()
+    VARIABLE.set("set")
+    return before

@@ -1,15 +1,18 @@
 """Helpers that run a worker pool and record the outcomes of its attempts."""
 
 import asyncio
+import tempfile
 from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager
+from pathlib import Path
 from typing import Any
 
 import msgspec
 
-from quorate.node.handlers.effects import DEFAULT_STAGING, StagingSettings
-from quorate.node.handlers.registry import HandlerRegistry
+from quorate.node.handlers.registry import HandlerRegistry, HandlerSources
+from quorate.node.workers.ipc import WorkerSettings
 from quorate.node.workers.pool import WorkerPool
+from quorate.node.workers.worker import Worker
 from quorate.scheduling.model.effects import SavedCheckpoint
 from quorate.scheduling.model.task import Attempt, AttemptOutcome, Failed, Succeeded, TaskId
 from tests.node.workers import handlers
@@ -24,7 +27,9 @@ class PoolHarness:
 
     pool: WorkerPool
 
-    def __init__(self) -> None:
+    def __init__(self, directory: Path) -> None:
+        self.directory = directory
+        self._gates: set[Path] = set()
         self.outcomes: dict[tuple[str, int], list[AttemptOutcome]] = {}
         self._waiting: dict[tuple[str, int], asyncio.Future[AttemptOutcome]] = {}
         self._started = 0
@@ -52,14 +57,38 @@ class PoolHarness:
     async def run(self, handler: str, args: Any = None, **fields: Any) -> AttemptOutcome:
         return await self.outcome(self.start(handler, args, **fields))
 
-    async def wait_until_started(self, *attempts: Attempt) -> None:
-        """Wait until the handlers of these attempts are running.
+    def gate(self, name: str = "gate") -> Path:
+        """Return a path whose creation releases the `t.gate` handlers that wait for it."""
+        self._gates.add(self.directory / name)
+        return self.directory / name
 
-        Waiting for an empty queue is not enough, because a dequeued attempt can still be cancelled before its handler
-        starts.
-        """
-        jobs = [self.pool._jobs[(attempt.task, attempt.fence)] for attempt in attempts]
-        await self.wait_until(lambda: all(job.started_at is not None for job in jobs), "the handlers run")
+    def open_gates(self) -> None:
+        for gate in self._gates:
+            gate.touch()
+
+    def start_gated(self, name: str = "gate", handler: str = "t.gate", **fields: Any) -> Attempt:
+        return self.start(handler, {"path": str(self.gate(name))}, **fields)
+
+    def has_started(self, attempt: Attempt) -> bool:
+        job = self.pool._jobs.get((attempt.task, attempt.fence))
+        return job is not None and job.started_at > 0
+
+    def pid_of(self, attempt: Attempt) -> int:
+        """Return the process ID of the worker that holds an attempt."""
+        worker = self.pool._jobs[attempt.task, attempt.fence].worker
+        assert worker is not None
+        return worker.pid
+
+    @property
+    def workers(self) -> list[Worker]:
+        return self.pool.supervisor.workers
+
+    @property
+    def abandoned(self) -> int:
+        return sum(len(worker.abandoned) for worker in self.workers)
+
+    async def wait_until_started(self, *attempts: Attempt) -> None:
+        await self.wait_until(lambda: all(map(self.has_started, attempts)), "the handlers run")
 
     async def wait_until(self, predicate: Callable[[], bool], what: str) -> None:
         async def check() -> bool:
@@ -82,6 +111,8 @@ def make_attempt(
     occurrence_ms: int = 0,
     priority: int = 0,
     version: str = "",
+    isolated: bool = False,
+    fence: int | None = None,
 ) -> Attempt:
     task = f"01J00000000000000000{number:06d}"
     return Attempt(
@@ -89,7 +120,8 @@ def make_attempt(
         handler=handler,
         args=msgspec.json.encode({} if args is None else args),
         attempt=attempt,
-        fence=number,
+        fence=number if fence is None else fence,
+        isolated=isolated,
         timeout_ms=round(timeout_s * 1000),
         deadline_ms=deadline_ms,
         results={TaskId(name): msgspec.json.encode(value) for name, value in (results or {}).items()},
@@ -109,25 +141,40 @@ def make_attempt(
 @asynccontextmanager
 async def pool_harness(
     *,
-    threads: tuple[int, int] = (1, 4),
-    processes: int = 2,
+    processes: bool = False,
     registry: HandlerRegistry | None = None,
-    rules: StagingSettings = DEFAULT_STAGING,
+    modules: tuple[str, ...] = (handlers.__name__,),
+    **settings: Any,
 ) -> AsyncIterator[PoolHarness]:
-    harness = PoolHarness()
-    if registry is None:
+    """Open a pool whose shared workers run in this process or, with `processes`, in their own."""
+    sources = HandlerSources(modules)
+    settings.setdefault("max_threads", 4)
+    if registry is None and not processes:
         registry = HandlerRegistry()
-        registry.load(handlers.__name__)
-    loop = asyncio.get_running_loop()
-    harness.pool = WorkerPool(registry, *threads, harness.on_done, loop, max_processes=processes, staging=rules)
+        registry.load_sources(sources)
+    with tempfile.TemporaryDirectory() as directory:
+        harness = PoolHarness(Path(directory))
+        harness.pool = WorkerPool(sources, WorkerSettings(**settings), harness.on_done, registry)
+        harness.pool.supervisor.set_lease(float("inf"))
+        try:
+            await harness.pool.open()
+            yield harness
+        finally:
+            harness.open_gates()
+            await harness.pool.drain(5.0)
+            await harness.wait_until(lambda: processes or not harness.abandoned, "all handlers have returned")
+            await harness.pool.close(10.0)
+            assert not harness.workers
+    assert all(len(outcomes) == 1 for outcomes in harness.outcomes.values())
+
+
+def is_alive(pid: int) -> bool:
+    """Return whether the process exists and is not a zombie."""
     try:
-        yield harness
-    finally:
-        for gate in handlers.GATES.values():
-            gate.set()
-        await harness.pool.stop(5.0)
-        await harness.wait_until(lambda: harness.pool.threads == 0, "all threads have exited")
-        handlers.GATES.clear()
+        state = Path(f"/proc/{pid}/stat").read_text("utf-8").rpartition(")")[2].split()[0]
+    except (FileNotFoundError, ProcessLookupError):  # The process exited before or during the read.
+        return False
+    return state != "Z"
 
 
 def value_of(outcome: AttemptOutcome) -> Any:

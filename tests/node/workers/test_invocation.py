@@ -83,7 +83,8 @@ def test_system_exit_fails_attempt(registry: HandlerRegistry) -> None:
     assert error_type(run(registry, "t.exit")) == "SystemExit"
 
 
-def test_error_message_is_truncated_and_valid_utf8(registry: HandlerRegistry) -> None:
+def test_error_message_is_truncated_and_valid_utf8(registry: HandlerRegistry, caplog: pytest.LogCaptureFixture) -> None:
+    caplog.set_level("CRITICAL", "quorate.worker")  # pytest-xdist cannot transfer a log that contains surrogates.
     outcome = run(registry, "t.surrogate")
     assert isinstance(outcome, Failed)
     text = outcome.error.message + outcome.error.traceback

@@ -1,11 +1,7 @@
-"""Handlers that run in child processes."""
+"""Handlers with `isolation="process"`, which have a worker process to themselves."""
 
 import os
-import signal
-import subprocess
-import sys
 from collections.abc import Callable
-from pathlib import Path
 
 import pytest
 
@@ -15,13 +11,10 @@ from quorate.node.handlers.effects import StagingSettings
 from quorate.node.security.authorization import Permissions
 from quorate.scheduling.model.effects import CustomEvent, PutValue, SavedCheckpoint, checksum_of
 from quorate.scheduling.model.task import Failed, Returned, Succeeded
-from tests.node.workers.harness import error_type, pool_harness, value_of
-from tests.polling import eventually
+from tests.node.workers.harness import error_type, is_alive, pool_harness, value_of
 
 # These tests start several child processes, each of which imports the test modules.
 pytestmark = pytest.mark.timeout(120)
-
-ROOT = Path(__file__).resolve().parents[3]
 
 
 async def test_isolated_handler_gets_task_context_and_its_child_process_is_reused() -> None:
@@ -62,7 +55,7 @@ async def test_handler_in_child_process_sends_requests_to_peer_through_parent_pr
         reply(responses.pop(0))
 
     async with pool_harness() as harness:
-        harness.pool.channel.listener = listen
+        harness.pool.request_listener = listen
         state = b'{"far":0}'
         attempt = harness.start(
             "t.effects_isolated", checkpoints=(SavedCheckpoint(2, 1, 1, 0, state, checksum_of(state)),)
@@ -87,7 +80,7 @@ async def test_isolated_handler_consumes_work_queue() -> None:
         reply(responses.pop(0) if responses else Done(["", "closed"]))
 
     async with pool_harness() as harness:
-        harness.pool.channel.listener = listen
+        harness.pool.request_listener = listen
         attempt = harness.start("t.work_queue_isolated")
         assert value_of(await harness.outcome(attempt)) == ["x", [7]]
     assert requests == [(attempt.task, attempt.fence, done) for done in (0, 1, 1, 2, 0)]
@@ -95,7 +88,7 @@ async def test_isolated_handler_consumes_work_queue() -> None:
 
 async def test_parent_process_rejects_unauthorized_side_effects_from_child() -> None:
     rules = StagingSettings(principals={"ann": Permissions(frozenset(["shop"]))})
-    async with pool_harness(rules=rules) as harness:
+    async with pool_harness(staging=rules) as harness:
         outcome = await harness.run("t.cheat_isolated")
         assert isinstance(outcome, Failed)
         assert (outcome.error.type, outcome.error.code) == ("StagedRefused", "forbidden")
@@ -111,7 +104,7 @@ async def test_printing_in_handler_does_not_corrupt_messages_to_parent_process()
 async def test_child_crash_fails_attempt_and_child_is_replaced(
     handler: str, args: dict[str, int], message: str
 ) -> None:
-    async with pool_harness(processes=1) as harness:
+    async with pool_harness() as harness:
         outcome = await harness.run(handler, args)
         assert error_type(outcome) == "ProcessDied"
         assert isinstance(outcome, Failed)
@@ -122,7 +115,7 @@ async def test_child_crash_fails_attempt_and_child_is_replaced(
 async def test_isolated_handler_receives_cancellation() -> None:
     async with pool_harness() as harness:
         attempt = harness.start("t.wait_isolated")
-        await harness.wait_until(lambda: harness.pool._processes.queued == 0, "the job is dequeued")
+        await harness.wait_until_started(attempt)
         harness.pool.cancel(attempt.task, attempt.fence)
         outcome = await harness.outcome(attempt)
         assert outcome == Returned("cancelled") or value_of(outcome) == "cancelled"
@@ -133,16 +126,16 @@ async def test_handler_in_child_process_is_notified_of_lease_loss() -> None:
         # Start the child first so that the second attempt begins promptly.
         await harness.run("t.print_isolated")
         attempt = harness.start("t.lost_isolated")
-        await harness.wait_until(lambda: harness.pool._processes.queued == 0, "the job is dequeued")
+        await harness.wait_until_started(attempt)
         harness.pool.notify_lease_lost()
         outcome = await harness.outcome(attempt)
         assert outcome == Returned("lost") or value_of(outcome) == "lost"
 
 
 async def test_child_that_ignores_cancellation_is_killed() -> None:
-    async with pool_harness(processes=1) as harness:
+    async with pool_harness() as harness:
         attempt = harness.start("t.hog_isolated")
-        await harness.wait_until(lambda: harness.pool._processes.queued == 0, "the job is dequeued")
+        await harness.wait_until_started(attempt)
         harness.pool.cancel(attempt.task, attempt.fence)
         assert await harness.outcome(attempt) == Returned("cancelled")
         assert value_of(await harness.run("t.print_isolated")) == "printed"
@@ -150,50 +143,24 @@ async def test_child_that_ignores_cancellation_is_killed() -> None:
 
 @pytest.mark.slow
 async def test_timed_out_child_process_is_killed_and_its_worker_thread_is_freed() -> None:
-    async with pool_harness(processes=1) as harness:
+    async with pool_harness() as harness:
         await harness.run("t.print_isolated")
         assert error_type(await harness.run("t.hog_isolated", timeout_s=0.1)) == "TimeoutError"
-        assert harness.pool.abandoned_threads == 0
+        await harness.wait_until(lambda: not harness.abandoned, "the process is killed")
         assert value_of(await harness.run("t.print_isolated")) == "printed"
 
 
 async def test_stop_kills_running_children() -> None:
-    async with pool_harness(processes=1) as harness:
+    async with pool_harness() as harness:
         pid = value_of(await harness.run("t.facts_isolated"))["pid"]
         hog = harness.start("t.hog_isolated")
-        await harness.wait_until(lambda: harness.pool._processes.queued == 0, "the job is dequeued")
-        await harness.pool.stop(0.2)
+        await harness.wait_until_started(hog)
+        await harness.pool.drain(0.2)
+        await harness.pool.close(1.0)
         assert await harness.outcome(hog) == Returned("draining")
         await harness.wait_until(lambda: not is_alive(pid), "the child is gone")
 
 
-PROGRAM = """
-import asyncio
-from tests.node.workers.harness import pool_harness, value_of
-
-async def main():
+async def test_isolated_handler_runs_on_the_main_thread() -> None:
     async with pool_harness() as harness:
-        print(value_of(await harness.run("t.facts_isolated"))["pid"], flush=True)
-        harness.start("t.hog_isolated")
-        await asyncio.Event().wait()
-
-asyncio.run(main())
-"""
-
-
-def test_children_exit_when_parent_is_killed() -> None:
-    with subprocess.Popen([sys.executable, "-c", PROGRAM], stdout=subprocess.PIPE, cwd=ROOT, text=True) as parent:
-        assert parent.stdout is not None
-        child = int(parent.stdout.readline())
-        assert is_alive(child)
-        parent.send_signal(signal.SIGKILL)
-        eventually(lambda: not is_alive(child), within_s=20, what="the child died with its parent")
-
-
-def is_alive(pid: int) -> bool:
-    """Return whether the process exists and is not a zombie."""
-    try:
-        state = Path(f"/proc/{pid}/stat").read_text("utf-8").rpartition(")")[2].split()[0]
-    except (FileNotFoundError, ProcessLookupError):  # The process exited before or during the read.
-        return False
-    return state != "Z"
+        assert value_of(await harness.run("t.main_thread")) is True

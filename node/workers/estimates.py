@@ -1,0 +1,47 @@
+"""Estimates of how long handlers take, which decide how many attempts to prefetch and which ones need a core."""
+
+MEAN_WEIGHT = 1 / 8
+CPU_BOUND_MS = 5.0
+"""A handler that uses this much CPU time is worth a core of its own. This is Python's default GIL switch interval."""
+PREFETCH_MS = 10.0
+"""Milliseconds of work to claim in advance for each thread.
+
+This keeps threads busy while the next claim is being committed, but is small enough to leave work for idle peers.
+"""
+MAX_PREFETCH = 256
+
+
+class HandlerEstimate:
+    """Exponentially weighted moving averages of elapsed and CPU time, initialized with the first sample."""
+
+    __slots__ = ("cpu_ms", "ran_ms")
+
+    def __init__(self) -> None:
+        self.ran_ms: float | None = None
+        self.cpu_ms = 0.0
+
+    def add(self, ran_ms: float, cpu_ms: float) -> None:
+        if self.ran_ms is None:
+            self.ran_ms, self.cpu_ms = ran_ms, cpu_ms
+        else:
+            self.ran_ms += MEAN_WEIGHT * (ran_ms - self.ran_ms)
+            self.cpu_ms += MEAN_WEIGHT * (cpu_ms - self.cpu_ms)
+
+    @property
+    def may_need_core(self) -> bool:
+        """Whether the handler is CPU-bound, or has not finished on this peer yet."""
+        return self.ran_ms is None or self.cpu_ms >= CPU_BOUND_MS
+
+
+def prefetch_count(threads: int, mean_ms: float | None, stalled_ms: float) -> int:
+    """Return how many attempts to prefetch, or 0 if tasks are slow or their duration is unknown.
+
+    Args:
+        threads: Number of available threads.
+        mean_ms: Moving average of handler durations.
+        stalled_ms: Time that queued jobs have waited without progress. It reveals slower tasks before the average does.
+    """
+    if mean_ms is None:
+        return 0
+    pace_ms = max(mean_ms, stalled_ms, PREFETCH_MS / MAX_PREFETCH)
+    return min(MAX_PREFETCH, threads * int(PREFETCH_MS / pace_ms))

@@ -1,0 +1,84 @@
+"""The long-lived event loop that a worker's async handlers and hooks share.
+
+Invariant: the loop runs in a thread of its own until it is closed. Neither `SystemExit` in a background task nor
+`loop.stop()` in a handler ends it.
+"""
+
+import asyncio
+import logging
+import threading
+from collections.abc import Awaitable, Callable, Coroutine
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any, TypeVar
+
+MIN_EXECUTOR_THREADS = 32
+"""Lower bound for the size of the executor behind `asyncio.to_thread`. asyncio's default is too small to share."""
+
+T = TypeVar("T")
+
+log = logging.getLogger("quorate.worker")
+
+
+class HandlerLoop:
+    """An event loop that starts on first use. Any thread except the loop's own may call these methods."""
+
+    def __init__(self, executor_threads: int) -> None:
+        self._executor_threads = max(MIN_EXECUTOR_THREADS, executor_threads)
+        self._lock = threading.Lock()
+        self._started: tuple[asyncio.AbstractEventLoop, threading.Thread] | None = None
+        self._closing = False
+        self._tasks: set[asyncio.Task[None]] = set()
+        """Strong references to the running tasks, which asyncio itself references only weakly."""
+
+    def call_soon(self, callback: Callable[[], object]) -> None:
+        self._ensure_started().call_soon_threadsafe(callback)
+
+    def spawn(self, function: Callable[[T], Coroutine[Any, Any, None]], argument: T) -> None:
+        """Run `function(argument)` as an asyncio task."""
+
+        def create_task() -> None:
+            task = asyncio.create_task(function(argument))
+            self._tasks.add(task)
+            task.add_done_callback(self._tasks.discard)
+
+        self.call_soon(create_task)
+
+    def run(self, awaitable: Awaitable[T]) -> T:
+        """Await an object on the loop, with the caller's context variables, and return its result."""
+
+        async def wait() -> T:
+            return await awaitable
+
+        return asyncio.run_coroutine_threadsafe(wait(), self._ensure_started()).result()
+
+    def close(self) -> None:
+        """Cancel the remaining tasks, close the loop and wait for its thread."""
+        if self._started is None:
+            return
+        loop, thread = self._started
+
+        def stop() -> None:
+            self._closing = True
+            loop.stop()
+
+        loop.call_soon_threadsafe(stop)
+        thread.join()
+
+    def _ensure_started(self) -> asyncio.AbstractEventLoop:
+        with self._lock:
+            if self._started is None:
+                loop = asyncio.new_event_loop()
+                loop.set_default_executor(ThreadPoolExecutor(self._executor_threads, "quorate-async"))
+                thread = threading.Thread(target=self._serve, args=(loop,), name="quorate-loop", daemon=True)
+                thread.start()
+                self._started = loop, thread
+            return self._started[0]
+
+    def _serve(self, loop: asyncio.AbstractEventLoop) -> None:
+        asyncio.set_event_loop(loop)
+        with asyncio.Runner(loop_factory=lambda: loop):
+            while not self._closing:
+                try:
+                    loop.run_forever()
+                except (SystemExit, KeyboardInterrupt) as error:
+                    log.warning("An asyncio task raised %s, which the worker ignores", type(error).__name__)

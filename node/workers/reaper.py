@@ -1,0 +1,82 @@
+"""The parent of one worker process, which ensures that nothing the worker started outlives it.
+
+Usage: python -I -S reaper.py PEER_PID PROGRAM [ARGUMENT ...]
+
+The reaper adopts the worker's orphaned descendants, including those that started a session of their own. When the
+worker exits, the peer exits or the peer sends `KILL_SIGNAL`, it kills all of them. It runs no user code, so it reacts
+even if a handler holds the GIL. It is a script that imports little, to keep it at about 3 MiB.
+
+Invariant: the reaper exits only after all its descendants. Its exit code is the worker's, or 128 plus the number of the
+signal that killed the worker.
+"""
+
+import ctypes
+import os
+import signal
+import sys
+
+KILL_SIGNAL = signal.SIGRTMIN
+SIGNAL_EXIT_BASE = 128
+STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT)
+"""The worker starts with these signals blocked, and unblocks them when it can handle them."""
+PR_SET_PDEATHSIG = 1
+PR_SET_CHILD_SUBREAPER = 36
+
+
+def prctl(option: int, value: int) -> None:
+    ctypes.CDLL(None).prctl(option, ctypes.c_ulong(value), 0, 0, 0)
+
+
+def main(peer: int, command: list[str]) -> int:
+    # Blocked signals stay pending, so a signal sent to every process of the service does not end this one.
+    signal.pthread_sigmask(signal.SIG_SETMASK, signal.valid_signals())
+    signal.signal(signal.SIGCHLD, signal.SIG_DFL)
+    prctl(PR_SET_CHILD_SUBREAPER, 1)
+    prctl(PR_SET_PDEATHSIG, KILL_SIGNAL)
+    if os.getppid() != peer:
+        return 0  # The peer exited before prctl() took effect.
+    worker = os.posix_spawn(command[0], command, os.environ, setsigmask=STOP_SIGNALS, setsigdef=signal.valid_signals())
+    code = _wait_for(worker)
+    _kill_descendants()
+    return SIGNAL_EXIT_BASE - code if code < 0 else code
+
+
+def _wait_for(worker: int) -> int:
+    """Collect exited children until the worker is among them, and return its exit code."""
+    while True:
+        if signal.sigwait({signal.SIGCHLD, KILL_SIGNAL}) == KILL_SIGNAL:
+            os.kill(worker, signal.SIGKILL)
+        while (exited := os.waitpid(-1, os.WNOHANG))[0]:
+            if exited[0] == worker:
+                return os.waitstatus_to_exitcode(exited[1])
+
+
+def _kill_descendants() -> None:
+    """Kill one generation at a time. The children of a killed process become children of this process."""
+    while killed := [child for child in _list_children() if _kill(child)]:
+        for child in killed:
+            os.waitpid(child, 0)
+
+
+def _kill(pid: int) -> bool:
+    try:
+        os.kill(pid, signal.SIGKILL)
+    except PermissionError:
+        return False  # The process has changed its user, as `sudo` does.
+    return True
+
+
+def _list_children() -> list[int]:
+    return [int(name) for name in os.listdir("/proc") if name.isdigit() and _read_parent(name) == os.getpid()]
+
+
+def _read_parent(pid: str) -> int | None:
+    try:
+        with open(f"/proc/{pid}/stat", "rb") as file:
+            return int(file.read().rpartition(b")")[2].split()[1])
+    except (OSError, IndexError):
+        return None  # The process has exited or is hidden.
+
+
+if __name__ == "__main__":
+    sys.exit(main(int(sys.argv[1]), sys.argv[2:]))

@@ -1,0 +1,252 @@
+"""The worker's side of the pool, which runs the attempts that the peer sends.
+
+The same class runs in a worker process and, for an embedded peer, in the application's process.
+
+Invariants:
+- Every `RunAttempt` is answered by exactly one `AttemptFinished`.
+- An attempt learns of an expired lease from this host's clock, without a message from the peer.
+- The heartbeat stops while a thread holds the GIL, or while async attempts wait for a blocked event loop.
+"""
+
+import contextvars
+import inspect
+import itertools
+import logging
+import os
+import threading
+import time
+from collections.abc import Callable
+from concurrent.futures import Future
+from typing import NamedTuple
+
+import msgspec
+
+from quorate.consensus.protocol.commands import Refused, Unknown
+from quorate.consensus.protocol.handler_rpc import RPC_TIMEOUT_S, RpcRequest, RpcResponse
+from quorate.node.handlers.context import Context, set_current
+from quorate.node.handlers.registry import HandlerModuleError, HandlerRegistry
+from quorate.node.handlers.signals import LeaseSignal
+from quorate.node.workers.event_loop import HandlerLoop
+from quorate.node.workers.invocation import invoke_async_handler, invoke_handler, log_failure
+from quorate.node.workers.ipc import (
+    AttemptFinished,
+    FromWorker,
+    HandlerRequest,
+    HandlerResponse,
+    LogFailure,
+    RunAttempt,
+    SetThreadLimit,
+    SignalAttempt,
+    StopWorker,
+    ToWorker,
+    WorkerSettings,
+)
+from quorate.node.workers.shared_state import SharedState
+from quorate.node.workers.thread_pool import ThreadPool
+from quorate.scheduling.model.handler import Handler
+from quorate.scheduling.model.hooks import Hook
+from quorate.scheduling.model.task import Attempt, AttemptOutcome, Failed, Returned, TaskError
+
+HEARTBEAT_S = 0.2
+RPC_GRACE_S = 2.0
+"""Seconds that a handler keeps waiting after its request's timeout, so that the peer can report the timeout itself."""
+
+Send = Callable[[FromWorker, bool], None]
+"""Sends a message to the peer from any thread. If the flag is true, the message may wait briefly to join a batch."""
+
+log = logging.getLogger("quorate.worker")
+
+
+class ActiveAttempt(NamedTuple):
+    slot: int
+    attempt: Attempt
+    handler: Handler
+    context: Context
+
+
+class AttemptChannel:
+    """The `RpcChannel` of one attempt."""
+
+    def __init__(self, runner: "AttemptRunner", attempt: Attempt) -> None:
+        self._runner = runner
+        self._attempt = attempt
+
+    def call(self, request: RpcRequest) -> RpcResponse:
+        return self._runner.call_peer(self._attempt, request)
+
+
+class AttemptRunner:
+    def __init__(
+        self, registry: HandlerRegistry, settings: WorkerSettings, state: SharedState, send: Send, *, isolated: bool
+    ) -> None:
+        """Create a runner. If it is `isolated`, synchronous handlers run on the thread that calls `serve`."""
+        self.signalled = False
+        """Whether the process received SIGTERM or SIGINT, which has probably also ended the handlers' subprocesses."""
+        self._registry = registry
+        self._settings = settings
+        self._state = state
+        self._send = send
+        self._isolated = isolated
+        self._pid = os.getpid()
+        self._threads = ThreadPool(self._run, settings.min_threads, start_threads=not isolated)
+        self._loop = HandlerLoop(settings.max_threads)
+        self._active: dict[int, ActiveAttempt] = {}
+        self._async_slots: set[int] = set()
+        self._beat_pending = False
+        self._requests: dict[int, Future[RpcResponse]] = {}
+        self._request_numbers = itertools.count()
+        self._stopped = threading.Event()
+
+    # --- Startup and shutdown ---
+
+    def start(self) -> None:
+        """Run the start hooks and start the heartbeat. Raises HandlerModuleError if a hook fails."""
+        for hook in self._registry.hooks.on_worker_start:
+            try:
+                self._run_hook(hook)
+            except (Exception, SystemExit) as error:
+                log.exception("The start hook %s failed", hook.name)
+                self._loop.close()
+                raise HandlerModuleError(
+                    f"the start hook {hook.name} failed: {type(error).__name__}: {error}"
+                ) from error
+        threading.Thread(target=self._monitor, name="quorate-monitor", daemon=True).start()
+
+    def serve(self) -> None:
+        """Block until the peer sends `StopWorker`, then run the stop hooks."""
+        if self._isolated:
+            self._threads.serve()
+        self._stopped.wait()
+        for hook in reversed(self._registry.hooks.on_worker_stop):
+            try:
+                self._run_hook(hook)
+            except (Exception, SystemExit):
+                log.exception("The stop hook %s failed", hook.name)
+        self._loop.close()
+
+    def _run_hook(self, hook: Hook) -> None:
+        result = hook()
+        if inspect.isawaitable(result):
+            self._loop.run(result)
+
+    # --- Messages from the peer ---
+
+    def receive(self, message: ToWorker) -> None:
+        """Handle a message without blocking. Only one thread may call this method."""
+        match message:
+            case RunAttempt(slot, attempt):
+                self._accept(slot, attempt)
+            case SetThreadLimit(limit):
+                self._threads.set_limit(limit)
+            case SignalAttempt(slot, cancelled, lost) if active := self._active.get(slot):
+                if cancelled:
+                    active.context.cancelled.set(cancelled)
+                if lost:
+                    active.context.lost.set("lost")
+            case HandlerResponse(number, response) if future := self._requests.pop(number, None):
+                future.set_result(response)
+            case LogFailure(attempt, error):
+                context = Context(attempt, self._settings.staging)
+                variables = contextvars.Context()
+                variables.run(set_current, context)
+                # The application's log handlers may block.
+                threading.Thread(target=variables.run, args=(log_failure, context, error), daemon=True).start()
+            case StopWorker():
+                self._threads.close()
+                self._stopped.set()
+
+    def _accept(self, slot: int, attempt: Attempt) -> None:
+        handler = self._registry.get(attempt.handler, attempt.version)
+        if handler is None:
+            # This worker imported other code than the worker whose handlers the peer advertises.
+            self._send(AttemptFinished(slot, Returned(f"the worker has no handler {attempt.handler}")), True)
+            return
+        context = Context(attempt, self._settings.staging)
+        context.channel = AttemptChannel(self, attempt)
+        context.hooks = self._registry.hooks
+        if attempt.fence:  # An attempt without a fencing token started without a lease.
+            context.lost = LeaseSignal(context.notifier, self._state.lease_remaining_s)
+        active = self._active[slot] = ActiveAttempt(slot, attempt, handler, context)
+        if handler.is_async:
+            self._async_slots.add(slot)
+            self._loop.spawn(self._run_async, active)
+        else:
+            self._threads.put(active, max(0, attempt.priority))
+
+    # --- Attempts ---
+
+    def _run(self, active: ActiveAttempt) -> None:
+        slot, attempt, handler, context = active
+        if not self._begin(active):
+            return
+        cpu_s = time.thread_time()
+        # Context variables that a handler sets must not be visible to the next attempt on this thread.
+        outcome = contextvars.copy_context().run(
+            invoke_handler, handler, attempt, context, self._settings.result_max_bytes, self._loop.run
+        )
+        ran_ms, cpu_ms = (time.monotonic() - context.started_at) * 1000, (time.thread_time() - cpu_s) * 1000
+        self._finish(AttemptFinished(slot, self._excuse(outcome), ran_ms, cpu_ms), self._threads.has_queued)
+
+    async def _run_async(self, active: ActiveAttempt) -> None:
+        slot, attempt, handler, context = active
+        if self._begin(active):
+            outcome = await invoke_async_handler(handler, attempt, context, self._settings.result_max_bytes)
+            self._finish(AttemptFinished(slot, self._excuse(outcome)), len(self._async_slots) > 1)
+
+    def _begin(self, active: ActiveAttempt) -> bool:
+        """Start an attempt, or return it to the peer if it was revoked or stopped while it was queued."""
+        reason = active.context.stop_reason or ("" if self._state.begin(active.slot) else "no_free_thread")
+        if reason:
+            self._finish(AttemptFinished(active.slot, Returned(reason)), True)
+            return False
+        active.context.started_at = time.monotonic()
+        return True
+
+    def _excuse(self, outcome: AttemptOutcome) -> AttemptOutcome:
+        """Requeue an attempt instead of failing it if a shutdown signal may have caused the failure."""
+        return Returned("draining") if self.signalled and isinstance(outcome, Failed) else outcome
+
+    def _finish(self, message: AttemptFinished, batch: bool) -> None:
+        if os.getpid() != self._pid:
+            os._exit(0)  # The handler called `os.fork()` and returned in the child as well.
+        del self._active[message.slot]
+        self._async_slots.discard(message.slot)
+        try:
+            self._send(message, batch)
+        except (msgspec.EncodeError, OverflowError, TypeError, UnicodeError) as error:
+            problem = TaskError("ResultNotSerializable", f"cannot send the attempt's outcome: {type(error).__name__}")
+            self._send(AttemptFinished(message.slot, Failed(problem)), batch)
+
+    def call_peer(self, attempt: Attempt, request: RpcRequest) -> RpcResponse:
+        """Send a handler's request to the peer and wait for the response."""
+        if os.getpid() != self._pid:
+            return Refused("forked", "the context cannot reach the cluster from a forked process; use it in the parent")
+        number, response = next(self._request_numbers), Future[RpcResponse]()
+        self._requests[number] = response
+        self._send(HandlerRequest(number, attempt.task, attempt.fence, request), False)
+        try:
+            return response.result(RPC_TIMEOUT_S + RPC_GRACE_S)
+        except TimeoutError:
+            self._requests.pop(number, None)
+            return Unknown("the peer did not respond in time to the handler's request, which may still be applied")
+
+    # --- Heartbeat and lease ---
+
+    def _monitor(self) -> None:
+        while True:
+            remaining_s = self._state.lease_remaining_s()
+            if remaining_s <= 0:
+                for active in list(self._active.values()):
+                    if active.attempt.fence:
+                        active.context.lost.set("lost")
+            if not self._async_slots:
+                self._state.beat()
+            elif not self._beat_pending:
+                self._beat_pending = True
+                self._loop.call_soon(self._beat_on_loop)
+            if self._stopped.wait(remaining_s if 0 < remaining_s < HEARTBEAT_S else HEARTBEAT_S):
+                return
+
+    def _beat_on_loop(self) -> None:
+        self._beat_pending = False
+        self._state.beat()

@@ -1,0 +1,71 @@
+"""Memory that a peer and one worker share.
+
+It holds the facts that must be readable when the other side has crashed, is frozen or holds the GIL, and therefore
+cannot answer a message.
+
+Invariants:
+- Each field has one writer while its attempt is with the worker.
+- If `revoke` succeeds, the attempt never starts. Each side writes its own field before it reads the other side's, so
+  at least one of them sees the conflict.
+"""
+
+import mmap
+import os
+import time
+
+from quorate.node.system.clock import BOOT_CLOCK
+
+SLOTS = 16_384
+"""The number of attempts that one worker can hold. Pages that are never used take no memory."""
+_HEARTBEAT, _LEASE, _FIRST_SLOT = 0, 1, 2
+_SIZE_BYTES = 8 * (_FIRST_SLOT + 2 * SLOTS)
+
+
+def create_memory_file() -> int:
+    """Return the descriptor of a new anonymous file for a `SharedState`."""
+    fd = os.memfd_create("quorate-worker")
+    os.ftruncate(fd, _SIZE_BYTES)
+    return fd
+
+
+class SharedState:
+    def __init__(self, fd: int = -1) -> None:
+        """Map a file from `create_memory_file`, or anonymous memory for a worker in this process."""
+        self._values = memoryview(mmap.mmap(fd, _SIZE_BYTES)).cast("d")
+
+    # --- Written by the worker ---
+
+    def beat(self) -> None:
+        self._values[_HEARTBEAT] += 1
+
+    @property
+    def heartbeats(self) -> float:
+        return self._values[_HEARTBEAT]
+
+    def begin(self, slot: int) -> bool:
+        """Record that an attempt starts now. Return False if the peer has revoked it."""
+        self._values[_FIRST_SLOT + 2 * slot] = time.monotonic()
+        return not self._values[_FIRST_SLOT + 2 * slot + 1]
+
+    def started_at(self, slot: int) -> float:
+        """Return the monotonic time at which an attempt started, or 0 if it has not started."""
+        return self._values[_FIRST_SLOT + 2 * slot]
+
+    # --- Written by the peer ---
+
+    def reset(self, slot: int) -> None:
+        self._values[_FIRST_SLOT + 2 * slot] = self._values[_FIRST_SLOT + 2 * slot + 1] = 0.0
+
+    def revoke(self, slot: int) -> bool:
+        """Prevent an attempt from starting. Return False if it may have started."""
+        if self.started_at(slot):
+            return False
+        self._values[_FIRST_SLOT + 2 * slot + 1] = 1.0
+        return not self.started_at(slot)
+
+    def set_lease(self, valid_until: float) -> None:
+        """Publish the time, on the host's boot clock, until which the peer can rely on its lease."""
+        self._values[_LEASE] = valid_until
+
+    def lease_remaining_s(self) -> float:
+        return self._values[_LEASE] - BOOT_CLOCK.monotonic()

@@ -1,0 +1,343 @@
+"""Start, replace and stop a peer's workers.
+
+A shared worker runs many attempts at once. An isolated worker runs one attempt at a time. Both are the same program.
+
+Invariants:
+- There is always one shared worker that serves or is starting, except while the peer waits to retry a failed start.
+- A worker process that crashes, stops responding or ignores a timeout is replaced.
+- The number of workers is bounded.
+"""
+
+import asyncio
+import sys
+import time
+from typing import Protocol
+
+import structlog
+
+from quorate.node.handlers.registry import HandlerManifest, HandlerModuleError, HandlerRegistry, HandlerSources
+from quorate.node.system.host import process_memory_bytes
+from quorate.node.workers.ipc import (
+    AttemptFinished,
+    FromWorker,
+    HandlerRequest,
+    InitWorker,
+    WorkerFailed,
+    WorkerReady,
+    WorkerSettings,
+)
+from quorate.node.workers.worker import STALL_S, LocalWorker, ProcessWorker, Worker
+
+KILL_AFTER_S = 1.0
+"""Time that a handler has to react to a timeout or, in an isolated worker, to any request to stop."""
+SHARED_KILL_AFTER_S = 5.0
+"""Time that the other attempts of a worker have to finish after one attempt has ignored its timeout."""
+IDLE_TIMEOUT_S = 30.0
+"""Workers beyond the first are stopped after being idle for this long."""
+STOP_TIMEOUT_S = 10.0
+"""Time allowed for the stop hooks of a worker that is replaced or no longer needed."""
+START_TIMEOUT_S = 60.0
+"""Minimum time allowed for a worker to start. The first worker has no limit, and a slow one extends this limit."""
+RESTART_DELAY_S = (0.25, 10.0)
+"""The first and the longest delay before a failed start is retried."""
+MAX_ABANDONED_THREADS = 8
+"""An in-process worker accepts no attempts while more handlers than this keep running after their timeout."""
+
+log = structlog.get_logger("quorate.workers")
+
+
+class SupervisorListener(Protocol):
+    def on_finished(self, worker: Worker, message: AttemptFinished) -> None: ...
+
+    def on_request(self, worker: Worker, message: HandlerRequest) -> None: ...
+
+    def on_worker_lost(self, worker: Worker, description: str) -> None:
+        """Resolve the attempts of a worker that has exited."""
+
+    def on_workers_changed(self) -> None:
+        """Assign waiting attempts, because a worker may have become available."""
+
+    def on_manifest(self, manifest: HandlerManifest) -> None: ...
+
+
+class WorkerSupervisor:
+    def __init__(
+        self,
+        sources: HandlerSources,
+        local_registry: HandlerRegistry | None,
+        settings: WorkerSettings,
+        listener: SupervisorListener,
+    ) -> None:
+        """Create a supervisor. With a `local_registry`, the shared worker runs in this process."""
+        self.workers: list[Worker] = []
+        self.manifest = HandlerManifest()
+        self._sources = sources
+        self._local_registry = local_registry
+        self._settings = settings
+        self._listener = listener
+        self._max_shared = settings.max_processes if local_registry is None else 1
+        self._lease_until = float("-inf")
+        self._started = asyncio.Event()
+        self._start_timeout_s = float("inf")
+        self._start_problem = ""
+        self._restart_delay_s = 0.0
+        self._restart_at = 0.0
+        self._served_at = time.monotonic()
+        """The last time at which a shared worker was serving."""
+        self._stopping = False
+        self._all_exited = asyncio.Event()
+
+    async def start(self) -> None:
+        """Start the first worker and wait until it is ready. Raises HandlerModuleError."""
+        began = time.monotonic()
+        self._spawn(isolated=False)
+        await self._started.wait()
+        if self._start_problem:
+            raise HandlerModuleError(self._start_problem)
+        self._start_timeout_s = max(START_TIMEOUT_S, 3 * (time.monotonic() - began))
+
+    def stop_replacing(self) -> None:
+        """Start no more workers, because the peer is shutting down."""
+        self._stopping = True
+
+    async def stop(self, timeout_s: float) -> None:
+        """Stop all workers. Kill those that still run a handler, or whose stop hooks take longer than `timeout_s`."""
+        self.stop_replacing()
+        for worker in self.workers:
+            if worker.is_process and (worker.jobs or worker.abandoned or not worker.ready):
+                worker.kill("the peer is stopping")
+            elif worker.stop_deadline is None:
+                worker.stop(time.monotonic() + timeout_s)
+        await self._wait_for_exits(timeout_s)
+        for worker in self.workers:
+            self._kill(worker, "its stop hooks did not finish in time")
+        await self._wait_for_exits(KILL_AFTER_S)
+
+    async def _wait_for_exits(self, timeout_s: float) -> None:
+        if self.workers:
+            self._all_exited.clear()
+            await wait_for_event(self._all_exited, timeout_s)
+
+    def set_lease(self, valid_until: float) -> None:
+        self._lease_until = valid_until
+        for worker in self.workers:
+            worker.state.set_lease(valid_until)
+
+    # --- Capacity ---
+
+    @property
+    def problem(self) -> str:
+        """The reason why the peer cannot run tasks, or "" if it can."""
+        for worker in self.workers:
+            if not worker.is_process and len(worker.abandoned) > MAX_ABANDONED_THREADS:
+                return f"{len(worker.abandoned)} handlers are still running after their timeout"
+            if worker.serving and not worker.isolated:
+                return ""
+        if self._start_problem:
+            return f"a worker failed to start: {self._start_problem}"
+        waited_s = time.monotonic() - self._served_at
+        return f"no worker has been available for {waited_s:.0f} s" if waited_s > self._settings.unresponsive_s else ""
+
+    def serving(self, *, isolated: bool) -> list[Worker]:
+        return [worker for worker in self.workers if worker.serving and worker.isolated == isolated]
+
+    @property
+    def can_grow(self) -> bool:
+        """Whether another shared worker is starting or could be started."""
+        return not self._start_problem and len(self.serving(isolated=False)) < self._max_shared
+
+    def request_isolated(self, count: int) -> None:
+        """Start workers for `count` attempts that wait for an isolated worker, but at most one per core at a time."""
+        for _ in range(min(count, self._settings.max_processes) - self._count_starting(isolated=True)):
+            self._spawn(isolated=True)
+
+    def _scale_shared(self, waiting: int) -> None:
+        """Ensure one shared worker, and add more while all are CPU-bound and have attempts to share."""
+        serving = self.serving(isolated=False)
+        excess = waiting + sum([max(0, len(worker.jobs) - 1) for worker in serving])
+        if not serving:
+            wanted = 1
+        elif all(worker.saturated for worker in serving):
+            wanted = min(excess, len(serving), self._max_shared - len(serving))
+        else:
+            wanted = 0
+        for _ in range(wanted - self._count_starting(isolated=False)):
+            self._spawn(isolated=False)
+
+    def _count_starting(self, *, isolated: bool) -> int:
+        return sum([not worker.ready and worker.isolated == isolated for worker in self.workers])
+
+    def _spawn(self, *, isolated: bool) -> None:
+        if self._stopping or time.monotonic() < self._restart_at or len(self.workers) >= self._settings.max_workers:
+            return
+        worker: Worker
+        if self._local_registry is not None and not isolated:
+            worker = LocalWorker(self._local_registry, self._settings, self)
+        else:
+            import_path = [str(entry) for entry in sys.path]
+            try:
+                worker = ProcessWorker(InitWorker(import_path, self._sources, self._settings, isolated), self)
+            except OSError as error:
+                self._on_start_failed(f"cannot start a worker process: {error}")
+                return
+        worker.state.set_lease(self._lease_until)
+        self.workers.append(worker)
+
+    # --- Health ---
+
+    def check(self, now: float, elapsed_s: float, waiting_for_core: int) -> None:
+        """Replace unhealthy workers, and adapt the number of workers to the load. The pool calls this periodically."""
+        for worker in self.workers:
+            if worker.is_process and not worker.kill_reason:
+                self._check_process(worker, now, elapsed_s)
+        shared = self.serving(isolated=False)
+        if shared:
+            self._served_at = now
+        for worker in (*shared[1:], *self.serving(isolated=True)):
+            if not worker.jobs and now - worker.active_at >= IDLE_TIMEOUT_S:
+                worker.retired = True
+        self._scale_shared(waiting_for_core)
+
+    def _check_process(self, worker: Worker, now: float, elapsed_s: float) -> None:
+        if not worker.ready:
+            if now - worker.created_at > self._start_timeout_s:
+                worker.kill(f"it did not start within {self._start_timeout_s:.0f} s")
+        elif worker.stop_deadline is not None:
+            if now >= worker.stop_deadline:
+                self._kill(worker, "its stop hooks did not finish in time")
+        else:
+            worker.sample(now, elapsed_s)
+            self._check_memory(worker)
+            reason = self._check_ignored_stop(worker, now) or self._check_heartbeat(worker)
+            if reason:
+                self._kill(worker, reason)
+            elif worker.retired and not worker.jobs and not worker.abandoned:
+                worker.stop(now + STOP_TIMEOUT_S)
+
+    def _check_ignored_stop(self, worker: Worker, now: float) -> str:
+        """Return a reason to kill the worker if a handler keeps running although it should have stopped."""
+        if worker.isolated and any(now - job.stopped_at >= KILL_AFTER_S for job in worker.jobs.values()):
+            return "its handler ignored a request to stop"
+        if not worker.abandoned:
+            return ""
+        job, abandoned_at = min(worker.abandoned.values(), key=lambda entry: entry[1])
+        overdue_s = now - abandoned_at - KILL_AFTER_S
+        if overdue_s < 0:
+            return ""
+        worker.retired = True
+        must_kill = overdue_s >= SHARED_KILL_AFTER_S or not worker.jobs
+        return f"task {job.attempt.task} ignored its timeout" if must_kill else ""
+
+    def _check_heartbeat(self, worker: Worker) -> str:
+        """Return a reason to kill the worker if it has been unresponsive for too long.
+
+        An attempt that runs alone delays no other attempt, so it may hold the GIL until it times out or is cancelled.
+        """
+        if worker.silent_s < self._settings.unresponsive_s:
+            return ""
+        running = worker.running_jobs
+        if len(running) == 1 and not running[0].stop_reason:
+            return ""
+        return f"it did not respond for {worker.silent_s:.0f} s"
+
+    def _check_memory(self, worker: Worker) -> None:
+        limit = self._settings.recycle_above_bytes
+        # A worker that exceeds the limit from the start must still run attempts.
+        if limit is not None and worker.is_process and worker.assigned_count and not worker.retired:
+            used = process_memory_bytes(worker.pid)
+            if used > limit:
+                self._retire(worker, f"it uses {used:,} bytes of memory")
+
+    def recycle_if_used_up(self, worker: Worker) -> None:
+        if worker.is_process and worker.assigned_count == self._settings.recycle_after_tasks:
+            self._retire(worker, f"it has run {worker.assigned_count:,} attempts")
+
+    def _retire(self, worker: Worker, reason: str) -> None:
+        if not worker.retired:
+            worker.retired = True
+            log.info("worker_recycled", pid=worker.pid, reason=reason)
+
+    def _kill(self, worker: Worker, reason: str) -> None:
+        if not worker.kill_reason:
+            log.warning("worker_killed", pid=worker.pid, reason=reason)
+            worker.kill(reason)
+
+    def kill_if_stalled(self, worker: Worker) -> bool:
+        """Kill a worker in which one attempt may be keeping the others from running. Return whether it was killed."""
+        if worker.silent_s >= STALL_S / 2 and len(worker.running_jobs) + len(worker.abandoned) > 1:
+            self._kill(worker, "it did not respond while an attempt reached its timeout")
+        return bool(worker.kill_reason)
+
+    # --- Events from workers ---
+
+    def on_messages(self, worker: Worker, messages: list[FromWorker]) -> None:
+        if messages:
+            worker.silent_s = 0.0
+        for message in messages:
+            if isinstance(message, AttemptFinished):
+                self._listener.on_finished(worker, message)
+            elif isinstance(message, HandlerRequest):
+                self._listener.on_request(worker, message)
+            elif isinstance(message, WorkerReady):
+                self._on_ready(worker, message)
+            elif isinstance(message, WorkerFailed):
+                self._on_start_failed(message.problem)
+                worker.stop_deadline = time.monotonic()  # The worker exits by itself, which is not another failure.
+                worker.kill("it failed to start")
+            else:
+                self._retire(worker, "it received a signal to stop")
+        self._check_memory(worker)
+        self._listener.on_workers_changed()
+
+    def _on_ready(self, worker: Worker, message: WorkerReady) -> None:
+        worker.ready, worker.pid, worker.active_at = True, message.pid, time.monotonic()
+        self._start_problem = ""
+        self._started.set()
+        if worker.isolated and self._local_registry is not None:
+            return  # This worker has only the handlers that cannot run in the application's process.
+        if message.manifest != self.manifest:
+            for other in self.workers:
+                if other.ready and other is not worker:
+                    self._retire(other, "the handler modules have changed")
+            self.manifest = message.manifest
+            self._listener.on_manifest(self.manifest)
+
+    def on_exit(self, worker: Worker, description: str) -> None:
+        self.workers.remove(worker)
+        if not self.workers:
+            self._all_exited.set()
+        if worker.stop_deadline is None and not self._stopping:
+            if not worker.ready or (not worker.assigned_count and self._restart_delay_s):
+                self._on_start_failed(f"the worker process {description} during startup")
+            elif not worker.kill_reason:
+                log.warning("worker_died", pid=worker.pid, reason=f"the worker process {description}")
+                # A second worker that dies before it has run anything counts as a failed start.
+                self._restart_delay_s = 0.0 if worker.assigned_count else RESTART_DELAY_S[0]
+        self._listener.on_worker_lost(worker, description)
+        if self._started.is_set():
+            self._scale_shared(0)
+        self._listener.on_workers_changed()
+
+    def on_attempt_finished(self) -> None:
+        """Record that workers can run attempts, which resets the delay between failed starts."""
+        if not self._start_problem:
+            self._restart_delay_s = 0.0
+
+    def _on_start_failed(self, problem: str) -> None:
+        first_s, longest_s = RESTART_DELAY_S
+        self._start_problem = problem
+        self._restart_delay_s = min(longest_s, max(first_s, 2 * self._restart_delay_s))
+        self._restart_at = time.monotonic() + self._restart_delay_s
+        if self._started.is_set():
+            log.error("worker_start_failed", problem=problem, retry_in_s=self._restart_delay_s)
+        self._started.set()
+
+
+async def wait_for_event(event: asyncio.Event, timeout_s: float) -> bool:
+    """Wait for an event, and return whether it was set in time."""
+    try:
+        async with asyncio.timeout(timeout_s):
+            await event.wait()
+    except TimeoutError:
+        return False
+    return True

@@ -1,0 +1,409 @@
+"""The peer's handle on one worker: the attempts that it holds and the connection to it.
+
+Invariants:
+- All methods run on the event-loop thread and never block.
+- The listener learns of a worker's exit exactly once, after its last message.
+"""
+
+import asyncio
+import contextlib
+import os
+import signal
+import site
+import socket
+import subprocess
+import sys
+import threading
+import time
+from abc import ABC, abstractmethod
+from pathlib import Path
+from typing import Protocol, cast
+
+import msgspec
+
+import quorate
+from quorate.node.handlers.registry import HandlerModuleError, HandlerRegistry
+from quorate.node.system.host import process_cpu_s
+from quorate.node.workers import reaper
+from quorate.node.workers.ipc import (
+    FrameReader,
+    FromWorker,
+    InitWorker,
+    RunAttempt,
+    SetThreadLimit,
+    StopWorker,
+    ToWorker,
+    WorkerFailed,
+    WorkerReady,
+    WorkerSettings,
+    encode_frame,
+)
+from quorate.node.workers.output import install_record_factory
+from quorate.node.workers.runner import AttemptRunner
+from quorate.node.workers.shared_state import SLOTS, SharedState, create_memory_file
+from quorate.scheduling.model.task import Attempt, TaskId
+
+STALL_S = 1.0
+"""A worker without a heartbeat for this long receives no attempts until it responds again."""
+SATURATED_CPU = 0.5
+"""A worker that uses this share of a core is limited by the GIL. It is below 1 because the host may be busy too."""
+CPU_SAMPLE_S = 0.04
+SEND_BUFFER_BYTES = 4 * 1024 * 1024
+"""A worker receives no further attempts while this much data waits to be sent to it."""
+EXIT_POLL_S = 0.005
+
+
+class WorkerJob:
+    """An attempt, from the time the pool receives it until its outcome is reported."""
+
+    __slots__ = (
+        "attempt",
+        "cancelled",
+        "is_async",
+        "isolated",
+        "lost",
+        "may_need_core",
+        "queued_at",
+        "slot",
+        "stopped_at",
+        "worker",
+    )
+
+    def __init__(self, attempt: Attempt, *, is_async: bool, isolated: bool, may_need_core: bool) -> None:
+        self.attempt = attempt
+        self.is_async = is_async
+        self.isolated = isolated
+        """Whether the attempt must have a worker process to itself."""
+        self.may_need_core = may_need_core
+        """Whether the attempt is known or presumed to be CPU-bound."""
+        self.queued_at = time.monotonic()
+        self.worker: Worker | None = None
+        self.slot = 0
+        self.cancelled = ""
+        self.lost = False
+        self.stopped_at = float("inf")
+        """The monotonic time at which the attempt was asked to stop."""
+
+    @property
+    def key(self) -> tuple[TaskId, int]:
+        return self.attempt.task, self.attempt.fence
+
+    @property
+    def needs_thread(self) -> bool:
+        """Whether the attempt counts toward `workers.max`."""
+        return self.isolated or not self.is_async
+
+    @property
+    def started_at(self) -> float:
+        """The monotonic time at which the handler started, or 0 if it has not started."""
+        return 0.0 if self.worker is None else self.worker.state.started_at(self.slot)
+
+    @property
+    def stop_reason(self) -> str:
+        return self.cancelled or ("lost" if self.lost and self.attempt.on_partition == "stop" else "")
+
+
+class WorkerListener(Protocol):
+    def on_messages(self, worker: "Worker", messages: list[FromWorker]) -> None: ...
+
+    def on_exit(self, worker: "Worker", description: str) -> None:
+        """Handle the end of a worker. `description` continues a sentence that begins with "the worker process"."""
+
+
+class Worker(ABC):
+    """A worker is starting until it is `ready`, and serves attempts until it is `retired`."""
+
+    is_process: bool
+
+    def __init__(self, state: SharedState, listener: WorkerListener, *, isolated: bool) -> None:
+        self.state = state
+        self.isolated = isolated
+        self.pid = 0
+        self.ready = False
+        self.retired = False
+        """Whether the worker receives no more attempts, and stops when it has finished the ones that it holds."""
+        self.kill_reason = ""
+        self.created_at = self.active_at = time.monotonic()
+        """`active_at` is the last time at which the worker became ready or held an attempt."""
+        self.stop_deadline: float | None = None
+        self.jobs: dict[int, WorkerJob] = {}
+        """The queued and running attempts, by slot."""
+        self.abandoned: dict[int, tuple[WorkerJob, float]] = {}
+        """Attempts that were reported as ended while their handlers kept running, and the time of the report."""
+        self.assigned_count = 0
+        self.thread_jobs = 0
+        """The number of `jobs` that need a thread."""
+        self.thread_limit = 0
+        """This worker's share of `workers.max`. It never exceeds `thread_jobs`."""
+        self.core_jobs = 0
+        """The number of `jobs` that may need a core."""
+        self.silent_s = 0.0
+        self.saturated = False
+        self.cpu_window = (0.0, 0.0)
+        """The monotonic times between which `saturated` was measured."""
+        self._listener = listener
+        self._loop = asyncio.get_running_loop()
+        self._free_slots: list[int] = []
+        self._next_slot = 0
+        self._outbox: list[ToWorker] = []
+        self._sent_limit = 1
+        self._heartbeats = 0.0
+        self._cpu_s = 0.0
+
+    @property
+    def serving(self) -> bool:
+        return self.ready and not self.retired and self.silent_s < STALL_S
+
+    @property
+    def has_room(self) -> bool:
+        return bool(self._free_slots) or self._next_slot < SLOTS
+
+    @property
+    def running_jobs(self) -> list[WorkerJob]:
+        return [job for job in self.jobs.values() if job.started_at]
+
+    # --- Attempts ---
+
+    def assign(self, job: WorkerJob) -> None:
+        if not self._free_slots:
+            self._free_slots.append(self._next_slot)
+            self._next_slot += 1
+        job.worker, job.slot = self, self._free_slots.pop()
+        self.state.reset(job.slot)
+        self.jobs[job.slot] = job
+        self.assigned_count += 1
+        self.thread_jobs += job.needs_thread
+        self.core_jobs += job.may_need_core
+        self.send(RunAttempt(job.slot, job.attempt))
+
+    def detach(self, job: WorkerJob) -> None:
+        """Stop tracking an attempt. Its slot stays in use until the worker reports on it."""
+        del self.jobs[job.slot]
+        job.worker = None
+        self.thread_jobs -= job.needs_thread
+        self.core_jobs -= job.may_need_core
+        self.thread_limit = min(self.thread_limit, self.thread_jobs)
+        self.active_at = time.monotonic()
+
+    def release_slot(self, slot: int) -> WorkerJob | None:
+        """Free a slot that the worker has reported on. Return its attempt, unless that was detached earlier."""
+        self._free_slots.append(slot)
+        self.abandoned.pop(slot, None)
+        job = self.jobs.get(slot)
+        if job is not None:
+            self.detach(job)
+        return job
+
+    # --- Messages ---
+
+    def send(self, message: ToWorker) -> None:
+        """Add a message to the batch that the next `flush` sends."""
+        self._outbox.append(message)
+
+    def flush(self) -> None:
+        # An abandoned handler keeps its thread, so the worker needs another one in its place.
+        limit = self.thread_limit + sum([not job.is_async for job, _ in self.abandoned.values()])
+        # A limit that is too high has no effect while the worker has no more attempts than it may run.
+        if limit > self._sent_limit or (limit < self._sent_limit and self.thread_jobs > self.thread_limit):
+            self._sent_limit = limit
+            self._outbox.insert(0, SetThreadLimit(limit))
+        if self._outbox:
+            messages, self._outbox = self._outbox, []
+            self._transmit(messages)
+
+    @abstractmethod
+    def _transmit(self, messages: list[ToWorker]) -> None: ...
+
+    # --- Health and shutdown ---
+
+    def sample(self, now: float, elapsed_s: float) -> None:
+        """Update `silent_s` and `saturated`. `elapsed_s` is how long the peer has been running since the last call."""
+        heartbeats = self.state.heartbeats
+        self.silent_s = self.silent_s + elapsed_s if heartbeats == self._heartbeats else 0.0
+        self._heartbeats = heartbeats
+        since = self.cpu_window[1]
+        if now - since >= CPU_SAMPLE_S:
+            cpu_s = process_cpu_s(self.pid)
+            self.saturated = cpu_s - self._cpu_s >= SATURATED_CPU * (now - since)
+            self.cpu_window, self._cpu_s = (since, now), cpu_s
+
+    def stop(self, deadline: float) -> None:
+        """Ask the worker to run its stop hooks and exit by `deadline`."""
+        self.retired = True
+        self.stop_deadline = deadline
+        self.send(StopWorker())
+        self.flush()
+
+    def kill(self, reason: str) -> None:
+        """End the worker immediately. `reason` continues the sentence "the worker process was killed because"."""
+        if not self.kill_reason:
+            self.retired = True
+            self.kill_reason = reason
+            self._kill()
+
+    @abstractmethod
+    def _kill(self) -> None: ...
+
+
+class ProcessWorker(Worker, asyncio.Protocol):
+    """A worker in a process of its own."""
+
+    is_process = True
+
+    def __init__(self, init: InitWorker, listener: WorkerListener) -> None:
+        """Start the process. Raises OSError."""
+        with contextlib.ExitStack() as stack, contextlib.ExitStack() as on_error:
+            memory_fd = create_memory_file()
+            stack.callback(os.close, memory_fd)
+            super().__init__(SharedState(memory_fd), listener, isolated=init.isolated)
+            own_end, worker_end = socket.socketpair()
+            stack.enter_context(worker_end)
+            on_error.enter_context(own_end)
+            self._reaper = _spawn(worker_end.fileno(), memory_fd)
+            on_error.pop_all()
+        self._init = init
+        self._reader = FrameReader[FromWorker](msgspec.msgpack.Decoder(FromWorker))
+        self._transport: asyncio.Transport | None = None
+        self._congested = False
+        self._connecting = self._loop.create_task(self._loop.create_unix_connection(lambda: self, sock=own_end))
+
+    @property
+    def has_room(self) -> bool:
+        return not self._congested and super().has_room
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._transport = cast("asyncio.Transport", transport)
+        self._transport.set_write_buffer_limits(SEND_BUFFER_BYTES)
+        self._transport.write(encode_frame(self._init))
+
+    def pause_writing(self) -> None:
+        self._congested = True
+
+    def resume_writing(self) -> None:
+        self._congested = False
+        self._listener.on_messages(self, [])
+
+    def data_received(self, data: bytes) -> None:
+        try:
+            messages = self._reader.feed(data)
+        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+            self.kill(f"it sent an invalid message ({error})")
+            assert self._transport is not None
+            self._transport.abort()
+        else:
+            self._listener.on_messages(self, messages)
+
+    def connection_lost(self, exc: Exception | None) -> None:  # noqa: ARG002 - the exit code says more
+        # The reaper keeps the socket open, so the worker and its descendants have normally exited by now.
+        self.retired = True
+        self._transport = None
+        self._kill()
+        self._await_exit()
+
+    def _await_exit(self) -> None:
+        code = self._reaper.poll()
+        if code is None:
+            self._loop.call_later(EXIT_POLL_S, self._await_exit)
+            return
+        if code < 0:
+            # The reaper itself was killed, so the worker's children may remain.
+            with contextlib.suppress(OSError):
+                os.killpg(self._reaper.pid, signal.SIGKILL)
+        description = f"was killed because {self.kill_reason}" if self.kill_reason else _describe_exit(code)
+        self._listener.on_exit(self, description)
+
+    def _transmit(self, messages: list[ToWorker]) -> None:
+        if self._transport is not None and not self._transport.is_closing():
+            self._transport.write(b"".join([encode_frame(message) for message in messages]))
+
+    def _kill(self) -> None:
+        self._reaper.send_signal(reaper.KILL_SIGNAL)
+        self._reaper.send_signal(signal.SIGCONT)
+
+
+class LocalWorker(Worker):
+    """A worker in the peer's own process, which an embedded peer uses by default. Its threads cannot be killed."""
+
+    is_process = False
+
+    def __init__(self, registry: HandlerRegistry, settings: WorkerSettings, listener: WorkerListener) -> None:
+        super().__init__(SharedState(), listener, isolated=False)
+        install_record_factory()
+        self._registry = registry
+        self._runner = AttemptRunner(registry, settings, self.state, self._send_to_peer, isolated=False)
+        self._inbox: list[FromWorker] = []
+        self._drain_scheduled = False
+        self._exited = False
+        threading.Thread(target=self._serve, name="quorate-hooks", daemon=True).start()
+
+    def sample(self, now: float, elapsed_s: float) -> None:
+        """Do nothing, because the peer can neither replace this worker nor add another."""
+
+    def _serve(self) -> None:
+        try:
+            self._runner.start()
+        except HandlerModuleError as error:
+            self._send_to_peer(WorkerFailed(str(error)), False)
+        else:
+            self._send_to_peer(WorkerReady(os.getpid(), self._registry.manifest()), False)
+            self._runner.serve()
+        with contextlib.suppress(RuntimeError):  # The event loop may be closed.
+            self._loop.call_soon_threadsafe(self._exit)
+
+    def _send_to_peer(self, message: FromWorker, _batch: bool) -> None:
+        """Pass a message to the event loop. Several calls in quick succession wake it only once."""
+        self._inbox.append(message)
+        if not self._drain_scheduled:
+            self._drain_scheduled = True
+            with contextlib.suppress(RuntimeError):  # The event loop may be closed.
+                self._loop.call_soon_threadsafe(self._drain)
+
+    def _drain(self) -> None:
+        # The flag is cleared first, so that any later message schedules another call.
+        self._drain_scheduled = False
+        messages = self._inbox[:]
+        del self._inbox[: len(messages)]
+        if not self._exited:
+            self._listener.on_messages(self, messages)
+
+    def _transmit(self, messages: list[ToWorker]) -> None:
+        for message in messages:
+            self._runner.receive(message)
+
+    def _kill(self) -> None:
+        self._runner.receive(StopWorker())
+        self._loop.call_soon(self._exit)
+
+    def _exit(self) -> None:
+        if not self._exited:
+            self._exited = True
+            self._listener.on_exit(self, "stopped")
+
+
+def _spawn(socket_fd: int, memory_fd: int) -> "subprocess.Popen[bytes]":
+    """Start a new interpreter under a reaper. Unlike a fork, it shares no locks, sockets or handlers with the peer."""
+    worker = [sys.executable, "-P", "-m", "quorate.node.workers.child", str(socket_fd), str(memory_fd)]
+    return subprocess.Popen(
+        [sys.executable, "-I", "-S", reaper.__file__, str(os.getpid()), *worker],
+        stdin=subprocess.DEVNULL,
+        pass_fds=(socket_fd, memory_fd),
+        env=_environment(),
+        # Ctrl-C and signals to the peer's process group must not reach the subprocesses of handlers.
+        start_new_session=True,
+    )
+
+
+def _environment() -> dict[str, str]:
+    """Return an environment in which the worker imports this copy of Quorate. `InitWorker` sets the full path."""
+    package_root = Path(quorate.__file__).parent.parent
+    if str(package_root) in site.getsitepackages():
+        return dict(os.environ)
+    paths = filter(None, [str(package_root), os.environ.get("PYTHONPATH")])
+    return {**os.environ, "PYTHONPATH": os.pathsep.join(paths)}
+
+
+def _describe_exit(code: int) -> str:
+    signum = -code if code < 0 else code - reaper.SIGNAL_EXIT_BASE
+    if 0 < signum <= signal.SIGSYS:
+        return f"was killed by {signal.Signals(signum).name}"
+    return f"ended with exit code {code}"
