@@ -168,7 +168,7 @@ class HandlerRegistry:
         for handler in builtin_handlers(sources.http_allow, shell=sources.builtin_shell):
             self.add(handler)
         for module, name in sources.references:
-            definition = getattr(_import_module(module), name, None)
+            definition = getattr((module), name, None)
             if definition is None:
                 raise _load_error(module, f"importing it does not define {name!r}")
             self.add(definition)

@@ -127,6 +127,6 @@ async def test_failed_attempt_is_logged_once_with_its_exception_and_task_but_not
         await harness.wait_until(lambda: "failed" in caplog.text, "the failure is logged")
     (record,) = [record for record in caplog.records if record.name == "quorate.worker"]
     assert (record.levelno, vars(record)["quorate_task"]) == (logging.ERROR, attempt.task)
-    assert record.exc_info is not None
+    assert record.exc_info
     assert type(record.exc_info[1]).__name__ == error
     assert "s3cret" not in caplog.text
