@@ -1,6 +1,7 @@
 """Tests for worker hooks in a simulated cluster."""
 
 import asyncio
+from collections.abc import Iterator
 
 import pytest
 
@@ -70,3 +71,22 @@ def test_failing_stop_hook_is_raised_after_remaining_hooks() -> None:
     with pytest.raises(ZeroDivisionError):
         cluster.close()
     assert calls == ["stop"]
+
+
+def test_attempt_middleware_wraps_handlers_in_virtual_time(cluster: Cluster) -> None:
+    durations: dict[str, int] = {}
+
+    @quorate.attempt_middleware
+    def measure(context: quorate.Context) -> Iterator[None]:
+        started = context.now()
+        yield
+        durations[context.handler] = round((context.now() - started).total_seconds())
+
+    @quorate.task("t.async_sleep")
+    async def sleep() -> None:
+        await asyncio.sleep(7)
+
+    cluster.register(measure, sleep)
+    cluster.run("builtin.sleep", seconds=5)
+    cluster.run(sleep)
+    assert durations == {"builtin.sleep": 5, "t.async_sleep": 7}
