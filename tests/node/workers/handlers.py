@@ -80,6 +80,7 @@ def facts() -> dict[str, Any]:
         "labels": dict(context.labels),
         "results": dict(context.results),
         "remaining": context.deadline.remaining_s,
+        "now": context.now().timestamp(),
         "pid": os.getpid(),
         "schedule": context.schedule,
         "occurrence": context.occurrence.isoformat() if context.occurrence is not None else None,

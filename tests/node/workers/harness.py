@@ -111,6 +111,7 @@ def make_attempt(
     occurrence_ms: int = 0,
     priority: int = 0,
     version: str = "",
+    clock_offset_ms: int | None = None,
     isolated: bool = False,
     fence: int | None = None,
 ) -> Attempt:
@@ -135,6 +136,7 @@ def make_attempt(
         schedule=schedule,
         occurrence_ms=occurrence_ms,
         priority=priority,
+        clock_offset_ms=clock_offset_ms,
     )
 
 

@@ -9,6 +9,7 @@ from quorate.consensus.protocol.commands import Done, Refused, SaveCheckpoint, T
 from quorate.consensus.protocol.handler_rpc import GetValue, RpcRequest, RpcResponse, ValueReply
 from quorate.node.handlers.effects import StagingSettings
 from quorate.node.security.authorization import Permissions
+from quorate.node.system.clock import BOOT_CLOCK
 from quorate.scheduling.model.effects import CustomEvent, PutValue, SavedCheckpoint, checksum_of
 from quorate.scheduling.model.task import Failed, Returned, Succeeded
 from tests.node.workers.harness import error_type, is_alive, pool_harness, value_of
@@ -34,6 +35,15 @@ async def test_handler_in_child_process_sees_its_scheduled_time() -> None:
     async with pool_harness() as harness:
         facts = value_of(await harness.run("t.facts_isolated", schedule="shop/report", occurrence_ms=1_767_225_600_500))
         assert (facts["schedule"], facts["occurrence"]) == ("shop/report", "2026-01-01T00:00:00.500000+00:00")
+
+
+@pytest.mark.parametrize("handler", ["t.facts", "t.facts_isolated"])
+async def test_handler_in_worker_process_sees_cluster_time_instead_of_host_time(handler: str) -> None:
+    cluster_time_s = 4_000_000_000
+    async with pool_harness() as harness:
+        offset_ms = round((cluster_time_s - BOOT_CLOCK.monotonic()) * 1000)
+        facts = value_of(await harness.run(handler, clock_offset_ms=offset_ms))
+        assert facts["now"] == pytest.approx(cluster_time_s, abs=60)
 
 
 async def test_handler_in_child_process_can_submit_tasks() -> None:
