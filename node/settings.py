@@ -6,7 +6,7 @@ Invariant: every key in `limits` and `timeouts` reaches a component, directly or
 import math
 from collections.abc import Iterable, Mapping
 
-from quorate.consensus.protocol.commands import PeerDescriptor
+from quorate.consensus.protocol.commands import MAX_SLOTS, PeerDescriptor
 from quorate.consensus.replica.settings import LeadershipSettings, PeerSettings
 from quorate.node.admin.join_bundle import JoinBundleIssuer
 from quorate.node.config import ClusterConfig, ConfigError
@@ -121,16 +121,17 @@ def peer_descriptor(
     peer_id: str,
     host: HostResources,
     manifest: HandlerManifest,
-    slots: int,
+    threads: int,
     strategies: Iterable[str],
 ) -> PeerDescriptor:
     """Build the information that the peer advertises. `cpu` and `memory` default to the host's resources."""
     peer = config.peer(peer_id)
     resources = {CPU: int(host.cpus * SCALE), MEMORY: host.memory_bytes * SCALE}
     resources |= {name: parse_amount(name, amount) for name, amount in peer.resources.items()}
+    async_slots = min(config.workers.max_async, MAX_SLOTS - threads) if manifest.has_async else 0
     return PeerDescriptor(
         http=f"{config.http_scheme}://{peer.http}",
-        slots=slots,
+        slots=threads + async_slots,
         handlers=manifest.names(),
         region=peer.region,
         capabilities=peer.capabilities,
@@ -140,7 +141,8 @@ def peer_descriptor(
         labels=peer.labels,
         cost=round(peer.cost * SCALE),
         strategies=tuple(sorted(strategies)),
-        threads=slots,
+        threads=threads,
+        async_slots=async_slots,
         versions=manifest.versions(),
     )
 

@@ -15,7 +15,12 @@ from tests.polling import eventually
 pytestmark = pytest.mark.slow
 
 OLD = """
+import asyncio
 import quorate
+
+@quorate.task("shop.wait")
+async def wait():
+    await asyncio.sleep(600)
 
 @quorate.task("shop.mail")
 def mail(to):
@@ -89,6 +94,17 @@ def test_default_placement_spreads_sequential_and_concurrent_tasks(cluster: Live
     tasks = [cluster.submit("a", "builtin.sleep", args={"seconds": 4}) for _ in range(12)]
     concurrent = Counter(cluster.wait_for_task("a", task)["peer"] for task in tasks)
     assert min(concurrent[peer] for peer in cluster.ids) >= 2, concurrent
+
+
+def test_async_backlog_fills_the_async_slots_and_leaves_the_threads_to_sync_tasks(cluster: LiveCluster) -> None:
+    status, _ = cluster.request("a", "POST", "/v1/tasks", {"tasks": [{"handler": "shop.wait"}] * 3_100})
+    assert status == 201
+
+    def running() -> list[int]:
+        return [member["running"] for member in cluster.view("a")["peers"]]
+
+    eventually(lambda: running() == [1_000] * 3, 60.0, "every peer runs 1,000 async attempts")
+    assert [run(cluster, via, "shop.mail", [1])["result"] for via in cluster.ids] == ["old"] * 3
 
 
 def test_task_claimed_for_a_frozen_peer_is_not_lost_with_its_lease(cluster: LiveCluster) -> None:
