@@ -168,10 +168,7 @@ class HandlerRegistry:
         for handler in builtin_handlers(sources.http_allow, shell=sources.builtin_shell):
             self.add(handler)
         for module, name in sources.references:
-            definition = getattr((module), name, None)
-            if definition is None:
-                raise _load_error(module, f"importing it does not define {name!r}")
-            self.add(definition)
+            self.add(_load_reference(module, name))
         for module in sources.modules:
             self.load(module)
 
@@ -233,6 +230,14 @@ def find_reference(definition: Definition) -> tuple[str, str]:
 def _load_error(module: str, problem: str, file: str = "", line: int = 0) -> HandlerModuleError:
     location = f" ({file}, line {line})" if file else ""
     return HandlerModuleError(f"cannot load handler module {module!r}: {problem}{location}")
+
+
+def _load_reference(module: str, name: str) -> Definition:
+    try:
+        definition: Definition = getattr(importlib.import_module(module), name)
+    except (Exception, SystemExit) as error:
+        raise _module_error(module, error) from error
+    return definition
 
 
 def _load_definitions(module: str) -> list[Definition]:
