@@ -66,12 +66,23 @@ class StartupError(Exception):
         self.hint = hint
 
 
-def run(config: ClusterConfig, peer_id: str, logging: LogSettings = DEFAULT_LOGGING, *, bootstrap: bool = False) -> int:
-    """Run a peer until it is signalled or fails, and return the exit code. Raises StartupError."""
+def run(
+    config: ClusterConfig,
+    peer_id: str,
+    logging: LogSettings = DEFAULT_LOGGING,
+    *,
+    bootstrap: bool = False,
+    on_loaded: Callable[[], None] = tune_gc,
+) -> int:
+    """Run a peer until it is signalled or fails, and return the exit code. Raises StartupError.
+
+    `on_loaded` is called after the handlers and the data directory have been loaded, and before the ports are opened.
+    By default, it tunes the garbage collector.
+    """
     _raise_open_file_limit(config, peer_id)
     try:
         with asyncio.Runner(loop_factory=_loop_factory()) as runner:
-            return runner.run(_run(config, peer_id, logging, bootstrap))
+            return runner.run(_run(config, peer_id, logging, bootstrap, on_loaded))
     except DATA_DIRECTORY_ERRORS as error:
         hint = f"The log and snapshots in {config.peer(peer_id).data} were not modified."
         raise StartupError(peer_id, str(error), hint) from error
@@ -92,11 +103,13 @@ def _loop_factory() -> Callable[[], asyncio.AbstractEventLoop]:
     return factory
 
 
-async def _run(config: ClusterConfig, peer_id: str, logging: LogSettings, bootstrap: bool) -> int:
+async def _run(
+    config: ClusterConfig, peer_id: str, logging: LogSettings, bootstrap: bool, on_loaded: Callable[[], None]
+) -> int:
     stop_requested = asyncio.ensure_future(_wait_for_stop_signal())
     await asyncio.sleep(0)  # Let that task install the signal handlers.
     node = Node(config, peer_id, logging=logging, bootstrap=bootstrap)
-    starting = asyncio.ensure_future(node.start(tune_gc))
+    starting = asyncio.ensure_future(node.start(on_loaded))
     await asyncio.wait([starting, stop_requested], return_when=FIRST_COMPLETED)
     if stop_requested.done() and starting.cancel():
         await asyncio.wait([starting])

@@ -97,6 +97,7 @@ class ProcessLauncher(Mapping[str, ChildProcess]):
         env: Mapping[str, str] | None = None,
         cwd: Path | None = None,
         interactive: bool = False,
+        pass_fds: Sequence[int] = (),
     ) -> subprocess.Popen[bytes]:
         """Start a child process in its own Unix session, so that Ctrl-C in the terminal does not reach it.
 
@@ -106,6 +107,7 @@ class ProcessLauncher(Mapping[str, ChildProcess]):
             env: The complete environment. Defaults to the parent's.
             cwd: Working directory. Defaults to the parent's.
             interactive: Connect pipes to standard input and output, and log only standard error.
+            pass_fds: File descriptors that the child inherits.
         """
         with contextlib.ExitStack() as stack:
             stdout, stderr = subprocess.PIPE, subprocess.STDOUT
@@ -119,6 +121,7 @@ class ProcessLauncher(Mapping[str, ChildProcess]):
                 stderr=stderr,
                 cwd=cwd,
                 env=env,
+                pass_fds=pass_fds,
                 start_new_session=True,
             )
         self.adopt(name, child)

@@ -5,6 +5,7 @@ import signal
 import socket
 import subprocess
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -113,6 +114,23 @@ def test_running_task_starts_again_with_the_new_code(project: Project) -> None:
     project.write("pkg/tasks.py", HANDLERS.format(version=2))
     project.wait_for("Ready at", 2)
     assert running.result(60) == 2
+
+
+def test_submit_waits_while_the_handlers_are_imported(project: Project) -> None:
+    slow_import = """
+import pathlib, time
+pathlib.Path("importing").touch()
+while not pathlib.Path("proceed").exists():
+    time.sleep(0.05)
+"""
+    project.write("app.py", slow_import + HANDLERS.format(version=1))
+    project.start("app")
+    eventually((project.directory / "importing").exists, 60, "the worker is importing the module")
+    socket.create_connection(("127.0.0.1", project.port)).close()  # A refused connection would end `quorate submit`.
+    with ThreadPoolExecutor(1) as executor:
+        result = executor.submit(project.client.run, "app.version")
+        (project.directory / "proceed").touch()
+        assert result.result(60) == 1
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])

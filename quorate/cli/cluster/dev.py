@@ -42,6 +42,7 @@ class DevServer:
         # With -P, a file such as `queue.py` in the project cannot replace a module that the peer itself imports.
         self._command = [sys.executable, "-P", "-m", "quorate.cli.cluster.dev_peer", str(data), str(port), *modules]
         self._command += [f"--path={directory}" for directory in import_path]
+        self._port = port
         self._processes = ProcessLauncher()
         self._forwarder: threading.Thread | None = None
 
@@ -73,7 +74,17 @@ class DevServer:
                 _report(f"The peer exited with code {code}. It will start again when you save a Python file.")
 
     def _start_peer(self) -> None:
-        process = self._processes.start(PEER, self._command, env={**os.environ, "PYTHONUNBUFFERED": "1"})
+        # Clients give up quickly if connections are refused. The peer keeps this socket open while it imports the
+        # handlers, so that a request sent during a reload waits and is then retried.
+        try:
+            placeholder = _listen(self._port)
+        except CommandError as error:
+            _report(f"Error: {error.message}. The peer will start again when you save a Python file.")
+            return
+        with placeholder:
+            command = [*self._command, f"--placeholder={placeholder.fileno()}"]
+            environment = {**os.environ, "PYTHONUNBUFFERED": "1"}
+            process = self._processes.start(PEER, command, env=environment, pass_fds=[placeholder.fileno()])
         self._forwarder = threading.Thread(target=_forward_output, args=(process,), daemon=True)
         self._forwarder.start()
 
@@ -158,9 +169,9 @@ def watched_directories(modules: Iterable[str], import_path: Sequence[Path]) -> 
     return sorted(path for path in directories if path.is_dir() and directories.isdisjoint(path.parents))
 
 
-def _check_port(port: int) -> None:
+def _listen(port: int) -> socket.socket:
     try:
-        socket.create_server((HOST, port)).close()
+        return socket.create_server((HOST, port))
     except OSError as error:
         hint = "Stop the program that uses the port, such as another `quorate dev`, or choose another one with --port."
         reason = os.strerror(error.errno) if error.errno else str(error)
@@ -186,6 +197,6 @@ def dev(modules: tuple[str, ...], port: int) -> int:
     names, roots = zip(*map(resolve_module, modules), strict=True)
     import_path = list(dict.fromkeys([*roots, Path.cwd()]))
     watched = watched_directories(names, import_path)
-    _check_port(port)
+    _listen(port).close()
     with tempfile.TemporaryDirectory(prefix="quorate-dev-", ignore_cleanup_errors=True) as data:
         return DevServer(names, import_path, port, Path(data)).run(watched)

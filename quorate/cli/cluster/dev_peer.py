@@ -2,6 +2,7 @@
 
 import argparse
 import http.client
+import os
 import sys
 import threading
 import time
@@ -15,7 +16,7 @@ from quorate.node.config import Address, ClusterConfig, PeerConfig, TimeoutsConf
 from quorate.node.process import StartupError, run
 from quorate.node.system.logs import DEFAULT_LOGGING, configure_logging
 
-TIMEOUTS = TimeoutsConfig(heartbeat_ms=50, election_min_ms=200, election_max_ms=400, shutdown_s=3.0)
+TIMEOUTS = TimeoutsConfig(heartbeat_ms=50, election_min_ms=200, election_max_ms=400, shutdown_s=2.0)
 """Short timeouts make reloads quick. A single peer cannot lose an election."""
 POLL_INTERVAL_S = 0.05
 
@@ -26,6 +27,7 @@ def main() -> int:
     parser.add_argument("port", type=int)
     parser.add_argument("modules", nargs="+")
     parser.add_argument("--path", action="append", default=[])
+    parser.add_argument("--placeholder", type=int, required=True, help="descriptor of a socket that holds the port")
     arguments = parser.parse_args()
 
     sys.path[:0] = arguments.path
@@ -35,7 +37,7 @@ def main() -> int:
     configure_logging(DEFAULT_LOGGING)
     threading.Thread(target=_announce_when_ready, args=(arguments.port,), daemon=True).start()
     try:
-        return run(config, PEER)
+        return run(config, PEER, on_loaded=lambda: os.close(arguments.placeholder))
     except StartupError as error:
         click.echo(f"Error: {error}", err=True)
         return ExitCode.REJECTED
