@@ -24,8 +24,8 @@ from quorate.scheduling.model.outcomes import Snooze
 def discover() -> list[HandlerDefinition | Hook]:
     """Set up Django if necessary, and find the project's tasks.
 
-    A peer calls this function if `modules` lists `quorate.contrib.django`. Call it yourself only to pass the result to
-    an embedded peer.
+    Each worker calls this function if `modules` lists `quorate.contrib.django`. You can also pass its result as the
+    `handlers` of an embedded peer that does not use worker processes.
 
     Returns:
         The middleware that manages database connections, a handler for every Django task, and the `@quorate.task`

@@ -34,7 +34,8 @@ def postgres():
 @pytest.fixture(scope="module")
 def tasks(postgres, tmp_path_factory):
     """Start a peer for the site, set up Django, and return the module `shop.tasks`."""
-    more = "modules: [quorate.contrib.django]\nworkers: {min: 4, max: 4}\n"
+    # The tasks of one test wait for each other in memory, so they must share a worker process.
+    more = "modules: [quorate.contrib.django]\nworkers: {min: 4, max: 4, processes: 1}\n"
     cluster = LiveCluster(tmp_path_factory.mktemp("cluster"), "a", more)
     os.environ.update(
         DJANGO_SETTINGS_MODULE="site_settings", SITE_DATABASE_PORT=str(postgres.port), SITE_ENDPOINT=cluster.url("a")
