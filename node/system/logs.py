@@ -40,11 +40,11 @@ class LogSettings(msgspec.Struct, frozen=True):
 DEFAULT_LOGGING = LogSettings()
 
 
-class _SafeStream:
-    """A wrapper around a stream that ignores write errors."""
+class _SafeStderr:
+    """A wrapper around standard error that ignores write errors.
 
-    def __init__(self, stream: TextIO) -> None:
-        self._stream = stream
+    In a worker it bypasses `sys.stderr`, which formats what handlers print and would format a log line twice.
+    """
 
     def write(self, text: str) -> int:
         with contextlib.suppress(OSError):
@@ -54,6 +54,10 @@ class _SafeStream:
     def flush(self) -> None:
         with contextlib.suppress(OSError):
             self._stream.flush()
+
+    @property
+    def _stream(self) -> TextIO:
+        return sys.stderr if _worker_settings is None or sys.__stderr__ is None else sys.__stderr__
 
 
 class LineFormatter(logging.Formatter):
@@ -76,13 +80,13 @@ class LineFormatter(logging.Formatter):
         )
 
 
-_worker_stream: tuple[LogSettings, TextIO] | None = None
-"""The settings and the standard error of this process if it is a worker, for configuring structlog on first use."""
+_worker_settings: LogSettings | None = None
+"""The settings of this process if it is a worker, for configuring structlog on first use."""
 
 
 def configure_logging(settings: LogSettings) -> None:
     """Configure logging for a standalone peer. Call this once at startup."""
-    _configure_structlog(settings, sys.stderr)
+    _configure_structlog(settings)
     logging.basicConfig(level=max(logging.WARNING, _level(settings)), handlers=[_handler(settings)], force=True)
 
 
@@ -94,8 +98,8 @@ def configure_worker_logging(settings: LogSettings) -> logging.Formatter:
     Returns:
         The formatter for lines that handlers print.
     """
-    global _worker_stream  # noqa: PLW0603 - logging is configured once for the whole process
-    _worker_stream = settings, sys.stderr
+    global _worker_settings  # noqa: PLW0603 - logging is configured once for the whole process
+    _worker_settings = settings
     if "structlog" in sys.modules:
         get_structured_logger("quorate.handler")
     root, formatter = logging.getLogger(), LineFormatter(settings.format)
@@ -115,8 +119,8 @@ def get_structured_logger(name: str) -> "BoundLogger":
     """Return a structlog logger. In a worker process, configure structlog first unless the application has."""
     import structlog
 
-    if _worker_stream is not None and not structlog.is_configured():
-        _configure_structlog(*_worker_stream)
+    if _worker_settings is not None and not structlog.is_configured():
+        _configure_structlog(_worker_settings)
     return cast("BoundLogger", structlog.get_logger(name))
 
 
@@ -142,18 +146,18 @@ def _level(settings: LogSettings) -> int:
 
 
 def _handler(settings: LogSettings) -> logging.Handler:
-    handler = logging.StreamHandler(_SafeStream(sys.stderr))
+    handler = logging.StreamHandler(_SafeStderr())
     handler.setFormatter(LineFormatter(settings.format))
     return handler
 
 
-def _configure_structlog(settings: LogSettings, stream: TextIO) -> None:
+def _configure_structlog(settings: LogSettings) -> None:
     import structlog
 
     structlog.configure(
         processors=[*_shared_processors(), *_renderers(settings.format)],
         wrapper_class=structlog.make_filtering_bound_logger(_level(settings)),
-        logger_factory=structlog.WriteLoggerFactory(cast("TextIO", _SafeStream(stream))),
+        logger_factory=structlog.WriteLoggerFactory(cast("TextIO", _SafeStderr())),
         cache_logger_on_first_use=False,
     )
 
