@@ -25,6 +25,7 @@ from quorate.consensus.protocol.commands import MAX_SLOTS, Outcome
 from quorate.consensus.protocol.handler_rpc import RpcRequest, RpcResponse
 from quorate.consensus.protocol.messages import Hello
 from quorate.consensus.protocol.ports import Ports
+from quorate.consensus.protocol.rejections import expand_message
 from quorate.consensus.raft import StartupRecovery
 from quorate.consensus.status import ReadinessCheck
 from quorate.node.config import ClusterConfig
@@ -54,11 +55,11 @@ from quorate.node.system.logs import DEFAULT_LOGGING, LogSettings
 from quorate.node.system.loop_lag import LoopLag
 from quorate.node.system.zones import load_zone
 from quorate.node.transport import PeerTls, Transport, TransportCallbacks
-from quorate.node.workers.ipc import WorkerSettings
+from quorate.node.workers.ipc import LogFailure, WorkerSettings
 from quorate.node.workers.pool import OnDone, WorkerPool
 from quorate.scheduling.model.declaration import Declaration
 from quorate.scheduling.model.handler import Handler, HandlerDefinition
-from quorate.scheduling.model.task import AttemptOutcome, Task, TaskId
+from quorate.scheduling.model.task import AttemptOutcome, Task, TaskError, TaskId
 
 log = structlog.get_logger("quorate.peer")
 
@@ -177,6 +178,7 @@ class Node:
         self.driver = EventLoopDriver(loop, self.peer, self._on_step_error)
         self._cleanups.append(self.driver.stop)
         self.peer.execution.proctor.on_lease_changed = self.pool.supervisor.set_lease
+        self.peer.execution.attempts.on_effects_rejected = self._on_effects_rejected
         self.pool.request_listener = self._on_handler_request
         self.pool.manifest_listener = self._advertise_handlers
         self._advertise_handlers()
@@ -316,6 +318,10 @@ class Node:
     def _on_work_done(self, task: TaskId, fence: int, outcome: AttemptOutcome) -> None:
         self.peer.on_work_done(task, fence, outcome)
         self.driver.wake()
+
+    def _on_effects_rejected(self, task: Task, error: TaskError) -> None:
+        error = msgspec.structs.replace(error, message=expand_message(error.message))
+        self.pool.log_failure(LogFailure(task.id, task.handler, task.attempt, error))
 
     def _on_handler_request(self, request: RpcRequest, reply: Callable[[RpcResponse], None]) -> None:
         self.peer.execution.handler_rpc.handle(request, reply)

@@ -24,6 +24,7 @@ from quorate.consensus.fsm import StateMachine
 from quorate.consensus.protocol.commands import (
     Claim,
     Command,
+    Done,
     Finish,
     FinishOp,
     Outcome,
@@ -175,6 +176,8 @@ class AttemptManager:
         settings, ports = replica.settings, replica.ports
         self.slots = 0
         """The maximum number of tasks that this peer may have claimed at once, whether running or prefetched."""
+        self.on_effects_rejected: Callable[[Task, TaskError], None] = lambda _task, _error: None
+        """Called when an attempt fails after its handler has returned, because the cluster rejected its effects."""
         self._settings = settings
         self._ports = ports
         self._hit = ports.failpoints.hit
@@ -450,7 +453,18 @@ class AttemptManager:
     def _fail_staged(self, task: TaskId, fence: int, refused: Refused) -> None:
         """Fail an attempt with a `StagedRefused` error, because a task that its handler submitted was rejected."""
         message = f"a staged submission was rejected: {refused.reason}: {refused.detail}"
-        self._finish(task, fence, self._operations(task, Failed(TaskError("StagedRefused", message, refused.reason))))
+        operations = self._operations(task, Failed(TaskError("StagedRefused", message, refused.reason)))
+        self._finish(task, fence, operations, lambda _outcome: self._report_rejected_effects(task, fence))
+
+    def _report_rejected_effects(self, task: TaskId, fence: int) -> None:
+        record = self._replica.find(task)
+        if (
+            record is not None
+            and record.fence == fence
+            and record.error is not None
+            and record.error.type == "StagedRefused"
+        ):
+            self.on_effects_rejected(record, record.error)
 
     def _operations(self, task: TaskId, result: AttemptOutcome) -> tuple[FinishOp, ...]:
         if isinstance(result, Succeeded):
@@ -477,6 +491,8 @@ class AttemptManager:
                 self._retry_finish(partial(self._finish, task, fence, ops, then))
                 return
             self._finishing.discard(attempt)
+            if isinstance(outcome, Done) and outcome.value and outcome.value[0] == "staged_refused":
+                self._report_rejected_effects(task, fence)
             then(outcome)
 
         self._replica.propose_reserved(Finish(task, fence, ops), self._replica.now() + FINISH_DEADLINE_S, on_outcome)

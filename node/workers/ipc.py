@@ -81,7 +81,9 @@ class HandlerResponse(msgspec.Struct, frozen=True, array_like=True, tag=True):
 class LogFailure(msgspec.Struct, frozen=True, array_like=True, tag=True):
     """Log a failure that the peer detected, so that the application's log handlers and error trackers receive it."""
 
-    attempt: Attempt
+    task: TaskId
+    handler: str
+    attempt: int
     error: TaskError
 
 

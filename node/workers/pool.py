@@ -135,7 +135,7 @@ class WorkerPool:
             # The cluster may have an outdated list of this peer's handler versions.
             return Returned(f"this peer has no version {attempt.version} of {attempt.handler}")
         message = f"this peer has no handler {attempt.handler!r}; see `modules` in its cluster file"
-        return self._log_failure(attempt, Failed(TaskError("UnknownHandler", message)))
+        return self._fail(attempt, TaskError("UnknownHandler", message))
 
     def cancel(self, task: TaskId, fence: int) -> None:
         job = self._jobs.get((task, fence))
@@ -295,8 +295,7 @@ class WorkerPool:
             # User code could have bypassed the validation in the worker.
             denial = verify_child_effects(job.attempt, self.settings.staging, outcome.staged, outcome.effects)
             if denial:
-                failure = Failed(TaskError("StagedRefused", denial, "forbidden"), outcome.ran_ms)
-                outcome = self._log_failure(job.attempt, failure)
+                outcome = self._fail(job.attempt, TaskError("StagedRefused", denial, "forbidden"), outcome.ran_ms)
         self.supervisor.on_attempt_finished()
         self._report(job, outcome)
 
@@ -323,7 +322,7 @@ class WorkerPool:
             elif self._stopping:
                 self._report(job, Returned("draining"))
             elif job.isolated:
-                self._report(job, self._log_failure(job.attempt, Failed(TaskError("ProcessDied", reason), ran_ms)))
+                self._report(job, self._fail(job.attempt, TaskError("ProcessDied", reason), ran_ms))
             elif job.attempt.fence:
                 self._report(job, Returned(reason, isolate=True))
             else:
@@ -349,18 +348,21 @@ class WorkerPool:
         worker.abandoned[job.slot] = (job, time.monotonic())
         self._report(job, outcome)
 
-    def _log_failure(self, attempt: Attempt, failure: Failed) -> Failed:
-        """Log a failure that the handler's worker cannot log itself, and return it."""
+    def _fail(self, attempt: Attempt, error: TaskError, ran_ms: int = 0) -> Failed:
+        self.log_failure(LogFailure(attempt.task, attempt.handler, attempt.attempt, error))
+        return Failed(error, ran_ms)
+
+    def log_failure(self, failure: LogFailure) -> None:
+        """Log a failure that was detected outside the handler's worker, through a responsive worker if there is one."""
         workers = [worker for worker in self.supervisor.serving(isolated=False) if worker.silent_s < STALL_S / 2]
         if workers:
-            workers[0].send(LogFailure(msgspec.structs.replace(attempt, args=b"", results={}), failure.error))
+            workers[0].send(failure)
             self._schedule_dispatch()
         else:
             error = f"{failure.error.type}: {failure.error.message}"
             log.error(
-                "attempt_failed", task=attempt.task, handler=attempt.handler, attempt=attempt.attempt, error=error
+                "attempt_failed", task=failure.task, handler=failure.handler, attempt=failure.attempt, error=error
             )
-        return failure
 
     # --- Periodic checks ---
 
@@ -413,7 +415,7 @@ class WorkerPool:
         attempt = job.attempt
         self._signal(job, cancelled="timeout")
         error = TaskError("TimeoutError", f"{attempt.handler} timed out after {attempt.timeout_ms / 1000:g} s")
-        self._abandon(job, self._log_failure(attempt, Failed(error, attempt.timeout_ms)))
+        self._abandon(job, self._fail(attempt, error, attempt.timeout_ms))
 
     # --- Shutdown ---
 

@@ -145,7 +145,8 @@ class AttemptRunner:
                     active.context.lost.set("lost")
             case HandlerResponse(number, response) if future := self._requests.pop(number, None):
                 future.set_result(response)
-            case LogFailure(attempt, error):
+            case LogFailure(task, handler, number, error):
+                attempt = Attempt(task, handler, b"", number, 0, 0, 0, {}, "", "", "", {}, "")
                 context = Context(attempt, self._settings.staging)
                 variables = contextvars.Context()
                 variables.run(set_current, context)

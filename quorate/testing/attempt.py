@@ -29,6 +29,10 @@ class HandlerScheduler(Protocol):
     @property
     def clock(self) -> Clock: ...
 
+    @property
+    def is_dead(self) -> bool:
+        """Whether the handler's peer was killed."""
+
     def check_may_act(self) -> None:
         """Check that the handler may continue.
 
@@ -134,6 +138,11 @@ class VirtualContext(Context):
     def peer(self) -> str:
         return self._scheduler.peer
 
+    @property
+    def stop_reason(self) -> str:
+        # An attempt that ends with its peer has not failed, so it must not be logged as a failure.
+        return "lost" if self._scheduler.is_dead else super().stop_reason
+
     def check_may_act(self) -> None:
         """Check that the handler may continue.
 
@@ -207,6 +216,10 @@ class VirtualAttempt:
         self._wake_after = wake_after
         self._step_s = step_s
         self._send_request = send_request
+
+    @property
+    def is_dead(self) -> bool:
+        return self.thread.is_dead
 
     def check_may_act(self) -> None:
         self.thread.check_thread()

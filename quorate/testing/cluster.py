@@ -36,6 +36,7 @@ from quorate.node.handlers import builtin
 from quorate.node.handlers.registry import Definition, HandlerRegistry
 from quorate.node.http.serialization import encode
 from quorate.node.http.task_info import render_task
+from quorate.node.system.logs import configure_embedded_logging
 from quorate.node.system.zones import load_zone
 from quorate.scheduling.model.handler import Handler
 from quorate.scheduling.model.task import TaskId
@@ -87,6 +88,7 @@ class Cluster(SimulatedClient):
     def __init__(self, seed: int = 0, *, peers: int = 3, start: datetime | None = None) -> None:
         if not 1 <= peers <= MAX_PEERS:
             raise ValueError(f"peers: got {peers}, expected 1 to {MAX_PEERS}")
+        configure_embedded_logging()
         self.seed = seed
         self.random = random.Random(f"{seed} test")
         """A seeded random number generator for tests and handlers."""

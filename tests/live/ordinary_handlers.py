@@ -135,6 +135,11 @@ def talk(password: str) -> None:
         raise RuntimeError("login failed") from error
 
 
+@quorate.task("o.conflict")
+def conflict() -> None:
+    quorate.current().put("missing", 1, expect=7)
+
+
 @quorate.task("o.pid")
 def pid() -> int:
     return os.getpid()

@@ -222,6 +222,12 @@ def test_output_and_failures_carry_the_task_id_but_no_arguments(tmp_path: Path, 
     assert {"ConnectionError: gateway down", "RuntimeError: login failed"} <= set(shown.splitlines())
 
 
+def test_attempt_whose_effects_are_rejected_is_logged(start: Start) -> None:
+    cluster, client = start()
+    assert getattr(client.submit(handlers.conflict).exception(30), "type", None) == "StagedRefused"
+    eventually(lambda: "Attempt 1 of o.conflict failed: StagedRefused" in cluster.log("a"), 30, "it is logged")
+
+
 CONFIGURED = """
 import logging, logging.config, quorate
 {setup}
