@@ -75,7 +75,7 @@ class LineFormatter(logging.Formatter):
         from structlog import stdlib
 
         return stdlib.ProcessorFormatter(
-            foreign_pre_chain=[*_shared_processors(), stdlib.add_logger_name, stdlib.ExtraAdder(), _rename_task_fields],
+            foreign_pre_chain=[*_shared_processors(), stdlib.add_logger_name, stdlib.ExtraAdder(), _tidy_extra_fields],
             processors=[stdlib.ProcessorFormatter.remove_processors_meta, *_renderers(self._log_format)],
         )
 
@@ -172,7 +172,10 @@ def _shared_processors() -> list["Processor"]:
     ]
 
 
-def _rename_task_fields(_logger: object, _method: str, event: "EventDict") -> "EventDict":
+def _tidy_extra_fields(_logger: object, _method: str, event: "EventDict") -> "EventDict":
+    # Another handler's formatter may have added these attributes to the record.
+    event.pop("message", None)
+    event.pop("asctime", None)
     for attribute, name in TASK_FIELDS.items():
         if value := event.pop(attribute, None):
             event[name] = value
