@@ -109,7 +109,17 @@ def build_attempt(machine: StateMachine, task: Task, fence: int, now: float) -> 
         rollouts=() if task.runtime is None else task.runtime.rollouts,
         isolated=task.runtime is not None and task.runtime.isolated,
         clock_offset_ms=clock_offset_ms(machine.stamp, now),
+        producers=_find_producers(machine, task) if task.after and b'"$result' in task.current_args else {},
     )
+
+
+def _find_producers(machine: StateMachine, task: Task) -> dict[TaskId, tuple[str, str]]:
+    records = (tombstone.record for tombstone in map(machine.tombstones.get, task.after) if tombstone is not None)
+    return {
+        record.id: (record.handler, "" if record.runtime is None else record.runtime.version)
+        for record in records
+        if record is not None
+    }
 
 
 def _failure_handled_by(task: Task) -> TaskError | None:

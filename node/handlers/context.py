@@ -100,6 +100,7 @@ class Context:
         "cancelled",
         "channel",
         "definition",
+        "find_handler",
         "hooks",
         "lost",
         "notifier",
@@ -126,6 +127,8 @@ class Context:
         """Internal RPC channel to the peer, set by the worker pool."""
         self.definition: Handler | None = None
         """The handler's `@quorate.task` definition, set just before the handler is called."""
+        self.find_handler: Callable[[str, str], Handler | None] | None = None
+        """Looks up a handler of this worker by name and version. It is set before the handler is called."""
         self.hooks = NO_HOOKS
         """The worker's hooks, set before the handler is called."""
         self.notifier = SignalNotifier()

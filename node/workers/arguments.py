@@ -5,14 +5,24 @@ Invariants:
 - Arguments without `$result` references are not searched for them.
 """
 
+import contextlib
+from collections.abc import Callable
 from typing import Any
 
 import msgspec
 
+from quorate.conversion.codec import list_parts
 from quorate.conversion.plain import ConversionError, decode_exact, encode_json
 from quorate.scheduling.model.handler import Arguments, BadArguments, Handler
 from quorate.scheduling.model.task import Attempt, TaskError
-from quorate.scheduling.policy.graph import MissingResult, NestingTooDeepError, fill_results
+from quorate.scheduling.policy.graph import (
+    ALL_RESULTS,
+    MissingResult,
+    NestingTooDeepError,
+    ResultReference,
+    fill_results,
+    map_references,
+)
 
 RESULT_MARKER = b'"$result'
 """Bytes that show whether JSON arguments may contain a `$result` reference.
@@ -21,13 +31,20 @@ Arguments are re-encoded at submission, so JSON escape sequences cannot hide a r
 """
 MESSAGE_MAX = 1_000
 
+HandlerFinder = Callable[[str, str], Handler | None]
 
-def prepare_arguments(attempt: Attempt, handler: Handler) -> Arguments | TaskError:
+
+def prepare_arguments(
+    attempt: Attempt, handler: Handler, find_handler: HandlerFinder | None = None
+) -> Arguments | TaskError:
     """Return the positional arguments (a list) or keyword arguments (a dict) with which to call the handler."""
     try:
         arguments = _decode_arguments(attempt, exact=handler.converter.codecs.needs_exact_numbers)
         handler.check_arguments(arguments)
         handler.converter.decode_arguments(arguments)
+        # Built-in handlers are meant to work with the JSON form.
+        if attempt.producers and find_handler is not None and not handler.name.startswith("builtin."):
+            _check_result_types(attempt, handler, find_handler)
     except MissingResult as error:
         return _make_error("MissingResult", str(error))
     except (BadArguments, NestingTooDeepError, msgspec.DecodeError, RecursionError) as error:
@@ -49,6 +66,29 @@ def _decode_arguments(attempt: Attempt, *, exact: bool) -> list[Any] | dict[str,
     if not isinstance(value, dict | list):
         raise BadArguments(f"args: expected a JSON object or array, got {type(value).__name__}")
     return value
+
+
+def _check_result_types(attempt: Attempt, handler: Handler, find_handler: HandlerFinder) -> None:
+    """Raise `ConversionError` if a dependency's result, such as a `Decimal`, would silently arrive in its JSON form."""
+    results: dict[str, Any] = {}
+    for task, result in attempt.results.items():
+        producer = find_handler(*attempt.producers[task]) if task in attempt.producers else None
+        if producer is not None:
+            # Another version of the producer's code may have returned the result.
+            with contextlib.suppress(ConversionError):
+                results[task] = producer.converter.decode_result(msgspec.json.decode(result))
+
+    def look_up(reference: ResultReference) -> Any:
+        if reference.name == ALL_RESULTS:
+            return list(results.values())
+        value = results.get(reference.name)
+        for step in reference.path.split(".") if reference.path else ():
+            value = {str(key): part for key, part in (list_parts(value) or {}).items()}.get(step)
+        return value
+
+    arguments = map_references(msgspec.json.decode(attempt.args), look_up)
+    if isinstance(arguments, dict | list):
+        handler.converter.require_annotations(arguments)
 
 
 def encode_result(value: object, handler: Handler, max_bytes: int) -> bytes | TaskError:

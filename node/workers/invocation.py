@@ -83,7 +83,7 @@ async def invoke_async_handler(
 
 def _prepare(handler: Handler, attempt: Attempt, context: Context) -> TaskError | None:
     context.definition = handler
-    arguments = prepare_arguments(attempt, handler)
+    arguments = prepare_arguments(attempt, handler, context.find_handler)
     if isinstance(arguments, TaskError):
         return arguments
     context.args = arguments

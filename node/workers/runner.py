@@ -165,6 +165,7 @@ class AttemptRunner:
         context = Context(attempt, self._settings.staging)
         context.channel = AttemptChannel(self, attempt)
         context.hooks = self._registry.hooks
+        context.find_handler = self._registry.get
         if attempt.fence:  # An attempt without a fencing token started without a lease.
             context.lost = LeaseSignal(context.notifier, self._state.lease_remaining_s)
         active = self._active[slot] = ActiveAttempt(slot, attempt, handler, context)

@@ -149,7 +149,7 @@ def find_change(original: Any, decoded: Any) -> ConversionError | None:
     original = unwrap_numpy(original)
     if type(original) is not type(decoded) and not (type(original) is int and type(decoded) is float):
         return ConversionError(f"a value of type {type(original).__name__} would arrive as {type(decoded).__name__}")
-    before, after = _list_parts(original), _list_parts(decoded)
+    before, after = list_parts(original), list_parts(decoded)
     if before is None or after is None:
         if isinstance(original, datetime) and _fixed_offset(original) != _fixed_offset(decoded):
             return ConversionError("the datetime would lose its time zone and keep only the UTC offset")
@@ -167,7 +167,8 @@ def _fixed_offset(value: datetime) -> object:
     return "naive" if value.tzinfo is None else value.tzinfo.utcoffset(None)
 
 
-def _list_parts(value: Any) -> Mapping[Any, Any] | None:
+def list_parts(value: Any) -> Mapping[Any, Any] | None:
+    """Return the items or fields of a value by key, index or name, or None if it has no parts."""
     cls = type(value)
     if isinstance(value, Mapping):
         return value

@@ -5,8 +5,8 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from quorate.conversion.codec import Codec, SchemaBuilder, call_user_code, find_change
-from quorate.conversion.plain import ConversionError, NoneType, describe_json, encode_json
+from quorate.conversion.codec import AnyCodec, Codec, SchemaBuilder, call_user_code, find_change
+from quorate.conversion.plain import ConversionError, NoneType, UntypedValueError, describe_json, encode_json
 from quorate.conversion.schema import TypeNode, check_fields, describe_length, merge_errors, require_json
 
 ARRAY = frozenset[type]({list})
@@ -122,6 +122,8 @@ class MappingCodec(Codec):
             raise type(error)(f"invalid key: {error}") from None
         if type(data) is str:
             return data
+        if isinstance(self._key, AnyCodec):
+            raise UntypedValueError(f"a key of type {type(key).__name__} would become a string")
         name = encode_json(data).decode()
         if self._decode_key(name) != key:
             raise ConversionError(

@@ -154,6 +154,21 @@ class Converter:
             name, codec = self._find_positional(position)
             arguments[position] = _decode(codec, name, data)
 
+    def require_annotations(self, arguments: list[Any] | dict[str, Any]) -> None:
+        """Raise an error if the arguments contain a result that needs an annotation where the handler has none."""
+        codecs = self.codecs
+        for key, value in arguments.items() if isinstance(arguments, dict) else enumerate(arguments):
+            name, codec = (
+                self._find_positional(key) if isinstance(key, int) else (key, codecs.named.get(key, codecs.var_keyword))
+            )
+            try:
+                codec.encode(value, False)
+            except UntypedValueError as error:
+                advice = "it is the result of another task, so annotate the parameter with that type"
+                raise ConversionError(f"{error.problem}; {advice}", name + error.path) from None
+            except ConversionError:
+                continue  # The annotation asks for another type, which `decode_arguments` has checked.
+
     def _find_positional(self, position: int) -> tuple[str, Codec]:
         codecs = self.codecs
         if position < len(codecs.positional):

@@ -122,6 +122,7 @@ class LockstepWorkers:
         assert handler is not None  # `start` found it, and handlers are never unregistered
         run.context.started_at = run.clock.monotonic()
         run.context.hooks = self._registry.hooks
+        run.context.find_handler = self._registry.get
         run.outcome = invoke_handler(handler, run.attempt, run.context, RESULT_MAX_BYTES)
 
     def _finish(self, run: VirtualAttempt, outcome: AttemptOutcome) -> None:

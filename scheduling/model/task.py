@@ -304,6 +304,8 @@ class Attempt(msgspec.Struct, frozen=True):
     """Whether the attempt needs a worker process to itself, because the task was running when a worker was lost."""
     clock_offset_ms: int | None = None
     """The cluster's Unix time minus the monotonic clock of the peer's host, or None if no peer started the attempt."""
+    producers: dict[TaskId, tuple[str, str]] = {}
+    """The name and version of the handler that returned each of the `results`, where known and used in `args`."""
 
     @property
     def owner_id(self) -> str:

@@ -105,6 +105,11 @@ def fill_results(args: Json, results: Mapping[str, Json]) -> Json:
     return _replace_references(args, fill, MAX_DEPTH)
 
 
+def map_references(args: Json, replacement: Callable[["ResultReference"], Json]) -> Json:
+    """Replace each reference in the arguments with the value that `replacement` returns for it."""
+    return _replace_references(args, replacement, MAX_DEPTH)
+
+
 def _look_up_result(reference: "ResultReference", results: Mapping[str, Json]) -> Json:
     name = reference.name
     if name not in results:
