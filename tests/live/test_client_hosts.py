@@ -255,3 +255,33 @@ client.lock("collected", ttl=300).acquire(wait=20)
 """
     )
     run_program(CREATE + "client.lock('collected').acquire(wait=0)")
+
+
+def test_client_works_if_gevent_patches_sockets_but_not_threads(run_program: RunProgram) -> None:
+    run_program(
+        "from gevent import monkey; monkey.patch_all(thread=False)\n"
+        + CREATE
+        + """
+for n in range(3):
+    with lock:
+        assert quorate.gather([client.submit("builtin.echo", n) for _ in range(2)], 20) == [[n], [n]]
+client.close()
+"""
+    )
+
+
+def test_async_client_explains_that_it_belongs_to_another_loop(run_program: RunProgram) -> None:
+    run_program(
+        """
+import asyncio, quorate
+client, loop = quorate.AsyncClient(), asyncio.new_event_loop()
+loop.run_until_complete(client.cluster())
+try:
+    asyncio.run(client.cluster())
+except RuntimeError as error:
+    assert "create one for each loop" in str(error), error
+else:
+    raise AssertionError("no error")
+loop.run_until_complete(client.close())
+"""
+    )

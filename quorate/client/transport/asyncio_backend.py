@@ -40,6 +40,8 @@ class AsyncioBackend(Backend):
         self._sessions: dict[int, aiohttp.ClientSession] = {}
         """The aiohttp sessions, keyed by their maximum number of connections (0 means unlimited)."""
         self._tasks: set[asyncio.Task[None]] = set()
+        self._loop: asyncio.AbstractEventLoop | None = None
+        """The event loop to which the sessions belong."""
 
     async def sleep(self, seconds: float) -> None:
         await asyncio.sleep(seconds)
@@ -112,6 +114,12 @@ class AsyncioBackend(Backend):
         self._sessions, self._tasks = {}, set()
 
     def _session(self, connections: int) -> aiohttp.ClientSession:
+        loop = asyncio.get_running_loop()
+        if self._sessions and loop is not self._loop:
+            raise RuntimeError(
+                "this AsyncClient was first used on another event loop; create one for each loop, or use quorate.Client"
+            )
+        self._loop = loop
         session = self._sessions.get(connections)
         if session is None:
             connector = aiohttp.TCPConnector(

@@ -12,6 +12,7 @@ import io
 import os
 import socket
 import ssl
+import threading
 import time
 from collections import defaultdict, deque
 from collections.abc import Callable
@@ -50,6 +51,7 @@ class Connection:
             else http.client.HTTPConnection(url.netloc)
         )
         self._socket = _DeadlineSocket()
+        self._native_thread = 0
         self._response: http.client.HTTPResponse | None = None
 
     def send(self, request: ClientRequest, deadline: float) -> None:
@@ -99,6 +101,9 @@ class Connection:
         # A socket that was opened before gevent replaced the socket class would block all greenlets.
         if not isinstance(raw, socket.socket):
             return False
+        # A gevent socket works only in the native thread that opened it, and `socket` may be patched without `thread`.
+        if hasattr(raw, "hub") and self._native_thread != threading.get_native_id():
+            return False
         try:
             raw.settimeout(0)
             raw.recv(1)
@@ -144,6 +149,7 @@ class Connection:
                 raise UnreachableError(getattr(error, "strerror", None) or str(error)) from error
             raise
         self._socket.raw, self._http.sock = self._http.sock, self._socket
+        self._native_thread = threading.get_native_id()
 
 
 class _DeadlineSocket:
