@@ -44,6 +44,7 @@ R_co = TypeVar("R_co", covariant=True)
 
 RESERVED_PREFIX = "builtin."
 QUEUE_PATTERN = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
+WRAPPER_ADVICE = "; if a decorator supplies it, give the parameter a default or set the wrapper's `__signature__`"
 
 
 class ConfiguredTask(Generic[P]):
@@ -147,6 +148,10 @@ class TaskFunction(HandlerDefinition, Generic[P, R_co]):
 
         return current().submit(self, *args, **kwargs)
 
+    def __reduce__(self) -> str:
+        """Pickle by name like a function, so that a process pool can call it."""
+        return str(getattr(self, "__qualname__", self.name))
+
     def __repr__(self) -> str:
         return f"<task {self.name} of {self.handler.source_location}>"
 
@@ -205,7 +210,7 @@ def task(  # noqa: PLR0913 - optional keyword arguments
     The function's annotations determine how its arguments and its result are converted to and from JSON. Every duration
     is a number of seconds or a `timedelta`.
 
-    An `async def` handler runs in a worker thread with its own event loop.
+    The `async def` handlers of a worker share one event loop.
 
     Args:
         name: Handler name, by convention `area.verb`. Defaults to `module.function`, so moving or renaming the function
@@ -366,8 +371,9 @@ def _declared_fields(handler: Handler) -> dict[str, Any]:
 
 
 def _args_field(handler: Handler, args: tuple[Any, ...], kwargs: dict[str, Any]) -> dict[str, Any] | list[Any]:
+    arguments = _bind(handler, args, kwargs)
     try:
-        return handler.converter.encode_arguments(_bind(handler, args, kwargs))
+        return handler.converter.encode_arguments(arguments)
     except ConversionError as error:
         raise BadArguments(f"{handler.name}: argument {error}") from error.__cause__
 
@@ -377,10 +383,14 @@ def _bind(handler: Handler, args: tuple[Any, ...], kwargs: dict[str, Any]) -> di
 
     Tasks that are already queued then still work if a new version of the handler reorders its parameters.
     """
+    is_wrapper = hasattr(handler.function, "__wrapped__")
     try:
         bound = handler.signature.bind(*args, **kwargs)
     except TypeError as error:
-        raise BadArguments(f"{handler.name}{handler.signature}: {error}") from None
+        advice = WRAPPER_ADVICE if is_wrapper and str(error).startswith("missing") else ""
+        raise BadArguments(f"{handler.name}{handler.signature}: {error}{advice}") from None
+    if is_wrapper and args and not kwargs:
+        return list(args)  # A wrapper may read `args[0]` or accept no keywords.
     named: dict[str, Any] = {}
     for name, value in bound.arguments.items():
         kind = handler.signature.parameters[name].kind

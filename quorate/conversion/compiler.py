@@ -14,7 +14,7 @@ import msgspec
 from quorate.conversion.annotations import Scope, UnresolvedNameError, UnsupportedTypeError
 from quorate.conversion.codec import AnyCodec, Codec, RecursiveCodec, UnusableCodec
 from quorate.conversion.containers import CollectionCodec, MappingCodec, RecordCodec, TupleCodec, UnionCodec
-from quorate.conversion.extensions import REGISTERED, ConstrainedCodec, CustomCodec, PydanticCodec, uses_pydantic
+from quorate.conversion.extensions import REGISTERED, ConstrainedCodec, PathCodec, PydanticCodec, uses_pydantic
 from quorate.conversion.formats import FORMATS
 from quorate.conversion.plain import SCALARS, NoneType
 from quorate.conversion.records import RecordReader, find_reader
@@ -221,7 +221,7 @@ class Compiler:
             return OpenEnumCodec(cls) if is_open else _compile_choices(cls.__name__, list(cls))
         pathlib = sys.modules.get("pathlib")
         if pathlib is not None and issubclass(cls, pathlib.PurePath):
-            return CustomCodec(cls, str, cls)
+            return PathCodec(cls, str, cls)
         if cls.__module__ == "numpy":
             return _compile_numpy(cls)
         for base in (str, int, float):

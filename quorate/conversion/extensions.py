@@ -9,11 +9,14 @@ from typing import Annotated, Any, TypeVar
 
 import msgspec
 
-from quorate.conversion.codec import Codec, SchemaBuilder, call_user_code, find_change
-from quorate.conversion.plain import ConversionError, encode_json, format_step, require_plain, round_numbers
+from quorate.conversion.codec import Codec, SchemaBuilder, call_user_code, find_change, list_parts
+from quorate.conversion.plain import SCALARS, ConversionError, encode_json, format_step, require_plain, round_numbers
 from quorate.conversion.schema import ANY, TypeNode
 
 T = TypeVar("T")
+
+UNSET_KEY = "$unset"
+"""The key that lists the fields of a Pydantic argument that have their default because the caller did not set them."""
 
 
 class CustomCodec(Codec):
@@ -36,6 +39,15 @@ class CustomCodec(Codec):
 
     def decode(self, data: Any) -> Any:
         return call_user_code(self.name, self._from_json, round_numbers(data))
+
+
+class PathCodec(CustomCodec):
+    """Converts a path, whose JSON form is known to be a string."""
+
+    json_types = frozenset[type]({str})
+
+    def describe(self, builder: SchemaBuilder) -> TypeNode:
+        return TypeNode("str")
 
 
 REGISTERED: dict[type, Codec] = {}
@@ -100,6 +112,30 @@ def uses_pydantic(annotation: object) -> bool:
     )
 
 
+def _find_unset(value: Any) -> dict[str, Any]:
+    """Return a tree with True for each field that is missing from the `model_fields_set` of a model in the value."""
+    given = getattr(value, "__pydantic_fields_set__", None)
+    unset: dict[str, Any] = {}
+    for key, part in (list_parts(value) or {}).items():
+        if given is not None and key not in given and key in vars(value):
+            unset[str(key)] = True
+        elif type(part) not in SCALARS and (inner := _find_unset(part)):
+            unset[str(key)] = inner
+    return unset
+
+
+def _mark_unset(value: Any, unset: object) -> None:
+    """Apply the output of `_find_unset`, so that `model_dump(exclude_unset=True)` omits the same fields as before."""
+    if not isinstance(unset, dict):
+        return
+    for key, part in (list_parts(value) or {}).items():
+        inner = unset.get(str(key))
+        if inner is True:
+            getattr(value, "__pydantic_fields_set__", set()).discard(key)
+        else:
+            _mark_unset(part, inner)
+
+
 class PydanticCodec(Codec):
     """Converts a type with Pydantic 2, so that its validators, aliases and serializers apply."""
 
@@ -112,6 +148,13 @@ class PydanticCodec(Codec):
         )
 
     def _encode(self, value: Any, references: bool) -> Any:
+        data = self._serialize(value)
+        # Only arguments allow references. A result gets no extra key, because other programs read its JSON form.
+        if references and type(data) is dict and (unset := _find_unset(value)):
+            data[UNSET_KEY] = unset
+        return data
+
+    def _serialize(self, value: Any) -> Any:
         try:
             return self._round_trip(value, by_alias=True)
         except ConversionError as error:
@@ -138,6 +181,13 @@ class PydanticCodec(Codec):
         return data
 
     def decode(self, data: Any) -> Any:
+        if type(data) is not dict or UNSET_KEY not in data:
+            return self._validate(data)
+        value = self._validate({key: item for key, item in data.items() if key != UNSET_KEY})
+        _mark_unset(value, data[UNSET_KEY])
+        return value
+
+    def _validate(self, data: Any) -> Any:
         try:
             return self._adapter.validate_json(encode_json(data), **self._options)
         except sys.modules["pydantic"].ValidationError as error:

@@ -144,12 +144,25 @@ class Handler:
 
 
 def signature_of(function: Callable[..., object]) -> inspect.Signature:
-    """Like `inspect.signature`, but allow annotations that are imported only for type checking (PEP 649)."""
+    """Like `inspect.signature`, but allow annotations that are imported only for type checking (PEP 649).
+
+    A wrapper that lists its own parameters has its own signature, whatever function it wraps.
+    """
+    outermost = inspect.unwrap(function, stop=lambda layer: hasattr(layer, "__signature__") or _is_explicit(layer))
+    follow_wrapped = not (_is_explicit(outermost) and hasattr(outermost, "__wrapped__")) or inspect.ismethod(function)
+    function = function if follow_wrapped else outermost
     if sys.version_info >= (3, 14):
         from annotationlib import Format
 
-        return inspect.signature(function, annotation_format=Format.FORWARDREF)
-    return inspect.signature(function)
+        return inspect.signature(function, follow_wrapped=follow_wrapped, annotation_format=Format.FORWARDREF)
+    return inspect.signature(function, follow_wrapped=follow_wrapped)
+
+
+def _is_explicit(function: object) -> bool:
+    """Return whether a callable is a function without `*args` and `**kwargs`."""
+    return inspect.isfunction(function) and not function.__code__.co_flags & (
+        inspect.CO_VARARGS | inspect.CO_VARKEYWORDS
+    )
 
 
 class HandlerDefinition:

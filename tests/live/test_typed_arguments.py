@@ -16,6 +16,7 @@ from tests.live.processes import LiveCluster
 from tests.live.typed_handlers import (
     Order,
     add,
+    archive,
     due,
     link,
     load,
@@ -208,3 +209,18 @@ def test_client_and_context_accept_timedelta(live: LiveCluster) -> None:
         client.barrier("typed", 1, timeout=span, ttl=span).wait(span)
         client.configs.set("typed", timeout=2 * span)
         assert client.options(config="typed").submit(load, "o-1").info().timeout == 60
+
+
+def test_cli_passes_a_number_as_text_to_a_path_or_a_string_choice(
+    live: LiveCluster, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setenv("QUORATE_ENDPOINTS", live.url("a"))
+    assert main(["submit", archive.name, "directory=2030", "quarter=2", "--wait", "-o", "json"]) == 0
+    assert '"2030/2"' in capsys.readouterr().out
+
+
+def test_worker_rejects_a_typed_result_for_an_unannotated_parameter(client: quorate.Client) -> None:
+    first = client.submit(total, PRICE)
+    second = client.options(after=[first]).submit(link, price={"$result": first.id})
+    with pytest.raises(quorate.TaskFailedError, match=r"argument price: .*Decimal.*annotate the parameter"):
+        second.result(20)

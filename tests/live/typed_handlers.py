@@ -3,7 +3,8 @@
 from dataclasses import dataclass
 from datetime import date, datetime, timedelta
 from decimal import Decimal
-from typing import Any
+from pathlib import Path
+from typing import Any, Literal
 
 import quorate
 
@@ -81,3 +82,8 @@ def pause(span: timedelta) -> bool:
     context = quorate.current()
     with context.lock("pause", wait=span * 1000):
         return not context.cancelled.wait(span) and context.sleep(span)
+
+
+@quorate.task
+def archive(directory: Path, quarter: Literal["1", "2"]) -> Path:
+    return directory / quarter

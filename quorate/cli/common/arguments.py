@@ -40,7 +40,10 @@ def submit_with_args(words: Sequence[str], submit: Callable[[Any], T]) -> T:
             return submit(args)
         except RequestRejectedError as error:
             name = error.field.removeprefix("task.").removeprefix("args.")
-            if not isinstance(args, dict) or name not in texts or "expected a string" not in error.detail:
+            if not isinstance(args, dict) or name not in texts:
+                raise
+            # An enum or a `Literal` lists its choices instead.
+            if "expected a string" not in error.detail and f'"{texts[name]}"' not in error.detail:
                 raise
             if args[name] is None or isinstance(args[name], str):
                 raise

@@ -150,8 +150,19 @@ def encode_tasks(tasks: Iterable[Mapping[str, Any]]) -> list[bytes]:
             raise ConversionError(f"task {n} ({task.get('handler')}) cannot be sent as JSON: {error}") from None
         except (TypeError, ValueError, OverflowError, RecursionError) as error:
             kind = TypeError if isinstance(error, TypeError) else ValueError
-            raise kind(f"task {n} ({task.get('handler')}) cannot be sent as JSON: {error}") from error
+            problem = f"{_find_invalid_argument(task.get('args'))}{error}"
+            raise kind(f"task {n} ({task.get('handler')}) cannot be sent as JSON: {problem}") from error
     return lines
+
+
+def _find_invalid_argument(args: object) -> str:
+    """Return an error prefix that names the argument that JSON cannot encode, such as a string with a surrogate."""
+    for key, value in args.items() if isinstance(args, dict) else enumerate(args) if isinstance(args, list) else ():
+        try:
+            _encode(value)
+        except (TypeError, ValueError, OverflowError, RecursionError):
+            return f"args[{key}]: " if isinstance(key, int) else f"args.{key}: "
+    return ""
 
 
 _encode = msgspec.json.Encoder().encode

@@ -1,0 +1,124 @@
+"""Tests that wrappers, passed results and Pydantic's unset fields behave in a cluster as they do in a direct call."""
+
+import copy
+import functools
+import pickle  # noqa: TID251
+import threading
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from decimal import Decimal
+from typing import Any
+
+import pydantic
+import pytest
+
+import quorate
+from quorate.client.protocol.tasks import encode_tasks
+from quorate.testing import Cluster
+from tests.quorate.conversion.test_values import make_identity, send
+
+
+@dataclass
+class Line:
+    name: str
+    price: Decimal
+
+
+def pass_result(returned: Any, value: Any, received: Any, path: str = "") -> Any:
+    """Pass a result with the annotation `returned` to a parameter with the annotation `received`."""
+
+    def produce() -> Any:
+        return value
+
+    def consume(item: Any) -> str:
+        return repr(item)
+
+    produce.__annotations__["return"], consume.__annotations__["item"] = returned, received
+    producer, consumer = quorate.task("produce")(produce), quorate.task("consume")(consume)
+    reference = {"$result": "previous"} | ({"path": path} if path else {})
+    with Cluster(peers=1) as cluster:
+        cluster.register(producer, consumer)
+        group = cluster.groups.sequential([producer.request(), consumer.request(reference)])
+        group.wait()
+        return cluster.task_handle(group.members()[-1].id).result()
+
+
+@pytest.mark.parametrize(
+    ("returned", "value", "received", "path"),
+    [
+        (Decimal, Decimal("19.99"), Any, ""),
+        (list[Decimal], [Decimal("19.99")], list, ""),
+        (dict[int, str], {1: "a"}, dict, ""),
+        (Line, Line("a", Decimal(1)), Any, "price"),
+    ],
+)
+def test_typed_result_needs_an_annotated_parameter(returned: Any, value: Any, received: Any, path: str) -> None:
+    with pytest.raises(quorate.TaskFailedError, match=r"BadArguments: consume: argument item.*annotate the parameter"):
+        pass_result(returned, value, received, path)
+
+
+def test_result_is_passed_if_it_is_plain_or_the_parameter_has_a_type() -> None:
+    assert pass_result(Line, Line("a", Decimal(1)), Any, "name") == "'a'"
+    assert pass_result(list[int], [1], Any) == "[1]"
+    assert pass_result(tuple[int, ...], (1,), Sequence[int]) == "[1]"
+    assert pass_result(Decimal, Decimal(1), str) == "'1'"
+
+
+class Address(pydantic.BaseModel):
+    city: str = ""
+    street: str = ""
+
+
+class Patch(pydantic.BaseModel, extra="forbid"):
+    name: str | None = None
+    age: int | None = None
+    addresses: list[Address] = []
+
+
+def test_pydantic_argument_keeps_its_unset_fields() -> None:
+    patch = Patch(age=None, addresses=[Address(city="Bonn")])
+    arrived = send(make_identity(Patch), patch)["value"]
+    assert arrived == patch
+    assert arrived.model_dump(exclude_unset=True) == {"age": None, "addresses": [{"city": "Bonn"}]}
+
+
+def forward(function: Callable[..., Any]) -> Callable[..., Any]:
+    return functools.wraps(function)(lambda *args, **kwargs: function(*args, **kwargs))  # noqa: PLW0108
+
+
+def test_wrapper_receives_positional_arguments_by_position() -> None:
+    @quorate.task
+    @forward
+    def double(price: Decimal) -> Decimal:
+        return 2 * price
+
+    assert send(double, Decimal(1)) == [Decimal(1)]
+    assert send(double, price=Decimal(1)) == {"price": Decimal(1)}
+    with pytest.raises(TypeError, match=r"'price'; if a decorator supplies it"):
+        double.request()
+
+
+def test_wrapper_with_its_own_parameters_defines_the_signature() -> None:
+    def charge(user: threading.Thread, price: Decimal) -> None: ...
+
+    @functools.wraps(charge)
+    def wrapper(user_id, price):  # type: ignore[no-untyped-def]
+        return user_id, price
+
+    task = quorate.task(forward(wrapper))
+    assert send(task, user_id=7, price=Decimal(1)) == {"user_id": 7, "price": Decimal(1)}
+
+
+def test_error_names_an_argument_with_a_lone_surrogate() -> None:
+    with pytest.raises(ValueError, match=r"args\.value: .*surrogates"):
+        encode_tasks([make_identity(str).request("file\udc80")])
+
+
+@quorate.task
+def halve(n: int) -> float:
+    return n / 2
+
+
+def test_decorated_function_is_pickled_by_name_like_a_function() -> None:
+    assert pickle.loads(pickle.dumps(halve)) is halve  # noqa: S301
+    assert copy.deepcopy(halve) is halve
