@@ -84,6 +84,7 @@ class TaskFunction(HandlerDefinition, Generic[P, R_co]):
     """A function decorated with `@quorate.task`. It remains callable with its original signature."""
 
     __name__: str
+    __qualname__: str
 
     def __init__(self, function: Callable[P, R_co], handler: Handler) -> None:
         functools.update_wrapper(self, function)
@@ -98,6 +99,10 @@ class TaskFunction(HandlerDefinition, Generic[P, R_co]):
     def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> R_co:
         """Call the function directly, without a cluster."""
         return self._function(*args, **kwargs)
+
+    def __reduce__(self) -> str:
+        """Pickle and copy by name, like a function, so that `multiprocessing` can call it in another process."""
+        return self.__qualname__
 
     def request(self, /, *args: P.args, **kwargs: P.kwargs) -> dict[str, Any]:
         """Build a task request for a batch, group or schedule, without submitting it.

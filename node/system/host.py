@@ -76,6 +76,11 @@ def process_memory_bytes(pid: int) -> int:
     return int(fields[1]) * os.sysconf("SC_PAGE_SIZE") if fields else 0
 
 
+def is_process_stopped(pid: int) -> bool:
+    """Return whether a process was stopped by a signal such as SIGSTOP. A stop in a debugger does not count."""
+    return _read_text(ROOT / f"proc/{pid}/stat").rpartition(")")[2].split()[:1] == ["T"]
+
+
 def default_max_threads(host: HostResources) -> int:
     """Return the default value of `workers.max` for a host."""
     by_memory = max(2, host.memory_bytes // MEMORY_PER_THREAD)

@@ -14,6 +14,7 @@ Invariants:
 import contextlib
 import functools
 import logging
+import os
 import sys
 from typing import TYPE_CHECKING, Literal, TextIO, cast
 
@@ -68,16 +69,17 @@ class LineFormatter(logging.Formatter):
         self._log_format = log_format
 
     def format(self, record: logging.LogRecord) -> str:
-        return self._formatter.format(record)
+        return _get_formatter(self._log_format).format(record)
 
-    @functools.cached_property
-    def _formatter(self) -> logging.Formatter:
-        from structlog import stdlib
 
-        return stdlib.ProcessorFormatter(
-            foreign_pre_chain=[*_shared_processors(), stdlib.add_logger_name, stdlib.ExtraAdder(), _tidy_extra_fields],
-            processors=[stdlib.ProcessorFormatter.remove_processors_meta, *_renderers(self._log_format)],
-        )
+@functools.cache
+def _get_formatter(log_format: LogFormat) -> logging.Formatter:
+    from structlog import stdlib
+
+    return stdlib.ProcessorFormatter(
+        foreign_pre_chain=[*_shared_processors(), stdlib.add_logger_name, stdlib.ExtraAdder(), _tidy_extra_fields],
+        processors=[stdlib.ProcessorFormatter.remove_processors_meta, *_renderers(log_format)],
+    )
 
 
 _worker_settings: LogSettings | None = None
@@ -91,7 +93,7 @@ def configure_logging(settings: LogSettings) -> None:
 
 
 def configure_worker_logging(settings: LogSettings) -> logging.Formatter:
-    """Complete the logging configuration that the handler modules made when they were imported.
+    """Complete the logging configuration that the handler modules or their start hooks have made.
 
     A plain `logging.basicConfig(level=...)` keeps its level and gets the peer's format, which shows the task ID.
 
@@ -99,6 +101,9 @@ def configure_worker_logging(settings: LogSettings) -> logging.Formatter:
         The formatter for lines that handlers print.
     """
     global _worker_settings  # noqa: PLW0603 - logging is configured once for the whole process
+    if _worker_settings is None:
+        # A child that is forked while another thread imports structlog would wait for that import forever.
+        os.register_at_fork(before=lambda: _get_formatter(settings.format))
     _worker_settings = settings
     if "structlog" in sys.modules:
         get_structured_logger("quorate.handler")

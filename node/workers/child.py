@@ -9,6 +9,7 @@ Invariants:
 
 import contextlib
 import faulthandler
+import io
 import os
 import signal
 import socket
@@ -29,10 +30,9 @@ from quorate.node.workers.ipc import (
     ToWorker,
     WorkerFailed,
     WorkerReady,
-    WorkerSignalled,
     encode_frame,
 )
-from quorate.node.workers.output import capture_printed_lines, finish_printed_lines, install_record_factory
+from quorate.node.workers.output import capture_printed_lines, install_record_factory
 from quorate.node.workers.reaper import PR_SET_PDEATHSIG, STOP_SIGNALS, prctl
 from quorate.node.workers.runner import AttemptRunner
 from quorate.node.workers.shared_state import SharedState
@@ -48,9 +48,19 @@ class PeerConnection:
     def __init__(self, fd: int) -> None:
         self._socket = socket.socket(fileno=fd)
         self._socket.set_inheritable(False)
-        os.register_at_fork(after_in_child=self._socket.close)
+        os.register_at_fork(after_in_child=self._close)
         self._frames: list[bytes] = []
         """Messages that wait to be sent. There is about one for each attempt that the worker holds."""
+        self._write_lock = threading.Lock()
+        self._has_batch = threading.Event()
+
+    def _close(self) -> None:
+        self._socket.close()
+
+    def reopen(self) -> None:
+        """Create the socket object and the locks again, in case a handler module has patched them, as gevent does."""
+        self._socket = socket.socket(fileno=self._socket.detach())
+        self._socket.settimeout(None)
         self._write_lock = threading.Lock()
         self._has_batch = threading.Event()
 
@@ -107,9 +117,8 @@ class PeerConnection:
 class StopSignals:
     """Handles SIGTERM and SIGINT in the worker, and restores their default behavior in forked children."""
 
-    def __init__(self, runner: AttemptRunner, connection: PeerConnection) -> None:
-        self._runner = runner
-        self._connection = connection
+    def __init__(self) -> None:
+        self.received = False
         self._saved = threading.local()
         # `multiprocessing.Pool` may signal a child before it runs. Blocking keeps the signal pending until then.
         os.register_at_fork(before=self._block, after_in_parent=self._unblock, after_in_child=self._restore_defaults)
@@ -120,10 +129,7 @@ class StopSignals:
         signal.pthread_sigmask(signal.SIG_UNBLOCK, STOP_SIGNALS)
 
     def _handle(self, _signum: int, _frame: FrameType | None) -> None:
-        if not self._runner.signalled:
-            self._runner.signalled = True
-            # This thread may have been interrupted while it held the connection's lock.
-            threading.Thread(target=self._connection.send, args=(WorkerSignalled(), False), daemon=True).start()
+        self.received = True
 
     def _block(self) -> None:
         self._saved.mask = signal.pthread_sigmask(signal.SIG_BLOCK, STOP_SIGNALS)
@@ -142,6 +148,8 @@ def main(socket_fd: int, memory_fd: int) -> None:
     prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
     with contextlib.suppress(OSError):
         Path("/proc/self/oom_score_adj").write_text(str(OOM_SCORE_ADJUSTMENT), "ascii")
+    if isinstance(sys.stdout, io.TextIOWrapper):
+        sys.stdout.reconfigure(line_buffering=True)  # Buffered lines would be lost if the worker is killed.
     if sys.stderr is not None:
         faulthandler.enable(sys.stderr.fileno(), all_threads=False)
     connection, state = PeerConnection(socket_fd), SharedState(memory_fd)
@@ -149,16 +157,24 @@ def main(socket_fd: int, memory_fd: int) -> None:
     init = connection.read_init()
     sys.path[:] = init.import_path
     del sys.argv[1:]
-    registry = HandlerRegistry([finish_printed_lines])
-    runner = AttemptRunner(registry, init.settings, state, connection.send, isolated=init.isolated)
-    stop_signals = StopSignals(runner, connection)
+    registry, stop_signals = HandlerRegistry(), StopSignals()
     stop_signals.install()
     install_record_factory()
     try:
-        # Logging is configured after the imports, so that an application can configure it first.
         registry.load_sources(init.sources)
-        capture_printed_lines(configure_worker_logging(init.settings.logging))
+        connection.reopen()
+        runner = AttemptRunner(
+            registry,
+            init.settings,
+            state,
+            connection.send,
+            isolated=init.isolated,
+            is_signalled=lambda: stop_signals.received,
+        )
+        # An application may configure logging when it is imported or in a start hook.
+        configure_worker_logging(init.settings.logging)
         runner.start()
+        capture_printed_lines(configure_worker_logging(init.settings.logging))
     except (HandlerModuleError, ValueError) as error:
         connection.send(WorkerFailed(str(error)), False)
         return

@@ -7,16 +7,34 @@ Invariant: the loop runs in a thread of its own until it is closed. Neither `Sys
 import asyncio
 import logging
 import threading
-from collections.abc import Awaitable, Callable, Coroutine
-from concurrent.futures import ThreadPoolExecutor
-from typing import Any, TypeVar
+from collections.abc import Awaitable, Callable, Coroutine, Iterable
+from concurrent.futures import Future, ThreadPoolExecutor
+from typing import Any, ParamSpec, TypeVar
+
+from quorate.node.handlers.context import Context, current_or_none
 
 MIN_EXECUTOR_THREADS = 32
 """Lower bound for the size of the executor behind `asyncio.to_thread`. asyncio's default is too small to share."""
 
+P = ParamSpec("P")
 T = TypeVar("T")
 
 log = logging.getLogger("quorate.worker")
+
+
+class AttemptExecutor(ThreadPoolExecutor):
+    """The executor behind `asyncio.to_thread`, which records the attempt that made each unfinished call."""
+
+    def __init__(self, threads: int, calls: dict[Future[Any], Context]) -> None:
+        super().__init__(threads, "quorate-async")
+        self._calls = calls
+
+    def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
+        future = super().submit(fn, *args, **kwargs)
+        if (context := current_or_none()) is not None:
+            self._calls[future] = context
+            future.add_done_callback(self._calls.pop)
+        return future
 
 
 class HandlerLoop:
@@ -29,6 +47,18 @@ class HandlerLoop:
         self._closing = False
         self._tasks: set[asyncio.Task[None]] = set()
         """Strong references to the running tasks, which asyncio itself references only weakly."""
+        self._calls: dict[Future[Any], Context] = {}
+
+    def has_leaked_threads(self, running: Iterable[Context]) -> bool:
+        """Return whether half of the executor's threads run calls of attempts that are no longer `running`.
+
+        Cancelling `asyncio.to_thread` does not stop its thread, so calls that hang would use up the executor.
+        """
+        limit = self._executor_threads // 2
+        if len(self._calls) < limit:
+            return False
+        contexts = set(running)
+        return sum([call.running() and owner not in contexts for call, owner in self._calls.copy().items()]) >= limit
 
     def call_soon(self, callback: Callable[[], object]) -> None:
         self._ensure_started().call_soon_threadsafe(callback)
@@ -68,7 +98,7 @@ class HandlerLoop:
         with self._lock:
             if self._started is None:
                 loop = asyncio.new_event_loop()
-                loop.set_default_executor(ThreadPoolExecutor(self._executor_threads, "quorate-async"))
+                loop.set_default_executor(AttemptExecutor(self._executor_threads, self._calls))
                 thread = threading.Thread(target=self._serve, args=(loop,), name="quorate-loop", daemon=True)
                 thread.start()
                 self._started = loop, thread

@@ -9,13 +9,16 @@ import asyncio
 import contextlib
 import inspect
 import logging
+import os
 import sys
+import traceback
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
-from typing import Any
+from typing import Any, NoReturn
 
 from quorate.node.handlers.context import Context, reset_current, set_current
 from quorate.node.workers.arguments import encode_result, prepare_arguments
 from quorate.node.workers.errors import exception_class_names, sanitize, skip_own_frames, to_task_error
+from quorate.node.workers.output import finish_printed_lines
 from quorate.scheduling.model.handler import Handler
 from quorate.scheduling.model.outcomes import Fail, RetryAfter, Snooze
 from quorate.scheduling.model.task import Attempt, AttemptOutcome, Failed, Returned, Snoozed, Succeeded, TaskError
@@ -41,7 +44,7 @@ def invoke_handler(
     if handler.is_async:
         outcome: AttemptOutcome = _run(invoke_async_handler(handler, attempt, context, result_max_bytes), context, run)
         return outcome
-    token = set_current(context)
+    token, pid = set_current(context), os.getpid()
     try:
         if (error := _prepare(handler, attempt, context)) is not None:
             return _fail(error, context)
@@ -57,8 +60,11 @@ def invoke_handler(
         return _succeed(value, handler, context, result_max_bytes)
     # Also catch SystemExit and similar exceptions, because the worker must survive.
     except BaseException as exception:  # noqa: BLE001
+        if os.getpid() != pid:
+            _exit_forked_child(exception)
         return _outcome_from_exception(exception, context)
     finally:
+        finish_printed_lines(context)
         reset_current(token)
 
 
@@ -78,7 +84,20 @@ async def invoke_async_handler(
     except BaseException as exception:  # noqa: BLE001
         return _outcome_from_exception(exception, context)
     finally:
+        finish_printed_lines(context)
         reset_current(token)
+
+
+def _exit_forked_child(exception: BaseException) -> NoReturn:
+    """End a child of `os.fork()` whose exception has left the handler, as the interpreter would end a script."""
+    code = exception.code if isinstance(exception, SystemExit) else 1
+    try:
+        if not isinstance(exception, SystemExit):
+            traceback.print_exception(exception)
+        elif not isinstance(code, int | None):
+            sys.stderr.write(f"{code}\n")
+    finally:
+        os._exit((code or 0) if isinstance(code, int | None) else 1)
 
 
 def _prepare(handler: Handler, attempt: Attempt, context: Context) -> TaskError | None:
@@ -152,7 +171,8 @@ def _outcome_from_exception(exception: BaseException, context: Context) -> Attem
         return Returned(context.stop_reason)
     if isinstance(exception, Snooze):
         return Snoozed(round(exception.seconds * 1000), sanitize(str(exception.reason), SNOOZE_REASON_MAX))
-    exception.__traceback__ = skip_own_frames(exception.__traceback__, __file__)
+    # An assignment would raise if the exception is a frozen dataclass.
+    BaseException.with_traceback(exception, skip_own_frames(exception.__traceback__, __file__))
     error, class_names, elapsed_ms = to_task_error(exception), exception_class_names(exception), context.elapsed_ms
     log_failure(context, error, exception)
     if isinstance(exception, Fail):

@@ -107,17 +107,23 @@ class WorkerFailed(msgspec.Struct, frozen=True, array_like=True, tag=True):
     problem: str
 
 
-class WorkerSignalled(msgspec.Struct, frozen=True, array_like=True, tag=True):
-    """The worker process received SIGTERM or SIGINT, and asks the peer to stop it gracefully."""
+class RetireWorker(msgspec.Struct, frozen=True, array_like=True, tag=True):
+    """The worker asks the peer to replace it when its attempts have finished."""
+
+    reason: str
 
 
 class AttemptFinished(msgspec.Struct, frozen=True, array_like=True, tag=True):
-    """The outcome of an attempt, and the elapsed and CPU time that a synchronous handler took."""
+    """The outcome of an attempt, and the elapsed and CPU time that a synchronous handler took.
+
+    `signalled` is true if the worker has received SIGTERM or SIGINT, which may also have ended the handler's children.
+    """
 
     slot: int
     outcome: AttemptOutcome
     ran_ms: float = 0.0
     cpu_ms: float = 0.0
+    signalled: bool = False
 
 
 class HandlerRequest(msgspec.Struct, frozen=True, array_like=True, tag=True):
@@ -130,7 +136,7 @@ class HandlerRequest(msgspec.Struct, frozen=True, array_like=True, tag=True):
 
 
 ToWorker = RunAttempt | SetThreadLimit | SignalAttempt | HandlerResponse | LogFailure | StopWorker
-FromWorker = WorkerReady | WorkerFailed | WorkerSignalled | AttemptFinished | HandlerRequest
+FromWorker = WorkerReady | WorkerFailed | RetireWorker | AttemptFinished | HandlerRequest
 
 _encode = msgspec.msgpack.Encoder().encode
 

@@ -6,12 +6,12 @@ output of another attempt.
 
 import io
 import logging
+import os
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import Any, TextIO
 
 from quorate.node.handlers.context import Context, current_or_none
-from quorate.scheduling.model.hooks import attempt_middleware
 
 LINE_MAX_CHARS = 64 * 1024
 """An unfinished line is written when it reaches this length."""
@@ -60,6 +60,10 @@ class TaskStream(io.TextIOWrapper):
             self._write_line(line)
         return len(text)
 
+    def close(self) -> None:
+        """Only flush the stream, because the other attempts of the worker still use it."""
+        self.flush()
+
     def finish_line(self, context: Context) -> None:
         if rest := self._unfinished.pop(context, ""):
             self._write_line(rest)
@@ -69,23 +73,35 @@ class TaskStream(io.TextIOWrapper):
         try:
             self.buffer.write(f"{self._formatter.format(record)}\n".encode(self.encoding, "backslashreplace"))
             self.buffer.flush()
-        except OSError:
-            return  # A closed pipe or a full disk must not fail the attempt.
+        except (OSError, ValueError):
+            return  # A closed stream or a full disk must not fail the attempt.
 
 
-@attempt_middleware
-def finish_printed_lines(context: Context) -> Iterator[None]:
+_task_streams: list[TaskStream] = []
+
+
+def finish_printed_lines(context: Context) -> None:
     """Write any output of the attempt that does not end in a newline."""
-    try:
-        yield
-    finally:
-        for stream in (sys.stdout, sys.stderr):
-            if isinstance(stream, TaskStream):
-                stream.finish_line(context)
+    for stream in _task_streams:
+        stream.finish_line(context)
 
 
 def capture_printed_lines(formatter: logging.Formatter) -> None:
     for name in ("stdout", "stderr"):
         if (stream := getattr(sys, name)) is not None and stream is getattr(sys, f"__{name}__"):
             stream.flush()
-            setattr(sys, name, TaskStream(stream, name, formatter))
+            _task_streams.append(TaskStream(stream, name, formatter))
+            setattr(sys, name, _task_streams[-1])
+    os.register_at_fork(after_in_child=_reset_buffers)
+
+
+def _reset_buffers() -> None:
+    """Give the standard streams of a forked child new locks and empty buffers.
+
+    Another attempt may have been writing during the fork. Its thread does not exist in the child, which would wait for
+    the lock forever when it prints, logs or exits.
+    """
+    for stream in (*_task_streams, sys.__stdout__, sys.__stderr__):
+        buffer = getattr(stream, "buffer", None)
+        if isinstance(buffer, io.BufferedWriter) and not buffer.closed:
+            io.BufferedWriter.__init__(buffer, buffer.raw)

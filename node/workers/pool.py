@@ -44,6 +44,8 @@ The cluster measures the timeout from the claim, so a long wait could make it re
 """
 CANCEL_GRACE_S = 1.0
 """At shutdown, handlers that have not finished in time are cancelled and have this long to react."""
+SIGNAL_GRACE_S = 1.0
+"""Time for a stop signal that reached a worker to reach the peer too."""
 NO_ESTIMATE = HandlerEstimate()
 
 OnDone = Callable[[TaskId, int, AttemptOutcome], None]
@@ -297,7 +299,19 @@ class WorkerPool:
             if denial:
                 outcome = self._fail(job.attempt, TaskError("StagedRefused", denial, "forbidden"), outcome.ran_ms)
         self.supervisor.on_attempt_finished()
-        self._report(job, outcome)
+        if not (message.signalled and isinstance(outcome, Failed)):
+            self._report(job, outcome)
+        elif self._stopping:
+            self._report(job, Returned("draining"))
+        else:
+            # If the peer begins to stop in the meantime, `drain` requeues the attempt.
+            self._loop.call_later(SIGNAL_GRACE_S, self._report_signalled_failure, job, outcome)
+
+    def _report_signalled_failure(self, job: WorkerJob, failure: Failed) -> None:
+        """Treat a signal that was not a shutdown like a crash, because the handler itself may send it every time."""
+        if self._jobs.get(job.key) is job:
+            is_suspect = job.attempt.fence and not job.isolated
+            self._report(job, Returned("the worker process received a signal", isolate=True) if is_suspect else failure)
 
     def on_request(self, worker: Worker, message: HandlerRequest) -> None:
         def reply(response: RpcResponse) -> None:

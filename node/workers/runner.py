@@ -34,6 +34,7 @@ from quorate.node.workers.ipc import (
     HandlerRequest,
     HandlerResponse,
     LogFailure,
+    RetireWorker,
     RunAttempt,
     SetThreadLimit,
     SignalAttempt,
@@ -45,7 +46,7 @@ from quorate.node.workers.shared_state import SharedState
 from quorate.node.workers.thread_pool import ThreadPool
 from quorate.scheduling.model.handler import Handler
 from quorate.scheduling.model.hooks import Hook
-from quorate.scheduling.model.task import Attempt, AttemptOutcome, Failed, Returned, TaskError
+from quorate.scheduling.model.task import Attempt, Failed, Returned, TaskError
 
 HEARTBEAT_S = 0.2
 RPC_GRACE_S = 2.0
@@ -77,11 +78,20 @@ class AttemptChannel:
 
 class AttemptRunner:
     def __init__(
-        self, registry: HandlerRegistry, settings: WorkerSettings, state: SharedState, send: Send, *, isolated: bool
+        self,
+        registry: HandlerRegistry,
+        settings: WorkerSettings,
+        state: SharedState,
+        send: Send,
+        *,
+        isolated: bool,
+        is_signalled: Callable[[], bool] = lambda: False,
     ) -> None:
-        """Create a runner. If it is `isolated`, synchronous handlers run on the thread that calls `serve`."""
-        self.signalled = False
-        """Whether the process received SIGTERM or SIGINT, which has probably also ended the handlers' subprocesses."""
+        """Create a runner. If it is `isolated`, synchronous handlers run on the thread that calls `serve`.
+
+        `is_signalled` returns whether the process has received SIGTERM or SIGINT.
+        """
+        self._is_signalled = is_signalled
         self._registry = registry
         self._settings = settings
         self._state = state
@@ -187,13 +197,13 @@ class AttemptRunner:
             invoke_handler, handler, attempt, context, self._settings.result_max_bytes, self._loop.run
         )
         ran_ms, cpu_ms = (time.monotonic() - context.started_at) * 1000, (time.thread_time() - cpu_s) * 1000
-        self._finish(AttemptFinished(slot, self._excuse(outcome), ran_ms, cpu_ms), self._threads.has_queued)
+        self._finish(AttemptFinished(slot, outcome, ran_ms, cpu_ms, self._is_signalled()), self._threads.has_queued)
 
     async def _run_async(self, active: ActiveAttempt) -> None:
         slot, attempt, handler, context = active
         if self._begin(active):
             outcome = await invoke_async_handler(handler, attempt, context, self._settings.result_max_bytes)
-            self._finish(AttemptFinished(slot, self._excuse(outcome)), len(self._async_slots) > 1)
+            self._finish(AttemptFinished(slot, outcome, signalled=self._is_signalled()), len(self._async_slots) > 1)
 
     def _begin(self, active: ActiveAttempt) -> bool:
         """Start an attempt, or return it to the peer if it was revoked or stopped while it was queued."""
@@ -203,10 +213,6 @@ class AttemptRunner:
             return False
         active.context.started_at = time.monotonic()
         return True
-
-    def _excuse(self, outcome: AttemptOutcome) -> AttemptOutcome:
-        """Requeue an attempt instead of failing it if a shutdown signal may have caused the failure."""
-        return Returned("draining") if self.signalled and isinstance(outcome, Failed) else outcome
 
     def _finish(self, message: AttemptFinished, batch: bool) -> None:
         if os.getpid() != self._pid:
@@ -235,7 +241,11 @@ class AttemptRunner:
     # --- Heartbeat and lease ---
 
     def _monitor(self) -> None:
+        retire_reason = ""
         while True:
+            if not retire_reason and (retire_reason := self._find_retire_reason()):
+                # This thread watches the lease, so it must not wait for a frozen peer.
+                self._send(RetireWorker(retire_reason), True)
             remaining_s = self._state.lease_remaining_s()
             if remaining_s <= 0:
                 for active in list(self._active.values()):
@@ -248,6 +258,13 @@ class AttemptRunner:
                 self._loop.call_soon(self._beat_on_loop)
             if self._stopped.wait(remaining_s if 0 < remaining_s < HEARTBEAT_S else HEARTBEAT_S):
                 return
+
+    def _find_retire_reason(self) -> str:
+        if self._is_signalled():
+            return "it received a signal to stop"
+        if self._loop.has_leaked_threads(active.context for active in list(self._active.values())):
+            return "many calls of asyncio.to_thread have outlived their attempts"
+        return ""
 
     def _beat_on_loop(self) -> None:
         self._beat_pending = False

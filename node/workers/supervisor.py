@@ -16,7 +16,7 @@ from typing import Protocol
 import structlog
 
 from quorate.node.handlers.registry import HandlerManifest, HandlerModuleError, HandlerRegistry, HandlerSources
-from quorate.node.system.host import process_memory_bytes
+from quorate.node.system.host import is_process_stopped, process_memory_bytes
 from quorate.node.workers.ipc import (
     AttemptFinished,
     FromWorker,
@@ -236,7 +236,7 @@ class WorkerSupervisor:
         if worker.silent_s < self._settings.unresponsive_s:
             return ""
         running = worker.running_jobs
-        if len(running) == 1 and not running[0].stop_reason:
+        if len(running) == 1 and not running[0].stop_reason and not is_process_stopped(worker.pid):
             return ""
         return f"it did not respond for {worker.silent_s:.0f} s"
 
@@ -284,8 +284,8 @@ class WorkerSupervisor:
                 self._on_start_failed(message.problem)
                 worker.stop_deadline = time.monotonic()  # The worker exits by itself, which is not another failure.
                 worker.kill("it failed to start")
-            else:
-                self._retire(worker, "it received a signal to stop")
+            elif worker.is_process:
+                self._retire(worker, message.reason)
         self._check_memory(worker)
         self._listener.on_workers_changed()
 

@@ -245,6 +245,10 @@ def talk():
         ("logging.basicConfig(level=logging.DEBUG)", "handler=c.talk task={task}"),
         ("logging.basicConfig(level=logging.DEBUG, format='<%(quorate_task)s> %(message)s')", "<{task}> details"),
         ("logging.config.dictConfig({'version': 1, 'root': {'level': 'DEBUG'}})", "handler=c.talk task={task}"),
+        (
+            "hook = quorate.on_worker_start(lambda: logging.config.dictConfig(dict(version=1, root={'level': 10})))",
+            "handler=c.talk task={task}",
+        ),
     ],
 )
 def test_logging_configured_by_the_application_is_kept(start: Start, tmp_path: Path, setup: str, expected: str) -> None:

@@ -195,7 +195,7 @@ async def test_sigterm_to_a_worker_and_its_command_fails_no_attempt() -> None:
         pid = harness.pid_of(bystander)
         os.kill(pid, signal.SIGTERM)
         os.kill(command, signal.SIGTERM)
-        assert await harness.outcome(interrupted) == Returned("draining")
+        assert suspect_reason(await harness.outcome(interrupted)) == "the worker process received a signal"
         harness.open_gates()
         assert value_of(await harness.outcome(bystander)) == pid
         await harness.wait_until(lambda: not is_alive(pid), "the worker has stopped")

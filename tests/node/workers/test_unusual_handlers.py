@@ -1,0 +1,109 @@
+"""Handlers that fork, send signals or misuse shared resources affect no other task."""
+
+import os
+import signal
+from pathlib import Path
+
+import pytest
+
+from quorate.node.workers import pool, supervisor
+from quorate.node.workers.event_loop import MIN_EXECUTOR_THREADS
+from quorate.scheduling.model.task import Returned
+from tests.node.workers import handlers, unusual_handlers
+from tests.node.workers.harness import error_type, is_alive, pool_harness, value_of
+
+MODULES = (handlers.__name__, unusual_handlers.__name__)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("method", ["fork", "spawn"])
+async def test_task_function_can_run_in_a_process_pool(method: str) -> None:
+    async with pool_harness(processes=True, modules=MODULES) as harness:
+        assert value_of(await harness.run("u.map_task", {"method": method})) == [4, 9]
+
+
+async def test_forked_child_keeps_its_exit_code_and_fails_no_attempt(capfd: pytest.CaptureFixture[str]) -> None:
+    async with pool_harness(processes=True, modules=MODULES) as harness:
+        assert value_of(await harness.run("u.fork_and_exit", {"code": 3})) == 3
+        assert value_of(await harness.run("u.fork_and_exit", {"code": None})) == 1
+    output = capfd.readouterr().err
+    assert "ValueError: the child failed" in output
+    assert "Attempt 1" not in output
+
+
+@pytest.mark.slow
+async def test_child_can_print_and_log_if_it_was_forked_while_another_thread_was_writing() -> None:
+    async with pool_harness(processes=True, modules=MODULES) as harness:
+        # The first attempt forks while the other thread imports the log formatter.
+        for _ in range(2):
+            assert value_of(await harness.run("u.fork_while_writing")) == [0] * 10
+
+
+async def test_closing_standard_output_does_not_affect_later_attempts(capfd: pytest.CaptureFixture[str]) -> None:
+    async with pool_harness(processes=True, modules=MODULES) as harness:
+        for _ in range(2):
+            assert value_of(await harness.run("u.close_stdout")) is None
+    assert capfd.readouterr().out.count("a report") == 2
+
+
+@pytest.mark.parametrize("processes", [False, True])
+async def test_frozen_exception_is_reported_with_its_own_type(processes: bool) -> None:
+    async with pool_harness(processes=processes, modules=MODULES) as harness:
+        assert error_type(await harness.run("u.frozen")) == "FrozenError"
+
+
+@pytest.mark.slow
+async def test_handler_that_signals_its_own_worker_fails_instead_of_being_requeued_forever() -> None:
+    async with pool_harness(processes=True, modules=MODULES) as harness:
+        assert error_type(await harness.run("u.terminate_group", isolated=True)) == "TimeoutExpired"
+
+
+@pytest.mark.slow
+async def test_attempt_is_requeued_if_a_stop_signal_reaches_its_worker_before_the_peer(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(pool, "SIGNAL_GRACE_S", 600.0)
+    async with pool_harness(processes=True, modules=MODULES) as harness:
+        attempt = harness.start("u.terminate_group", isolated=True)
+        await harness.wait_until(lambda: any(w.retired and not w.jobs for w in harness.workers), "the handler fails")
+        await harness.pool.drain(0.0)
+        assert await harness.outcome(attempt) == Returned("draining")
+
+
+@pytest.mark.slow
+async def test_stopped_worker_is_replaced_even_if_it_runs_only_one_attempt() -> None:
+    async with pool_harness(processes=True, unresponsive_s=1.0) as harness:
+        attempt = harness.start_gated()
+        await harness.wait_until_started(attempt)
+        os.kill(harness.pid_of(attempt), signal.SIGSTOP)
+        assert isinstance(await harness.outcome(attempt), Returned)
+
+
+@pytest.mark.slow
+async def test_worker_is_replaced_when_hung_calls_use_up_its_executor(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(supervisor, "STOP_TIMEOUT_S", 0.1)
+    async with pool_harness(processes=True, modules=MODULES) as harness:
+        pid = value_of(await harness.run("u.use_thread"))
+        for attempt in [harness.start("u.leak_thread", timeout_s=1) for _ in range(MIN_EXECUTOR_THREADS)]:
+            assert error_type(await harness.outcome(attempt)) == "TimeoutError"
+        await harness.wait_until(lambda: not is_alive(pid), "the worker has been replaced")
+        assert value_of(await harness.run("u.use_thread")) != pid
+
+
+@pytest.mark.slow
+async def test_handler_module_can_patch_the_standard_library_with_gevent(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    source = f"from gevent import monkey\nmonkey.patch_all()\nfrom {handlers.__name__} import *\n"
+    (tmp_path / "patched.py").write_text(source, "utf-8")
+    monkeypatch.syspath_prepend(tmp_path)
+    async with pool_harness(processes=True, modules=("patched",)) as harness:
+        attempts = [harness.start_gated(), harness.start_gated(), harness.start_gated(handler="t.async_gate")]
+        await harness.wait_until_started(*attempts)
+        command = harness.start_gated("pid", handler="t.command")
+        await harness.wait_until(harness.gate("pid").exists, "the command runs")
+        os.kill(int(harness.gate("pid").read_text("ascii")), signal.SIGKILL)
+        assert error_type(await harness.outcome(command)) == "CalledProcessError"
+        harness.open_gates()
+        for attempt in attempts:
+            assert value_of(await harness.outcome(attempt))
