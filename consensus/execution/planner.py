@@ -21,7 +21,7 @@ from quorate.consensus.fsm import PeerSession, StateMachine
 from quorate.consensus.fsm.records.sort_keys import order_key, priority_offset_of
 from quorate.consensus.fsm.store.slots import SlotUsage
 from quorate.consensus.protocol.commands import PeerDescriptor
-from quorate.consensus.protocol.ports import PeerId
+from quorate.consensus.protocol.ports import ISOLATED_TASK, PeerId
 from quorate.scheduling.model.hlc import wall_ms_of
 from quorate.scheduling.model.task import NewTask, State, Task, TaskId
 from quorate.scheduling.placement.affinity import by_affinity
@@ -297,6 +297,9 @@ class Planner:
                 continue
             # Without a free worker for its handler, the task would start sooner on another peer.
             has_worker = taken[kind] < slots_for(handler)
+            if has_worker and task.runtime and task.runtime.isolated and taken[kind] >= slots_for(ISOLATED_TASK):
+                seen[task.id] = observed
+                continue  # There are far fewer isolated workers than slots, which the tasks behind this one can use.
             if has_worker:
                 chosen.append(task)
                 taken[kind] += 1

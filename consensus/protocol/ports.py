@@ -111,6 +111,10 @@ class Disk(Protocol):
         """Return the free space of the file system, cached for at most one second."""
 
 
+ISOLATED_TASK = ""
+"""Stands for the handler of a task that must run isolated. No handler has this name."""
+
+
 class WorkerPort(Protocol):
     """The local workers that run handlers."""
 
@@ -123,7 +127,8 @@ class WorkerPort(Protocol):
     def slots_for(self, handler: str) -> int:
         """Return how many tasks this peer should have claimed at once, counting running and prefetched tasks.
 
-        The number depends on the handler of the next ready task.
+        The number depends on the handler of the next ready task. `handler` is `ISOLATED_TASK` if that task must run
+        in a worker of its own because it has lost a shared worker.
         """
 
     def notify_lease_lost(self) -> None:

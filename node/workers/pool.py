@@ -17,6 +17,7 @@ import structlog
 
 from quorate.consensus.protocol.commands import Acquire, Refused, Release, Unknown, Withdraw
 from quorate.consensus.protocol.handler_rpc import AwaitGrant, GetDefaults, GetValue, RpcRequest, RpcResponse
+from quorate.consensus.protocol.ports import ISOLATED_TASK
 from quorate.node.handlers.effects import verify_child_effects
 from quorate.node.handlers.registry import HandlerManifest, HandlerRegistry, HandlerSources, HandlerTraits
 from quorate.node.workers.estimates import MAX_PREFETCH, HandlerEstimate, prefetch_count
@@ -175,7 +176,7 @@ class WorkerPool:
         """Return how many attempts the pool may hold in total if the next one has this handler."""
         if self._unavailable_reason():
             return 0
-        traits = self.manifest.find(handler) or HandlerTraits()
+        traits = self.manifest.find(handler) or HandlerTraits(isolated=handler == ISOLATED_TASK)
         if traits.is_async and not traits.isolated:
             return self._thread_jobs + self.settings.max_async
         prefetch = 0 if traits.isolated else self._prefetch(self._estimates.get(handler, NO_ESTIMATE))

@@ -18,7 +18,8 @@ from quorate.consensus.protocol.commands import (
     SetRollout,
     Submit,
 )
-from quorate.scheduling.model.options import Constraint, TaskOptions
+from quorate.consensus.protocol.ports import ISOLATED_TASK
+from quorate.scheduling.model.options import Constraint, TaskOptions, TaskRuntime
 from quorate.scheduling.model.task import Task, TaskId
 from quorate.scheduling.placement.affinity import by_affinity
 from quorate.scheduling.placement.candidate import Candidate, PeerLoad, PlacementRequest
@@ -161,6 +162,15 @@ def test_peer_claims_no_more_tasks_for_a_handler_than_it_has_worker_slots_for_th
     planner.on_claim_sent(tasks[0], "a", False)
     assert [task.id for task in planner.choose(log.machine, (), 8, 0.0)] == tasks[1:2]
     assert planner.choose(log.machine, (tasks[0], tasks[1]), 8, 0.0) == []
+
+
+def test_peer_claims_no_more_suspects_than_it_can_isolate_and_fills_its_other_slots() -> None:
+    log = cluster(a={})
+    planner = Planner("a", PATIENCE_S, PlacementPolicy(), {"h": 10, ISOLATED_TASK: 2}.__getitem__)
+    tasks = submit(log, 8)
+    for number in range(1, 7):
+        log.task(number).runtime = TaskRuntime(isolated=True)
+    assert [task.id for task in planner.choose(log.machine, (), 10, 0.0)] == tasks[:2] + tasks[6:]
 
 
 def test_planner_wakes_up_when_it_may_steal_a_task_assigned_to_another_peer() -> None:
