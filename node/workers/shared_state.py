@@ -19,11 +19,20 @@ SLOTS = 16_384
 """The number of attempts that one worker can hold. Pages that are never used take no memory."""
 _HEARTBEAT, _LEASE, _FIRST_SLOT = 0, 1, 2
 _SIZE_BYTES = 8 * (_FIRST_SLOT + 2 * SLOTS)
+_MEMORY_DIRECTORY = "/dev/shm"
 
 
 def create_memory_file() -> int:
     """Return the descriptor of a new anonymous file for a `SharedState`."""
-    fd = os.memfd_create("quorate-worker")
+    if hasattr(os, "memfd_create"):
+        fd = os.memfd_create("quorate-worker")
+    else:
+        # Interpreters that were built against an old glibc, such as those of conda, lack memfd_create.
+        import tempfile
+
+        directory = _MEMORY_DIRECTORY if os.access(_MEMORY_DIRECTORY, os.W_OK) else None
+        with tempfile.TemporaryFile(prefix="quorate-worker-", dir=directory) as file:
+            fd = os.dup(file.fileno())
     os.ftruncate(fd, _SIZE_BYTES)
     return fd
 
