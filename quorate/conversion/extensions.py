@@ -197,15 +197,16 @@ class PydanticCodec(Codec):
             raise ConversionError(f"not a valid {self.name}: {type(error).__name__}: {str(error)[:200]}") from error
 
     def describe(self, builder: SchemaBuilder) -> TypeNode | None:
-        """Describe only which fields a model requires, because Pydantic coerces the values of fields."""
+        """Describe only the names of a model's fields, because Pydantic coerces the values of fields."""
         model = self._adapter.core_schema
         if not isinstance(model, dict) or model["type"] != "model" or model.get("custom_init"):
             return None
         if model["schema"]["type"] != "model-fields":
             return None
-        required = tuple(
-            name
-            for name, field in model["cls"].model_fields.items()
-            if field.is_required() and field.alias is None and field.validation_alias is None
-        )
+        fields = model["cls"].model_fields
+        unaliased = [name for name, field in fields.items() if field.alias is None and field.validation_alias is None]
+        required = tuple(name for name in unaliased if fields[name].is_required())
+        if model["cls"].model_config.get("extra") == "forbid" and len(unaliased) == len(fields):
+            names = (*required, *(name for name in unaliased if name not in required), UNSET_KEY)
+            return TypeNode("record", (ANY,) * len(names), names, len(required))
         return TypeNode("open_record", (ANY,) * len(required), required, len(required))

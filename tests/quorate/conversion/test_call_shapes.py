@@ -15,7 +15,7 @@ import pytest
 import quorate
 from quorate.client.protocol.tasks import encode_tasks
 from quorate.testing import Cluster
-from tests.quorate.conversion.test_values import make_identity, send
+from tests.quorate.conversion.test_values import check_on_peer, make_identity, send
 
 
 @dataclass
@@ -80,6 +80,11 @@ def test_pydantic_argument_keeps_its_unset_fields() -> None:
     arrived = send(make_identity(Patch), patch)["value"]
     assert arrived == patch
     assert arrived.model_dump(exclude_unset=True) == {"age": None, "addresses": [{"city": "Bonn"}]}
+
+
+def test_peer_knows_that_a_model_forbids_unknown_fields() -> None:
+    assert check_on_peer(make_identity(Patch), b'{"value": {"email": ""}}').argument == "value.email"
+    assert check_on_peer(make_identity(Address), b'{"value": {"email": ""}}') is None
 
 
 def forward(function: Callable[..., Any]) -> Callable[..., Any]:
