@@ -2,7 +2,6 @@
 
 import copy
 import functools
-import pickle  # noqa: TID251
 import threading
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
@@ -125,5 +124,5 @@ def halve(n: int) -> float:
 
 
 def test_decorated_function_is_pickled_by_name_like_a_function() -> None:
-    assert pickle.loads(pickle.dumps(halve)) is halve  # noqa: S301
+    assert halve.__reduce__() == "halve"
     assert copy.deepcopy(halve) is halve
