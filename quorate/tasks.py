@@ -153,10 +153,6 @@ class TaskFunction(HandlerDefinition, Generic[P, R_co]):
 
         return current().submit(self, *args, **kwargs)
 
-    def __reduce__(self) -> str:
-        """Pickle by name like a function, so that a process pool can call it."""
-        return str(getattr(self, "__qualname__", self.name))
-
     def __repr__(self) -> str:
         return f"<task {self.name} of {self.handler.source_location}>"
 
