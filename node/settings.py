@@ -128,7 +128,7 @@ def peer_descriptor(
     peer = config.peer(peer_id)
     resources = {CPU: int(host.cpus * SCALE), MEMORY: host.memory_bytes * SCALE}
     resources |= {name: parse_amount(name, amount) for name, amount in peer.resources.items()}
-    async_slots = min(config.workers.max_async, MAX_SLOTS - threads) if manifest.has_async else 0
+    async_slots = min(config.workers_of(peer_id).max_async, MAX_SLOTS - threads) if manifest.has_async else 0
     return PeerDescriptor(
         http=f"{config.http_scheme}://{peer.http}",
         slots=threads + async_slots,

@@ -1,5 +1,6 @@
 """Every key in the cluster file reaches the component that uses it."""
 
+import asyncio
 from collections.abc import Sequence
 from pathlib import Path
 
@@ -17,7 +18,8 @@ from quorate.node.config import (
     TimeoutsConfig,
     WeightsConfig,
 )
-from quorate.node.handlers.registry import HandlerManifest
+from quorate.node.config.model import WorkersConfig
+from quorate.node.handlers.registry import HandlerManifest, HandlerRegistry
 from quorate.node.settings import (
     http_settings,
     peer_descriptor,
@@ -28,6 +30,7 @@ from quorate.node.settings import (
     transport_settings,
 )
 from quorate.node.system.host import HostResources
+from quorate.scheduling.model.handler import Handler
 from quorate.scheduling.placement.candidate import Candidate, PlacementRequest
 from quorate.scheduling.placement.score import Weights
 from quorate.scheduling.policy.priority import PriorityInputs
@@ -85,6 +88,13 @@ def test_configured_resources_override_detected_ones() -> None:
     info = peer_descriptor(config, "a", HostResources(cpus=8.0, memory_bytes=2**30), HandlerManifest(), 4, ("by-name",))
     assert info.resources == {"cpu": 1_500, "memory": 2**30 * 1_000, "licences": 3_000}
     assert (info.labels, info.cost, info.strategies) == ({"zone": "1"}, 2_500, ("by-name",))
+
+
+def test_peer_advertises_its_own_async_limit() -> None:
+    config = structs.replace(CONFIG, peers=(structs.replace(PEER, workers=WorkersConfig(max_async=10)),))
+    registry = HandlerRegistry([Handler("wait", asyncio.sleep)])
+    info = peer_descriptor(config, "a", HostResources(cpus=8.0, memory_bytes=2**30), registry.manifest(), 4, ())
+    assert (info.slots, info.async_slots) == (14, 10)
 
 
 def test_placement_config_is_passed_to_task_assignment_planner() -> None:
