@@ -39,7 +39,7 @@ def prefetch_count(threads: int, mean_ms: float | None, stalled_ms: float) -> in
     Args:
         threads: Number of available threads.
         mean_ms: Moving average of handler durations.
-        stalled_ms: Time that queued jobs have waited without progress. It reveals slower tasks before the average does.
+        stalled_ms: Time that all threads have been busy without progress. It reveals slow tasks before the average.
     """
     if mean_ms is None:
         return 0

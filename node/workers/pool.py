@@ -30,7 +30,7 @@ from quorate.node.workers.ipc import (
     WorkerSettings,
 )
 from quorate.node.workers.supervisor import WorkerSupervisor, wait_for_event
-from quorate.node.workers.worker import STALL_S, Worker, WorkerJob
+from quorate.node.workers.worker import SATURATED_CPU, STALL_S, Worker, WorkerJob
 from quorate.scheduling.model.task import Attempt, AttemptOutcome, Failed, Returned, Succeeded, TaskError, TaskId
 
 BUSY_CHECK_S = 0.05
@@ -188,7 +188,7 @@ class WorkerPool:
 
     def _prefetch(self, estimate: HandlerEstimate) -> int:
         threads = self.settings.max_threads
-        stalled_ms = (time.monotonic() - self._progress_at) * 1000 if self._thread_jobs > threads else 0.0
+        stalled_ms = (time.monotonic() - self._progress_at) * 1000 if self._thread_jobs >= threads else 0.0
         return prefetch_count(threads, estimate.ran_ms, stalled_ms)
 
     def _unavailable_reason(self) -> str:
@@ -289,11 +289,7 @@ class WorkerPool:
             return
         outcome = message.outcome
         if message.ran_ms:
-            self._progress_at = time.monotonic()
-            self._overall.add(message.ran_ms, message.cpu_ms)
-            if job.attempt.handler not in self._estimates:
-                self._estimates[job.attempt.handler] = HandlerEstimate()
-            self._estimates[job.attempt.handler].add(message.ran_ms, message.cpu_ms)
+            self._record_timing(worker, job, message.ran_ms, message.cpu_ms)
         if isinstance(outcome, Succeeded) and (outcome.staged or outcome.effects):
             # User code could have bypassed the validation in the worker.
             denial = verify_child_effects(job.attempt, self.settings.staging, outcome.staged, outcome.effects)
@@ -313,6 +309,23 @@ class WorkerPool:
         if self._jobs.get(job.key) is job:
             is_suspect = job.attempt.fence and not job.isolated
             self._report(job, Returned("the worker process received a signal", isolate=True) if is_suspect else failure)
+
+    def _record_timing(self, worker: Worker, job: WorkerJob, ran_ms: float, cpu_ms: float) -> None:
+        handler = job.attempt.handler
+        if not worker.saturated and cpu_ms < SATURATED_CPU * ran_ms:
+            # The attempt spent most of its time waiting, and not for the GIL, so the handler can share a core.
+            cpu_ms = 0.0
+            if job.may_need_core:
+                self._stop_waiting_for_core(handler)
+        self._progress_at = time.monotonic()
+        self._overall.add(ran_ms, cpu_ms)
+        if handler not in self._estimates:
+            self._estimates[handler] = HandlerEstimate()
+        self._estimates[handler].add(ran_ms, cpu_ms)
+
+    def _stop_waiting_for_core(self, handler: str) -> None:
+        for waiting in self._queue:
+            waiting.may_need_core &= waiting.attempt.handler != handler
 
     def on_request(self, worker: Worker, message: HandlerRequest) -> None:
         def reply(response: RpcResponse) -> None:
@@ -423,8 +436,7 @@ class WorkerPool:
                 # The worker was mostly idle while the attempt ran, so the handler waits for I/O.
                 job.may_need_core = False
                 worker.core_jobs -= 1
-                for waiting in self._queue:
-                    waiting.may_need_core &= waiting.attempt.handler != job.attempt.handler
+                self._stop_waiting_for_core(job.attempt.handler)
 
     def _time_out(self, job: WorkerJob) -> None:
         attempt = job.attempt

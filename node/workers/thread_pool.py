@@ -106,5 +106,8 @@ class ThreadPool(Generic[T]):
             self._idle.pop().release()
         elif self._start_threads:
             # Daemon threads let the process exit even if a handler never returns.
-            threading.Thread(target=self.serve, name=f"quorate-worker-{self._threads + 1}", daemon=True).start()
+            try:
+                threading.Thread(target=self.serve, name=f"quorate-worker-{self._threads + 1}", daemon=True).start()
+            except RuntimeError:
+                return  # The host's thread limit is reached. The job waits for a thread, or the peer takes it back.
             self._waking = True

@@ -9,6 +9,7 @@ import signal
 import subprocess
 import sys
 import threading
+import time
 from collections.abc import Callable
 from contextvars import ContextVar
 from pathlib import Path
@@ -223,6 +224,14 @@ def spin(path: str) -> int:
     while not Path(path).exists():
         sum(range(10_000))
     return os.getpid()
+
+
+@task("t.compute_then_wait")
+def compute_then_wait(cpu_s: float, wait_s: float) -> None:
+    until = time.thread_time() + cpu_s
+    while time.thread_time() < until:
+        continue
+    current().sleep(wait_s)
 
 
 @task("t.pid")

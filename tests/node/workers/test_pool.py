@@ -81,6 +81,18 @@ async def test_prefetched_attempts_are_requeued_when_all_threads_stay_busy(open_
         assert [await harness.outcome(attempt) for attempt in waiting] == [Returned("no_free_thread")] * 3
 
 
+async def test_attempt_waits_for_a_thread_if_the_host_refuses_another(monkeypatch: pytest.MonkeyPatch) -> None:
+    def refuse(_thread: threading.Thread) -> None:
+        raise RuntimeError("can't start new thread")
+
+    async with pool_harness() as harness:
+        await harness.run("t.add", {"a": 1})
+        with monkeypatch.context() as patch:
+            patch.setattr(threading.Thread, "start", refuse)
+            attempts = [harness.start("t.add", {"a": n}) for n in range(3)]
+            assert [value_of(await harness.outcome(attempt)) for attempt in attempts] == [1, 2, 3]
+
+
 async def test_idle_threads_are_stopped(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("quorate.node.workers.thread_pool.IDLE_TIMEOUT_S", 0.05)
     before = set(threading.enumerate())
@@ -248,7 +260,6 @@ async def test_pool_prefetches_only_short_tasks() -> None:
         assert harness.pool.slots_for("t.add") > 1
         assert harness.pool.slots_for("t.gate") == 1, "no prefetch for a handler of unknown duration"
         harness.start_gated()
-        harness.start("t.add", {"a": 1})
         await harness.wait_until(lambda: harness.pool.slots_for("t.add") == 1, "the stall is detected")
 
 

@@ -147,6 +147,16 @@ async def test_attempts_that_wait_for_io_share_one_worker() -> None:
         await harness.pool.drain(0.0)
 
 
+async def test_attempts_that_compute_briefly_and_mostly_wait_overlap(monkeypatch: pytest.MonkeyPatch) -> None:
+    # Without CPU samples, the attempts behave like those that end before the worker's next sample.
+    monkeypatch.setattr("quorate.node.workers.worker.CPU_SAMPLE_S", float("inf"))
+    async with pool_harness(processes=True, max_processes=4) as harness:
+        await harness.run("t.compute_then_wait", {"cpu_s": 0.01, "wait_s": 0.03})
+        attempts = [harness.start("t.compute_then_wait", {"cpu_s": 0.01, "wait_s": 600}) for _ in range(4)]
+        await harness.wait_until_started(*attempts)
+        await harness.pool.drain(0.0)
+
+
 @pytest.mark.slow
 async def test_worker_is_recycled_after_a_number_of_attempts() -> None:
     async with pool_harness(processes=True, recycle_after_tasks=3) as harness:
