@@ -15,12 +15,23 @@ from collections.abc import Iterable, Iterator, Mapping
 from quorate.consensus.fsm.records.core import HandlerRecord, PeerSession
 from quorate.consensus.fsm.records.sort_keys import SEQ_MASK, SortedInts
 from quorate.consensus.fsm.store.store import Store
-from quorate.consensus.fsm.store.versions import allowed_versions, has_version, runnable_keys, sample_keys, version_for
+from quorate.consensus.fsm.store.versions import (
+    SCAN_LIMIT,
+    allowed_versions,
+    has_version,
+    runnable_keys,
+    sample_keys,
+    version_for,
+)
 from quorate.scheduling.model.declaration import Declaration, Signature, accepts_arguments, find_json_mismatch
 from quorate.scheduling.model.rollout import active_variants
 from quorate.scheduling.model.task import Task, TaskId
 
 MAX_CACHED_ROUTES = 50_000
+CHECK_BUDGET_BYTES = 32 * 1024
+"""The size of the arguments that one search checks per `SCAN_LIMIT` tasks. The checks block the event loop."""
+CHECK_OVERHEAD_BYTES = 48
+"""The fixed cost of checking one task, as an equivalent size of arguments."""
 
 Route = Mapping[str, str]
 """The peers that may run a task. Each maps to "", or to the version that replaces the one that a rollout selects."""
@@ -100,21 +111,41 @@ class ArgumentRouter:
         by_seq = store.by_seq
         if not self.is_mixed(by_seq[keys.head[0] & SEQ_MASK].current_handler):
             return runnable_keys(store, session, keys)
+        return self._routed_keys(session, keys)
 
-        def is_runnable(task: Task) -> bool:
+    def _routed_keys(self, session: PeerSession, keys: SortedInts) -> Iterator[int]:
+        """Yield the runnable keys of a sample, and check a limited amount of arguments in each part of the sample.
+
+        Routes are cached, so the next call continues where this one stopped.
+        """
+        store, has_found, budget = self._store, False, 0
+        self._drop_outdated_routes()
+        for position, key in enumerate(sample_keys(store, keys)):
+            if position % SCAN_LIMIT == 0:
+                budget = CHECK_BUDGET_BYTES
+            task = store.by_seq[key & SEQ_MASK]
+            if _cache_key(task) not in self._routes:
+                if budget <= 0 and has_found:
+                    return  # Later tasks must not overtake the unchecked ones while the peer has other work.
+                if budget <= 0:
+                    continue
+                budget -= CHECK_OVERHEAD_BYTES + len(task.current_args)
             route = self._cached_route(task)
-            return has_version(store, session, task) if route is None else session.peer in route
+            if has_version(store, session, task) if route is None else session.peer in route:
+                has_found = True
+                yield key
 
-        return (key for key in sample_keys(store, keys) if is_runnable(by_seq[key & SEQ_MASK]))
-
-    def _cached_route(self, task: Task) -> Route | None:
+    def _drop_outdated_routes(self) -> None:
         if self._checked_index != self._store.now.index:
             self._checked_index = self._store.now.index
             is_outdated = any(self._inputs_of(handler) != inputs for handler, inputs in self._inputs.items())
             if is_outdated or len(self._routes) > MAX_CACHED_ROUTES:
                 self._inputs.clear()
                 self._routes.clear()
-        key = (task.id, task.runtime is not None and task.runtime.failing)
+
+    def _cached_route(self, task: Task) -> Route | None:
+        self._drop_outdated_routes()
+        key = _cache_key(task)
         if key not in self._routes:
             handler = task.current_handler
             if handler not in self._inputs:
@@ -154,6 +185,10 @@ class ArgumentRouter:
         if route or _accepts(record.declared, version_for(store, task, ""), args):
             return route
         return None
+
+
+def _cache_key(task: Task) -> tuple[TaskId, bool]:
+    return task.id, task.runtime is not None and task.runtime.failing
 
 
 def _accepts(declaration: Declaration | None, version: str, args: bytes) -> bool:

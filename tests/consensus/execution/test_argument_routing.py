@@ -20,7 +20,7 @@ from quorate.consensus.protocol.commands import (
     SetRollout,
 )
 from quorate.consensus.protocol.messages import UnassignedTask
-from quorate.scheduling.model.declaration import declare
+from quorate.scheduling.model.declaration import Declaration, accepts_arguments, declare
 from quorate.scheduling.model.handler import Handler
 from quorate.scheduling.model.options import HandlerCall, TaskOptions
 from quorate.scheduling.model.task import TaskError
@@ -214,3 +214,23 @@ def test_minority_partition_assigns_a_task_to_a_peer_that_accepts_it() -> None:
     capacities = {"a": RunnerCapacity(8, ("h",)), "b": RunnerCapacity(1, ("h",))}
     assert IslandAssigner().assign("a", [task], capacities) == {id_of(1): "b"}
     assert log.machine.router.rejecting_peers("h", b'{"unknown":1}') == ()
+
+
+def test_one_planning_pass_checks_a_limited_amount_of_arguments(monkeypatch: pytest.MonkeyPatch) -> None:
+    checked: set[bytes] = set()
+
+    def recording(declaration: Declaration, args: bytes) -> bool:
+        checked.add(args)
+        return accepts_arguments(declaration, args)
+
+    monkeypatch.setattr(routing, "accepts_arguments", recording)
+    log = cluster(a=original, c=retyped)
+    for number in range(1, 101):
+        submit(log, {"to": [number] * 1_500}, number)
+    submit(log, {"to": 1}, 101)
+    passes: list[list[str]] = []
+    while not passes or not passes[-1]:
+        before = sum(map(len, checked))
+        passes.append([task.id for task in make_planner("a", 0.0).choose(log.machine, (), 10, 0.0)])
+        assert before < sum(map(len, checked)) < before + 2 * routing.CHECK_BUDGET_BYTES
+    assert passes[-1] == [id_of(101)]
