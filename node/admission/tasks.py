@@ -242,6 +242,9 @@ def build_task(
     denial = context.permissions.denial_reason(context.principal, "submit", request.namespace)
     if denial:
         raise ProblemError(403, "forbidden", denial, field="namespace")
+    # A duplicate returns the existing task, which another principal may have submitted.
+    if request.unique_key is not None and (denial := context.permissions.denial_reason(context.principal, "read")):
+        raise ProblemError(403, "forbidden", denial, field="unique_key")
     after = _resolve_dependencies(request.after, refs) if request.after else ()
     args = _encode_args(request.args, "args", frozenset(request.after), refs, context.args_bytes)
     effective = apply_defaults(request, context.defaults, context.attempt_timeout_ms)

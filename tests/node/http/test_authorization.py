@@ -76,6 +76,16 @@ async def test_read_only_principal_cannot_write(site: Site, method: str, path: s
     assert (await request_as(site, "reader", "GET", f"/v1/tasks/{task}"))[0] == 200
 
 
+async def test_unique_key_requires_the_read_permission(open_site: OpenSite) -> None:
+    """A duplicate returns the arguments and the result of a task that another principal may have submitted."""
+    site = await open_site(
+        msgspec.structs.replace(SETTINGS, principals={"ann": Permissions(None, frozenset(["submit"]))})
+    )
+    assert (await request_as(site, "ann", "POST", "/v1/tasks", TASK))[0] == 201
+    status, problem = await request_as(site, "ann", "POST", "/v1/tasks", {**TASK, "unique_key": "order-1"})
+    assert (status, problem["field"]) == (403, "unique_key")
+
+
 async def test_namespace_scoped_principal_cannot_access_other_namespaces(site: Site) -> None:
     own, other = site.peer.put(namespace="shop"), site.peer.put()
     forbidden: list[RequestSpec] = [
