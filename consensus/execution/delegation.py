@@ -31,7 +31,7 @@ WITHDRAW_DEADLINE_S = 60.0
 NEVER = float("inf")
 
 
-class PendingClaim(NamedTuple):
+class DelegatedClaim(NamedTuple):
     """A delegated claim that is neither confirmed nor withdrawn."""
 
     task: TaskId
@@ -54,9 +54,9 @@ class DelegatedClaims:
         self._me = replica.settings.me
         self._heartbeat_s = replica.settings.heartbeat_s
         self._start = start
-        self._unacknowledged: dict[int, PendingClaim] = {}
+        self._unacknowledged: dict[int, DelegatedClaim] = {}
         """The claims that this peer must confirm or withdraw because it appended them, by fencing token."""
-        self.unconfirmed: dict[int, PendingClaim] = {}
+        self.unconfirmed: dict[int, DelegatedClaim] = {}
         """The claims made for this peer that the leader has not confirmed yet, by fencing token."""
         self._early_confirmations: dict[int, float] = {}
         """The expiry time of each confirmation that arrived before this peer applied the claim, by fencing token."""
@@ -76,7 +76,7 @@ class DelegatedClaims:
             self.await_confirmation(task.id, fence)
         elif appended_here:
             deadline = replica.now() + ACK_HEARTBEATS * self._heartbeat_s
-            self._unacknowledged[fence] = PendingClaim(task.id, peer, incarnation, replica.machine.index, deadline)
+            self._unacknowledged[fence] = DelegatedClaim(task.id, peer, incarnation, replica.machine.index, deadline)
             self.due = min(self.due, deadline)
 
     def await_confirmation(self, task: TaskId, fence: int) -> None:
@@ -85,7 +85,7 @@ class DelegatedClaims:
             return
         replica = self._replica
         deadline = replica.now() + CONFIRM_HEARTBEATS * self._heartbeat_s
-        self.unconfirmed[fence] = PendingClaim(
+        self.unconfirmed[fence] = DelegatedClaim(
             task, self._me, replica.proposer.incarnation, replica.machine.index, deadline
         )
         self.due = min(self.due, deadline)
@@ -135,7 +135,7 @@ class DelegatedClaims:
         for peer, fences in confirmed.items():
             self._confirm(peer, fences)
 
-    def _is_acknowledged(self, claim: PendingClaim) -> bool:
+    def _is_acknowledged(self, claim: DelegatedClaim) -> bool:
         """Return whether the process that holds the session has stored the claim and is about to apply it."""
         progress = self._replica.raft.follower_progress(claim.peer)
         return (

@@ -1,6 +1,6 @@
 """The requests that a running handler can send to its peer, and the responses.
 
-Invariant: all messages are plain data, so they also work for handlers in child processes.
+Invariant: all messages are plain data, so they also work for handlers in worker processes.
 """
 
 import msgspec

@@ -45,9 +45,9 @@ class SimHost:
         self.history = SimHistory(world.after)
         self.clock = VirtualClock(world)
         self.zones: Zones = only_utc
+        """The host's time zone database."""
         self.deployed: Declaration | None = None
         """The declaration that `deploy` operations have installed on this host. It survives restarts."""
-        """The host's time zone database."""
         self.rates: list[float] = []
         """The speed factor from each source of clock drift. The clock's rate is their product."""
         self.newest_level = NEWEST

@@ -55,7 +55,7 @@ def build_latch_arrival(attempt: Attempt, namespace: str, name: str, count: int,
 
 
 def _validate(name: str, fields: Mapping[str, Any], request_type: type[RequestT]) -> RequestT:
-    # Imported lazily to keep child process startup fast.
+    # Imported lazily to keep worker startup fast.
     from quorate.api.types import PrimitiveName
     from quorate.node.admission.decode import decode
     from quorate.node.admission.errors import ProblemError

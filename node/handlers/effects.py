@@ -254,7 +254,7 @@ class EffectBuffer:
         self._size_bytes += size
 
     def _build_task(self, body: bytes, group: str) -> NewTask:
-        # Imported lazily to keep child process startup fast.
+        # Imported lazily to keep worker startup fast.
         from quorate.api.tasks import TaskRequest
         from quorate.node.admission.decode import decode
         from quorate.node.admission.defaults import TaskDefaults, apply_config
@@ -351,7 +351,7 @@ def _encode_request(request: dict[str, Any], namespace: str) -> bytes:
 def verify_child_effects(
     attempt: Attempt, settings: StagingSettings, tasks: Sequence[NewTask], effects: Sequence[Effect]
 ) -> str:
-    """Check that the side effects returned by a child process are permitted. Return an error message, or "".
+    """Check that the side effects returned by a worker are permitted. Return an error message, or "".
 
     The parent repeats this check because user code in the child could have bypassed it.
     """

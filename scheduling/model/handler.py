@@ -42,7 +42,7 @@ class Handler:
         name: The name that tasks use to refer to the handler.
         function: A regular or `async def` function.
         timeout_s: Seconds allowed per attempt, or 0 for no limit.
-        isolation: Whether attempts run in a thread of the peer or in a child process that can be killed.
+        isolation: Whether attempts share a worker or each get a worker process that can be killed.
 
     Raises:
         ValueError: An option is invalid.
