@@ -150,7 +150,8 @@ class EffectBuffer:
         )
         self._size_bytes = 0
         self._events = 0
-        self._sequence = itertools.count()
+        # A failure handler commits its tasks, but a manual retry can run the task again, so each needs its own IDs.
+        self._sequence = itertools.count(0 if attempt.failure is None else attempt.attempt << 32)
 
     def add(self, handler: str | TaskRequestBuilder[...], args: Sequence[Any], kwargs: Mapping[str, Any]) -> TaskId:
         """Buffer a new task and return its ID. If the running task belongs to a group, the new task joins it."""

@@ -210,3 +210,28 @@ def test_task_error_explains_why_a_side_effect_of_the_handler_was_rejected(clust
     cluster.register(outdated)
     with pytest.raises(TaskFailedError, match="key 'stock' in namespace 'default' has version 0, expected 7"):
         cluster.submit(outdated).result()
+
+
+def test_failure_handler_and_manual_retry_stage_different_tasks(cluster: Cluster) -> None:
+    @quorate.task("t.alert")
+    def alert() -> None:
+        quorate.current().submit("builtin.echo", text="alert")
+
+    @quorate.task("t.ship")
+    def ship() -> None:
+        if not cluster.effects("repaired"):
+            raise quorate.Fail("broken")
+        quorate.current().submit("builtin.echo", text="shipped")
+
+    cluster.register(alert, ship)
+    task = cluster.options(on_failure=alert.request()).submit(ship).id
+    for _ in range(2):
+        assert isinstance(cluster.task_handle(task).exception(), TaskFailedError)
+        cluster.run(1)
+        if len(list(cluster.tasks(handler="builtin.echo"))) == 2:
+            cluster.effect("repaired")
+        cluster.retry(task)
+    cluster.run(1)
+    assert cluster.task(task).state == "succeeded"
+    children = sorted(str(child.result) for child in cluster.tasks(handler="builtin.echo"))
+    assert children == ["{'text': 'alert'}", "{'text': 'alert'}", "{'text': 'shipped'}"]
