@@ -45,6 +45,8 @@ class _Task:
         self.deadline = math.inf
         self.is_started = False
         self.is_cancelled = False
+        self.is_helper = False
+        """Whether the task shares the work of a `gather` call, which cancels it and can also finish without it."""
         self.connection: Connection | None = None
         """The connection on which the task is blocked."""
         self.wakeup: threading.Lock | None = None
@@ -136,7 +138,12 @@ class BlockingBackend(Backend):
         # A task stays listed until its thread exists, so the next operation starts it if this one is interrupted.
         for unstarted, function in list(self._unstarted.items()):
             # Under gevent, a `threading.Thread` survives a fork and prints a traceback when it ends in the child.
-            _thread.start_new_thread(function, ())
+            try:
+                _thread.start_new_thread(function, ())
+            except RuntimeError:  # Python 3.12 starts no threads in exit handlers
+                if not unstarted.is_helper:
+                    raise
+                self._background.pop(unstarted, None)
             self._unstarted.pop(unstarted, None)
         while task.callbacks:
             task.callbacks.popleft()()
@@ -201,7 +208,7 @@ class BlockingBackend(Backend):
     def mutex(self) -> "_Semaphore":
         return _Semaphore(self, 1)
 
-    def spawn(self, operation: Callable[[], Coroutine[Any, Any, None]]) -> BackgroundTask:
+    def spawn(self, operation: Callable[[], Coroutine[Any, Any, None]]) -> _Task:
         task, running = _Task(), threading.Lock()
 
         def run() -> None:
@@ -243,6 +250,8 @@ class BlockingBackend(Backend):
                 finished.set()
 
         helpers = [self.spawn(work) for _ in range(min(len(operations), MAX_GATHER_THREADS) - 1)]
+        for helper in helpers:
+            helper.is_helper = True
         try:
             await work()
             await finished.wait()
@@ -256,7 +265,8 @@ class BlockingBackend(Backend):
         return await operation
 
     async def close(self) -> None:
-        await self.cancel(self._background)
+        # Cancelling a helper would leave its caller waiting forever. Its requests fail as the caller's own do.
+        await self.cancel(task for task in list(self._background) if not task.is_helper)
         self._connections.close()
 
     def after_fork(self) -> None:

@@ -15,6 +15,7 @@ import pytest
 
 import quorate
 from quorate import Client
+from quorate.client.protocol.settings import resolve_settings
 from quorate.client.transport import blocking_backend
 from tests.polling import eventually
 from tests.quorate.fake_cluster import FakeCluster
@@ -206,3 +207,40 @@ def test_wait_can_be_repeated_after_it_was_interrupted_while_starting(
         with pytest.raises(KeyboardInterrupt):
             first.result()
     assert (first.result(10), second.result(10)) == ([0], [1])
+
+
+def test_gather_returns_if_backend_is_closed_while_helper_thread_works() -> None:
+    backend = blocking_backend.BlockingBackend(resolve_settings(["127.0.0.1:1"]))
+    helper_started, closed = threading.Event(), threading.Event()
+    results: Future[list[bool]] = Future()
+
+    async def in_caller() -> bool:
+        return await backend.call(lambda: helper_started.wait(10))
+
+    async def in_helper() -> bool:
+        helper_started.set()
+        return await backend.call(lambda: closed.wait(10))
+
+    def gather() -> None:
+        results.set_result(backend.run(backend.gather([in_caller, in_helper])))
+
+    threading.Thread(target=gather, daemon=True).start()
+    assert helper_started.wait(10)
+    backend.run(backend.close())
+    closed.set()
+    assert results.result(10) == [True, True]
+
+
+def test_gather_works_if_no_thread_can_be_started(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Python 3.12 starts no threads in exit handlers, which is where a client closes its sessions."""
+    backend = blocking_backend.BlockingBackend(resolve_settings(["127.0.0.1:1"]))
+
+    def refuse(*_: object) -> None:
+        raise RuntimeError("can't create new thread at interpreter shutdown")
+
+    async def operation() -> str:
+        return await backend.call(lambda: "done")
+
+    monkeypatch.setattr("_thread.start_new_thread", refuse)
+    assert backend.run(backend.gather([operation, operation])) == ["done", "done"]
+    assert not backend._background
