@@ -7,6 +7,7 @@ import atexit
 import builtins
 import copy
 import re
+import sys
 import uuid
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from datetime import datetime
@@ -304,8 +305,16 @@ def exception_class_path(name: str, traceback: str) -> str:
     """Find the import path of an exception class, of which the cluster stores only the name, in its traceback.
 
     Errors that are not Python exceptions, such as a timeout that the cluster enforced, map to `TaskFailedError`.
+    So do classes that this process has not imported: Django imports the path, and the traceback contains the
+    exception's message, in which untrusted input could name any module.
     """
     modules = re.findall(rf"^(?:  \| )?((?:[\w<>]+\.)*){re.escape(name)}(?::|$)", traceback, re.MULTILINE)
     if modules and modules[-1]:
-        return f"{modules[-1]}{name}"
+        path = f"{modules[-1]}{name}"
+        return path if _is_imported(path) else "quorate.TaskFailedError"
     return f"builtins.{name}" if hasattr(builtins, name) else "quorate.TaskFailedError"
+
+
+def _is_imported(path: str) -> bool:
+    module, _, name = path.rpartition(".")
+    return name in getattr(sys.modules.get(module), "__dict__", ())
