@@ -5,7 +5,10 @@ checker must detect at least one deliberate bug in `tests/netsim/checkers/test_i
 """
 
 from quorate.netsim.checkers.coordination import coordination_checkers
+from quorate.netsim.checkers.coordination.holders import OneElected
 from quorate.netsim.checkers.coordination.kv import KvLinearizable
+from quorate.netsim.checkers.coordination.outages import SessionsSurviveOutage
+from quorate.netsim.checkers.coordination.session_loss import LossReportedOnce
 from quorate.netsim.checkers.core.checker import Checker
 from quorate.netsim.checkers.core.client_record import ClientRecord
 from quorate.netsim.checkers.core.commits import CommitTracker, FlushedMajority
@@ -137,19 +140,51 @@ def _core_checkers(
 def application_checkers(world: World) -> list[Checker]:
     """Create the checkers that hold for any use of the cluster, such as a test of an application.
 
-    The other checkers model only what the simulator's own workloads do. For example, they assume that every schedule
-    has a fixed interval, so they would report false violations for other requests.
+    Each of the other checkers either reads what only the simulator's clients and workers record, or assumes something
+    that an application need not satisfy:
+
+    - `TasksFinish`, `NoStarvation` and `OfflineResultsAccounted`: every task can run and finishes.
+    - `NoDuplicates`: an idempotency key is reused only after a recorded purge.
+    - `OccurrenceOnce` and `DeclaredSchedules`: schedules have a fixed interval and differ in their arguments.
+    - `BreakersEnforced`: all handlers have the same breaker rule.
+    - `VoteOutcome`: every ballot is valid, and a vote has few voters and is never closed early.
+    - `RolloutsEnforced`, `ArgumentsAccepted` and `ConflictResolutionChecker`: tasks use the simulator's handler.
     """
     progress, logs = ProgressTracker(), DurableLogs(world)
     event_log, commits = MergedEventLog(progress), CommitTracker(progress, logs)
+    ledger, record = Ledger(progress, event_log, logs, commits), ClientRecord()
     return [
-        *_core_checkers(world, ClientRecord(), progress, event_log, logs, commits),
+        *_core_checkers(world, record, progress, event_log, logs, commits),
+        RetriesEnforced(event_log, may_fail_early=True),
+        DependencyOrder(event_log),
         ValidStart(world, progress, event_log),
         LeaseSafety(world, event_log),
+        SagaCompensation(event_log),
+        GroupCountsChecker(world, event_log),
+        GroupOutcomeChecker(world, event_log),
+        GroupConcurrency(world, event_log),
+        WorkItemsOnce(world, event_log),
+        WaitersWoken(progress, event_log),
+        ClaimedInTime(world),
         NoFalseAlarm(),
         ReplicasConverge(world),
+        GroupsFinish(world),
         HistoriesEqual(world),
-        Ledger(progress, event_log, logs, commits),
+        ledger,
+        BoundedTimestamps(world),
+        PausesEnforced(ledger),
+        QuotasEnforced(ledger),
+        ThrottlesEnforced(ledger),
+        PlacementEnforced(world, ledger),
+        DeadlinesEnforced(ledger),
+        UniqueWhilePending(record, ledger),
+        FailureHandledOnce(ledger),
+        RecoveryTracked(ledger),
+        AtomicEffects(world, ledger),
+        CheckpointResumes(world, ledger),
+        OneElected(event_log),
+        LossReportedOnce(event_log),
+        SessionsSurviveOutage(ledger),
     ]
 
 

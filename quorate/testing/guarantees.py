@@ -1,7 +1,6 @@
 """Check the cluster's guarantees during and after a test.
 
-The checks cover Raft, leases, fencing tokens, results and the convergence of replicas. A test may leave tasks
-unfinished.
+`application_checkers` lists the invariants that are checked. A test may leave tasks unfinished.
 """
 
 from quorate.netsim.checkers import InvariantMonitor, application_checkers

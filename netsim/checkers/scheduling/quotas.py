@@ -4,6 +4,7 @@ Invariants:
 - A submission never exceeds the namespace's quota of unfinished tasks, and starting a task never exceeds its quota of
   running tasks. In a log entry that changes a quota, the larger value applies.
 - Tasks that share a throttle respect its concurrency limit and its start rate, measured in cluster monotonic time.
+  A throttle is no longer checked once its tasks disagree on the limits, because each submission replaces them.
 """
 
 from collections import Counter, deque
@@ -85,6 +86,7 @@ class ThrottlesEnforced(LedgerChecker):
         super().__init__(ledger)
         self._running: dict[tuple[str, str], set[TaskId]] = {}
         self._starts: dict[tuple[str, str], deque[int]] = {}
+        self._limits: dict[tuple[str, str], set[Throttle]] = {}
 
     def read(self, entry: LedgerEntry) -> None:
         for event in entry.tasks:
@@ -94,6 +96,10 @@ class ThrottlesEnforced(LedgerChecker):
 
     def _on_event(self, entry: LedgerEntry, event: TaskEvent, throttle: Throttle) -> None:
         key = (event.namespace, throttle.key)
+        limits = self._limits.setdefault(key, set())
+        limits.add(throttle)
+        if len(limits) > 1:
+            return
         running = self._running.setdefault(key, set())
         if event.state is not State.RUNNING:
             running.discard(event.task)

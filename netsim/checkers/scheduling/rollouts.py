@@ -48,11 +48,13 @@ class RolloutsEnforced(LedgerChecker):
             if isinstance(logged, OpenSession):
                 self._advertised[logged.peer] = versions = set(logged.info.versions.get(HANDLER, (DEFAULT_VERSION,)))
                 advertised[logged.peer] = advertised.get(logged.peer, set()) | versions
-        requested = [command for command in entry.commands if isinstance(command, SetRollout)]
+        requested = [logged for logged in entry.commands if isinstance(logged, SetRollout) and logged.name == HANDLER]
         for event in entry.events:
-            if not isinstance(event, RolloutEvent):
+            if not isinstance(event, RolloutEvent) or event.name != HANDLER:
                 continue
-            if event.kind in ("promoted", "rolled_back"):
+            if event.kind == "deleted":
+                states.append(None)
+            elif event.kind in ("promoted", "rolled_back"):
                 states.append(_finish_rollout(states[-1], event.kind))
             else:
                 command = requested.pop(0)
@@ -60,7 +62,7 @@ class RolloutsEnforced(LedgerChecker):
         self._rollout = states[-1]
         rollouts = [rollout for rollout in states if rollout is not None]
         if len(rollouts) < len(states):
-            return  # There was no rollout before this entry, so any version is allowed.
+            return  # There was no rollout at some point of this entry, so any version is allowed.
         for event in entry.tasks:
             if event.kind == "running" and event.handler == HANDLER:
                 self._check_grant(entry.at, event, rollouts, advertised.get(event.peer, {DEFAULT_VERSION}))

@@ -9,6 +9,7 @@ Invariants:
 """
 
 from quorate.consensus.protocol.commands import Finish, StageTasks
+from quorate.consensus.protocol.events import TaskEvent
 from quorate.netsim.checkers.core.ledger import Ledger, LedgerChecker, LedgerEntry
 from quorate.netsim.scenario.violation import Violation
 from quorate.netsim.world.workers import result_of, value_key
@@ -33,8 +34,7 @@ class AtomicEffects(LedgerChecker):
 
     def _check_finish(self, entry: LedgerEntry, finish: Finish) -> None:
         succeeded = any(
-            event.task == finish.task and event.state is State.SUCCEEDED and event.fence == finish.fence
-            for event in entry.tasks
+            event.task == finish.task and event.fence == finish.fence and _is_success(event) for event in entry.tasks
         )
         accepted = {event.task for event in entry.tasks if event.kind == "submitted"}
         emitted = any(event.task == finish.task and event.kind == "event" for event in entry.tasks)
@@ -80,6 +80,13 @@ class AtomicEffects(LedgerChecker):
                         self.name,
                         (f"peer {host.id} stores {found} under {key!r}, but the committed value is {value!r}"),
                     )
+
+
+def _is_success(event: TaskEvent) -> bool:
+    """Return whether an attempt succeeded. If it ran the failure handler, its task has failed nevertheless."""
+    runtime = event.record.runtime
+    is_handled = event.state is State.FAILED and runtime is not None and runtime.handled is not None
+    return event.state is State.SUCCEEDED or is_handled
 
 
 def _describe(finish: Finish, succeeded: bool) -> str:

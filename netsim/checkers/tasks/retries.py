@@ -24,8 +24,10 @@ class RetriesEnforced:
     name = "retries_enforced"
     trigger = CheckTrigger.EVENTS
 
-    def __init__(self, event_log: MergedEventLog) -> None:
+    def __init__(self, event_log: MergedEventLog, *, may_fail_early: bool = False) -> None:
+        """Pass `may_fail_early` if handlers can raise `Fail`, which skips the remaining retries."""
         self._event_log = event_log
+        self._may_fail_early = may_fail_early
         self._retried: Counter[TaskId] = Counter()
         self._lost: Counter[TaskId] = Counter()
         self._failing: set[TaskId] = set()
@@ -76,7 +78,7 @@ class RetriesEnforced:
     def _check_failed(self, index: int, event: TaskEvent) -> None:
         retry, retried, error = event.record.retry, self._retried[event.task], event.record.error
         max_retries = 0 if retry is None else retry.max
-        if retry is None or error is None or error.type in EXTERNAL_ERRORS:
+        if self._may_fail_early or retry is None or error is None or error.type in EXTERNAL_ERRORS:
             return
         if retried < max_retries and is_retryable(retry, error):
             raise Violation(
