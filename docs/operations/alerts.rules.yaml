@@ -71,3 +71,11 @@ groups:
         annotations:
           summary: "The circuit breaker of {{ $labels.kind }} {{ $labels.name }} is open"
           runbook: ../guide/circuit-breakers.md
+      - alert: QuorateAttemptsFailing
+        # This includes attempts that will be retried. Adjust the threshold to your workload.
+        expr: sum by (type) (increase(quorate_task_failures_total[15m])) > 10
+        for: 1m
+        labels: {severity: ticket}
+        annotations:
+          summary: "More than 10 attempts failed with {{ $labels.type }} in 15 minutes"
+          runbook: ../guide/troubleshooting.md

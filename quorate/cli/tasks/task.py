@@ -43,7 +43,8 @@ def list_tasks(connection: CliConnection, limit: int, state_reason: str | None, 
     filters["reason"] = state_reason
     with connection.client() as client:
         found = [to_dict(info) for info in islice(client.tasks(**filters), limit)]
-    connection.output.rows(COLUMNS, found)
+    has_errors = any(info.get("error") for info in found)
+    connection.output.rows((*COLUMNS, "error") if has_errors else COLUMNS, found)
 
 
 @task.command(epilog=examples("task cancel 01JD2X5Q8ZK4M7N9P3R6T1V0WB --reason duplicate"))

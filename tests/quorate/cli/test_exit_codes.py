@@ -173,6 +173,13 @@ def test_cli_exits_7_when_the_task_it_waits_for_fails(run: Run) -> None:
     assert (result.code, "it broke" in result.out) == (7, True)
 
 
+def test_task_list_shows_the_errors_of_failed_tasks(run: Run) -> None:
+    run("submit", "builtin.noop", "--wait")
+    assert "ERROR" not in run("task", "list").out
+    run("submit", "builtin.fail", "--wait")
+    assert "Boom: it broke" in run("task", "list").out
+
+
 def test_wait_timeout_exits_7(run: Run, cluster: FakeCluster) -> None:
     result = run("submit", "builtin.sleep", "--wait", "--wait-timeout", "0.1")
     assert result.code == 7
