@@ -41,3 +41,18 @@ def test_peer_explains_a_missing_settings_module(tmp_path: Path) -> None:
     ran = cluster.run("a", env={"DJANGO_SETTINGS_MODULE": ""})
     assert ran.returncode == 1
     assert "DJANGO_SETTINGS_MODULE is not set" in ran.stderr
+
+
+def test_worker_prints_django_records_once_in_debug_mode(tmp_path: Path) -> None:
+    (tmp_path / "debug_settings.py").write_text("DEBUG = True\n")
+    program = (
+        "import logging\n"
+        "from quorate.contrib.django.discovery import discover\n"
+        "from quorate.node.system.logs import DEFAULT_LOGGING, configure_worker_logging\n"
+        "discover()\n"
+        "configure_worker_logging(DEFAULT_LOGGING)\n"
+        "logging.getLogger('django.tasks').info('state=RUNNING')\n"
+    )
+    environment = {**os.environ, "PYTHONPATH": str(tmp_path), "DJANGO_SETTINGS_MODULE": "debug_settings"}
+    ran = subprocess.run([sys.executable, "-c", program], env=environment, capture_output=True, text=True, check=False)
+    assert (ran.returncode, ran.stderr.count("state=RUNNING")) == (0, 1), ran.stderr

@@ -1,6 +1,7 @@
 """Set up Django in a worker, and turn the project's tasks into handlers."""
 
 import inspect
+import logging
 import os
 import socket
 import traceback
@@ -40,12 +41,22 @@ def discover() -> list[HandlerDefinition | Hook]:
         )
     if not apps.ready:
         django.setup()
+        _silence_default_console_handler()
     return [
         database.manage_connections,
         database.manage_async_connections,
         *map(_create_handler, catalog.load().values()),
         *(value for value in catalog.module_attributes() if issubclass(type(value), HandlerDefinition | Hook)),
     ]
+
+
+def _silence_default_console_handler() -> None:
+    """Keep Django's default `DEBUG` handler from repeating the records that the worker's root handler prints."""
+    if settings.LOGGING:
+        return
+    for handler in logging.getLogger("django").handlers:
+        if handler.name == "console":
+            handler.addFilter(lambda _record: not logging.getLogger().handlers)
 
 
 def _create_handler(task: Task) -> HandlerDefinition:
