@@ -4,19 +4,20 @@ Invariant: arguments are either converted by a decorated function's annotations 
 """
 
 from collections.abc import Mapping
+from datetime import timedelta
 from typing import Any, Final
 
 import msgspec
 
 from quorate.conversion.converter import Converter, EncodedArray, EncodedObject
 from quorate.conversion.durations import convert_durations, to_seconds
-from quorate.conversion.plain import require_plain
+from quorate.conversion.plain import ConversionError, require_plain
 
 BY_NAME_ADVICE: Final = (
     "submit the decorated function instead of its name so that its annotations apply, or pass the JSON form"
 )
 _CONVERTED_OPTIONS: Final = frozenset(
-    {"after", "retry", "throttle", "on_failure", "compensate", "timeout", "total_timeout", "delay"}
+    {"after", "retry", "throttle", "on_failure", "compensate", "timeout", "total_timeout", "delay", "not_before"}
 )
 
 
@@ -30,11 +31,13 @@ def normalize_request(request: Mapping[str, Any]) -> Mapping[str, Any]:
     """Convert the arguments, handles, durations, retry policy and nested requests of a task request.
 
     Raises:
-        ConversionError: An argument that no annotation has converted is not plain JSON.
+        ConversionError: An argument that no annotation has converted is not plain JSON, or `not_before` is a duration.
     """
     request = _check_arguments(request, "args")
     if _CONVERTED_OPTIONS.isdisjoint(request):
         return request
+    if isinstance(request.get("not_before"), timedelta):
+        raise ConversionError("not_before: got a timedelta, expected a datetime; use `delay` for a relative time")
     changed = convert_durations(request)
     if after := request.get("after"):
         changed["after"] = [getattr(name, "id", name) for name in after]

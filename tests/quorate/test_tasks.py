@@ -169,6 +169,11 @@ def test_retry_accepts_exception_classes() -> None:
         Retry(on=[int])  # type: ignore[list-item]
 
 
+def test_relative_start_time_is_rejected_with_advice() -> None:
+    with pytest.raises(TypeError, match=r"not_before: got a timedelta.*use `delay`"):
+        normalize_request({**charge.request("o-1"), "not_before": timedelta(seconds=3)})
+
+
 def test_durations_accept_timedelta() -> None:
     minute = timedelta(minutes=1)
 
