@@ -19,7 +19,7 @@ REQUIREMENT_COUNTS = {"A": 9, "B": 15, "C": 13, "D": 4, "E": 13, "F": 19}
 
 FEATURE_ROW = re.compile(r"^\| ([A-F]\d+) \| (.*) \| (.*) \| (.*) \| (.*) \|$", re.MULTILINE)
 SOURCE_REFERENCE = re.compile(rf"`((?:{'|'.join(DIRECTORIES)})/[\w./-]+)(?:::(\w+))?`")
-GUARANTEE = re.compile(r"^\d\. .*(?:\n   .*)*", re.MULTILINE)
+GUARANTEE = re.compile(r"^\d+\. .*(?:\n   .*)*", re.MULTILINE)
 LINK = re.compile(r"\]\((?!https?://|#)([^)#]+)")
 COMMAND = re.compile(r"(?:^ *|`|\$ |bin/)quorate ([a-z][^`\n#|;&\"]*)", re.MULTILINE)
 
@@ -51,7 +51,7 @@ def invalid_commands(text: str) -> Iterator[str]:
 
 def test_readme_repeats_guarantees_verbatim() -> None:
     guarantees = GUARANTEE.findall(read("docs/concepts/guarantees.md"))
-    assert [guarantee[0] for guarantee in guarantees] == list("123456789")
+    assert [int(guarantee.partition(".")[0]) for guarantee in guarantees] == list(range(1, 11))
     assert GUARANTEE.findall(read("README.md")) == guarantees
 
 
