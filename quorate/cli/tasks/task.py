@@ -1,5 +1,7 @@
 """The `quorate task` commands."""
 
+import shutil
+import sys
 from itertools import islice
 from typing import Any
 
@@ -16,6 +18,7 @@ from quorate.cli.tasks.placement import placement
 from quorate.cli.tasks.wait import wait
 
 COLUMNS = ("id", "state", "handler", "attempt", "peer", "submitted_at", "ended_at", "reason")
+FULL_TABLE_WIDTH = 150
 
 
 @click.group(commands=[wait, placement, checkpoint, bulk])
@@ -43,8 +46,17 @@ def list_tasks(connection: CliConnection, limit: int, state_reason: str | None, 
     filters["reason"] = state_reason
     with connection.client() as client:
         found = [to_dict(info) for info in islice(client.tasks(**filters), limit)]
-    has_errors = any(info.get("error") for info in found)
-    connection.output.rows((*COLUMNS, "error") if has_errors else COLUMNS, found)
+    terminal_width = shutil.get_terminal_size().columns if sys.stdout.isatty() else None
+    connection.output.rows(choose_columns(found, terminal_width), found)
+
+
+def choose_columns(tasks: list[dict[str, Any]], terminal_width: int | None) -> list[str]:
+    """Choose the columns of a task list. A narrow terminal omits the details that `task show` prints."""
+    if terminal_width is not None and terminal_width < FULL_TABLE_WIDTH:
+        columns, optional = ["id", "state", "handler"], ["reason", "error"]
+    else:
+        columns, optional = list(COLUMNS), ["error"]
+    return columns + [name for name in optional if any(info.get(name) for info in tasks)]
 
 
 @task.command(epilog=examples("task cancel 01JD2X5Q8ZK4M7N9P3R6T1V0WB --reason duplicate"))

@@ -13,6 +13,7 @@ import pytest
 
 from quorate.cli import main
 from quorate.cli.app import quorate
+from quorate.cli.tasks.task import choose_columns
 from quorate.node.admin.join import RETRY_INTERVAL_S, JoinError, JoinOptions, join
 from tests.quorate.fake_cluster import NO_QUORUM, UNKNOWN, FakeCluster, slow_down
 from tests.quorate.responses import cluster_info, member_info
@@ -178,6 +179,12 @@ def test_task_list_shows_the_errors_of_failed_tasks(run: Run) -> None:
     assert "ERROR" not in run("task", "list").out
     run("submit", "builtin.fail", "--wait")
     assert "Boom: it broke" in run("task", "list").out
+
+
+def test_task_list_keeps_the_error_readable_in_a_narrow_terminal() -> None:
+    failed = [{"id": ABSENT, "state": "failed", "error": {"type": "Boom"}}]
+    assert choose_columns(failed, 80) == ["id", "state", "handler", "error"]
+    assert {"peer", "ended_at", "error"} <= set(choose_columns(failed, 200))
 
 
 def test_wait_timeout_exits_7(run: Run, cluster: FakeCluster) -> None:
