@@ -47,7 +47,7 @@ modules: []
 
 # The worker processes and threads that run each peer's handlers (docs/guide/workers.md).
 workers:
-  min: 2                           # Idle threads that each worker keeps.
+  min: 1                           # Idle threads that each worker keeps.
   max: 16                          # Synchronous attempts at once. Defaults to 8 per CPU and at least 16.
   #max_async: 1000                 # Attempts of `async def` handlers at once.
   #processes: 4                    # Shared worker processes under CPU load. Defaults to the number of CPUs.

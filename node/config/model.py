@@ -113,7 +113,7 @@ class Address(msgspec.Struct, frozen=True):
 class WorkersConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The worker processes and threads that run handlers. Their number grows and shrinks with the load."""
 
-    min: Threads = 2
+    min: Threads = 1
     """Number of idle threads that each worker keeps."""
     max: Threads | None = None
     """Maximum number of synchronous attempts that the peer runs at once, over all of its workers.

@@ -11,6 +11,7 @@ Invariants:
 - Tracebacks never contain local variables.
 """
 
+import atexit
 import contextlib
 import functools
 import logging
@@ -90,6 +91,18 @@ def configure_logging(settings: LogSettings) -> None:
     """Configure logging for a standalone peer. Call this once at startup."""
     _configure_structlog(settings)
     logging.basicConfig(level=max(logging.WARNING, _level(settings)), handlers=[_handler(settings)], force=True)
+    atexit.register(_discard_unwritable_output)
+
+
+def _discard_unwritable_output() -> None:
+    """Redirect standard error if it is broken. Otherwise the interpreter's last flush changes the exit code to 120."""
+    try:
+        if sys.stderr is not None:
+            sys.stderr.flush()
+    except OSError:
+        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stderr.fileno())
+    except ValueError:
+        return  # The interpreter does not flush a closed stream.
 
 
 def configure_worker_logging(settings: LogSettings) -> logging.Formatter:

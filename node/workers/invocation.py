@@ -82,10 +82,20 @@ async def invoke_async_handler(
         raise
     # Also catch cancellation and SystemExit, because they are outcomes of the attempt.
     except BaseException as exception:  # noqa: BLE001
+        if _is_foreign_cancellation(exception, context) and attempt.fence and not attempt.isolated:
+            return Returned("another handler cancelled the attempt's asyncio task", isolate=True)
         return _outcome_from_exception(exception, context)
     finally:
         finish_printed_lines(context)
         reset_current(token)
+
+
+def _is_foreign_cancellation(exception: BaseException, context: Context) -> bool:
+    """Return whether user code cancelled this task, as code that cancels `asyncio.all_tasks()` does."""
+    if not isinstance(exception, asyncio.CancelledError) or context.stop_reason:
+        return False
+    task = asyncio.current_task()
+    return task is not None and task.cancelling() > 0
 
 
 def _exit_forked_child(exception: BaseException) -> NoReturn:

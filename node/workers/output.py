@@ -46,6 +46,7 @@ class TaskStream(io.TextIOWrapper):
         self._logger = logger
         self._formatter = formatter
         self._unfinished: dict[Context, str] = {}
+        self._is_forked = False
 
     def write(self, text: str, /) -> int:
         context = current_or_none()
@@ -59,6 +60,16 @@ class TaskStream(io.TextIOWrapper):
         for line in lines:
             self._write_line(line)
         return len(text)
+
+    def flush(self) -> None:
+        # No attempt ends in a forked child, but `multiprocessing` flushes the stream before the child exits.
+        if self._is_forked and (context := current_or_none()) is not None:
+            self.finish_line(context)
+        super().flush()
+
+    def on_fork(self) -> None:
+        self._is_forked = True
+        self._unfinished.clear()
 
     def close(self) -> None:
         """Only flush the stream, because the other attempts of the worker still use it."""
@@ -101,6 +112,8 @@ def _reset_buffers() -> None:
     Another attempt may have been writing during the fork. Its thread does not exist in the child, which would wait for
     the lock forever when it prints, logs or exits.
     """
+    for task_stream in _task_streams:
+        task_stream.on_fork()
     for stream in (*_task_streams, sys.__stdout__, sys.__stderr__):
         buffer = getattr(stream, "buffer", None)
         if isinstance(buffer, io.BufferedWriter) and not buffer.closed:

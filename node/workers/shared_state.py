@@ -40,7 +40,13 @@ def create_memory_file() -> int:
 class SharedState:
     def __init__(self, fd: int = -1) -> None:
         """Map a file from `create_memory_file`, or anonymous memory for a worker in this process."""
-        self._values = memoryview(mmap.mmap(fd, _SIZE_BYTES)).cast("d")
+        self._memory = mmap.mmap(fd, _SIZE_BYTES)
+        self._values = memoryview(self._memory).cast("d")
+
+    def close(self) -> None:
+        """Release the memory and its descriptor, which would otherwise stay open until a full garbage collection."""
+        self._values.release()
+        self._memory.close()
 
     # --- Written by the worker ---
 

@@ -110,7 +110,7 @@ class WorkerSupervisor:
                 worker.stop(time.monotonic() + timeout_s)
         await self._wait_for_exits(timeout_s)
         for worker in self.workers:
-            self._kill(worker, "its stop hooks did not finish in time")
+            self._kill(worker, "its stop hooks or other threads did not finish in time")
         await self._wait_for_exits(KILL_AFTER_S)
 
     async def _wait_for_exits(self, timeout_s: float) -> None:
@@ -204,7 +204,7 @@ class WorkerSupervisor:
                 worker.kill(f"it did not start within {self._start_timeout_s:.0f} s")
         elif worker.stop_deadline is not None:
             if now >= worker.stop_deadline:
-                self._kill(worker, "its stop hooks did not finish in time")
+                self._kill(worker, "its stop hooks or other threads did not finish in time")
         else:
             worker.sample(now, elapsed_s)
             self._check_memory(worker)

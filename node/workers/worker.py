@@ -311,6 +311,7 @@ class ProcessWorker(Worker, asyncio.Protocol):
                 os.killpg(self._reaper.pid, signal.SIGKILL)
         description = f"was killed because {self.kill_reason}" if self.kill_reason else _describe_exit(code)
         self._listener.on_exit(self, description)
+        self.state.close()
 
     def _transmit(self, messages: list[ToWorker]) -> None:
         if self._transport is not None and not self._transport.is_closing():

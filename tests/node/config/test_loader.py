@@ -81,7 +81,7 @@ def test_peer_can_override_worker_settings(tmp_path: Path) -> None:
     config = load(write_config(tmp_path, text))
     assert config.workers_of("c").max == 3
     assert config.workers_of("a").max == 7
-    assert config.workers_of("a").min == 2
+    assert config.workers_of("a").min == 1
 
 
 def test_words_that_yaml_1_1_treats_as_booleans_are_parsed_as_strings(tmp_path: Path) -> None:

@@ -263,6 +263,16 @@ async def test_pool_prefetches_only_short_tasks() -> None:
         await harness.wait_until(lambda: harness.pool.slots_for("t.add") == 1, "the stall is detected")
 
 
+async def test_pool_does_not_prefetch_again_after_it_has_returned_attempts(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("quorate.node.workers.pool.NO_PROGRESS_S", 0.05)
+    async with pool_harness(max_threads=1) as harness:
+        for _ in range(50):
+            await harness.run("t.add", {"a": 1})
+        await harness.wait_until_started(harness.start_gated())
+        assert await harness.run("t.add", {"a": 1}) == Returned("no_free_thread")
+        assert harness.pool.slots_for("t.add") == 1
+
+
 async def test_race_between_timeout_and_completion_reports_one_outcome() -> None:
     async with pool_harness(max_threads=4) as harness:
         attempts = [harness.start("t.nap", {"seconds": 0.03}, timeout_s=0.02) for _ in range(40)]

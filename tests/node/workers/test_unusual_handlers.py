@@ -2,6 +2,8 @@
 
 import os
 import signal
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -107,3 +109,43 @@ async def test_handler_module_can_patch_the_standard_library_with_gevent(
         harness.open_gates()
         for attempt in attempts:
             assert value_of(await harness.outcome(attempt))
+
+
+async def test_attempt_that_another_handler_cancels_is_requeued_as_a_suspect() -> None:
+    async with pool_harness(modules=MODULES) as harness:
+        bystander = harness.start_gated(handler="t.async_gate")
+        await harness.wait_until_started(bystander)
+        assert value_of(await harness.run("u.cancel_others")) is None
+        outcome = await harness.outcome(bystander)
+        assert isinstance(outcome, Returned)
+        assert outcome.isolate
+        assert error_type(await harness.run("u.raise_cancelled")) == "CancelledError"
+
+
+async def test_unfinished_lines_of_a_handler_and_its_child_are_printed_once(capfd: pytest.CaptureFixture[str]) -> None:
+    async with pool_harness(processes=True, modules=MODULES) as harness:
+        await harness.run("u.unfinished_lines")
+    output = capfd.readouterr().out
+    assert (output.count("from the parent"), output.count("from the child")) == (1, 1)
+
+
+async def test_peer_releases_the_shared_memory_of_a_replaced_worker() -> None:
+    def count_mappings() -> int:
+        return Path("/proc/self/maps").read_text("utf-8").count("memfd:quorate-worker")
+
+    async with pool_harness(processes=True) as harness:
+        before, worker = count_mappings(), harness.workers[0]
+        await harness.run("t.crash")
+        assert worker not in harness.workers
+        assert count_mappings() == before - 1 + len(harness.workers)
+
+
+@pytest.mark.slow
+def test_exit_code_is_unchanged_if_standard_error_is_a_closed_pipe() -> None:
+    source = "from quorate.node.system import logs; logs.configure_logging(logs.DEFAULT_LOGGING); "
+    source += "logs.get_structured_logger('peer').info('stopped')"
+    read_end, write_end = os.pipe()
+    os.close(read_end)
+    with open(write_end, "wb") as pipe:
+        environment = os.environ | {"PYTHONUNBUFFERED": ""}
+        assert subprocess.run([sys.executable, "-c", source], stderr=pipe, env=environment, check=False).returncode == 0

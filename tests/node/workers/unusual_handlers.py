@@ -87,3 +87,22 @@ async def leak_thread() -> None:
 @task("u.use_thread")
 async def use_thread() -> int:
     return await asyncio.to_thread(os.getpid)
+
+
+@task("u.cancel_others")
+async def cancel_others() -> None:
+    for other in asyncio.all_tasks() - {asyncio.current_task()}:
+        other.cancel()
+
+
+@task("u.raise_cancelled")
+async def raise_cancelled() -> None:
+    raise asyncio.CancelledError
+
+
+@task("u.unfinished_lines")
+def unfinished_lines() -> None:
+    sys.stdout.write("from the parent")
+    child = multiprocessing.get_context("fork").Process(target=sys.stdout.write, args=("from the child",))
+    child.start()
+    child.join()
