@@ -38,6 +38,8 @@ STOP_TIMEOUT_S = 10.0
 """Time allowed for the stop hooks of a worker that is replaced or no longer needed."""
 START_TIMEOUT_S = 60.0
 """Minimum time allowed for a worker to start. The first worker has no limit, and a slow one extends this limit."""
+SLOW_START_S = 10.0
+"""Interval between warnings while the peer waits for its first worker."""
 RESTART_DELAY_S = (0.25, 10.0)
 """The first and the longest delay before a failed start is retried."""
 MAX_ABANDONED_THREADS = 8
@@ -91,7 +93,9 @@ class WorkerSupervisor:
         """Start the first worker and wait until it is ready. Raises HandlerModuleError."""
         began = time.monotonic()
         self._spawn(isolated=False)
-        await self._started.wait()
+        while not await wait_for_event(self._started, SLOW_START_S):
+            hint = "a handler module is still being imported, or a start hook has not returned"
+            log.warning("worker_start_slow", waited_s=round(time.monotonic() - began), hint=hint)
         if self._start_problem:
             raise HandlerModuleError(self._start_problem)
         self._start_timeout_s = max(START_TIMEOUT_S, 3 * (time.monotonic() - began))

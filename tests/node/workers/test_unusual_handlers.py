@@ -7,6 +7,7 @@ import sys
 from pathlib import Path
 
 import pytest
+from structlog.testing import capture_logs
 
 from quorate.node.workers import pool, supervisor
 from quorate.node.workers.event_loop import MIN_EXECUTOR_THREADS
@@ -149,3 +150,10 @@ def test_exit_code_is_unchanged_if_standard_error_is_a_closed_pipe() -> None:
     with open(write_end, "wb") as pipe:
         environment = os.environ | {"PYTHONUNBUFFERED": ""}
         assert subprocess.run([sys.executable, "-c", source], stderr=pipe, env=environment, check=False).returncode == 0
+
+
+async def test_peer_warns_while_it_waits_for_its_first_worker(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(supervisor, "SLOW_START_S", 0.01)
+    with capture_logs() as events:
+        async with pool_harness(processes=True):
+            assert "worker_start_slow" in [event["event"] for event in events]
