@@ -54,7 +54,7 @@ def _task_names(events: Sequence[TraceEvent]) -> dict[str, str]:
             task = str(event.fields["task"])
             key = keys.get(task, GENERATED_KEY_PREFIX)
             label = f"…{task[-ID_SUFFIX_LENGTH:]}" if key.startswith(GENERATED_KEY_PREFIX) else key
-            names[task] = f"{event.fields['handler']} {label}"
+            names.setdefault(task, f"{event.fields['handler']} {label}")  # A failure handler must not rename its task.
     return names
 
 
