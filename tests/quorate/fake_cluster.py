@@ -41,7 +41,7 @@ class FakePeer:
     name: str
     url: str = ""
     requests: list[tuple[str, str, dict[str, str]]] = field(default_factory=list)
-    """The method, path with query, and headers of every request received."""
+    """The method, path with query, and headers of every request received, except those of endpoint discovery."""
     script: deque[ScriptedResponse | str] = field(default_factory=deque)
     """How the fake peer handles its next requests, one item per request.
 
@@ -116,6 +116,9 @@ class FakeCluster:
 
     async def _serve(self, peer: FakePeer) -> None:
         async def handle(request: web.BaseRequest) -> web.StreamResponse:
+            if request.path == "/v1/cluster/peers":
+                # Discovery runs on a timer, so it must not affect the requests that a test counts or scripts.
+                return await self._dispatch(request, peer)
             peer.requests.append((request.method, request.path_qs, dict(request.headers)))
             scripted = peer.script.popleft() if peer.script else None
             if isinstance(scripted, tuple):

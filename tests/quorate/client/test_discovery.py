@@ -52,11 +52,11 @@ async def test_idle_async_client_discovers_replacement_peers() -> None:
             assert await client.run("builtin.echo", n=3) == {"n": 3}
 
 
-def test_single_endpoint_disables_discovery(cluster: FakeCluster) -> None:
-    with Client(cluster.endpoints[0]) as client:
-        for _ in range(5):
-            client.cluster()
-    assert {path for peer in cluster.peers for path in peer.paths()} == {"GET /v1/cluster"}
+@pytest.mark.parametrize(("endpoints", "is_started"), [(1, False), (2, True)])
+def test_single_endpoint_disables_discovery(cluster: FakeCluster, endpoints: int, is_started: bool) -> None:
+    with Client(cluster.endpoints[:endpoints]) as client:
+        client.cluster()
+        assert (client._runner.core.transport._discovery._task is not None) is is_started
 
 
 def view(peer: str, peers: dict[str, str], **more: Any) -> dict[str, Any]:
