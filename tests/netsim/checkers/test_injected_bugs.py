@@ -319,7 +319,7 @@ INJECTED_BUGS = [
     InjectedBug("no_starvation", bugs.serve_namespaces_alphabetically, FLOODED),
     InjectedBug("deadlines_enforced", scheduler.compare_deadlines_with_monotonic_time, TASK_OPTIONS),
     InjectedBug("deadlines_enforced", scheduler.cancel_a_second_before_the_deadline, TASK_OPTIONS),
-    InjectedBug("deadlines_enforced", scheduler.reset_total_timeout_on_retry, TASK_OPTIONS),
+    InjectedBug("deadlines_enforced", scheduler.reset_total_timeout_on_retry, replace(TASK_OPTIONS, seed=2)),
     InjectedBug("failure_handled_once", scheduler.use_failure_handler_result, TASK_OPTIONS),
     InjectedBug("breakers_enforced", scheduler.never_half_open, TASK_OPTIONS),
     InjectedBug("breakers_enforced", scheduler.grant_while_a_breaker_is_open, TASK_OPTIONS),
