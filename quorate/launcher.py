@@ -153,12 +153,23 @@ class ProcessLauncher(Mapping[str, ChildProcess]):
         return code
 
     def freeze(self, name: str) -> None:
-        """Suspend a process with SIGSTOP."""
+        """Suspend a peer and its workers with SIGSTOP, as if their host were paused."""
         self[name].send_signal(signal.SIGSTOP)
+        self._signal_workers(name, signal.SIGSTOP)
 
     def thaw(self, name: str) -> None:
-        """Resume a process with SIGCONT. This has no effect if it is not suspended."""
+        """Resume a peer and its workers with SIGCONT. This has no effect if they are not suspended."""
+        self._signal_workers(name, signal.SIGCONT)
         self[name].send_signal(signal.SIGCONT)
+
+    def _signal_workers(self, name: str, signum: int) -> None:
+        """Signal the descendants of a peer, except its own children, which end the workers if the peer is killed."""
+        peer = self[name]
+        if peer.poll() is None:
+            for pid, parent in list_descendants(peer.pid).items():
+                if parent != peer.pid:
+                    with contextlib.suppress(ProcessLookupError):
+                        os.kill(pid, signum)
 
     def kill(self, *names: str) -> None:
         """Send SIGKILL to all the named processes, and then wait for them to exit."""
@@ -237,6 +248,21 @@ class _OrphanReaper:
         with self._lock, contextlib.suppress(BrokenPipeError):
             if self._process is not None and self._process.stdin is not None:
                 self._process.stdin.write(line)
+
+
+def list_descendants(pid: int) -> dict[int, int]:
+    """Return the ID of each descendant of a process, mapped to the ID of its parent. Parents come first."""
+    children: dict[int, list[int]] = {}
+    for stat in Path("/proc").glob("[0-9]*/stat"):
+        with contextlib.suppress(OSError, IndexError):  # The process may have exited.
+            children.setdefault(int(stat.read_bytes().rpartition(b")")[2].split()[1]), []).append(int(stat.parent.name))
+    found, pending = {}, [pid]
+    while pending:
+        parent = pending.pop()
+        for child in children.pop(parent, ()):
+            found[child] = parent
+            pending.append(child)
+    return found
 
 
 def remove_attempt_failures(log: str) -> str:

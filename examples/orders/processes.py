@@ -7,7 +7,7 @@ from pathlib import Path
 
 from quorate.launcher import python_path
 
-STOP_TIMEOUT_S = 10.0
+STOP_TIMEOUT_S = 20.0
 ROOT = Path(__file__).resolve().parents[2]
 
 

@@ -3,6 +3,7 @@
 import json
 import os
 import subprocess
+import sys
 import urllib.error
 import urllib.request
 from collections.abc import Iterable, Mapping
@@ -60,6 +61,12 @@ class LiveCluster:
         for peer in peers or self.ids:
             arguments = ["peer", str(self.file_of(peer)), peer]
             self.processes.adopt(peer, ForkedPeer(arguments, self.processes.log_path(peer), self.environment(env)))
+
+    def start_patched(self, peer: str, patch: str, env: Mapping[str, str] = {}) -> None:
+        """Start a peer in a new interpreter that first runs the Python code in `patch`."""
+        program = f"{patch}\nimport sys\nfrom quorate.cli import main\nsys.exit(main())"
+        command = [sys.executable, "-c", program, "peer", str(self.file_of(peer)), peer]
+        self.processes.start(peer, command, cwd=Path("/"), env=self.environment(env))
 
     def start_from(self, tree: Path, peer: str) -> None:
         """Start a peer from another source tree. This needs a new interpreter instead of the fork server."""

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 import quorate
-from quorate.launcher import remove_attempt_failures
+from quorate.launcher import list_descendants, remove_attempt_failures
 from tests.live import ordinary_handlers as handlers
 from tests.live.processes import LiveCluster
 from tests.node.workers.harness import is_alive
@@ -40,19 +40,6 @@ def start(tmp_path: Path) -> Iterator[Start]:
     for cluster, client in started:
         client.close()
         cluster.stop()
-
-
-def descendants(pid: int) -> list[int]:
-    parents = {}
-    for stat in Path("/proc").glob("[0-9]*/stat"):
-        try:
-            parents[int(stat.parent.name)] = int(stat.read_bytes().rpartition(b")")[2].split()[1])
-        except (OSError, IndexError):
-            continue  # The process has exited.
-    found = [pid]
-    for parent in found:
-        found.extend(child for child, its_parent in parents.items() if its_parent == parent)
-    return found[1:]
 
 
 def test_misbehaving_tasks_cause_no_election_no_peer_exit_and_no_failure_of_good_tasks(start: Start) -> None:
@@ -86,21 +73,16 @@ def test_misbehaving_tasks_cause_no_election_no_peer_exit_and_no_failure_of_good
 
 
 WITHOUT_ISOLATION = """
-import functools, sys
-from quorate.cli import main
+import functools
 from quorate.node import process
 process.Node = functools.partial(process.Node, in_process=True)
-sys.exit(main())
 """
 
 
 @pytest.mark.parametrize("isolated", [True, False])
 def test_segfault_stops_a_peer_only_if_handlers_run_in_its_process(tmp_path: Path, isolated: bool) -> None:
     cluster = LiveCluster(tmp_path, "a", MODULES)
-    broken = [sys.executable, "-c", WITHOUT_ISOLATION, "peer", str(cluster.file), "a"]
-    cluster.processes.start(
-        "a", cluster.command("a") if isolated else broken, cwd=tmp_path, env=cluster.environment({})
-    )
+    cluster.start_patched("a", "" if isolated else WITHOUT_ISOLATION)
     try:
         cluster.wait_until_ready()
         _, task = cluster.request("a", "POST", "/v1/tasks", {"handler": "o.segfault"})
@@ -148,7 +130,7 @@ def test_signal_to_every_process_finishes_or_requeues_tasks(start: Start, tmp_pa
     slow, command = client.submit(handlers.slow, str(paths[0]), 4.5), client.submit(handlers.command, str(paths[1]))
     eventually(lambda: all(map(Path.exists, paths)), 30, "both handlers run")
     peer = cluster.processes["a"].pid
-    for pid in (peer, *descendants(peer)):
+    for pid in (peer, *list_descendants(peer)):
         os.kill(pid, signum)
     assert cluster.wait_for_exit("a") == 0
     cluster.start("a")
@@ -160,7 +142,7 @@ def test_peer_keeps_running_tasks_after_many_ignored_timeouts(start: Start) -> N
     errors = [handle.exception(60) for handle in [client.submit(handlers.hang) for _ in range(12)]]
     assert {getattr(error, "type", None) for error in errors} == {"TimeoutError"}
     assert client.run(handlers.good, 1) == 2
-    eventually(lambda: len(descendants(cluster.processes["a"].pid)) == 2, 60, "only a reaper and a worker remain")
+    eventually(lambda: len(list_descendants(cluster.processes["a"].pid)) == 2, 60, "only a reaper and a worker remain")
 
 
 def test_peer_is_not_ready_while_no_worker_can_start(start: Start, tmp_path: Path) -> None:

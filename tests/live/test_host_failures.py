@@ -18,40 +18,47 @@ pytestmark = pytest.mark.slow
 EXIT_FATAL = 70
 MIB = 1024 * 1024
 
-BREAKABLE_DISK = '''
-"""Make every flush fail with EIO once the `disk.fail` task has run."""
-import errno, os, time
+BREAKING_HANDLER = """
+import os, pathlib, threading
 import quorate
-from quorate.node.disk.directory import AioFsync
-from quorate.node.disk.writer import OsFileSystem
 
 @quorate.task("disk.here")
 def here(): return True
 
-if "BREAKABLE" in os.environ:
-    AioFsync.open = classmethod(lambda cls: None)
-    def fail(*_): raise OSError(errno.EIO, os.strerror(errno.EIO))
-
+if "BROKEN_FLAG" in os.environ:
     @quorate.task("disk.fail")
     def fail_from_now_on():
-        OsFileSystem.fdatasync = OsFileSystem.fsync = OsFileSystem.pwritev = staticmethod(fail)
-        time.sleep(60)
-'''
+        pathlib.Path(os.environ["BROKEN_FLAG"]).touch()
+        threading.Event().wait()
+"""
 
-DIVERGENT_STATE = '''
-"""Compare state hashes frequently, and report a wrong hash if DIVERGE is set."""
-import os
-import quorate
+BREAKABLE_DISK = """
+# Make every flush fail with EIO once the `disk.fail` task has run.
+import errno, os
+from quorate.node.disk.directory import AioFsync
+from quorate.node.disk.writer import OsFileSystem
+
+def breakable(function):
+    def call(*args):
+        if os.path.exists(os.environ["BROKEN_FLAG"]):
+            raise OSError(errno.EIO, os.strerror(errno.EIO))
+        return function(*args)
+    return staticmethod(call)
+
+AioFsync.open = classmethod(lambda cls: None)
+for name in ("fdatasync", "fsync", "pwritev"):
+    setattr(OsFileSystem, name, breakable(getattr(OsFileSystem, name)))
+"""
+
+FREQUENT_COMPARISONS = """
 from quorate.consensus.replica import divergence
-from quorate.consensus.fsm import StateMachine
-
-@quorate.task("state.here")
-def here(): return True
-
 divergence.COMPARE_INTERVAL = 20
-if "DIVERGE" in os.environ:
-    StateMachine.state_hash = property(lambda _: bytes(16))
-'''
+"""
+
+WRONG_HASH = """
+from quorate.consensus.fsm import StateMachine
+StateMachine.state_hash = property(lambda _: bytes(16))
+"""
 
 
 def assert_other_peers_serve(cluster: LiveCluster, without: str) -> None:
@@ -72,10 +79,11 @@ def test_fsync_error_stops_only_the_affected_peer(tmp_path: Path) -> None:
     Until the peer restarts, the task must wait with the reason `no_suitable_peer`.
     """
     cluster = LiveCluster(tmp_path, more="modules: [breakable]\n")
-    (tmp_path / "breakable.py").write_text(BREAKABLE_DISK)
+    (tmp_path / "breakable.py").write_text(BREAKING_HANDLER)
+    flag = tmp_path / "broken"
     try:
         cluster.start("a", "c")
-        cluster.start("b", env={"BREAKABLE": "1"})
+        cluster.start_patched("b", BREAKABLE_DISK, env={"BROKEN_FLAG": str(flag)})
         cluster.wait_until_ready()
         task = cluster.submit("a", "disk.fail")
         assert cluster.wait_for_exit("b") == EXIT_FATAL
@@ -88,7 +96,8 @@ def test_fsync_error_stops_only_the_affected_peer(tmp_path: Path) -> None:
             lambda: cluster.task("c", task)["reason"] == "no_suitable_peer", 30.0, "the task waits for a suitable peer"
         )
         assert "disk.fail" in str(cluster.request("c", "GET", f"/v1/tasks/{task}/why"))
-        cluster.start("b", env={"BREAKABLE": "1"})
+        flag.unlink()
+        cluster.start_patched("b", BREAKABLE_DISK, env={"BROKEN_FLAG": str(flag)})
         assert cluster.wait_for_exit("b", within_s=60.0) == EXIT_FATAL  # The task ran again.
         cluster.start("b")
         cluster.wait_until_ready("b")
@@ -176,11 +185,11 @@ def test_wiped_peer_catches_up_and_frozen_peer_does_not_block_others(cluster: Li
 
 
 def test_peer_with_diverged_state_is_quarantined_and_recovers_after_its_data_is_wiped(tmp_path: Path) -> None:
-    cluster = LiveCluster(tmp_path, more="modules: [odd]\n")
-    (tmp_path / "odd.py").write_text(DIVERGENT_STATE)
+    cluster = LiveCluster(tmp_path)
     try:
-        cluster.start("a", "b")
-        cluster.start("c", env={"DIVERGE": "1"})
+        cluster.start_patched("a", FREQUENT_COMPARISONS)
+        cluster.start_patched("b", FREQUENT_COMPARISONS)
+        cluster.start_patched("c", FREQUENT_COMPARISONS + WRONG_HASH)
         cluster.wait_until_ready("a", "b")
         eventually(
             lambda: try_submit(cluster, "a") and "state_diverged" in cluster.log("c"),
@@ -192,7 +201,7 @@ def test_peer_with_diverged_state_is_quarantined_and_recovers_after_its_data_is_
         assert [cluster.log(peer).count("state_diverged") for peer in "abc"] == [0, 0, 1]
         cluster.kill("c")
         (cluster.directory / "data" / "c").rename(cluster.directory / "data" / "c.old")
-        cluster.start("c")
+        cluster.start_patched("c", FREQUENT_COMPARISONS)
         cluster.wait_until_ready("c")
     finally:
         cluster.stop()

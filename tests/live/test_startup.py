@@ -186,7 +186,7 @@ def test_modules_next_to_cluster_file_are_importable(single_peer: LiveCluster) -
     single_peer.wait_until_ready()
     threaded = single_peer.wait_for_task("a", single_peer.submit("a", "mine.here"))
     isolated = single_peer.wait_for_task("a", single_peer.submit("a", "mine.there"))
-    assert threaded["result"] == single_peer.processes["a"].pid
+    assert threaded["result"] != single_peer.processes["a"].pid
     assert isinstance(isolated["result"], int)
     assert isolated["result"] != threaded["result"]
 

@@ -171,7 +171,9 @@ class DemoEnvironment:
                 sagas=final_state.sagas,
                 attempt_starts=tuple(attempts.starts),
                 ended=tuple(attempts.ends),
-                interruptions=tuple(Interruption(incident.pid, incident.at_ns) for incident in incidents),
+                interruptions=tuple(
+                    Interruption(pid, incident.at_ns) for incident in incidents for pid in incident.pids
+                ),
                 outages=tuple(outages),
                 report_tasks=final_state.report_tasks,
                 reports=tuple(reports.all()),

@@ -13,7 +13,7 @@ import msgspec
 from examples.orders.demo.api import ClusterApi
 from examples.orders.demo.probe import Probe
 from examples.orders.shop.attempts import AttemptReader
-from quorate.launcher import ProcessLauncher
+from quorate.launcher import ProcessLauncher, list_descendants
 
 MIN_INTERRUPTED_ATTEMPTS = 5
 TRIES = 3
@@ -38,7 +38,8 @@ class Incident(msgspec.Struct, frozen=True):
     """Seconds from the peer's restart until it was ready, or None on timeout."""
     returned_ns: int
     """The time at which the process was restarted or resumed."""
-    pid: int
+    pids: tuple[int, ...]
+    """The processes of the peer, including the workers that ran its attempts."""
     at_ns: int
     """The time at which the process was killed or frozen."""
 
@@ -91,13 +92,12 @@ class FaultInjector:
             self._log(f"Only {incident.running} tasks were interrupted, so the fault is repeated.")
 
     async def _kill(self, peer: str) -> Incident:
-        pid = self._processes[peer].pid
-        await self._wait_until_busy(pid)
+        pids = await self._wait_until_busy(peer)
         at_ns = time.monotonic_ns()
         at_s = at_ns / 1e9
         self.down.add(peer)
         self._processes.kill(peer)
-        running = self._running(pid)
+        running = self._running(pids)
         self._log(f"[bold]Fault 2:[/] kill -9 of the leader, peer {peer}, with {running} tasks running.")
         failover_s = await self._probe.measure_failover(at_s, FAILOVER_TIMEOUT_S)
         if failover_s is None:
@@ -110,15 +110,14 @@ class FaultInjector:
         self.down.discard(peer)
         self._log(f"Restarting peer {peer} from its data directory.")
         rejoin_s = await self._wait_until_ready(peer, returned_ns)
-        return Incident("killed", peer, running, failover_s, rejoin_s, returned_ns, pid, at_ns)
+        return Incident("killed", peer, running, failover_s, rejoin_s, returned_ns, pids, at_ns)
 
     async def _freeze(self, peer: str) -> Incident:
-        pid = self._processes[peer].pid
-        await self._wait_until_busy(pid)
+        pids = await self._wait_until_busy(peer)
         at_ns = time.monotonic_ns()
         at_s = at_ns / 1e9
         self._processes.freeze(peer)
-        running = self._running(pid)
+        running = self._running(pids)
         self._log(f"[bold]Fault 3:[/] peer {peer} is frozen (SIGSTOP) with {running} tasks running.")
         failover_s = await self._probe.measure_failover(at_s, FAILOVER_TIMEOUT_S)
         if failover_s is not None:
@@ -128,18 +127,21 @@ class FaultInjector:
         self._processes.thaw(peer)
         self._log(f"Resuming peer {peer}. Its lease expired, so its tasks were reassigned.")
         rejoin_s = await self._wait_until_ready(peer, returned_ns)
-        return Incident("frozen", peer, running, failover_s, rejoin_s, returned_ns, pid, at_ns)
+        return Incident("frozen", peer, running, failover_s, rejoin_s, returned_ns, pids, at_ns)
 
-    async def _wait_until_busy(self, pid: int) -> None:
-        """Wait up to three seconds until a peer is busy, so that killing or freezing it will interrupt tasks."""
+    async def _wait_until_busy(self, peer: str) -> tuple[int, ...]:
+        """Wait a few seconds until a peer is busy, so that a fault will interrupt tasks. Return its processes."""
+        pids: tuple[int, ...] = ()
         for _ in range(300):
-            if self._running(pid) >= MIN_INTERRUPTED_ATTEMPTS:
-                return
+            pids = tuple(list_descendants(self._processes[peer].pid))
+            if self._running(pids) >= MIN_INTERRUPTED_ATTEMPTS:
+                break
             await asyncio.sleep(POLL_INTERVAL_S)
+        return pids
 
-    def _running(self, pid: int) -> int:
+    def _running(self, pids: tuple[int, ...]) -> int:
         self._attempts.follow()
-        return self._attempts.running(pid)
+        return sum(map(self._attempts.running, pids))
 
     async def _wait_until_ready(self, peer: str, since_ns: int) -> float | None:
         """Return the seconds until the peer is ready, or None on timeout."""
