@@ -9,7 +9,7 @@ from examples.orders.order import Step
 from examples.orders.shop.attempts import AttemptStart
 
 KILL = Incident("killed", "a", running=9, failover_s=1.1, rejoin_s=0.8, returned_ns=5_000_000_000, pids=(1,), at_ns=0)
-FREEZE = Incident("frozen", "b", running=7, failover_s=0.1, rejoin_s=0.2, returned_ns=9_000_000_000, pid=2, at_ns=0)
+FREEZE = Incident("frozen", "b", running=7, failover_s=0.1, rejoin_s=0.2, returned_ns=9_000_000_000, pids=(2,), at_ns=0)
 WORKED = [
     AttemptStart(20_000_000_000, 0, "a", 11, Step.PAY, "1", 1, 1),
     AttemptStart(20_000_000_000, 0, "b", 12, Step.PAY, "2", 1, 2),
