@@ -209,7 +209,7 @@ def test_wait_can_be_repeated_after_it_was_interrupted_while_starting(
     assert (first.result(10), second.result(10)) == ([0], [1])
 
 
-def test_gather_returns_if_backend_is_closed_while_helper_thread_works() -> None:
+def test_gather_returns_if_backend_is_closed_while_another_thread_works() -> None:
     backend = blocking_backend.BlockingBackend(resolve_settings(["127.0.0.1:1"]))
     helper_started, closed = threading.Event(), threading.Event()
     results: Future[list[bool]] = Future()
@@ -217,12 +217,12 @@ def test_gather_returns_if_backend_is_closed_while_helper_thread_works() -> None
     async def in_caller() -> bool:
         return await backend.call(lambda: helper_started.wait(10))
 
-    async def in_helper() -> bool:
+    async def in_other_thread() -> bool:
         helper_started.set()
         return await backend.call(lambda: closed.wait(10))
 
     def gather() -> None:
-        results.set_result(backend.run(backend.gather([in_caller, in_helper])))
+        results.set_result(backend.run(backend.gather([in_caller, in_other_thread])))
 
     threading.Thread(target=gather, daemon=True).start()
     assert helper_started.wait(10)
