@@ -13,7 +13,9 @@ from typing import Any
 
 import pytest
 
+from quorate.launcher import list_descendants
 from tests.live.processes import LiveCluster
+from tests.node.workers.harness import is_alive
 from tests.polling import eventually
 
 HANDLERS = """
@@ -80,16 +82,17 @@ def peers(tmp_path: Path) -> Iterator[LiveCluster]:
 
 
 class PeerKiller:
-    """Kills and restarts peers, and records the time of each kill by PID."""
+    """Kills and restarts peers, and records the time of each kill by worker PID."""
 
     def __init__(self, cluster: LiveCluster) -> None:
         self._cluster = cluster
         self.killed_at: dict[int, float] = {}
 
     def kill(self, peer: str) -> None:
-        process = self._cluster.processes[peer]
+        workers = list_descendants(self._cluster.processes[peer].pid)
         self._cluster.kill(peer)
-        self.killed_at[process.pid] = time.monotonic()
+        eventually(lambda: not any(map(is_alive, workers)), 20.0, "the workers have ended with their peer")
+        self.killed_at |= dict.fromkeys(workers, time.monotonic())
 
     def restart(self, peer: str) -> None:
         self._cluster.start(peer, env={"EFFECTS": str(self._cluster.directory / "effects")})
@@ -144,7 +147,9 @@ def test_scheduling_guarantees_hold_when_peers_are_killed(peers: LiveCluster) ->
     throttle = {"key": "k", "running": MAX_CONCURRENT}
     throttled = [peers.submit("c", "mine.throttled", throttle=throttle, key=f"throttled-{n}") for n in range(THROTTLED)]
     succeeding, failing = submit_saga(peers, "good"), submit_saga(peers, "bad", {"handler": "mine.refuse"})
-    eventually(lambda: effects(peers, "booked") and effects(peers, "tick"), 15.0, "everything is under way")
+    eventually(
+        lambda: all(effects(peers, kind) for kind in ("booked", "tick", "long")), 15.0, "everything is under way"
+    )
 
     leader = peers.leader()
     assert leader is not None
@@ -153,7 +158,7 @@ def test_scheduling_guarantees_hold_when_peers_are_killed(peers: LiveCluster) ->
     eventually(lambda: peers.request(others[0], "GET", "/readyz")[0] == 200, 20.0, "another peer leads")
     killer.restart(leader)
     long_task_pid = effects(peers, "long")[-1]["pid"]
-    second = next((peer for peer in others if peers.processes[peer].pid == long_task_pid), others[0])
+    second = next((peer for peer in others if long_task_pid in list_descendants(peers.processes[peer].pid)), others[0])
     killer.kill(second)
 
     survivor = next(peer for peer in others if peer != second)

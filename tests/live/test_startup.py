@@ -205,10 +205,12 @@ def test_sigterm_during_startup_exits_cleanly(single_peer: LiveCluster) -> None:
 
 
 def test_second_sigterm_terminates_immediately(single_peer: LiveCluster) -> None:
+    flag = single_peer.directory / "started"
+    single_peer.write_file("modules: [tests.live.ordinary_handlers]\n")
     single_peer.start()
     single_peer.wait_until_ready()
-    task = single_peer.submit("a", "builtin.sleep", args={"seconds": 60})
-    eventually(lambda: single_peer.task("a", task)["state"] == "running", TIMEOUT_S, "the handler is running")
+    single_peer.submit("a", "o.slow", args={"path": str(flag), "seconds": 60})
+    eventually(flag.exists, TIMEOUT_S, "the handler is running")
     single_peer.signal("a", signal.SIGTERM)
     eventually(lambda: "stopping" in single_peer.log("a"), TIMEOUT_S, "the peer is stopping")
     with pytest.raises(subprocess.TimeoutExpired):

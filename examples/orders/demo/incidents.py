@@ -97,7 +97,7 @@ class FaultInjector:
         at_s = at_ns / 1e9
         self.down.add(peer)
         self._processes.kill(peer)
-        running = self._running(pids)
+        running = self._running_at(pids, at_ns)
         self._log(f"[bold]Fault 2:[/] kill -9 of the leader, peer {peer}, with {running} tasks running.")
         failover_s = await self._probe.measure_failover(at_s, FAILOVER_TIMEOUT_S)
         if failover_s is None:
@@ -117,7 +117,7 @@ class FaultInjector:
         at_ns = time.monotonic_ns()
         at_s = at_ns / 1e9
         self._processes.freeze(peer)
-        running = self._running(pids)
+        running = self._running_at(pids, at_ns)
         self._log(f"[bold]Fault 3:[/] peer {peer} is frozen (SIGSTOP) with {running} tasks running.")
         failover_s = await self._probe.measure_failover(at_s, FAILOVER_TIMEOUT_S)
         if failover_s is not None:
@@ -142,6 +142,11 @@ class FaultInjector:
     def _running(self, pids: tuple[int, ...]) -> int:
         self._attempts.follow()
         return sum(map(self._attempts.running, pids))
+
+    def _running_at(self, pids: tuple[int, ...], at_ns: int) -> int:
+        """Count the attempts that were running at a fault. Workers stop a moment after their peer."""
+        self._attempts.follow()
+        return self._attempts.running_at(pids, at_ns)
 
     async def _wait_until_ready(self, peer: str, since_ns: int) -> float | None:
         """Return the seconds until the peer is ready, or None on timeout."""

@@ -6,7 +6,7 @@ therefore identify the attempts that a kill or freeze interrupted.
 
 import os
 import time
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -103,6 +103,12 @@ class AttemptReader:
     def running(self, pid: int) -> int:
         """Return the number of unfinished attempts in a process."""
         return len(self._running.get(pid, ()))
+
+    def running_at(self, pids: Collection[int], at_ns: int) -> int:
+        """Return the number of attempts that were unfinished in these processes at a past time."""
+        ended = {(end.step, end.number, end.fence) for end in self.ends if end.at_ns <= at_ns}
+        starts = [start for start in self.starts if start.pid in pids and start.at_ns <= at_ns]
+        return sum((start.step, start.number, start.fence) not in ended for start in starts)
 
     def _record(self, pid: int, line: AttemptLine) -> None:
         running = self._running.setdefault(pid, set())

@@ -16,6 +16,8 @@ def test_attempt_counts_as_running_until_its_end_is_logged(tmp_path: Path) -> No
         assert (reader.running(os.getpid()), reader.done) == (1, set())
     reader.follow()
     assert (reader.running(os.getpid()), reader.done) == (0, {(Step.PAY, "1")})
+    times = (reader.starts[0].at_ns - 1, reader.starts[0].at_ns, reader.ends[0].at_ns)
+    assert [reader.running_at([os.getpid()], at_ns) for at_ns in times] == [0, 1, 0]
     log.close()
 
 
