@@ -285,3 +285,18 @@ else:
 loop.run_until_complete(client.close())
 """
     )
+
+
+def test_django_database_access_works_after_a_submission_under_gevent(run_program: RunProgram) -> None:
+    """Django refuses database access in a thread in which an event loop appears to be running."""
+    run_program(
+        PATCH
+        + CREATE
+        + """
+import django.conf, django.db
+django.conf.settings.configure(DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}})
+client.submit("builtin.noop").result()
+with django.db.connection.cursor() as cursor:
+    assert cursor.execute("SELECT 42").fetchone() == (42,)
+"""
+    )
