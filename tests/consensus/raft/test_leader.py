@@ -245,6 +245,23 @@ def test_read_index_is_confirmed_only_by_heartbeat_sent_after_read_began() -> No
     assert results == [solo.raft.commit_index] * 2
 
 
+@pytest.mark.parametrize(("peers", "followers_needed"), [(2, 1), (3, 1), (4, 2), (5, 2)])
+def test_read_index_is_confirmed_by_exactly_a_majority(peers: int, followers_needed: int) -> None:
+    solo = SoloRaft(peers).bootstrapped()
+    solo.become_leader()
+    for peer in solo.voters[1:]:
+        solo.acknowledge(peer, solo.raft.last_index)
+    solo.settle()
+    results: list[int | None] = []
+    solo.raft.read_index(results.append)
+    solo.step()
+    for peer in solo.voters[1 : followers_needed + 1]:
+        assert results == []
+        solo.acknowledge(peer, solo.raft.last_index)
+        solo.step()
+    assert results == [solo.raft.commit_index]
+
+
 def _epoch(solo: SoloRaft) -> int:
     return solo.raft._components.replication.progress["b"].epoch
 

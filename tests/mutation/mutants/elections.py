@@ -41,6 +41,15 @@ def skip_log_up_to_date_check(patch: Patcher) -> None:
     patch.setattr(ElectionManager, "_is_up_to_date", always(True))
 
 
+def compare_log_index_before_term(patch: Patcher) -> None:
+    """Prefer the longer log in an election, even if its last entry is from an earlier term."""
+
+    def is_up_to_date(self: ElectionManager, message: Any) -> bool:
+        return bool((message.last_index, message.last_term) >= (self._state.last_index, self._log.last_term))
+
+    patch.setattr(ElectionManager, "_is_up_to_date", is_up_to_date)
+
+
 def let_a_wiped_disk_vote(patch: Patcher) -> None:
     """Ignore disk IDs, so that a peer can vote after losing its data."""
     patch.setattr(VoterEligibility, "voter", property(always(True)))

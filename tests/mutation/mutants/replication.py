@@ -36,6 +36,18 @@ def skip_fsync_wait(patch: Patcher) -> None:
     patch.setattr(FlushGate, "flush", mutated)
 
 
+def release_messages_one_flush_early(patch: Patcher) -> None:
+    """When a flush completes, also send the messages that are waiting for the next flush."""
+    flushed = FlushGate.flushed
+
+    def mutated(self: FlushGate, ticket: int) -> bool:
+        if self._in_flight is not None:
+            self._in_flight = (self._in_flight[0], self._in_flight[1] + 1)
+        return flushed(self, ticket)
+
+    patch.setattr(FlushGate, "flushed", mutated)
+
+
 def acknowledge_unflushed(patch: Patcher) -> None:
     """Treat log entries that are only in memory as if they had been flushed to disk."""
     unflushed = property(lambda self: self.last_index, always(None))
@@ -75,6 +87,19 @@ def commit_unverified_entries(patch: Patcher) -> None:
     def mutated(self: RaftFollower, sender: str, term: int) -> bool:
         accepted = accepts(self, sender, term)
         self._verified = max(self._verified, self._state.last_index)
+        return accepted
+
+    patch.setattr(RaftFollower, "accept_leader", mutated)
+
+
+def keep_verified_index_in_new_term(patch: Patcher) -> None:
+    """Assume that the entries that matched the previous leader's log also match the new leader's log."""
+    accept_leader = RaftFollower.accept_leader
+
+    def mutated(self: RaftFollower, sender: str, term: int) -> bool:
+        verified = self._verified
+        accepted = accept_leader(self, sender, term)
+        self._verified = verified
         return accepted
 
     patch.setattr(RaftFollower, "accept_leader", mutated)
@@ -222,3 +247,15 @@ def commit_old_term_entries_by_count(patch: Patcher) -> None:
 
     patch.setattr(Replication, "publish_match_indexes", count)
     patch.setattr(Replication, "has_more_to_commit", always(True))  # Make the leader always recompute its commit index.
+
+
+# --- reads ---
+
+
+def confirm_read_with_two_peers(patch: Patcher) -> None:
+    """Treat two peers as a quorum for reads, which is correct only in clusters of up to three voters."""
+
+    def quorum_value(self: Replication, values: list[Any]) -> Any:
+        return sorted(values, reverse=True)[min(1, self._roster.majority - 1)]
+
+    patch.setattr(Replication, "_quorum_value", quorum_value)

@@ -6,7 +6,7 @@ They cover the PySyncObj defects S5, S7, S15 and L3, which `consensus/DESIGN.md`
 from collections.abc import Callable
 
 from quorate.consensus.protocol.messages import AppendEntries, Message, PreVote, RequestVote, RequestVoteReply
-from quorate.consensus.protocol.ports import PeerId
+from quorate.consensus.protocol.ports import PeerId, Sync
 from quorate.consensus.raft.core.log import CONFIG
 from tests.mutation.scenarios.harness import ScenarioCluster, require
 from tests.mutation.scenarios.interceptor import HeldMessage, MessageInterceptor, pass_through
@@ -29,6 +29,33 @@ def voter_loses_power_after_voting() -> None:
         original_latency, voter.disk.flush_s = voter.disk.flush_s, (0.5, 0.6)
         interceptor.deliver(first)
         cluster.run(0.01)
+        cluster.world.lose_power(voter.id)
+        voter.disk.flush_s = original_latency
+        cluster.world.start(voter.id)
+        raft = cluster.peer(voter.id).raft
+        cluster.run_until(lambda: second.source in raft.connected_peers(), 1.0, "the voter reconnects")  # noqa: B023 - called within this iteration
+        interceptor.deliver(second)
+        cluster.run(0.1)
+        _heal(cluster, interceptor)
+
+
+def vote_requested_during_flush() -> None:
+    """Request a vote while the voter is flushing earlier writes, and cut its power once that flush completes.
+
+    The vote belongs to the next flush, so the voter must not have sent it yet.
+    """
+    for seed in range(42, 46):  # Use several seeds, because an unflushed sector may survive.
+        cluster, interceptor, (first, second) = _two_candidates(seed)
+        interceptor.rule = _votes_only
+        voter = cluster.host(first.target)
+        original_latency, voter.disk.flush_s = voter.disk.flush_s, (0.05, 0.05)
+        cluster.peer(voter.id).raft.write_durably([Sync(voter.disk.names()[0])], lambda: None)
+        cluster.world.wake(voter.id)
+        cluster.run(0.01)
+        require(cluster.peer(voter.id).raft.flushing, "directed", "the voter is not flushing")
+        interceptor.deliver(first)
+        cluster.run(0.06)
+        require(cluster.peer(voter.id).raft.flushing, "directed", "the vote is already flushed")
         cluster.world.lose_power(voter.id)
         voter.disk.flush_s = original_latency
         cluster.world.start(voter.id)
@@ -135,6 +162,28 @@ def candidate_with_outdated_log() -> None:
         cluster.world.kill(leader)
     cluster.run(5.0)
     cluster.world.kill(holder)
+    cluster.finish()
+
+
+def candidate_with_longer_log_from_earlier_term() -> None:
+    """Arrange that the only candidate is a former leader whose log is long but lacks committed entries.
+
+    It must not win, because the voter's last entry has a higher term (Raft paper, section 5.4.1).
+    """
+    cluster = ScenarioCluster(48)
+    candidate = cluster.leader()
+    with cluster.partition(candidate):
+        cluster.abandon(cluster.write_without_waiting(candidate, 60, deadline_s=1.0))
+        cluster.run(3.0)
+        leader = cluster.leader()
+        (voter,) = cluster.others(candidate, leader)
+        cluster.write(leader, 2)
+        cluster.peer(voter).raft.stand_down()
+        cluster.world.kill(leader)
+    raft = cluster.peer(candidate).raft
+    require(raft.last_index > cluster.peer(voter).raft.last_index, "directed", "the candidate's log is not longer")
+    cluster.run(5.0)
+    require(not raft.leading, "leader_completeness", f"{candidate} was elected although it lacks committed entries")
     cluster.finish()
 
 

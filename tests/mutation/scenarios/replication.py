@@ -5,7 +5,7 @@ They cover the PySyncObj defects S1, S2, S8 and S14, which `consensus/DESIGN.md`
 
 from msgspec.structs import replace
 
-from quorate.consensus.protocol.messages import AppendEntries, AppendEntriesReply, Message, SnapshotChunk
+from quorate.consensus.protocol.messages import AppendEntries, AppendEntriesReply, Message, SnapshotChunk, TimeoutNow
 from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.storage.snapshot import snapshot_index
 from tests.mutation.scenarios.harness import ScenarioCluster, require
@@ -211,6 +211,43 @@ def append_reply_from_earlier_term() -> None:
         cluster.run(1.0)
         cluster.write(cluster.leader())
     del reply, rest
+    cluster.finish()
+
+
+def read_from_leader_with_one_of_four_followers() -> None:
+    """Leave the leader of five peers with one follower, while the other three elect a leader and commit a write.
+
+    The old leader has not noticed the partition yet. It must not confirm a read, which would miss that write.
+    """
+    cluster = ScenarioCluster(37, peers=5)
+    interceptor = MessageInterceptor(cluster.world)
+    old_leader = cluster.leader()
+    follower, successor, *_ = cluster.others(old_leader)
+    minority = {old_leader, follower}
+
+    def rule(source: PeerId, target: PeerId, message: Message) -> Message | None:
+        return message if (source in minority) == (target in minority) else None
+
+    # A delayed leadership transfer elects the successor before the old leader's check-quorum timer expires.
+    interceptor.rule = lambda _source, _target, message: None if isinstance(message, TimeoutNow) else message
+    raft = cluster.peer(old_leader).raft
+    require(raft.transfer(successor), "directed", "the leadership transfer did not start")
+    cluster.world.wake(old_leader)
+    cluster.run(0.1)
+    interceptor.rule = rule
+    interceptor.deliver(interceptor.take(TimeoutNow)[0])
+    cluster.run_until(lambda: cluster.peer(successor).raft.ready_to_serve, 0.5, "the successor leads")
+    cluster.write(successor)
+    written = cluster.peer(successor).raft.commit_index
+    require(raft.leading, "directed", "the old leader has already stepped down")
+    indexes = cluster.read(old_leader, deadline_s=0.5)
+    cluster.run(1.0)
+    require(
+        indexes == [None],
+        "linearizable_read",
+        f"{old_leader} answered a read with {indexes} after index {written} was acknowledged",
+    )
+    interceptor.rule = pass_through
     cluster.finish()
 
 
