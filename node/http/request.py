@@ -3,7 +3,7 @@
 import asyncio
 import math
 import re
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple, cast
 from urllib.parse import parse_qsl, unquote_to_bytes
 
@@ -298,6 +298,14 @@ def check_namespace_name(name: str, field: str = "namespace") -> None:
         msgspec.convert(name, Identifier)
     except msgspec.ValidationError:
         raise invalid_field(field, f"{name[:100]!r} is not a valid namespace name") from None
+
+
+def parse_flag(query: Mapping[str, str], name: str) -> bool:
+    """Parse a boolean query parameter. It is true if it has no value, as in `?verbose`, and false if it is missing."""
+    text = query.get(name, "false")
+    if text not in ("", "true", "false"):
+        raise invalid_field(name, f"got {text[:20]!r}, expected `true` or `false`")
+    return text != "false"
 
 
 def parse_seconds(text: str, field: str, minimum: float, maximum: float) -> float:

@@ -65,7 +65,9 @@ class ResponseBuilder:
         index: int | None = None,
         headers: Mapping[str, str] | None = None,
     ) -> web.Response:
-        all_headers = {**self.common_headers, "Content-Type": content_type}
+        all_headers = self.common_headers
+        if status != 204:  # A response without content has no media type.
+            all_headers["Content-Type"] = content_type
         if index is not None:
             all_headers["Quorate-Index"] = str(index)
         if headers:

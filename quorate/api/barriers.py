@@ -7,7 +7,7 @@ from typing import Annotated, Final, Literal
 import msgspec
 from msgspec import Meta
 
-from quorate.api.endpoint import WAIT_HEADERS, Endpoint, RetrySafety
+from quorate.api.endpoint import TIMEOUT_HEADERS, WAIT_HEADERS, Endpoint, RetrySafety
 from quorate.api.types import Owner, SessionId, ShortText
 from quorate.scheduling.model.barrier import (
     MAX_BARRIER_TIMEOUT_MS,
@@ -296,7 +296,7 @@ COUNT_DOWN: Final = Endpoint(
     requests=(LatchCountDownRequest,),
     body_required=True,
     query=("namespace",),
-    headers=("Idempotency-Key", *WAIT_HEADERS),
+    headers=("Idempotency-Key", *TIMEOUT_HEADERS),
     namespaced=True,
 )
 WAIT_LATCH: Final = Endpoint(

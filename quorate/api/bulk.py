@@ -5,7 +5,7 @@ from typing import Annotated, Final, Literal
 import msgspec
 from msgspec import Meta
 
-from quorate.api.endpoint import NDJSON, Endpoint, RetrySafety
+from quorate.api.endpoint import JSON, NDJSON, Endpoint, ResponseVariant, RetrySafety
 from quorate.api.tasks import MAX_FILTER_LABELS
 from quorate.api.types import ErrorName, HandlerName, Identifier, LabelValue, ScheduleName, Timestamp, UlidString
 from quorate.scheduling.model.task import State
@@ -176,5 +176,6 @@ APPLY: Final = Endpoint(
     requests=(BulkRequest,),
     body_required=True,
     content_type=NDJSON,
-    other_responses=(BulkTrailerInfo, BulkPreviewInfo),
+    other_responses=(BulkTrailerInfo,),
+    variants=(ResponseVariant(200, JSON, "A preview, with `dry_run`", (BulkPreviewInfo,)),),
 )

@@ -6,13 +6,13 @@ from typing import Annotated, Final, Literal
 import msgspec
 from msgspec import Meta
 
-from quorate.api.endpoint import Endpoint, RetrySafety
-from quorate.api.types import Reason
+from quorate.api.endpoint import Endpoint, ResponseVariant, RetrySafety
+from quorate.api.types import PATTERN_END, Reason
 from quorate.scheduling.model.task import State
 
-PEER_ID_PATTERN = r"^[a-z0-9][a-z0-9-]{0,30}\Z"
+PEER_ID_PATTERN = r"^[a-z0-9][a-z0-9-]{0,30}" + PATTERN_END
 PORT = "([1-9][0-9]{0,3}|[1-5][0-9]{4}|6[0-4][0-9]{3}|65[0-4][0-9]{2}|655[0-2][0-9]|6553[0-5])"
-ADDRESS = f"^((\\[[0-9a-fA-F:.]+\\]|[A-Za-z0-9._-]+):{PORT})?\\Z"
+ADDRESS = f"^((\\[[0-9a-fA-F:.]+\\]|[A-Za-z0-9._-]+):{PORT})?{PATTERN_END}"
 DRAIN_S = 60.0
 
 
@@ -264,6 +264,7 @@ STATUS: Final = Endpoint(
     permission="read",
     retry=RetrySafety.READ_ONLY,
     headers=(),
+    response_headers=("Quorate-Stale-Seconds",),
     namespaced=True,
 )
 PEERS: Final = Endpoint(
@@ -335,6 +336,7 @@ BACKUP: Final = Endpoint(
     permission="admin",
     retry=RetrySafety.READ_ONLY,
     content_type="application/octet-stream",
+    response_headers=("Content-Disposition",),
 )
 LIVEZ: Final = Endpoint(
     "GET",
@@ -345,6 +347,7 @@ LIVEZ: Final = Endpoint(
     permission=None,
     retry=RetrySafety.READ_ONLY,
     content_type="text/plain",
+    variants=(ResponseVariant(503, "text/plain", "A check failed; the body lists every check"),),
     query=("verbose", "exclude"),
     headers=(),
     public=True,
@@ -358,6 +361,7 @@ READYZ: Final = Endpoint(
     permission=None,
     retry=RetrySafety.READ_ONLY,
     content_type="text/plain",
+    variants=(ResponseVariant(503, "text/plain", "A check failed; the body lists every check"),),
     query=("verbose", "exclude"),
     headers=(),
     public=True,
@@ -371,6 +375,7 @@ METRICS: Final = Endpoint(
     permission="read",
     retry=RetrySafety.READ_ONLY,
     content_type="text/plain",
+    variants=(ResponseVariant(200, "application/openmetrics-text", "OpenMetrics, if `Accept` requests it"),),
     headers=(),
 )
 OPENAPI: Final = Endpoint(

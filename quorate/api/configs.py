@@ -111,6 +111,7 @@ GET: Final = Endpoint(
     permission="read",
     retry=RetrySafety.READ_ONLY,
     query=("consistency",),
+    response_headers=("ETag",),
     namespaced=True,
 )
 PUT: Final = Endpoint(
@@ -122,6 +123,7 @@ PUT: Final = Endpoint(
     permission="operate",
     retry=RetrySafety.IDEMPOTENT,
     requests=(ConfigRequest,),
+    response_headers=("ETag",),
     body_required=True,
     headers=("If-Match", "If-None-Match", *TIMEOUT_HEADERS),
 )

@@ -11,6 +11,7 @@ from quorate.errors import InvalidResponseError, OutcomeUnknownError, QuorateErr
 
 JSON: Final = "application/json"
 NDJSON: Final = "application/x-ndjson"
+SSE: Final = "text/event-stream"
 PROBLEM_TYPE_PREFIX: Final = "urn:quorate:problem:"
 """The start of the `type` field in every error response of a peer."""
 TIMEOUT_HEADERS: Final = ("Quorate-Timeout",)
@@ -35,6 +36,23 @@ class RetrySafety(Enum):
 
 
 @dataclass(frozen=True, slots=True)
+class ResponseVariant:
+    """A response that an operation can return instead of its usual one, other than an error problem.
+
+    Attributes:
+        status: Status code.
+        content_type: Media type.
+        description: When the server sends this response.
+        types: Possible types of the body, or of each line of a stream. Empty if the body is not JSON.
+    """
+
+    status: int
+    content_type: str
+    description: str
+    types: tuple[type[msgspec.Struct], ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
 class Endpoint(Generic[ResponseT]):
     """One operation of the HTTP API.
 
@@ -46,11 +64,14 @@ class Endpoint(Generic[ResponseT]):
         response: Type of the response body, or of each line of a stream. `bytes` if the body is empty or untyped.
         requests: Accepted types of the request body.
         body_required: Whether the request must have a body.
+        accepts_any_json: Whether the body is an arbitrary JSON value instead of one of the request types.
         accepts_stream: Whether the body may also be NDJSON, with one value of the first request type per line.
         status: Status code of a successful response.
         content_type: Media type of a successful response.
         other_responses: Further types that a successful response or stream can contain.
         may_be_pending: Whether the operation responds with 202 when the caller has to keep waiting.
+        variants: Responses with another status code or media type.
+        response_headers: Headers of a successful response that the query parameters and request headers do not imply.
         query: Accepted query parameters. The server rejects all others.
         headers: Request headers that the operation supports.
         permission: Permission that the caller needs. None allows every authenticated caller.
@@ -70,11 +91,14 @@ class Endpoint(Generic[ResponseT]):
     retry: RetrySafety
     requests: tuple[type[msgspec.Struct], ...] = ()
     body_required: bool = False
+    accepts_any_json: bool = False
     accepts_stream: bool = False
     status: int = 200
     content_type: str = JSON
     other_responses: tuple[type[msgspec.Struct], ...] = ()
     may_be_pending: bool = False
+    variants: tuple[ResponseVariant, ...] = ()
+    response_headers: tuple[str, ...] = ()
     query: tuple[str, ...] = ()
     headers: tuple[str, ...] = TIMEOUT_HEADERS
     public: bool = False

@@ -5,7 +5,7 @@ from typing import Any, Final
 
 import msgspec
 
-from quorate.api.endpoint import Endpoint, RetrySafety
+from quorate.api.endpoint import NDJSON, SSE, TIMEOUT_HEADERS, Endpoint, ResponseVariant, RetrySafety
 from quorate.api.tasks import EVENT_FILTERS
 from quorate.scheduling.model.task import State
 
@@ -262,6 +262,19 @@ class GapInfo(msgspec.Struct):
     detail: str
 
 
+_OTHER_EVENTS: Final = (
+    PeerSessionEventInfo,
+    PeerFailureEventInfo,
+    GroupEventInfo,
+    BreakerEventInfo,
+    RolloutEventInfo,
+    OccurrenceEventInfo,
+    ClientSessionEventInfo,
+    LockEventInfo,
+    BarrierEventInfo,
+    KeyValueEventInfo,
+    GapInfo,
+)
 STREAM: Final = Endpoint(
     "GET",
     "/v1/events",
@@ -270,21 +283,14 @@ STREAM: Final = Endpoint(
     TaskEventInfo,
     permission="read",
     retry=RetrySafety.READ_ONLY,
-    content_type="text/event-stream",
-    other_responses=(
-        PeerSessionEventInfo,
-        PeerFailureEventInfo,
-        GroupEventInfo,
-        BreakerEventInfo,
-        RolloutEventInfo,
-        OccurrenceEventInfo,
-        ClientSessionEventInfo,
-        LockEventInfo,
-        BarrierEventInfo,
-        KeyValueEventInfo,
-        GapInfo,
+    content_type=SSE,
+    other_responses=_OTHER_EVENTS,
+    variants=(
+        ResponseVariant(
+            200, NDJSON, "One event per line, if `Accept` requests NDJSON", (TaskEventInfo, *_OTHER_EVENTS)
+        ),
     ),
     query=(*EVENT_FILTERS, "primitive", "name", "after"),
-    headers=("Last-Event-ID",),
+    headers=("Last-Event-ID", *TIMEOUT_HEADERS),
     namespaced=True,
 )

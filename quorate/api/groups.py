@@ -7,7 +7,7 @@ from typing import Annotated, Any, Final
 import msgspec
 from msgspec import Meta
 
-from quorate.api.endpoint import TIMEOUT_HEADERS, WAIT_HEADERS, Endpoint, RetrySafety
+from quorate.api.endpoint import TIMEOUT_HEADERS, WAIT_HEADERS, Endpoint, ResponseVariant, RetrySafety
 from quorate.api.tasks import CancelRequest, TaskRequest
 from quorate.api.types import EmptyRequest, Identifier, Key, Labels
 from quorate.scheduling.model.group import Mode
@@ -360,6 +360,7 @@ SUBMIT: Final = Endpoint(
     permission="submit",
     retry=RetrySafety.IDEMPOTENT,
     requests=(GroupRequest,),
+    response_headers=("Location", "Idempotent-Replayed"),
     body_required=True,
     status=201,
     headers=("Idempotency-Key", "traceparent", *WAIT_HEADERS),
@@ -435,6 +436,7 @@ GRAPH: Final = Endpoint(
     permission="read",
     retry=RetrySafety.READ_ONLY,
     query=("format", "consistency"),
+    variants=(ResponseVariant(200, "text/plain", "A Mermaid diagram, with `format=mermaid`"),),
     namespaced=True,
 )
 CANCEL: Final = Endpoint(
@@ -468,6 +470,7 @@ RETRY: Final = Endpoint(
     permission="operate",
     retry=RetrySafety.NOT_IDEMPOTENT,
     requests=(EmptyRequest,),
+    headers=("Idempotency-Key", *TIMEOUT_HEADERS),
     namespaced=True,
 )
 RESOLVE: Final = Endpoint(

@@ -9,6 +9,7 @@ from msgspec import Meta
 
 from quorate.api.cluster import ADDRESS, PEER_ID_PATTERN
 from quorate.api.endpoint import Endpoint, RetrySafety
+from quorate.api.types import PATTERN_END
 
 
 class JoinTokenRequest(msgspec.Struct, forbid_unknown_fields=True):
@@ -41,7 +42,9 @@ class JoinRequest(msgspec.Struct, forbid_unknown_fields=True):
     peer_secret: Annotated[str, Meta(min_length=43, max_length=128, description="43 to 128 characters")]
     raft: Annotated[str, Meta(pattern=ADDRESS, min_length=3, max_length=260, description="host:port")]
     http: Annotated[str, Meta(pattern=ADDRESS, min_length=3, max_length=260, description="host:port")]
-    id: Annotated[str, Meta(pattern=f"{PEER_ID_PATTERN}|^\\Z", description="1 to 31 of a-z, 0-9 and `-`")] = ""
+    id: Annotated[str, Meta(pattern=f"{PEER_ID_PATTERN}|^{PATTERN_END}", description="1 to 31 of a-z, 0-9 and `-`")] = (
+        ""
+    )
     csr: Annotated[str, Meta(max_length=4096)] = ""
 
 

@@ -60,7 +60,7 @@ class KeyValueHistoryInfo(KeyValueInfo):
     """An entry in the key-value store with its earlier values.
 
     Attributes:
-        previous: Retained earlier values, newest first. Returned only if the request has the `previous` parameter.
+        previous: Retained earlier values, newest first. Returned only if the request has `previous=true`.
     """
 
     previous: list[PreviousVersionInfo] = []
@@ -128,6 +128,7 @@ GET: Final = Endpoint(
     permission="read",
     retry=RetrySafety.READ_ONLY,
     query=("namespace", "previous", "consistency"),
+    response_headers=("ETag",),
     namespaced=True,
 )
 PUT: Final = Endpoint(
@@ -139,6 +140,9 @@ PUT: Final = Endpoint(
     permission="submit",
     retry=RetrySafety.IDEMPOTENT,
     query=("namespace", "ttl", "session", "keep_versions"),
+    accepts_any_json=True,
+    body_required=True,
+    response_headers=("ETag",),
     headers=("If-Match", "If-None-Match", "Idempotency-Key", *TIMEOUT_HEADERS),
     namespaced=True,
 )

@@ -6,7 +6,7 @@ from typing import Annotated, Any, Final
 import msgspec
 from msgspec import Meta
 
-from quorate.api.endpoint import TIMEOUT_HEADERS, Endpoint, RetrySafety
+from quorate.api.endpoint import JSON, TIMEOUT_HEADERS, Endpoint, ResponseVariant, RetrySafety
 from quorate.api.tasks import TaskRequest
 from quorate.api.types import MAX_TIMEOUT_S, EmptyRequest
 from quorate.scheduling.model.schedules import MAX_JITTER_S, MAX_WINDOW_S, CatchUp, Overlap
@@ -195,6 +195,7 @@ PUT: Final = Endpoint(
     permission="submit",
     retry=RetrySafety.IDEMPOTENT,
     requests=(ScheduleRequest,),
+    variants=(ResponseVariant(201, JSON, "The schedule was created", (ScheduleInfo,)),),
     body_required=True,
     query=("namespace",),
     namespaced=True,

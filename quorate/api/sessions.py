@@ -143,6 +143,7 @@ OPEN: Final = Endpoint(
     permission="submit",
     retry=RetrySafety.IDEMPOTENT,
     requests=(SessionRequest,),
+    response_headers=("Location",),
     body_required=True,
     status=201,
     headers=("Idempotency-Key", *TIMEOUT_HEADERS),

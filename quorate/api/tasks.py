@@ -7,7 +7,7 @@ from typing import Annotated, Any, Final, Literal
 import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
-from quorate.api.endpoint import NDJSON, TIMEOUT_HEADERS, WAIT_HEADERS, Endpoint, RetrySafety
+from quorate.api.endpoint import NDJSON, TIMEOUT_HEADERS, WAIT_HEADERS, Endpoint, ResponseVariant, RetrySafety
 from quorate.api.types import (
     MAX_QUOTA,
     MAX_TIMEOUT_S,
@@ -649,6 +649,12 @@ SUBMIT: Final = Endpoint(
     permission="submit",
     retry=RetrySafety.IDEMPOTENT,
     requests=(TaskRequest, TaskBatchRequest),
+    variants=(
+        ResponseVariant(
+            200, NDJSON, "One result for each line of an NDJSON request", (AcceptedLineInfo, RejectedLineInfo)
+        ),
+    ),
+    response_headers=("Location", "Idempotent-Replayed"),
     body_required=True,
     accepts_stream=True,
     status=201,
@@ -714,6 +720,7 @@ TIMELINE: Final = Endpoint(
     permission="read",
     retry=RetrySafety.READ_ONLY,
     query=("consistency",),
+    variants=(ResponseVariant(200, NDJSON, "One event per line, if `Accept` requests NDJSON", (TimelineEventInfo,)),),
     namespaced=True,
 )
 READY: Final = Endpoint(

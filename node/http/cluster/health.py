@@ -15,7 +15,7 @@ from quorate.api import cluster as api
 from quorate.api.cluster import ClusterInfo, MemberInfo, RegionInfo
 from quorate.consensus.status import MemberStatus, ReadinessCheck
 from quorate.node.admission.errors import invalid_field
-from quorate.node.http.request import HttpRequest
+from quorate.node.http.request import HttpRequest, parse_flag
 from quorate.node.http.response import TEXT
 from quorate.node.http.route import route
 from quorate.node.http.serialization import encode
@@ -74,7 +74,7 @@ def _health_response(
         for name, check in included.items()
     ]
     verdict = "ok" if healthy else "not ready"
-    output = [*lines, verdict] if "verbose" in query or not healthy else [verdict]
+    output = [*lines, verdict] if parse_flag(query, "verbose") or not healthy else [verdict]
     return service.responses.build(
         ("\n".join(output) + "\n").encode(), TEXT, status=200 if healthy else 503, headers={"Cache-Control": "no-store"}
     )

@@ -28,7 +28,7 @@ from quorate.node.handlers.effects import KEY_DESCRIPTION, KEY_PATTERN
 from quorate.node.http.consistency import prepare_read
 from quorate.node.http.coordination.owners import resolve_session
 from quorate.node.http.pagination import decode_name_cursor, encode_name_cursor, invalid_cursor, parse_limit
-from quorate.node.http.request import HttpRequest, make_idempotent, parse_namespace, parse_seconds
+from quorate.node.http.request import HttpRequest, make_idempotent, parse_flag, parse_namespace, parse_seconds
 from quorate.node.http.route import route
 from quorate.node.http.serialization import encode, format_hlc
 from quorate.node.http.service import HttpService
@@ -42,7 +42,7 @@ _PREFIX: Final = re.compile(r"[A-Za-z0-9_.:-]{0,200}", re.ASCII)
 @route(api.GET)
 async def get_value(service: HttpService, request: HttpRequest) -> web.StreamResponse:
     query = request.query
-    namespace, key, with_previous = parse_namespace(request), _parse_key(request), "previous" in query
+    namespace, key, with_previous = parse_namespace(request), _parse_key(request), parse_flag(query, "previous")
     index, headers = await prepare_read(service, request, query.get("consistency"))
     found = service.peer.machine.kv.value(namespace, key)
     if found is None:

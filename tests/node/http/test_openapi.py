@@ -37,10 +37,10 @@ async def test_openapi_lists_exactly_the_served_routes(site: Site) -> None:
 
 async def test_every_schema_reference_resolves(site: Site) -> None:
     _, document = await site.get("/openapi.json")
-    schemas = document["components"]["schemas"]
+    defined = {f"#/components/{kind}/{name}" for kind, named in document["components"].items() for name in named}
     references = set(_references(document))
     assert references
-    assert {name.removeprefix("#/components/schemas/") for name in references} <= set(schemas)
+    assert references <= defined
 
 
 MISSING_RESOURCE_OPERATIONS = {
@@ -110,7 +110,7 @@ async def test_every_operation_returns_documented_status_and_content_type(site: 
                 await site.http.put(f"/v1/{dropped}s/x", json=bodies[f"{dropped}_set"])
         url = path.replace("{id}", resource_id).replace("{name}", "x").replace("{key}", "x").replace("{number}", "1")
         async with site.http.request(method, url, json=body) as response:
-            allowed = set(operation["responses"]) - {"default"}
+            allowed = {status for status in operation["responses"] if status.startswith("2")}
             if operation["operationId"] in ("retry", "group_resolve"):
                 assert response.status == 409, "there is no failure to retry or resolve"
             elif operation["operationId"].endswith(("_force_release", "_proclaim")):
@@ -196,4 +196,4 @@ def _references(value: Any) -> list[str]:
 async def test_openapi_describes_202_responses(site: Site, path: str, schema: str) -> None:
     _, document = await site.get("/openapi.json")
     response = document["paths"][path]["post"]["responses"]["202"]
-    assert list(_references(response)) == [f"#/components/schemas/{schema}"]
+    assert list(_references(response["content"])) == [f"#/components/schemas/{schema}"]
