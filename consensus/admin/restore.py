@@ -16,7 +16,7 @@ from quorate.consensus.protocol.members import RaftConfig, RaftMember
 from quorate.consensus.protocol.ports import Disk, DiskOp, PeerId, Rename, Sync, Write
 from quorate.consensus.raft.core.identity import RECOVERED, RESTORED, DiskIdentity, write_identity
 from quorate.consensus.raft.core.log import RaftLog, encode_config
-from quorate.consensus.raft.core.state import RaftState
+from quorate.consensus.raft.core.state import RaftCounters, RaftState
 from quorate.consensus.raft.recovery import read_data_dir
 from quorate.consensus.storage.snapshot import SnapshotHeader, SnapshotParser, SnapshotWriter, snapshot_name
 from quorate.consensus.storage.wal import EMPTY, WriteAheadLog
@@ -51,7 +51,9 @@ def force_new_cluster(disk: Disk, identity: DiskIdentity, nonce: str) -> Iterato
     if contents.reset and contents.snapshot is not None:
         wal.reset(contents.snapshot.index, contents.snapshot.term)
     state = RaftState()
-    log = RaftLog(wal, state, (recovered.base_index, recovered.base_term), recovered.entries, contents.config)
+    log = RaftLog(
+        wal, state, RaftCounters(), (recovered.base_index, recovered.base_term), recovered.entries, contents.config
+    )
     known = log.config.members
     members = _single_voter_members(me, identity.disk, known, known)
     bootstrap_id = f"{RECOVERED}-{nonce}"

@@ -59,7 +59,7 @@ FAILPOINTS: Mapping[str, str] = MappingProxyType(
         # elections
         "term.adopt": "a higher term is known but not adopted",
         "vote.request": "the candidate has voted for itself but sent no requests",
-        "vote.grant": "a vote is decided but neither recorded nor sent",
+        "vote.grant": "a vote is granted but neither flushed nor sent",
         "vote.count": "a vote is received but not counted",
         "lead.begin": "the peer is elected but has not announced it",
         "lead.end": "leadership is lost, but queued operations are not rejected",

@@ -132,7 +132,8 @@ def assemble(arguments: RaftArguments, host: EngineHost, state: RaftState) -> tu
     )
     if contents.reset and contents.snapshot is not None:
         wal.reset(contents.snapshot.index, contents.snapshot.term)
-    log = RaftLog(wal, state, (contents.log.base_index, contents.log.base_term), contents.log.entries, contents.config)
+    base = (contents.log.base_index, contents.log.base_term)
+    log = RaftLog(wal, state, RaftCounters(), base, contents.log.entries, contents.config)
     covered = contents.snapshot.index if contents.snapshot else log.base_index
     log.covered_to(covered)
     components = _connect(arguments, host, state, log, wal, identity)
@@ -202,7 +203,7 @@ def _connect(
         roster=roster,
         contacts=Contacts(state, roster, arguments.listed, arguments.settings.election_max_s),
         voters=voters,
-        counters=RaftCounters(),
+        counters=log.counters,
         failpoints=arguments.failpoints,
     )
     elections = ElectionManager(core)

@@ -1,4 +1,6 @@
-"""Leader election with pre-vote.
+"""Pre-vote, and the guards around PySyncObj's elections.
+
+PySyncObj starts an election, decides whether to grant a vote, and counts the votes.
 
 Invariants:
 
@@ -29,7 +31,8 @@ class ElectionManager:
         self._round_term = 0
         self._retry_at = float("-inf")
         self._won_term = 0
-        self._votes: tuple[int, set[PeerId]] = (0, set())
+        self._vote_terms: dict[PeerId, int] = {}
+        """The latest term in which each voter's vote was delivered to PySyncObj."""
         self.heard_leader_at = float("-inf")
         self.withdrawn = False
         """Whether this peer has stopped campaigning until its next restart."""
@@ -70,9 +73,8 @@ class ElectionManager:
             self._won_term = self._round_term
 
     def heard_from_leader(self) -> None:
-        """Reset the election timer and cancel any pre-vote."""
-        self.heard_leader_at = now = self._clock.monotonic()
-        self._state.election_at = now + self._engine.random_timeout()
+        """Record contact with the leader and cancel any pre-vote."""
+        self.heard_leader_at = self._clock.monotonic()
         self._round_term = self._won_term = 0
 
     # --- messages
@@ -97,37 +99,24 @@ class ElectionManager:
             self._count_round()
 
     def on_request_vote(self, sender: PeerId, message: RequestVote) -> None:
-        if not self._voters.should_answer(message.disk, sender):
-            self._wire.send(sender, RequestVoteReply(self._state.term, granted=False))
-            return
-        self.adopt_higher_term(message.term)
         state = self._state
-        granted = (
-            message.term == state.term
-            and not state.leading
-            and self._log.vote in (None, sender)
-            and self._is_up_to_date(message)
-        )
-        if granted:
+        # PySyncObj does not repeat its vote for the same candidate (defect L3).
+        repeated = message.term == state.term and self._log.vote == sender
+        if self._voters.should_answer(message.disk, sender) and (
+            repeated or self._engine.on_request_vote(sender, message)
+        ):
             self._failpoints.hit("vote.grant")
-            self._engine.vote_for(sender)
-            state.election_at = self._clock.monotonic() + self._engine.random_timeout()
             self._gate.send(sender, RequestVoteReply(message.term, granted=True))
         else:
             self._wire.send(sender, RequestVoteReply(state.term, granted=False))
 
     def on_vote(self, sender: PeerId, message: RequestVoteReply) -> None:
-        state = self._state
-        if self.adopt_higher_term(message.term) or not message.granted or message.term != state.term:
+        if self.adopt_higher_term(message.term) or not message.granted or sender not in self._voters.eligible:
             return
-        if self._engine.role != "candidate" or sender not in self._voters.eligible:
-            return
-        if self._votes[0] != state.term:
-            self._votes = (state.term, set())
-        if sender not in self._votes[1]:
-            self._votes[1].add(sender)
+        if message.term > self._vote_terms.get(sender, 0):  # PySyncObj counts messages, not voters (defect S15).
+            self._vote_terms[sender] = message.term
             self._failpoints.hit("vote.count")
-            self._engine.count_vote()
+            self._engine.on_vote(sender, message.term)
 
     def on_timeout_now(self, sender: PeerId, message: TimeoutNow) -> None:
         """Campaign immediately for a leadership transfer, skipping the pre-vote that the followers would deny."""
@@ -145,6 +134,6 @@ class ElectionManager:
         self._engine.adopt_term(term)
         return True
 
-    def _is_up_to_date(self, message: PreVote | RequestVote) -> bool:
+    def _is_up_to_date(self, message: PreVote) -> bool:
         """Return whether the candidate's log is at least as up to date as this one (Raft paper, section 5.4.1)."""
         return (message.last_term, message.last_index) >= (self._log.last_term, self._state.last_index)

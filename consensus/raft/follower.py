@@ -1,13 +1,14 @@
-"""The follower's side of log replication.
+"""The guards around PySyncObj's handling of appends, and the follower's acknowledgements.
+
+PySyncObj follows the leader, checks that an append fits the log, stores its entries and advances the commit index.
 
 Invariants:
 
-- The log is truncated only at a real conflict, and never at or below the commit index.
 - The commit index advances only over entries verified against the current leader's log.
 - Acknowledgements are cumulative. They cover only verified, flushed entries and are sent only once the current term is
   on disk.
 
-The first two rules correct PySyncObj's defects S2 and S1, which `consensus/DESIGN.md` describes.
+`consensus/DESIGN.md` describes the PySyncObj defects that the comments name.
 """
 
 from collections.abc import Callable
@@ -15,6 +16,7 @@ from collections.abc import Callable
 from quorate.consensus.protocol.messages import AppendEntries, AppendEntriesReply
 from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.raft.core.context import RaftContext
+from quorate.consensus.raft.core.log import CommittedConflictError
 from quorate.consensus.raft.election import ElectionManager
 
 KEEPALIVE_AFTER_HEARTBEATS = 2
@@ -50,85 +52,59 @@ class RaftFollower:
         """Whether to reply even with nothing new to acknowledge, so that the leader knows this follower is alive."""
 
     def accept_leader(self, sender: PeerId, term: int) -> bool:
-        """Return whether `sender` is the valid leader of `term`, and reset the election timer if so."""
-        state = self._state
-        known = sender == state.leader and term == state.term == self._term
-        if not known and not self._adopt_leader(sender, term):
+        """Return whether the sender of a snapshot chunk is the valid leader of `term`, and follow it if so."""
+        if not self._admit(sender, term):
             return False
-        self._elections.heard_from_leader()
+        self._engine.on_leader_message(sender, term)
         return True
 
-    def _adopt_leader(self, sender: PeerId, term: int) -> bool:
-        """Handle the first message from a leader.
-
-        In a new term, the local log must be checked against the leader's log again.
-        """
+    def _admit(self, sender: PeerId, term: int) -> bool:
+        """Return whether a message from a leader may reach PySyncObj."""
         state = self._state
-        if term < state.term:
+        if term < state.term:  # PySyncObj would not tell the old leader about the new term (defect L2).
             self._counters.stale_terms += 1
             self._wire.send(sender, self._reply(ok=False, match=0, epoch=0, probe=0))
             return False
         if term > state.term:
             self._failpoints.hit("term.adopt")
-            self._engine.adopt_term(term)
-        if state.leading or state.leader not in (None, sender):
+        elif state.leader not in (None, sender):
             self._counters.two_leaders += 1  # This violates election safety, so ignore the message.
             return False
-        self._engine.follow(sender)
-        if self._term != term:
-            self._term, self._verified, self._epoch = term, 0, 0
+        if term != self._term:  # The log must be verified again against the log of a new leader.
+            self._term, self._verified = term, 0
             self._probe = self._acked_probe = 0
             self._acked_epoch = -1
+        self._elections.heard_from_leader()
         return True
 
     def on_append(self, sender: PeerId, message: AppendEntries) -> None:
-        if not self.accept_leader(sender, message.term):
-            return
-        state, log, previous, entries = self._state, self._log, message.prev_index, message.entries
+        entries = message.entries
         if entries and not _is_consecutive(message):
             self._counters.malformed += 1
+            return
+        if not self._admit(sender, message.term):
             return
         self._epoch = message.epoch
         fresh_probe = message.probe > self._probe
         if fresh_probe:
             self._probe = message.probe
-        if previous > state.last_index:
-            self._reject(sender, state.last_index)
+        # PySyncObj commits up to the end of its log, which may extend beyond what this append verifies (defect S1).
+        commit = min(message.commit, message.prev_index + len(entries))
+        try:
+            accepted, index = self._engine.on_append(sender, message, commit)
+        except CommittedConflictError:
+            self._counters.committed_conflicts += 1
             return
-        if not log.matches(previous, message.prev_term):
-            self._reject(sender, max(min(previous - 1, state.committed), log.base_index))
+        if not accepted:
+            # After a conflict, PySyncObj would go back by only one entry per round trip.
+            self._reject(sender, index if message.prev_index > self._state.last_index else self._state.committed)
             return
-        if entries and not self._append_entries(message):
-            return
-        self._verified = max(self._verified, previous + len(entries))
-        if message.commit > state.committed:
-            self._engine.commit_to(min(message.commit, self._verified))
+        self._verified = max(self._verified, index)
         silent_s = self._elections.heard_leader_at - self._acked_at
         if silent_s >= self._keepalive_s:
             self._keepalive_due = True
         if entries or fresh_probe or silent_s >= self._quiet_s or message.epoch != self._acked_epoch:
             self.ack_pending = True
-
-    def _append_entries(self, message: AppendEntries) -> bool:
-        """Append the new entries. Return False if they conflict with committed entries."""
-        log = self._log
-        first = max(message.prev_index, log.base_index) + 1
-        entries = message.entries[first - message.prev_index - 1 :]
-        known = 0
-        while known < len(entries) and log.has(first + known) and log.term_at(first + known) == entries[known][2]:
-            known += 1
-        new = entries[known:]
-        if not new:
-            return True
-        if log.has(first + known):
-            if first + known <= self._state.committed:
-                self._counters.committed_conflicts += 1
-                return False
-            self._counters.truncations += 1
-            log.truncate_from(first + known)
-        for command, index, term in new:
-            log.add(command, index, term)
-        return True
 
     def on_snapshot_installed(self, sender: PeerId, index: int, term: int) -> None:
         """Record that the log matches the current leader's up to the index of the snapshot that it sent."""

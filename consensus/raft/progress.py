@@ -2,13 +2,14 @@
 
 from collections import deque
 
+from quorate.consensus.protocol.ports import PeerId
+from quorate.consensus.raft.core.pysyncobj_adapter import Engine
+
 
 class FollowerProgress:
-    """The replication progress of one follower.
+    """The replication progress of one follower. PySyncObj stores `match` and `next`.
 
     Attributes:
-        match: The highest index that the follower has verified and flushed.
-        next: The next index to send.
         epoch: Increases when `next` is corrected or the connection is replaced. Rejections from older epochs are
             ignored (see defect L1 in `consensus/DESIGN.md`).
         floor: The first epoch of this connection and term. All older replies are dropped.
@@ -16,6 +17,8 @@ class FollowerProgress:
     """
 
     __slots__ = (
+        "_engine",
+        "_peer",
         "applied",
         "commit_sent",
         "confirmed",
@@ -25,17 +28,15 @@ class FollowerProgress:
         "identity",
         "inflight",
         "inflight_bytes",
-        "match",
-        "next",
         "probe_echoed",
         "probe_sent",
         "transfer",
         "voter",
     )
 
-    def __init__(self) -> None:
-        self.match = 0
-        self.next = 1
+    def __init__(self, peer: PeerId, engine: Engine) -> None:
+        self._peer = peer
+        self._engine = engine
         self.epoch = self.floor = 0
         self.confirmed = False
         self.connected = False
@@ -51,9 +52,18 @@ class FollowerProgress:
         """The follower's disk ID and restart counter, which reveal whether it has restarted or lost its data."""
         self.transfer: SnapshotTransfer | None = None
 
-    def new_epoch(self, next_index: int) -> None:
+    @property
+    def match(self) -> int:
+        """The highest index that the follower has verified and flushed."""
+        return self._engine.match_index[self._peer]
+
+    @property
+    def next(self) -> int:
+        """The next index to send."""
+        return self._engine.next_index[self._peer]
+
+    def new_epoch(self) -> None:
         self.epoch += 1
-        self.next = next_index
         self.confirmed = False
         self.inflight.clear()
         self.inflight_bytes = 0
@@ -63,19 +73,18 @@ class FollowerProgress:
     def restart(self, last_index: int) -> None:
         """Discard everything in flight after a new connection or term."""
         self.transfer = None
-        self.new_epoch(max(self.match, last_index) + 1)
+        self._engine.next_index[self._peer] = last_index + 1
+        self.new_epoch()
         self.floor = self.epoch
 
     def sent(self, last_index: int, size: int) -> None:
-        self.next = last_index + 1
         self.inflight.append((last_index, size))
         self.inflight_bytes += size
 
     def acknowledged(self, match: int) -> None:
-        self.match = max(self.match, match)
+        """Release the appends up to `match` from the window."""
         while self.inflight and self.inflight[0][0] <= match:
             self.inflight_bytes -= self.inflight.popleft()[1]
-        self.next = max(self.next, self.match + 1)
 
 
 class SnapshotTransfer:

@@ -279,17 +279,16 @@ class Raft(RaftView):
 
     def _step_member(self, components: RaftComponents, now: float) -> None:
         """Step the components that have work. The idle checks are inline because this is the hot path."""
+        replication = components.replication
         if self.leading:
-            needs_tick = self._leader_needs_tick(components, now)
-        else:
-            needs_tick = now > self.election_at and components.elections.run_pre_vote(now)
-        if needs_tick:
-            self._core.engine.tick()  # The tick also applies and replicates entries.
-        else:
-            if self.applied_index < self.commit_index:
-                components.applier.apply_committed()
-            if self.leading:
-                components.replication.send(now, self.commit_index)
+            if self.committed < self.flushed_index or now >= replication.heartbeat_at:
+                self._core.engine.tick_leader(replication.countable_matches())
+        elif now > self.election_at and components.elections.run_pre_vote(now):
+            self._core.engine.tick_follower()
+        if self.applied_index < self.commit_index:
+            components.applier.apply_committed()
+        if self.leading:
+            replication.send(now)
         if self.commit_index != self._commit_seen:
             self._on_commit(self._core, now)
         if self.busy:
@@ -306,15 +305,6 @@ class Raft(RaftView):
         if components.follower.ack_pending:
             components.follower.send_ack(now)
 
-    def _leader_needs_tick(self, components: RaftComponents, now: float) -> bool:
-        """Return whether check-quorum has failed or the commit index can advance."""
-        engine = self._core.engine
-        deposed = now >= engine.quorum_valid_until and engine.check_quorum_failed(now)
-        if not deposed and not (self.committed < self.flushed_index and components.replication.has_more_to_commit()):
-            return False
-        components.replication.publish_match_indexes()
-        return True
-
     def _on_commit(self, core: RaftContext, now: float) -> None:
         self.failpoints.hit("commit.advance")
         self._commit_seen = self.commit_index
@@ -328,7 +318,7 @@ class Raft(RaftView):
         if components.read_index.busy:
             components.read_index.step(now)
         if self.last_index != last_index or replication.probe != probe:
-            replication.send(now, commit_index)  # Send the entries and probes added above.
+            replication.send(now)  # Send the entries and probes added above.
 
     def wake_at(self) -> float:
         """Return the time at which `step()` must run if no input arrives."""
@@ -343,13 +333,6 @@ class Raft(RaftView):
         return min(wake, components.wake_at()) if self.busy else wake
 
     # --- EngineHost callbacks
-
-    def replicate(self) -> None:
-        self._components.replication.send(self.clock.monotonic(), self.commit_index)
-
-    def apply_committed(self) -> None:
-        if self.applied_index < self.commit_index:
-            self._components.applier.apply_committed()
 
     def may_campaign(self) -> bool:
         return self._components.elections.may_campaign()

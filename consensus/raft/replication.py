@@ -1,4 +1,7 @@
-"""The leader's side of log replication.
+"""The guards around PySyncObj's replication on the leader.
+
+PySyncObj builds the appends, updates each follower's next and match index from its replies, and advances the commit
+index. This module decides when to send, limits what is in flight, and filters the replies.
 
 Invariants:
 
@@ -17,6 +20,7 @@ from typing import TypeVar
 from quorate.consensus.protocol.messages import AppendEntries, AppendEntriesReply, SnapshotReply
 from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.raft.core.context import RaftContext
+from quorate.consensus.raft.core.log import Entry
 from quorate.consensus.raft.election import ElectionManager
 from quorate.consensus.raft.progress import FollowerProgress
 from quorate.consensus.raft.snapshot_send import SnapshotSender
@@ -59,8 +63,10 @@ class Replication:
         """Rebuild `progress` in sorted order, which keeps the send order deterministic."""
         self._last_broadcast = None
         before, self.progress = self.progress, {}
-        for peer in sorted(self._contacts.peers):
-            self.progress[peer] = before.get(peer) or FollowerProgress()
+        peers = sorted(self._contacts.peers)
+        self._engine.set_followers(peers)
+        for peer in peers:
+            self.progress[peer] = before.get(peer) or FollowerProgress(peer, self._engine)
             if peer not in before and peer in self._wire.connected:
                 self.connected(peer)
 
@@ -73,7 +79,7 @@ class Replication:
         identity = self._voters.identity_of(peer)
         if progress.identity != identity:
             progress.identity = identity
-            progress.match = 0
+            self._engine.match_index[peer] = 0
         self._last_broadcast = None
         progress.connected = True
         progress.restart(self._state.last_index)
@@ -86,7 +92,6 @@ class Replication:
     def begin_term(self) -> None:
         """Reset the progress of all followers after winning an election."""
         for progress in self.progress.values():
-            progress.match = 0
             progress.voter = False
             progress.probe_echoed = 0
             progress.restart(self._state.last_index)
@@ -95,40 +100,35 @@ class Replication:
 
     # --- sending
 
-    def send(self, now: float, commit_index: int) -> None:
+    def send(self, now: float) -> None:
         """Send pending entries, commit updates, read probes and heartbeats."""
-        latest, heartbeat = (self._state.last_index, commit_index, self.probe), now >= self.heartbeat_at
+        latest, heartbeat = (self._state.last_index, self._state.commit_index, self.probe), now >= self.heartbeat_at
         if latest == self._last_broadcast and not heartbeat:
             return
         if heartbeat:
             self.heartbeat_at = now + self._settings.heartbeat_s
         self._last_broadcast = latest
+        due = []
         for peer, progress in self.progress.items():
-            if progress.connected:
-                self._send_to(peer, progress, now, commit_index, heartbeat=heartbeat)
-                if progress.next <= latest[0] or progress.transfer is not None:
-                    self._last_broadcast = None
+            if not progress.connected:
+                continue
+            if progress.transfer is None and progress.next <= self._log.base_index:
+                progress.transfer = self._snapshots.begin(now)
+            if progress.transfer is not None:
+                self._snapshots.send(peer, progress, now, self._state.term, self.probe, heartbeat=heartbeat)
+            elif heartbeat or self._has_update(progress):
+                due.append(peer)
+        if due:
+            self._engine.send_appends(due, self._send_append)
+        for progress in self.progress.values():
+            if progress.connected and (progress.next <= latest[0] or progress.transfer is not None):
+                self._last_broadcast = None
 
-    def _send_to(
-        self, peer: PeerId, progress: FollowerProgress, now: float, commit_index: int, *, heartbeat: bool
-    ) -> None:
-        log = self._log
-        if progress.transfer is None and progress.next <= log.base_index:
-            progress.transfer = self._snapshots.begin(now)
-        if progress.transfer is not None:
-            self._snapshots.send(peer, progress, now, self._state.term, self.probe, heartbeat=heartbeat)
-            return
-        sent = False
-        last_index = self._state.last_index
-        while progress.next <= last_index and self._window_is_open(progress):
-            entries, size = log.batch(progress.next, self._settings.append_bytes)
-            self._failpoints.hit("send.append")
-            self._append(peer, progress, entries, commit_index)
-            progress.sent(entries[-1][1], size)
-            sent = True
-        has_update = progress.commit_sent < commit_index or progress.probe_sent < self.probe
-        if not sent and (heartbeat or has_update):
-            self._append(peer, progress, [], commit_index)
+    def _has_update(self, progress: FollowerProgress) -> bool:
+        state = self._state
+        if progress.commit_sent < state.commit_index or progress.probe_sent < self.probe:
+            return True
+        return progress.next <= state.last_index and self._window_is_open(progress)
 
     def _window_is_open(self, progress: FollowerProgress) -> bool:
         if not progress.confirmed:
@@ -136,22 +136,26 @@ class Replication:
         settings = self._settings
         return len(progress.inflight) < settings.inflight_messages and progress.inflight_bytes < settings.inflight_bytes
 
-    def _append(
-        self, peer: PeerId, progress: FollowerProgress, entries: list[tuple[bytes, int, int]], commit_index: int
-    ) -> None:
-        previous = progress.next - 1
+    def _send_append(self, peer: PeerId, previous: int, previous_term: int, entries: list[Entry]) -> bool:
+        """Send an append that PySyncObj built, and return whether the follower has room for another."""
+        progress, state = self.progress[peer], self._state
+        if entries and self._window_is_open(progress):
+            self._failpoints.hit("send.append")
+            progress.sent(entries[-1][1], sum([len(command) for command, _, _ in entries]))
+        elif entries:  # PySyncObj has no flow control, so take the entries back and send only a heartbeat.
+            entries, self._engine.next_index[peer] = [], previous + 1
+        progress.commit_sent, progress.probe_sent = state.commit_index, self.probe
         message = AppendEntries(
-            term=self._state.term,
+            term=state.term,
             prev_index=previous,
-            prev_term=self._log.term_at(previous),
-            commit=commit_index,
+            prev_term=previous_term,
+            commit=state.commit_index,  # PySyncObj's value is ahead of the disk if the leader is the only voter.
             epoch=progress.epoch,
             probe=self.probe,
             entries=entries,
         )
-        progress.commit_sent = commit_index
-        progress.probe_sent = self.probe
         self._wire.send(peer, message)
+        return self._window_is_open(progress)
 
     # --- replies
 
@@ -164,17 +168,17 @@ class Replication:
         if not current and not (message.ok and progress.floor <= message.epoch < progress.epoch):
             self._counters.stale_epochs += 1
             return False
+        last_index = self._state.last_index
         if not message.ok:
-            self._rewind(progress, message.match)
-            self._record_response(sender, progress, voter=message.voter, probe=message.probe)
+            self._counters.corrections += 1
+            self._deliver(sender, message, max(progress.match, min(message.match, last_index), 1), resume=True)
             return True
-        if message.match > self._state.last_index:
+        if message.match > last_index:
             self._counters.malformed += 1
             return False
         progress.confirmed = progress.confirmed or current
         progress.applied = message.applied
-        progress.acknowledged(message.match)
-        self._record_response(sender, progress, voter=message.voter, probe=message.probe)
+        self._deliver(sender, message, message.match, matched=True)
         return True
 
     def on_snapshot_reply(self, sender: PeerId, message: SnapshotReply) -> bool:
@@ -184,14 +188,12 @@ class Replication:
         if message.epoch != progress.epoch:
             self._counters.stale_epochs += 1
             return False
-        self._record_response(sender, progress, voter=message.voter, probe=message.probe)
-        if message.received >= 0:
-            self._snapshots.on_reply(progress, message, self._clock.monotonic())
-        elif message.index <= self._state.last_index:
+        if message.received < 0 and message.index <= self._state.last_index:
             progress.transfer = None
-            progress.acknowledged(message.index)
-            progress.new_epoch(progress.match + 1)
-            self._last_broadcast = None
+            self._deliver(sender, message, max(progress.match, message.index), matched=True, resume=True)
+        else:
+            self._snapshots.on_reply(progress, message, self._clock.monotonic())
+            self._deliver(sender, message, progress.match)
         return True
 
     def _is_current(self, sender: PeerId, term: int) -> bool:
@@ -202,18 +204,27 @@ class Replication:
         progress = self.progress.get(sender)
         return progress is not None and progress.identity == self._voters.identity_of(sender)
 
-    def _record_response(self, sender: PeerId, progress: FollowerProgress, *, voter: bool, probe: int) -> None:
-        progress.voter = voter
-        if not voter:
+    def _deliver(
+        self,
+        sender: PeerId,
+        message: AppendEntriesReply | SnapshotReply,
+        index: int,
+        *,
+        matched: bool = False,
+        resume: bool = False,
+    ) -> None:
+        """Pass a current reply to PySyncObj. `Engine.on_append_reply` describes the last three arguments."""
+        progress = self.progress[sender]
+        progress.voter = message.voter
+        if not message.voter:
             self.learners = True
-        progress.probe_echoed = max(progress.probe_echoed, probe)
-        if voter and sender in self._voters.eligible:
-            self._engine.record_response(sender)
-
-    def _rewind(self, progress: FollowerProgress, resume_after: int) -> None:
-        self._counters.corrections += 1
-        self._last_broadcast = None
-        progress.new_epoch(max(progress.match, min(resume_after, self._state.last_index), 1) + 1)
+        progress.probe_echoed = max(progress.probe_echoed, message.probe)
+        self._engine.on_append_reply(sender, index, matched=matched, resume=resume, counts=self.counts(sender))
+        if resume:
+            progress.new_epoch()
+            self._last_broadcast = None
+        elif matched:
+            progress.acknowledged(index)
 
     def snapshots_in_transfer(self) -> list[int]:
         """Return the indexes of the snapshots being sent to followers."""
@@ -226,24 +237,13 @@ class Replication:
         progress = self.progress.get(peer)
         return progress is not None and progress.voter and peer in self._voters.eligible
 
-    def has_more_to_commit(self) -> bool:
-        """Return whether a majority of voters has entries beyond the commit index.
+    def countable_matches(self) -> dict[PeerId, int]:
+        """Return each voter's match index for the commit rule.
 
-        The leader counts itself, so the caller must check that the leader has flushed such entries.
+        PySyncObj counts the leader as having its whole log, so the indexes are capped at what the leader has flushed.
         """
-        roster, committed = self._roster, self._state.committed
-        holding = int(roster.is_voter)
-        for peer in roster.others:
-            if self.progress[peer].match > committed and self.counts(peer):
-                holding += 1
-        return holding >= roster.majority
-
-    def publish_match_indexes(self) -> None:
-        """Give PySyncObj each voter's match index, capped at the leader's flushed index."""
-        own = self._state.flushed_index
-        for peer in self._roster.others:
-            match = self.progress[peer].match
-            self._engine.set_match_index(peer, (match if match < own else own) if self.counts(peer) else 0)
+        flushed, matches = self._state.flushed_index, self._engine.match_index
+        return {peer: min(matches[peer], flushed) if self.counts(peer) else 0 for peer in self._roster.others}
 
     def echoed_by_majority(self) -> int:
         """Return the number of the latest ReadIndex round that a majority of voters has confirmed."""

@@ -6,17 +6,17 @@ Invariants:
 
 - The first element is the base: the index and term of the entry before the first retained one.
 - `RaftState.last_index` and `flushed_index` are updated with every change.
+- Only an entry that conflicts with the log truncates it, and never at or below the commit index.
 - A configuration takes effect as soon as it is appended (Raft thesis, section 4.1).
 """
 
-from collections.abc import Callable, Sequence
-from typing import overload
+from collections.abc import Callable
 
 import msgspec
 
 from quorate.consensus.protocol.members import RaftConfig, RaftMember
 from quorate.consensus.protocol.ports import PeerId
-from quorate.consensus.raft.core.state import RaftState
+from quorate.consensus.raft.core.state import RaftCounters, RaftState
 from quorate.consensus.storage.wal import WriteAheadLog
 
 Entry = tuple[bytes, int, int]
@@ -34,12 +34,23 @@ def encode_config(members: dict[PeerId, RaftMember]) -> bytes:
     return CONFIG + msgspec.msgpack.encode(members)
 
 
+class CommittedConflictError(Exception):
+    """An entry conflicts with a committed one, which only a faulty leader can cause."""
+
+
 class RaftLog:
     def __init__(
-        self, wal: WriteAheadLog, state: RaftState, base: tuple[int, int], entries: list[Entry], config: RaftConfig
+        self,
+        wal: WriteAheadLog,
+        state: RaftState,
+        counters: RaftCounters,
+        base: tuple[int, int],
+        entries: list[Entry],
+        config: RaftConfig,
     ) -> None:
         self._wal = wal
         self._state = state
+        self.counters = counters
         self._entries: list[Entry] = [(NO_OP, *base), *entries]
         state.last_index = self._entries[-1][1]
         self._configs = [config]
@@ -79,25 +90,21 @@ class RaftLog:
     def term_at(self, index: int) -> int:
         return self._entries[index - self._entries[0][1]][2]
 
-    def matches(self, index: int, term: int) -> bool:
-        """Return whether the log entry at `index` has the given term.
-
-        Compacted entries always count as matching, because they are committed. `index` must not exceed the last index.
-        """
-        at = index - self._entries[0][1]
-        return at < 0 or self._entries[at][2] == term
-
     def entry(self, index: int) -> Entry:
         return self._entries[index - self._entries[0][1]]
 
-    def batch(self, first: int, limit_bytes: int) -> tuple[list[Entry], int]:
-        """Return entries from `first` up to about `limit_bytes`, but at least one, and their total size."""
+    def read(self, first: int, count: int) -> list[Entry]:
+        at = first - self._entries[0][1]
+        return self._entries[at : at + count]
+
+    def batch(self, first: int, limit_bytes: int) -> list[Entry]:
+        """Return entries from `first` up to about `limit_bytes`, but at least one."""
         at = first - self._entries[0][1]
         stop, size, end = at, 0, len(self._entries)
         while stop < end and size < limit_bytes:
             size += len(self._entries[stop][0])
             stop += 1
-        return self._entries[at:stop], size
+        return self._entries[at:stop]
 
     # --- configuration
 
@@ -125,6 +132,18 @@ class RaftLog:
         self.add(command, self._state.last_index + 1, self._state.term)
 
     def add(self, command: bytes, index: int, term: int) -> None:
+        """Store an entry unless the log already has it. A conflicting entry and all later ones are discarded first.
+
+        Raises:
+            CommittedConflictError: The conflicting entry is committed.
+        """
+        if index <= self._state.last_index:
+            if self.term_at(index) == term:
+                return
+            if index <= self._state.committed:
+                raise CommittedConflictError(index)
+            self.counters.truncations += 1
+            self.truncate_from(index)
         self._entries.append((command, index, term))
         self._state.last_index = index
         self._wal.append(index, term, command)
@@ -186,14 +205,7 @@ class RaftLog:
 
     # --- PySyncObj's journal interface
 
-    def deleteEntriesFrom(self, position: int) -> None:  # noqa: N802 - name required by PySyncObj
-        self.truncate_from(self._entries[0][1] + position)
-
-    @overload
-    def __getitem__(self, position: int) -> Entry: ...
-    @overload
-    def __getitem__(self, position: slice) -> Sequence[Entry]: ...
-    def __getitem__(self, position: int | slice) -> Entry | Sequence[Entry]:
+    def __getitem__(self, position: int) -> Entry:
         return self._entries[position]
 
     def __len__(self) -> int:

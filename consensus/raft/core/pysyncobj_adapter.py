@@ -1,7 +1,9 @@
 """A typed, externally driven adapter around a private copy of PySyncObj.
 
-PySyncObj provides the role, term, vote, election timer, commit rule, check-quorum and command queue. It receives no
-messages, and `_Overrides` replaces its replication, apply loop and compaction.
+PySyncObj runs elections and log replication: it requests, grants and counts votes, builds and accepts appends, tracks
+each follower's next and match index, and applies the commit rule and check-quorum. `Engine` translates between
+Quorate's messages and PySyncObj's. The guards in `election.py`, `follower.py` and `replication.py` decide which
+messages reach it and when its replies may leave. `docs/concepts/raft.md` explains the division.
 
 Invariants:
 
@@ -10,12 +12,14 @@ Invariants:
 - Nothing global is patched. Each peer executes the source in its own module with replacements for the clock,
   randomness, journal, poller, serializer, resolver and `pickle`.
 - Only this module drives PySyncObj or uses its private names. Other modules read its variables from `RaftState`.
+- PySyncObj receives only messages that this module builds, so no peer can reach its other message handlers.
 """
 
 import functools
 import hashlib
 import importlib.util
-from collections.abc import Callable
+import sys
+from collections.abc import Callable, Iterable
 from operator import attrgetter
 from types import CodeType, ModuleType
 from typing import Any, Protocol
@@ -24,9 +28,9 @@ from pysyncobj.config import SyncObjConf
 from pysyncobj.node import Node
 from pysyncobj.transport import Transport
 
-from quorate.consensus.protocol.messages import RequestVote
+from quorate.consensus.protocol.messages import AppendEntries, RequestVote
 from quorate.consensus.protocol.ports import Clock, Entropy, PeerId
-from quorate.consensus.raft.core.log import RaftLog
+from quorate.consensus.raft.core.log import Entry, RaftLog
 from quorate.consensus.raft.core.roster import Roster
 from quorate.consensus.raft.core.settings import RaftSettings
 from quorate.consensus.raft.core.state import RaftState
@@ -58,26 +62,13 @@ def audited_code() -> CodeType:
 class EngineHost(Protocol):
     """The callbacks that the PySyncObj adapter invokes on `Raft`."""
 
-    def replicate(self) -> None: ...
-    def apply_committed(self) -> None: ...
     def may_campaign(self) -> bool: ...
     def request_vote(self, to: PeerId, message: RequestVote) -> None: ...
     def role_changed(self, role: str) -> None: ...
 
 
-class EngineNode(Node):  # type: ignore[misc]  # PySyncObj is untyped.
-    """A PySyncObj node that hashes by creation order, so that set iteration does not depend on string hashing."""
-
-    def __init__(self, peer: PeerId, ordinal: int) -> None:
-        super().__init__(peer)
-        self.peer = peer
-        self.ordinal = ordinal
-
-    def __hash__(self) -> int:
-        return self.ordinal
-
-    def __eq__(self, other: object) -> bool:
-        return self is other
+SendAppend = Callable[[PeerId, int, int, list[Entry]], bool]
+"""Sends one append, given the follower, the previous index and term, and the entries. Returns whether to send more."""
 
 
 def _state_property(name: str) -> property:
@@ -90,6 +81,8 @@ class _Overrides:
 
     host: EngineHost
     state: RaftState
+    log: RaftLog
+    append_bytes: int
 
     _SyncObj__raftCurrentTerm = _state_property("term")
     _SyncObj__raftElectionDeadline = _state_property("election_at")
@@ -100,14 +93,26 @@ class _Overrides:
     )
     _SyncObj__raftLeader = property(
         attrgetter("state.leader"),
-        lambda self, node: setattr(self.state, "leader", None if node is None else node.peer),
+        lambda self, node: setattr(self.state, "leader", node.id if isinstance(node, Node) else node),
     )
 
-    def _SyncObj__sendAppendEntries(self) -> None:  # noqa: N802 - name required by PySyncObj
-        self.host.replicate()
+    def _SyncObj__getEntries(  # noqa: N802 - name required by PySyncObj
+        self, first: int, count: int | None = None, batch_bytes: int | None = None
+    ) -> list[Entry]:
+        """Read entries without copying the rest of the log, as PySyncObj would for every append.
+
+        PySyncObj reads an open-ended range in two places. The leader takes one batch from it. A follower looks only at
+        the first entry and would truncate the others even if they match (defect S2). It does not see them, and
+        `RaftLog.add` truncates at a conflict instead.
+        """
+        if not self.log.has(first):
+            return []
+        if batch_bytes is not None:
+            return self.log.batch(first, self.append_bytes)
+        return self.log.read(first, count or 1)
 
     def _SyncObj__applyLogEntries(self) -> bool:  # noqa: N802 - name required by PySyncObj
-        self.host.apply_committed()
+        """Do nothing, because `apply.py` applies entries in bounded steps."""
         return False
 
     def _SyncObj__connectedToAnyone(self) -> bool:  # noqa: N802 - name required by PySyncObj
@@ -139,6 +144,14 @@ class _NoPoller:
         """Do nothing, because the event-loop driver does the waiting."""
 
 
+class _NoSerializer:
+    def __init__(self, *_settings: object) -> None:
+        """Ignore the settings, because `compaction.py` takes the snapshots."""
+
+    def cancelTransmisstion(self, node: PeerId) -> None:  # noqa: N802 - name required by PySyncObj
+        """Do nothing, because `snapshot_send.py` sends the snapshots."""
+
+
 class _NoResolver:
     def setTimeouts(self, *seconds: float) -> None:  # noqa: N802 - name required by PySyncObj
         """Do nothing, because the transport resolves host names."""
@@ -148,7 +161,7 @@ class _NoResolver:
 
 
 def load_engine_class(clock: Clock, entropy: Entropy, log: RaftLog) -> Any:
-    """Load a private `SyncObj` subclass. The caller must set its `host`, `state` and `run` attributes."""
+    """Load a private `SyncObj` subclass. The caller must set `run` and the attributes of `_Overrides`."""
     module = ModuleType("pysyncobj.syncobj")
     module.__package__ = "pysyncobj"
     names: Any = vars(module)
@@ -159,7 +172,7 @@ def load_engine_class(clock: Clock, entropy: Entropy, log: RaftLog) -> Any:
         pickle=_Codec,
         createJournal=lambda _name: log,
         createPoller=lambda _kind: _NoPoller(),
-        Serializer=lambda *_anything: None,
+        Serializer=_NoSerializer,
         globalDnsResolver=_NoResolver,
     )
 
@@ -177,26 +190,28 @@ PLACEHOLDER_VOTER = ""
 """The ID of a dummy voter that never responds. See `Engine._sync_voters`."""
 
 
-class _VoteTransport(Transport):  # type: ignore[misc]  # PySyncObj is untyped.
-    """Forwards RequestVote, the only message that PySyncObj sends itself."""
+class _Transport(Transport):  # type: ignore[misc]  # PySyncObj is untyped.
+    """Connects PySyncObj's message handlers to `Engine`."""
 
     ready = True
 
-    def __init__(self, host: EngineHost) -> None:
+    def __init__(self, send: Callable[[Any, dict[str, Any]], None]) -> None:
         super().__init__(None, None, None)
-        self._host = host
-
-    def send(self, node: EngineNode, message: dict[str, Any]) -> None:
-        if message["type"] != "request_vote":
-            raise AssertionError(f"PySyncObj sent an unexpected message: {message['type']!r}")
-        if node.peer == PLACEHOLDER_VOTER:
-            return
-        request = RequestVote(message["term"], message["last_log_index"], message["last_log_term"])
-        self._host.request_vote(node.peer, request)
+        self.send = send
+        self.deliver: Callable[[Any, dict[str, Any]], None] = self._onMessageReceived
 
 
 class Engine:
-    """The typed interface to one PySyncObj instance. Create it after loading the log."""
+    """The typed interface to one PySyncObj instance. Create it after loading the log.
+
+    Peers are given to PySyncObj as their IDs, and its node sets are dictionaries, so that the order in which it sends
+    messages does not depend on string hashing.
+
+    Attributes:
+        next_index: PySyncObj's next index for each follower.
+        match_index: PySyncObj's match index for each follower.
+        random_timeout: Returns a randomized election timeout in seconds.
+    """
 
     def __init__(
         self,
@@ -211,37 +226,40 @@ class Engine:
         self._state = state
         self._clock = clock
         self._host = host
-        self._check_quorum_s = settings.election_max_s
         self._roster = roster
-        self._nodes: dict[PeerId, EngineNode] = {}
         conf = SyncObjConf(
             autoTick=False,
             appendEntriesUseBatch=True,
             appendEntriesPeriod=settings.heartbeat_s,
+            # PySyncObj pickles and splits any entry of this size. `_Overrides` applies the real batch size.
+            appendEntriesBatchSizeBytes=sys.maxsize,
             raftMinTimeout=settings.election_min_s,
             raftMaxTimeout=settings.election_max_s,
-            leaderFallbackTimeout=self._check_quorum_s,
+            leaderFallbackTimeout=settings.election_max_s,
             connectionTimeout=settings.election_max_s,
             commandsWaitLeader=False,
             onStateChanged=self._role_changed,
         )
         engine_class = load_engine_class(clock, entropy, log)
         engine_class.host, engine_class.state = host, state
-        self._sync: Any = engine_class(self._node(roster.me), [], conf, transport=_VoteTransport(host))
+        engine_class.log, engine_class.append_bytes = log, settings.append_bytes
+        transport = _Transport(self._on_send)
+        self._sync: Any = engine_class(Node(roster.me), [], conf, transport=transport)
+        self._deliver = transport.deliver
+        self._reply: dict[str, Any] = {}
+        """PySyncObj's reply to the message being delivered."""
+        self._send_append: SendAppend
+        self._recipients: set[PeerId] = self._sync._SyncObj__connectedNodes
+        """The followers that PySyncObj regards as connected. It is empty except during `send_appends`."""
+        self._response_times: dict[PeerId, float] = self._sync._SyncObj__lastResponseTime
+        self.next_index: dict[PeerId, int] = self._sync._SyncObj__raftNextIndex
+        self.match_index: dict[PeerId, int] = self._sync._SyncObj__raftMatchIndex
         self.random_timeout: Callable[[], float] = self._sync._SyncObj__generateRaftTimeout
-        """Returns a randomized election timeout in seconds."""
-        self._counted: tuple[EngineNode, ...] = ()
-        """The other voters, as they are currently registered with PySyncObj for computing majorities."""
-        self.quorum_valid_until = float("-inf")
-        """The time until which check-quorum passes even without further responses."""
+        self.set_followers(())
         self._sync_voters()
         roster.when_changed(self._sync_voters)
 
-    def _node(self, peer: PeerId) -> EngineNode:
-        node = self._nodes.get(peer)
-        if node is None:
-            node = self._nodes[peer] = EngineNode(peer, len(self._nodes))
-        return node
+    # --- membership
 
     def _sync_voters(self) -> None:
         """Give PySyncObj the current voters.
@@ -251,17 +269,20 @@ class Engine:
         equivalent to the correct test k > n / 2.
         """
         sync, roster = self._sync, self._roster
-        counted = [self._node(peer) for peer in roster.others]
-        if not roster.is_voter:
-            counted.append(self._node(PLACEHOLDER_VOTER))
-        for node in counted:
-            if node not in self._counted:
-                sync._SyncObj__raftMatchIndex[node] = 0
-                sync._SyncObj__lastResponseTime[node] = self._clock.monotonic()
-        self._counted = tuple(counted)
-        sync._SyncObj__otherNodes = set(counted)
-        self.quorum_valid_until = float("-inf")
+        voters = dict.fromkeys(roster.others if roster.is_voter else (*roster.others, PLACEHOLDER_VOTER))
+        for peer in voters:
+            if peer not in sync._SyncObj__otherNodes:
+                self._response_times[peer] = self._clock.monotonic()
+        sync._SyncObj__otherNodes = voters
         self._publish_role()
+
+    def set_followers(self, peers: Iterable[PeerId]) -> None:
+        """Set all peers that receive the log. PySyncObj treats those that are not voters as read-only nodes."""
+        followers = self._sync._SyncObj__readonlyNodes = dict.fromkeys(peers)
+        for indexes, initial in ((self.next_index, 1), (self.match_index, 0)):
+            kept = {peer: indexes.get(peer, initial) for peer in followers}
+            indexes.clear()
+            indexes.update(kept)
 
     # --- role
 
@@ -273,18 +294,133 @@ class Engine:
     def _role_changed(self, _old: int, new: int) -> None:
         """Handle a role change. PySyncObj calls this synchronously."""
         self._state.leading = new == LEADER
-        self.quorum_valid_until = float("-inf")
         self._publish_role()
         self._host.role_changed(ROLES[new])
 
     def _publish_role(self) -> None:
         self._state.role = self.role if self._roster.is_voter or self._state.leading else "learner"
 
-    # --- driving
+    def call_election(self) -> None:
+        """Make the election timer expire now, so that this peer starts an election."""
+        self._state.election_at = float("-inf")
 
-    def tick(self) -> None:
-        """Run PySyncObj's election and commit rules, then apply and replicate entries."""
+    def step_down(self) -> None:
+        self._sync._SyncObj__setState(0)
+        self._state.leader = None
+
+    def adopt_term(self, term: int) -> None:
+        """Become a follower in a higher term that a reply revealed. PySyncObj adopts terms only from requests."""
+        self._sync._SyncObj__setCurrentTerm(term, None)
+        self.step_down()
+
+    # --- timers
+
+    def tick_follower(self) -> None:
+        """Let PySyncObj start an election if its timer has expired."""
         self._sync._onTick(0.0)
+
+    def tick_leader(self, countable: dict[PeerId, int]) -> None:
+        """Run PySyncObj's commit rule and check-quorum.
+
+        Args:
+            countable: For each other voter, the part of its match index that may count towards a commit.
+        """
+        sync = self._sync
+        self._response_times[PLACEHOLDER_VOTER] = float("-inf")
+        sync._SyncObj__raftMatchIndex = countable | {PLACEHOLDER_VOTER: 0}
+        sync._onTick(0.0)
+        sync._SyncObj__raftMatchIndex = self.match_index
+
+    def last_response_at(self, peer: PeerId) -> float:
+        """Return when the leader last heard from a voter."""
+        return self._response_times[peer]
+
+    # --- incoming messages
+
+    def on_request_vote(self, sender: PeerId, message: RequestVote) -> bool:
+        """Deliver a vote request, and return whether PySyncObj granted the vote."""
+        self._reply = {}
+        self._deliver(
+            Node(sender),
+            {
+                "type": "request_vote",
+                "term": message.term,
+                "last_log_index": message.last_index,
+                "last_log_term": message.last_term,
+            },
+        )
+        return bool(self._reply)
+
+    def on_vote(self, sender: PeerId, term: int) -> None:
+        """Deliver a granted vote. PySyncObj becomes the leader once it has a majority."""
+        self._deliver(sender, {"type": "response_vote", "term": term})
+
+    def on_append(self, sender: PeerId, message: AppendEntries, commit: int) -> tuple[bool, int]:
+        """Deliver an append of the current or a higher term, with `commit` as the leader's commit index.
+
+        Returns:
+            Whether PySyncObj accepted the append, and the index after which it wants the leader to continue.
+
+        Raises:
+            CommittedConflictError: An entry conflicts with a committed one.
+        """
+        self._deliver(
+            sender,
+            {
+                "type": "append_entries",
+                "term": message.term,
+                "prevLogIdx": message.prev_index,
+                "prevLogTerm": message.prev_term,
+                "entries": message.entries,
+                "commit_index": commit,
+            },
+        )
+        return self._reply["success"], self._reply["next_node_idx"] - 1
+
+    def on_leader_message(self, sender: PeerId, term: int) -> None:
+        """Deliver an append without a log position, so that PySyncObj follows `sender` and resets its timer."""
+        self._deliver(sender, {"type": "append_entries", "term": term, "commit_index": 0})
+
+    def on_append_reply(self, sender: PeerId, index: int, *, matched: bool, resume: bool, counts: bool) -> None:
+        """Deliver a follower's reply.
+
+        Args:
+            sender: The follower.
+            index: The log index that the reply refers to.
+            matched: Whether the follower has flushed the leader's log up to `index`.
+            resume: Whether to continue sending after `index`.
+            counts: Whether the reply counts towards check-quorum.
+        """
+        next_index, responded_at = self.next_index[sender], self._response_times.get(sender, float("-inf"))
+        self._deliver(
+            sender, {"type": "next_node_idx", "next_node_idx": index + 1, "success": matched, "reset": resume}
+        )
+        if not resume and self.next_index[sender] < next_index:
+            self.next_index[sender] = next_index  # PySyncObj would resend everything that is still in flight.
+        if not counts:
+            self._response_times[sender] = responded_at
+
+    # --- outgoing messages
+
+    def send_appends(self, peers: Iterable[PeerId], send: SendAppend) -> None:
+        """Let PySyncObj build at least one append for each of `peers`, whose next entries must still be in the log."""
+        self._send_append = send
+        self._recipients.update(peers)
+        self._sync._SyncObj__sendAppendEntries()
+        self._recipients.clear()
+
+    def _on_send(self, peer: PeerId, message: dict[str, Any]) -> None:
+        kind = message["type"]
+        if kind == "append_entries":
+            if not self._send_append(peer, message["prevLogIdx"], message["prevLogTerm"], message["entries"]):
+                self._recipients.discard(peer)  # PySyncObj stops sending to a follower that disconnects.
+        elif kind != "request_vote":
+            self._reply = message
+        elif peer != PLACEHOLDER_VOTER:
+            request = RequestVote(message["term"], message["last_log_index"], message["last_log_term"])
+            self._host.request_vote(peer, request)
+
+    # --- the log
 
     def propose(self, entry: bytes) -> None:
         """Append an entry to the leader's log."""
@@ -300,60 +436,7 @@ class Engine:
     def apply(self, command: bytes) -> None:
         self._sync._SyncObj__doApplyCommand(command)
 
-    def check_quorum_failed(self, now: float) -> bool:
-        """Recompute `quorum_valid_until` and return whether the leader must step down."""
-        response_times = self._sync._SyncObj__lastResponseTime
-        if not self._roster.is_voter:
-            response_times[self._node(PLACEHOLDER_VOTER)] = float("-inf")
-        needed = (len(self._counted) + 1) // 2
-        newest = sorted([response_times[node] for node in self._counted], reverse=True)
-        self.quorum_valid_until = newest[needed - 1] + self._check_quorum_s if needed else float("inf")
-        return now >= self.quorum_valid_until
-
-    def last_response_at(self, peer: PeerId) -> float:
-        """Return when the leader last heard from a voter."""
-        return float(self._sync._SyncObj__lastResponseTime[self._nodes[peer]])
-
-    def call_election(self) -> None:
-        """Make the election timer expire now, so that this peer starts an election."""
-        self._state.election_at = float("-inf")
-
-    def step_down(self) -> None:
-        self._sync._SyncObj__setState(0)
-        self._state.leader = None
-
-    def adopt_term(self, term: int) -> None:
-        """Become a follower in a higher term, with no vote and no known leader."""
-        self._sync._SyncObj__setCurrentTerm(term, None)
-        self.step_down()
-
-    def follow(self, leader: PeerId) -> None:
-        self._sync._SyncObj__setState(0)
-        self._state.leader = leader
-
-    def vote_for(self, peer: PeerId) -> None:
-        self._sync._SyncObj__setCurrentTerm(self._state.term, peer)
-        self._sync._SyncObj__votedForNodeId = peer
-
-    def count_vote(self) -> None:
-        """Count one vote for this peer, and become the leader on reaching a majority."""
-        sync = self._sync
-        sync._SyncObj__votesCount += 1
-        if sync._SyncObj__votesCount > (len(self._counted) + 1) / 2:
-            sync._SyncObj__onBecomeLeader()
-
-    def record_response(self, peer: PeerId) -> None:
-        self._sync._SyncObj__lastResponseTime[self._nodes[peer]] = self._clock.monotonic()
-
-    def set_match_index(self, peer: PeerId, index: int) -> None:
-        """Set the match index that the commit rule uses for a voter."""
-        self._sync._SyncObj__raftMatchIndex[self._nodes[peer]] = index
-
-    def commit_to(self, index: int) -> None:
-        if index > self._state.committed:
-            self._state.committed_to(index)
-
     def jump_to(self, index: int) -> None:
         """Mark everything up to a snapshot's index as committed and applied."""
         self._state.applied_index = index
-        self.commit_to(index)
+        self._state.committed_to(max(index, self._state.committed))

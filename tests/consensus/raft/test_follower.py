@@ -126,13 +126,17 @@ def test_append_conflicting_with_committed_entry_is_ignored_and_counted() -> Non
     assert solo.applied == [b"%d" % number for number in range(7)]
 
 
-def test_append_overlapping_compacted_entries_is_accepted() -> None:
+def test_append_that_starts_in_compacted_entries_is_redirected_to_commit_index() -> None:
     solo = SoloRaft().bootstrapped()
     items = [b"%d" % number for number in range(100)]
     solo.append("b", 1, (1, 0), items, commit=101)
     solo.settle()
     assert solo.raft.first_index > 50
     solo.append("b", 1, (40, 1), [*items[39:], b"more"], commit=102)
+    solo.settle()
+    reply = solo.take(AppendEntriesReply)[-1]
+    assert (reply.ok, reply.match) == (False, 101)
+    solo.append("b", 1, (101, 1), [b"more"], commit=102)
     solo.settle()
     assert solo.applied == [*items, b"more"]
     assert solo.take(AppendEntriesReply)[-1].match == 102

@@ -24,7 +24,6 @@ from quorate.consensus.leader.clock import LeaderClock
 from quorate.consensus.protocol.commands import Applied, Claim, Done, Finish, Outcome, Refused
 from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.raft.core.state import RaftState
-from quorate.consensus.raft.progress import FollowerProgress
 from quorate.consensus.raft.read_index import IndexReply, ReadIndexTracker
 from quorate.consensus.raft.replication import Replication
 from quorate.consensus.raft.view import RaftView
@@ -251,12 +250,13 @@ def read_without_confirming_leadership(patch: Patcher) -> None:
 
 def confirm_read_with_old_reply(patch: Patcher) -> None:
     """Confirm leadership for a read with any follower reply, even one that was sent before the read arrived."""
-    original = Replication._record_response
+    original = Replication._deliver
 
-    def mutated(self: Replication, sender: PeerId, progress: FollowerProgress, *, voter: bool, probe: int) -> None:
-        original(self, sender, progress, voter=voter, probe=max(probe, self.probe))
+    def mutated(self: Replication, sender: PeerId, message: Any, index: int, **effects: bool) -> None:
+        original(self, sender, message, index, **effects)
+        self.progress[sender].probe_echoed = self.probe
 
-    patch.setattr(Replication, "_record_response", mutated)
+    patch.setattr(Replication, "_deliver", mutated)
 
 
 def read_at_local_commit_index(patch: Patcher) -> None:

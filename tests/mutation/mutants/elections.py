@@ -4,23 +4,17 @@ from typing import Any
 
 from quorate.consensus.protocol.messages import RequestVoteReply
 from quorate.consensus.raft.core.log import RaftLog
-from quorate.consensus.raft.core.pysyncobj_adapter import Engine
 from quorate.consensus.raft.core.voters import VoterEligibility
 from quorate.consensus.raft.election import ElectionManager
 from quorate.consensus.storage.wal import WriteAheadLog
+from tests.mutation.mutants.engine import mutate_pysyncobj
 from tests.mutation.mutants.replication import always
 from tests.mutation.patch import Patcher, override_instance_attribute
 
 
 def grant_two_votes_in_a_term(patch: Patcher) -> None:
-    """Clear the recorded vote before handling each vote request."""
-    on_request_vote = ElectionManager.on_request_vote
-
-    def mutated(self: ElectionManager, sender: str, message: Any) -> None:
-        self._log.vote = None
-        on_request_vote(self, sender, message)
-
-    patch.setattr(ElectionManager, "on_request_vote", mutated)
+    """Grant a vote without checking whether one was already granted in this term."""
+    mutate_pysyncobj(patch, {"self.__votedForNodeId is not None": "False"})
 
 
 def send_vote_before_flush(patch: Patcher) -> None:
@@ -39,6 +33,7 @@ def send_vote_before_flush(patch: Patcher) -> None:
 def skip_log_up_to_date_check(patch: Patcher) -> None:
     """Vote for a candidate without comparing logs."""
     patch.setattr(ElectionManager, "_is_up_to_date", always(True))
+    mutate_pysyncobj(patch, {"lastLogTerm <": "False and 0 <", "lastLogIdx <": "False and 0 <"})
 
 
 def compare_log_index_before_term(patch: Patcher) -> None:
@@ -48,6 +43,8 @@ def compare_log_index_before_term(patch: Patcher) -> None:
         return bool((message.last_index, message.last_term) >= (self._state.last_index, self._log.last_term))
 
     patch.setattr(ElectionManager, "_is_up_to_date", is_up_to_date)
+    swapped = "(lastLogIdx, lastLogTerm) < (self.state.last_index, self.log.last_term)"
+    mutate_pysyncobj(patch, {"lastLogTerm < self.__getCurrentLogTerm()": swapped})
 
 
 def let_a_wiped_disk_vote(patch: Patcher) -> None:
@@ -61,23 +58,22 @@ def let_a_wiped_disk_vote(patch: Patcher) -> None:
 
 def count_duplicate_votes(patch: Patcher) -> None:
     """Count vote messages instead of distinct voters."""
+    on_vote = ElectionManager.on_vote
 
-    def on_vote(self: ElectionManager, _frm: str, message: RequestVoteReply) -> None:
-        engine = self._engine
-        current = not self.adopt_higher_term(message.term) and message.term == self._state.term
-        if current and message.granted and engine.role == "candidate":
-            engine.count_vote()
+    def mutated(self: ElectionManager, sender: str, message: RequestVoteReply) -> None:
+        self._vote_terms.clear()
+        on_vote(self, sender, message)
 
-    patch.setattr(ElectionManager, "on_vote", on_vote)
+    patch.setattr(ElectionManager, "on_vote", mutated)
 
 
 def ignore_logged_config_on_startup(patch: Patcher) -> None:
     """Ignore the configuration entries in the log at startup."""
     original_init = RaftLog.__init__
 
-    def mutated(self: RaftLog, wal: Any, state: Any, base: Any, entries: Any, config: Any) -> None:
-        original_init(self, wal, state, base, entries, config)
-        self._configs = [config]
+    def mutated(self: RaftLog, *arguments: Any) -> None:
+        original_init(self, *arguments)
+        self._configs = self._configs[:1]
 
     patch.setattr(RaftLog, "__init__", mutated)
 
@@ -90,11 +86,4 @@ def persist_term_without_vote(patch: Patcher) -> None:
 
 def disable_check_quorum(patch: Patcher) -> None:
     """Make the leader treat every follower as responsive, so that it never steps down after losing its quorum."""
-    original = Engine.check_quorum_failed
-
-    def mutated(self: Engine, now: float) -> bool:
-        for peer in self._roster.others:
-            self.record_response(peer)
-        return original(self, now)
-
-    patch.setattr(Engine, "check_quorum_failed", mutated)
+    mutate_pysyncobj(patch, {"self.__lastResponseTime[node] > deadline": "True"})

@@ -28,17 +28,16 @@ def promote_lagging_learner(patch: Patcher) -> None:
 
 def count_nonvoters_in_quorum(patch: Patcher) -> None:
     """Count a non-voter's match index in place of a lagging voter's."""
-    show_matches = Replication.publish_match_indexes
+    countable_matches = Replication.countable_matches
 
-    def mutated(self: Replication) -> None:
-        show_matches(self)
-        own, others = self._state.flushed_index, self._roster.others
-        spare = [min(item.match, own) for peer, item in self.progress.items() if peer not in others]
-        for peer, match in zip(others, sorted(spare, reverse=True), strict=False):
-            self._engine.set_match_index(peer, max(match, min(self.progress[peer].match, own)))
+    def mutated(self: Replication) -> dict[str, int]:
+        matches, own = countable_matches(self), self._state.flushed_index
+        spare = [min(item.match, own) for peer, item in self.progress.items() if peer not in matches]
+        for peer, match in zip(matches, sorted(spare, reverse=True), strict=False):
+            matches[peer] = max(match, matches[peer])
+        return matches
 
-    patch.setattr(Replication, "publish_match_indexes", mutated)
-    patch.setattr(Replication, "has_more_to_commit", always(True))  # Make the leader always recompute its commit index.
+    patch.setattr(Replication, "countable_matches", mutated)
 
 
 def commit_with_the_old_majority(patch: Patcher) -> None:
@@ -46,14 +45,12 @@ def commit_with_the_old_majority(patch: Patcher) -> None:
     follow = Engine._sync_voters
 
     def mutated(self: Engine) -> None:
-        before = len(self._counted)
+        before = self._sync._SyncObj__otherNodes
         follow(self)
-        if before and len(self._counted) > before:
-            self._counted = self._counted[:before]
-            self._sync._SyncObj__otherNodes = set(self._counted)
+        if before and len(self._sync._SyncObj__otherNodes) > len(before):
+            self._sync._SyncObj__otherNodes = before
 
     patch.setattr(Engine, "_sync_voters", mutated)
-    patch.setattr(Replication, "has_more_to_commit", always(True))  # Make the leader always recompute its commit index.
 
 
 def keep_leading_after_removal(patch: Patcher) -> None:

@@ -9,10 +9,12 @@ from quorate.consensus.protocol.members import RaftConfig
 from quorate.consensus.raft.compaction import Compaction
 from quorate.consensus.raft.core.flush_gate import FlushGate
 from quorate.consensus.raft.core.log import RaftLog
+from quorate.consensus.raft.core.pysyncobj_adapter import Engine
 from quorate.consensus.raft.core.state import RaftState
 from quorate.consensus.raft.follower import RaftFollower
 from quorate.consensus.raft.replication import Replication
 from quorate.consensus.raft.snapshot_install import SnapshotReceiver
+from tests.mutation.mutants.engine import mutate_pysyncobj
 from tests.mutation.patch import Patcher, override_instance_attribute
 
 
@@ -69,12 +71,10 @@ def count_an_unflushed_leader(patch: Patcher) -> None:
 def commit_without_quorum(patch: Patcher) -> None:
     """Treat every follower as if it had the leader's whole log."""
 
-    def show_matches(self: Replication) -> None:
-        for peer in self.progress:
-            self._engine.set_match_index(peer, self._state.flushed_index)
+    def countable_matches(self: Replication) -> dict[str, int]:
+        return dict.fromkeys(self._roster.others, self._state.flushed_index)
 
-    patch.setattr(Replication, "publish_match_indexes", show_matches)
-    patch.setattr(Replication, "has_more_to_commit", always(True))  # Make the leader always recompute its commit index.
+    patch.setattr(Replication, "countable_matches", countable_matches)
 
 
 # --- commit and truncation ---
@@ -82,27 +82,23 @@ def commit_without_quorum(patch: Patcher) -> None:
 
 def commit_unverified_entries(patch: Patcher) -> None:
     """Apply the leader's commit index to entries that the follower has not matched against the leader's log."""
-    accepts = RaftFollower.accept_leader
-
-    def mutated(self: RaftFollower, sender: str, term: int) -> bool:
-        accepted = accepts(self, sender, term)
-        self._verified = max(self._verified, self._state.last_index)
-        return accepted
-
-    patch.setattr(RaftFollower, "accept_leader", mutated)
+    on_append = Engine.on_append
+    patch.setattr(
+        Engine, "on_append", lambda self, sender, message, _: on_append(self, sender, message, message.commit)
+    )
 
 
 def keep_verified_index_in_new_term(patch: Patcher) -> None:
     """Assume that the entries that matched the previous leader's log also match the new leader's log."""
-    accept_leader = RaftFollower.accept_leader
+    admit = RaftFollower._admit
 
     def mutated(self: RaftFollower, sender: str, term: int) -> bool:
         verified = self._verified
-        accepted = accept_leader(self, sender, term)
+        accepted = admit(self, sender, term)
         self._verified = verified
         return accepted
 
-    patch.setattr(RaftFollower, "accept_leader", mutated)
+    patch.setattr(RaftFollower, "_admit", mutated)
 
 
 def commit_on_snapshot_chunk(patch: Patcher) -> None:
@@ -110,7 +106,7 @@ def commit_on_snapshot_chunk(patch: Patcher) -> None:
     on_chunk = SnapshotReceiver.on_chunk
 
     def commit_first(self: SnapshotReceiver, sender: str, message: Any) -> None:
-        self._engine.commit_to(min(message.index, self._state.last_index))
+        self._state.committed_to(max(self._state.committed, min(message.index, self._state.last_index)))
         on_chunk(self, sender, message)
 
     patch.setattr(SnapshotReceiver, "on_chunk", commit_first)
@@ -118,18 +114,14 @@ def commit_on_snapshot_chunk(patch: Patcher) -> None:
 
 def truncate_matching_entries(patch: Patcher) -> None:
     """Truncate the log on every append, even if the existing entries match."""
+    add = RaftLog.add
 
-    def take(self: RaftFollower, message: Any) -> bool:
-        log = self._log
-        first = max(message.prev_index, log.base_index, self._state.committed) + 1
-        entries = message.entries[first - message.prev_index - 1 :]
-        if entries and log.has(first):
-            log.truncate_from(first)
-        for command, index, term in entries:
-            log.add(command, index, term)
-        return True
+    def mutated(self: RaftLog, command: bytes, index: int, term: int) -> None:
+        if self._state.committed < index <= self._state.last_index:
+            self.truncate_from(index)
+        add(self, command, index, term)
 
-    patch.setattr(RaftFollower, "_append_entries", take)
+    patch.setattr(RaftLog, "add", mutated)
 
 
 # --- snapshots ---
@@ -236,17 +228,7 @@ def keep_a_log_that_contradicts_a_snapshot(patch: Patcher) -> None:
 
 def commit_old_term_entries_by_count(patch: Patcher) -> None:
     """Commit any entry that a majority stores, regardless of its term (Raft paper, figure 8)."""
-    show_matches = Replication.publish_match_indexes
-
-    def count(self: Replication) -> None:
-        show_matches(self)
-        if self._state.leading:
-            own = self._state.flushed_index
-            held = [min(item.match, own) if self.counts(peer) else 0 for peer, item in self.progress.items()]
-            self._engine.commit_to(sorted([own, *held], reverse=True)[self._roster.majority - 1])
-
-    patch.setattr(Replication, "publish_match_indexes", count)
-    patch.setattr(Replication, "has_more_to_commit", always(True))  # Make the leader always recompute its commit index.
+    mutate_pysyncobj(patch, {"commitTerm != self.__raftCurrentTerm": "False"})
 
 
 # --- reads ---

@@ -19,9 +19,8 @@ from quorate.consensus.fsm.tasks import attempts, leases, submit, transitions
 from quorate.consensus.peer import Peer
 from quorate.consensus.protocol.commands import Applied, Cancel, Done, RenewSession
 from quorate.consensus.protocol.events import Event
-from quorate.consensus.protocol.messages import AppendEntries, RequestVote
+from quorate.consensus.protocol.messages import AppendEntries
 from quorate.consensus.raft.core import pysyncobj_adapter
-from quorate.consensus.raft.election import ElectionManager
 from quorate.consensus.raft.follower import RaftFollower
 from quorate.consensus.raft.raft import Raft
 from quorate.consensus.replica import lookup
@@ -31,6 +30,7 @@ from quorate.consensus.replica.reactor import Reactor
 from quorate.consensus.storage.wal import WriteAheadLog
 from quorate.netsim.world.history import SimHistory
 from quorate.scheduling.model.task import Task
+from tests.mutation.mutants.elections import grant_two_votes_in_a_term
 
 Patch = pytest.MonkeyPatch
 
@@ -68,13 +68,7 @@ def reset_commit_index_on_step_down(patch: Patch) -> None:
 
 def vote_twice_per_term(patch: Patch) -> None:
     """Make voters forget their vote, and give all peers the same election timeout so that they compete."""
-    on_request_vote = ElectionManager.on_request_vote
-
-    def patched(self: ElectionManager, frm: str, message: RequestVote) -> None:
-        self._log.vote = None
-        on_request_vote(self, frm, message)
-
-    patch.setattr(ElectionManager, "on_request_vote", patched)
+    grant_two_votes_in_a_term(patch)
     patch.setattr(pysyncobj_adapter, "_Random", FixedRandom)
 
 
@@ -84,14 +78,14 @@ class FixedRandom:
 
 
 def corrupt_entries_on_one_follower(patch: Patch) -> None:
-    take, instances = RaftFollower._append_entries, FirstInstance()
+    take, instances = RaftFollower.on_append, FirstInstance()
 
-    def take_changed(self: RaftFollower, message: AppendEntries) -> bool:
+    def take_changed(self: RaftFollower, sender: str, message: AppendEntries) -> None:
         if instances.first(self) and message.prev_index > 50:
             message = replace(message, entries=[(data + b"\0", index, term) for data, index, term in message.entries])
-        return take(self, message)
+        take(self, sender, message)
 
-    patch.setattr(RaftFollower, "_append_entries", take_changed)
+    patch.setattr(RaftFollower, "on_append", take_changed)
 
 
 def truncate_one_entry_too_many(patch: Patch) -> None:
