@@ -22,6 +22,7 @@ from quorate.consensus.islands.runner import NO_FENCE
 from quorate.consensus.leader.leadership import Leadership
 from quorate.consensus.protocol import codec, messages
 from quorate.consensus.protocol.commands import Command, PeerDescriptor
+from quorate.consensus.protocol.lineage import Lineage
 from quorate.consensus.protocol.messages import Hello
 from quorate.consensus.protocol.ports import PeerId, Ports
 from quorate.consensus.raft import StartupRecovery
@@ -62,6 +63,8 @@ class Peer:
         self._hit = ports.failpoints.hit
         self.replica = Replica(settings, ports, bootstrap=bootstrap, apply=self.apply, can_apply=self.can_apply)
         self.raft = self.replica.raft
+        self.on_superseded: Callable[[], None] = lambda: None
+        """Called when this peer stops serving because a recovery or a restore has replaced its cluster."""
 
     def open(self) -> StartupRecovery:
         """Load the data directory and build the remaining components. See `Raft.open` for the exceptions."""
@@ -75,6 +78,7 @@ class Peer:
         self._connect_callbacks()
         self._register_ticks()
         self._handlers = self._message_handlers()
+        self.admin.supersession.open()
         return recovery
 
     def _connect_callbacks(self) -> None:
@@ -88,6 +92,14 @@ class Peer:
         self.execution.proctor.on_lease_lost = attempts.on_lease_lost
         attempts.island = self.islands.island
         self.islands.outbox.island = self.islands.island
+        self.admin.supersession.on_superseded = self._stop_work
+
+    def _stop_work(self) -> None:
+        """Take the leases from all running attempts, because the cluster that granted them was superseded."""
+        self.execution.proctor.distrust(self.now())
+        self.islands.island.shut_down()
+        self.leadership.leader.on_connection_change()
+        self.on_superseded()
 
     def _register_ticks(self) -> None:
         self.replica.ticker.register(
@@ -108,6 +120,7 @@ class Peer:
                 self.leadership.reporter,
                 self.admin.membership,
                 self.admin.upgrades,
+                self.admin.supersession,
             ),
         )
 
@@ -135,6 +148,7 @@ class Peer:
             messages.ConfChangeRequest: membership.on_request,
             messages.ConfChangeReply: lambda _, message: membership.on_reply(message),
             messages.HashVerdict: lambda _, message: replica.divergence.on_verdict(message),
+            messages.ClusterSuperseded: lambda sender, message: self.on_lineage(sender, message.lineage),
             messages.IslandHeartbeat: exchange.on_heartbeat,
             messages.AssignmentRequest: exchange.on_assignment_request,
             messages.AssignmentReply: exchange.on_assignment_reply,
@@ -157,9 +171,16 @@ class Peer:
     def on_hello(self, hello: Hello) -> str | None:
         """Check another peer's handshake. Return the reason to reject the connection, or None to accept it."""
         self.replica.ticker.request_tick()  # The sender's address may have changed.
-        return self.admin.upgrades.check_hello(hello) or self.raft.on_hello(hello)
+        admin = self.admin
+        return admin.supersession.check_hello(hello) or admin.upgrades.check_hello(hello) or self.raft.on_hello(hello)
+
+    def on_lineage(self, peer: PeerId, lineage: Lineage) -> None:
+        """Examine the lineage that `peer` sent when it rejected a connection that this peer had dialled."""
+        self.admin.supersession.on_lineage(peer, lineage)
 
     def on_connected(self, peer: PeerId) -> None:
+        if self.replica.superseded:
+            return
         self.raft.connected(peer)
         self.leadership.leader.on_connection_change()
 
@@ -170,6 +191,8 @@ class Peer:
         self.leadership.leader.on_connection_change()
 
     def on_frame(self, peer: PeerId, frame: bytes) -> None:
+        if self.replica.superseded:
+            return
         try:
             message = codec.decode_message(frame)
         except codec.MalformedMessageError:
@@ -260,6 +283,11 @@ class Peer:
     def machine(self) -> StateMachine:
         """The current state machine. Installing a snapshot replaces it."""
         return self.replica.machine
+
+    @property
+    def superseded(self) -> str:
+        """The explanation for clients if a recovery or a restore has replaced this cluster, and otherwise ""."""
+        return self.replica.superseded
 
     @property
     def cluster(self) -> str:

@@ -119,7 +119,7 @@ def status_of(
             replica.settings.me,
             removed=raft.removed,
             member=replica.settings.me in config or not raft.bootstrapped,
-            abandoned_by=raft.abandoned_by,
+            superseded=replica.superseded,
         ),
         "applied": ReadinessCheck(lag < LAG_READY, f"{lag} committed log entries are not applied yet"),
         "session": ReadinessCheck(session_ok, "trusted" if session_ok else "this peer has no valid session"),
@@ -167,15 +167,9 @@ def _check_quorum(leader: str | None, stale_s: float, island: tuple[str, ...]) -
     return ReadinessCheck(leader is not None and stale_s < STALE_READY_S, contact)
 
 
-def _check_membership(me: str, *, removed: bool, member: bool, abandoned_by: str) -> ReadinessCheck:
-    if abandoned_by:
-        return ReadinessCheck(
-            False,
-            (
-                f"this cluster was abandoned when {abandoned_by} ran `quorate recover`; empty the data directory "
-                f"of {me} and restart it"
-            ),
-        )
+def _check_membership(me: str, *, removed: bool, member: bool, superseded: str) -> ReadinessCheck:
+    if superseded:
+        return ReadinessCheck(False, superseded)
     if removed:
         return ReadinessCheck(
             False, f"removed from this cluster; stop this peer, or add it again with: quorate member add {me}"

@@ -23,6 +23,7 @@ from quorate.consensus.fsm import SeqRange, TaskFilter
 from quorate.consensus.peer import Peer
 from quorate.consensus.protocol.commands import MAX_SLOTS, Outcome
 from quorate.consensus.protocol.handler_rpc import RpcRequest, RpcResponse
+from quorate.consensus.protocol.lineage import Lineage
 from quorate.consensus.protocol.messages import Hello
 from quorate.consensus.protocol.ports import Ports
 from quorate.consensus.protocol.rejections import expand_message
@@ -188,6 +189,9 @@ class Node:
         self._cleanups.append(self.transport.close)
         self.http = self._create_http_server()
         self._cleanups.append(lambda: self.http.stop(0.0))
+        self.peer.on_superseded = self._on_superseded
+        if self.peer.superseded:
+            self._on_superseded()
         address = self.me.bind_address(self.me.http)
         await self.http.start(address.host, address.port, self._tls.http_server if self._tls else None)
         self._call_every(SLOTS_INTERVAL_S, self._update_slots)
@@ -216,6 +220,7 @@ class Node:
             TransportCallbacks(
                 hello=self._hello,
                 on_hello=self._on_hello,
+                on_lineage=self._on_lineage,
                 on_frames=self._on_frames,
                 on_connected=self._on_connected,
                 on_disconnected=self._on_disconnected,
@@ -300,7 +305,12 @@ class Node:
         return self.peer.hello()
 
     def _on_hello(self, hello: Hello) -> str | None:
+        self.driver.wake()
         return self.peer.on_hello(hello)
+
+    def _on_lineage(self, peer: str, lineage: Lineage) -> None:
+        self.peer.on_lineage(peer, lineage)
+        self.driver.wake()
 
     def _on_frames(self, peer: str, frames: Sequence[bytes]) -> None:
         for frame in frames:
@@ -364,6 +374,15 @@ class Node:
                 ),
             )
 
+    def _on_superseded(self) -> None:
+        log.error(
+            "cluster_superseded",
+            reason=self.peer.superseded,
+            outbox_waiting=self.peer.islands.outbox.waiting,
+            hint="this peer no longer serves requests; see docs/operations/recovery.md",
+        )
+        self.http.end_waiting_requests()
+
     def _update_join_access(self) -> None:
         if self._tls is not None:
             self._tls.allow_join_requests(self.peer.machine.accepts_joins)
@@ -408,8 +427,8 @@ class Node:
         log.info("stopped", peer=self.me.id)
 
     async def _close_session(self, timeout_s: float) -> None:
-        if self.peer.raft.removed:
-            return  # A removed peer has no session, and no member would respond.
+        if self.peer.raft.removed or self.peer.superseded:
+            return  # Such a peer has no session, and no member would respond.
         closed = self._loop.create_future()
 
         def reply(_outcome: Outcome, _index: int) -> None:

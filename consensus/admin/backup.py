@@ -71,7 +71,14 @@ class BackupStream:
         self._name = snapshot_name(index)
         settings, wall_ms = replica.settings, replica.ports.clock.wall_ms()
         self.header = backup_format.BackupHeader(
-            backup_format.VERSION, settings.version, settings.cluster, settings.me, wall_ms, index, size
+            backup_format.VERSION,
+            settings.version,
+            settings.cluster,
+            settings.me,
+            wall_ms,
+            index,
+            size,
+            replica.raft.lineage,
         )
         self._close = close
 

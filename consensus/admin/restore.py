@@ -4,6 +4,8 @@ Invariants:
 
 - The new cluster has a new bootstrap ID. Peers of the old cluster are rejected until their data directories are
   emptied.
+- Its lineage supersedes the old cluster (see `supersession.py`), and its first log entry raises the fencing tokens
+  (see `fsm/recovery.py`).
 - The cluster starts with one voter. The other peers join as learners and are promoted once they catch up.
 - After a crash midway, the peer cannot commit anything. Running the command again completes the operation.
 """
@@ -12,10 +14,12 @@ from collections.abc import Iterable, Iterator
 
 from msgspec.structs import replace
 
+from quorate.consensus.protocol.codec import encode_recovery_entry
+from quorate.consensus.protocol.lineage import Lineage
 from quorate.consensus.protocol.members import RaftConfig, RaftMember
 from quorate.consensus.protocol.ports import Disk, DiskOp, PeerId, Rename, Sync, Write
 from quorate.consensus.raft.core.identity import RECOVERED, RESTORED, DiskIdentity, write_identity
-from quorate.consensus.raft.core.log import RaftLog, encode_config
+from quorate.consensus.raft.core.log import REGULAR, RaftLog, encode_config
 from quorate.consensus.raft.core.state import RaftCounters, RaftState
 from quorate.consensus.raft.recovery import read_data_dir
 from quorate.consensus.storage.snapshot import SnapshotHeader, SnapshotParser, SnapshotWriter, snapshot_name
@@ -27,8 +31,13 @@ SEGMENT_BYTES = 1024 * 1024
 def _single_voter_members(
     me: PeerId, disk: str, members: Iterable[PeerId], known: dict[PeerId, RaftMember]
 ) -> dict[PeerId, RaftMember]:
-    learners = {peer: RaftMember("", "learner", known[peer].address if peer in known else "") for peer in members}
+    # The learners keep their old disk IDs, by which this cluster recognizes a later recovery from one of those disks.
+    learners = {peer: replace(known.get(peer, RaftMember("")), role="learner") for peer in members}
     return dict(sorted({**learners, me: RaftMember(disk, "voter")}.items()))
+
+
+def _voter_disks(members: dict[PeerId, RaftMember]) -> dict[PeerId, str]:
+    return {peer: member.disk if member.role == "voter" else "" for peer, member in members.items()}
 
 
 def last_entry(disk: Disk, identity: DiskIdentity) -> tuple[int, int]:
@@ -40,10 +49,11 @@ def last_entry(disk: Disk, identity: DiskIdentity) -> tuple[int, int]:
     return (log.entries[-1][2], log.entries[-1][1]) if log.entries else (log.base_term, log.base_index)
 
 
-def force_new_cluster(disk: Disk, identity: DiskIdentity, nonce: str) -> Iterator[list[DiskOp]]:
+def force_new_cluster(disk: Disk, identity: DiskIdentity, nonce: str, wall_ms: int) -> Iterator[list[DiskOp]]:
     """Yield the disk batches that make this peer the only voter of a new cluster, keeping its data.
 
-    Each batch must be durable before the next one starts. `nonce` is 128 random bits in hex.
+    Each batch must be durable before the next one starts. `nonce` is 128 random bits in hex, and `wall_ms` is
+    the current Unix time.
     """
     contents = read_data_dir(disk, identity, fresh=False)
     me, recovered = identity.peer, contents.log
@@ -57,18 +67,26 @@ def force_new_cluster(disk: Disk, identity: DiskIdentity, nonce: str) -> Iterato
     known = log.config.members
     members = _single_voter_members(me, identity.disk, known, known)
     bootstrap_id = f"{RECOVERED}-{nonce}"
-    disks = {peer: member.disk for peer, member in members.items()}
+    disks, lineage = _voter_disks(members), identity.lineage.descendant(wall_ms, me, identity.disk)
     # Change the bootstrap ID first, so that peers of the old cluster are rejected before this peer becomes the only
     # voter and can commit entries alone.
-    yield write_identity(replace(identity, bootstrap_id=bootstrap_id, disks=disks, role="voter", config_index=0))
+    yield write_identity(
+        replace(identity, bootstrap_id=bootstrap_id, disks=disks, role="voter", config_index=0, lineage=lineage)
+    )
     term = max(log.term, log.last_term) + 1
     log.save_hard_state(term, None)
+    log.add(_recovery_entry(lineage), state.last_index + 1, term)
     log.add(encode_config(members), state.last_index + 1, term)
     yield _with_syncs(wal.take())
 
 
 def restore_from_backup(
-    header: SnapshotHeader, state: Iterable[bytes], identity: DiskIdentity, listed: Iterable[PeerId], nonce: str
+    header: SnapshotHeader,
+    state: Iterable[bytes],
+    identity: DiskIdentity,
+    listed: Iterable[PeerId],
+    nonce: str,
+    wall_ms: int,
 ) -> Iterator[list[DiskOp]]:
     """Yield the disk batches that restore a snapshot into an empty data directory.
 
@@ -77,11 +95,18 @@ def restore_from_backup(
     Args:
         header: The header of the snapshot.
         state: The bytes of the verified snapshot file.
-        identity: The identity of the restored peer.
+        identity: The identity of the restored peer, with the lineage from the backup.
         listed: The peers in the cluster file.
         nonce: 128 random bits in hex, for the new bootstrap ID.
+        wall_ms: The current Unix time.
     """
-    members = _single_voter_members(identity.peer, identity.disk, listed, {})
+    members = _single_voter_members(
+        identity.peer,
+        identity.disk,
+        listed,
+        {peer: RaftMember(member.disk) for peer, member in header.config.members.items()},
+    )
+    lineage = identity.lineage.descendant(wall_ms, identity.peer, "")
     name, writer, parser = snapshot_name(header.index), SnapshotWriter(), SnapshotParser()
     config = RaftConfig(header.index, members)
 
@@ -95,12 +120,20 @@ def restore_from_backup(
     yield [*write(writer.end()), Sync(f"{name}.tmp"), Rename(f"{name}.tmp", name)]
     wal = WriteAheadLog(identity.cluster, identity.disk, SEGMENT_BYTES, EMPTY)
     wal.reset(header.index, header.term)
-    wal.save_hard_state(header.term, None)
+    log = RaftLog(wal, RaftState(), RaftCounters(), (header.index, header.term), [], config)
+    log.save_hard_state(header.term + 1, None)
+    log.add(_recovery_entry(lineage), header.index + 1, header.term + 1)
     yield _with_syncs(wal.take())
-    disks = {peer: member.disk for peer, member in members.items()}
+    disks = _voter_disks(members)
     yield write_identity(
-        replace(identity, bootstrap_id=f"{RESTORED}-{nonce}", disks=disks, role="voter", config_index=0)
+        replace(
+            identity, bootstrap_id=f"{RESTORED}-{nonce}", disks=disks, role="voter", config_index=0, lineage=lineage
+        )
     )
+
+
+def _recovery_entry(lineage: Lineage) -> bytes:
+    return REGULAR + encode_recovery_entry(lineage.recoveries[-1].at_ms)
 
 
 def _with_syncs(ops: list[DiskOp]) -> list[DiskOp]:

@@ -10,6 +10,7 @@ import msgspec
 
 from quorate.consensus.fsm.store.msgpack_depth import is_shallow
 from quorate.consensus.protocol.commands import Command, LogEntry, Op
+from quorate.consensus.protocol.commands.entry import RecoveryEntry
 from quorate.scheduling.model.task import HlcTimestamp, Ms
 
 
@@ -24,6 +25,7 @@ class DecodedEntry(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_
 
 _decode_batch = msgspec.msgpack.Decoder(DecodedEntry).decode
 _decode_entry = msgspec.msgpack.Decoder(LogEntry).decode
+_decode_recovery = msgspec.msgpack.Decoder(RecoveryEntry).decode
 _decode_op = msgspec.msgpack.Decoder(Op).decode
 _decode_command: Callable[[bytes], Command] = msgspec.msgpack.Decoder(Command).decode
 _DECODE_ERRORS = (msgspec.MsgspecError, ValueError)
@@ -43,6 +45,13 @@ def read_entry(entry: bytes) -> DecodedEntry | None:
         return _decode_batch(entry)
     except _DECODE_ERRORS:
         return _read_valid_ops(entry)
+
+
+def read_recovery_entry(entry: bytes) -> RecoveryEntry | None:
+    try:
+        return _decode_recovery(entry)
+    except _DECODE_ERRORS:
+        return None
 
 
 def _read_valid_ops(entry: bytes) -> DecodedEntry | None:

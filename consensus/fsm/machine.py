@@ -9,7 +9,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 
 import msgspec
 
-from quorate.consensus.fsm.codec import read_entry
+from quorate.consensus.fsm.codec import read_entry, read_recovery_entry
 from quorate.consensus.fsm.dispatch import apply_command
 from quorate.consensus.fsm.housekeeping import Housekeeper
 from quorate.consensus.fsm.idempotency import KeyUse, find_duplicate
@@ -37,6 +37,7 @@ from quorate.consensus.fsm.records.namespaces import NamespaceRecord, PauseRecor
 from quorate.consensus.fsm.records.peer_failures import PeerFailure
 from quorate.consensus.fsm.records.rollouts import RolloutRecord
 from quorate.consensus.fsm.records.sort_keys import SEQ_MASK, SortedInts
+from quorate.consensus.fsm.recovery import start_recovered_cluster
 from quorate.consensus.fsm.resources import breakers, join_tokens
 from quorate.consensus.fsm.resources.priority import expected_ms
 from quorate.consensus.fsm.resources.priority_recompute import recompute_priorities
@@ -126,6 +127,8 @@ class StateMachine:
             if batch.first_of_term:
                 leases.renew_all(store)
             self._apply_all(batch.ops, results)
+        elif (recovery := read_recovery_entry(entry)) is not None:
+            start_recovered_cluster(store, recovery)
         self._housekeeper.run()
         if store.stale_priorities:
             recompute_priorities(store)

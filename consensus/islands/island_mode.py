@@ -107,6 +107,14 @@ class Island:
             return True
         return self.continued.on_work_done(task, fence, outcome)
 
+    def shut_down(self) -> None:
+        """End island mode permanently, and cancel the attempts that would otherwise keep running without a lease."""
+        self._leave(self._replica.now())
+        self._check_at = float("inf")
+        offline = [(job.task, NO_FENCE) for job in self._runner.jobs.values() if job.running]
+        for task, fence in (*self.continued.running, *offline):
+            self._replica.ports.work.cancel(task, fence)
+
     # --- steps
 
     def step(self, now: float) -> None:

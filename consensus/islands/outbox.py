@@ -41,6 +41,7 @@ MAX_LEADER_SILENCE_S = 1.0
 """The outbox delivers submissions only if this peer heard from a leader or quorum within this many seconds."""
 TRANSIENT_REJECTIONS = frozenset(
     {
+        "cluster_superseded",
         "disk_full",
         "history_incomplete",
         "no_quorum",

@@ -9,6 +9,7 @@ import msgspec
 
 from quorate.consensus.protocol import levels
 from quorate.consensus.protocol.commands import Command, LogEntry, Op
+from quorate.consensus.protocol.commands.entry import RecoveryEntry
 from quorate.consensus.protocol.messages import Message
 
 
@@ -50,6 +51,10 @@ def decode_op(data: bytes | msgspec.Raw) -> Op:
         return _ops.decode(data)
     except _DECODE_ERRORS as error:
         raise MalformedMessageError(f"operation: {error}") from None
+
+
+def encode_recovery_entry(wall_ms: int) -> bytes:
+    return _encoder.encode(RecoveryEntry(wall_ms))
 
 
 def encode_entry(elapsed: int, stamp: int, first_of_term: bool, ops: Sequence[bytes]) -> bytes:

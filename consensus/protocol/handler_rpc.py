@@ -19,6 +19,7 @@ from quorate.consensus.protocol.commands import (
 from quorate.scheduling.model.configs import TaskConfigRecord
 from quorate.scheduling.model.declaration import Declaration
 from quorate.scheduling.model.task import Count, Retry
+from quorate.scheduling.model.types import KvVersion
 
 RPC_TIMEOUT_S = 10.0
 """The time within which every request is answered, possibly with a timeout."""
@@ -35,7 +36,7 @@ class ValueReply(msgspec.Struct, frozen=True, array_like=True, tag="found"):
     """A JSON value and its version, or None and 0 if the key does not exist."""
 
     value: bytes | None
-    version: Count
+    version: KvVersion
 
 
 class AwaitGrant(msgspec.Struct, frozen=True, array_like=True, tag="await_grant"):

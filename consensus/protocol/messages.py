@@ -7,6 +7,7 @@ Invariant: after the `Hello`, a connection carries only msgpack frames of the fo
 import msgspec
 
 from quorate.consensus.protocol.commands.reconciliation import OfflineResult
+from quorate.consensus.protocol.lineage import Lineage
 from quorate.consensus.protocol.members import ConfChange, ConfChangeRejection
 from quorate.scheduling.model.task import NewTask, TaskId
 
@@ -34,6 +35,13 @@ class Hello(msgspec.Struct, frozen=True, array_like=True, tag="hello"):
     """The lowest and highest feature level that the sender supports."""
     level: int = 0
     """The cluster's feature level, or 0 if the sender does not know it yet."""
+    lineage: Lineage = Lineage()
+
+
+class ClusterSuperseded(msgspec.Struct, frozen=True, array_like=True, tag="sup"):
+    """Tell another peer of the sender's cluster that a recovery or a restore has replaced that cluster."""
+
+    lineage: Lineage
 
 
 # --- Raft
@@ -132,6 +140,7 @@ class BootstrapStatus(msgspec.Struct, frozen=True, array_like=True, tag="h"):
     """The bootstrap ID, or "" before the sender has bootstrapped."""
     disk: str
     disks: dict[str, str]
+    lineage: Lineage = Lineage()
 
 
 class TimeoutNow(msgspec.Struct, frozen=True, array_like=True, tag="tn"):
@@ -336,6 +345,7 @@ Message = (
     | StatusReportReply
     | ConfirmClaims
     | HashVerdict
+    | ClusterSuperseded
     | TransferLeader
     | TransferLeaderReply
     | ConfChangeRequest

@@ -13,6 +13,7 @@ Invariants:
 
 import hashlib
 
+from quorate.consensus.protocol.lineage import Lineage
 from quorate.consensus.protocol.members import initial_config, majority_of
 from quorate.consensus.protocol.messages import BootstrapStatus, Hello
 from quorate.consensus.protocol.ports import PeerId
@@ -37,8 +38,6 @@ class Bootstrap:
         identity = core.voters.identity
         self._disks: dict[PeerId, str] = {identity.peer: identity.disk}
         self._reported_disks: dict[PeerId, dict[PeerId, str]] = {}
-        self.abandoned_by: PeerId = ""
-        """A voter that has left to start a new cluster with `quorate recover`, which makes this cluster obsolete."""
 
     @property
     def done(self) -> bool:
@@ -48,39 +47,38 @@ class Bootstrap:
         """Return the disk ID of each initial member or, before bootstrap, of each peer discovered so far."""
         return self._voters.identity.disks if self.done else dict(self._disks)
 
-    def on_hello(self, hello: Hello) -> str | None:
-        """Record a handshake. Return the reason to reject it if the sender was bootstrapped separately."""
-        return self._record_status(hello.peer, hello.bootstrap_id, hello.disk, hello.disks)
+    def check_hello(self, hello: Hello) -> str | None:
+        """Return the reason to reject a handshake if the sender was bootstrapped separately."""
+        own = self._voters.identity.bootstrap_id
+        if not own or hello.bootstrap_id in ("", own):
+            return None
+        return (
+            f"{hello.peer} belongs to a different cluster with the same name (bootstrap ID {hello.bootstrap_id}, "
+            f"expected {own})"
+        )
+
+    def on_hello(self, hello: Hello) -> None:
+        self._record_status(hello.peer, hello)
 
     def on_status(self, sender: PeerId, message: BootstrapStatus) -> None:
         if message.disk == self._voters.disk_of(sender):
-            self._record_status(sender, message.bootstrap_id, message.disk, message.disks)
+            self._record_status(sender, message)
 
-    def _record_status(self, peer: PeerId, bootstrap_id: str, disk: str, reported: dict[PeerId, str]) -> str | None:
-        own = self._voters.identity.bootstrap_id
-        if own:
-            if bootstrap_id and bootstrap_id != own:
-                if self._log.config.is_voter(peer, disk):
-                    self.abandoned_by = peer
-                return (
-                    f"{peer} belongs to a different cluster with the same name (bootstrap ID {bootstrap_id}, "
-                    f"expected {own})"
-                )
-            if not bootstrap_id:
+    def _record_status(self, peer: PeerId, status: Hello | BootstrapStatus) -> None:
+        if self.done:
+            if not status.bootstrap_id:
                 self._send_status(peer)
-            return None
-        if bootstrap_id:
-            self._join(bootstrap_id, reported)
-            return None
-        self._reported_disks[peer] = reported
-        if self._disks.get(peer) != disk:
-            self._disks[peer] = disk
-            self._announce_at = float("-inf")
-        return None
+        elif status.bootstrap_id:
+            self._join(status.bootstrap_id, status.disks, Lineage(status.lineage.root, status.lineage.recoveries))
+        else:
+            self._reported_disks[peer] = status.disks
+            if self._disks.get(peer) != status.disk:
+                self._disks[peer] = status.disk
+                self._announce_at = float("-inf")
 
     def _send_status(self, peer: PeerId) -> None:
         identity = self._voters.identity
-        self._gate.send(peer, BootstrapStatus(identity.bootstrap_id, identity.disk, self.disks()))
+        self._gate.send(peer, BootstrapStatus(identity.bootstrap_id, identity.disk, self.disks(), identity.lineage))
 
     def connected(self, peer: PeerId) -> None:
         if not self.done:
@@ -113,13 +111,14 @@ class Bootstrap:
         self._failpoints.hit("bootstrap.agree")
         text = repr((self._voters.identity.cluster, sorted(disks.items())))
         bootstrap_id = hashlib.blake2b(text.encode(), digest_size=16).hexdigest()
-        self._join(bootstrap_id, disks)
+        self._join(bootstrap_id, disks, Lineage(bootstrap_id))
 
-    def _join(self, bootstrap_id: str, disks: dict[PeerId, str]) -> None:
+    def _join(self, bootstrap_id: str, disks: dict[PeerId, str], lineage: Lineage) -> None:
         self._failpoints.hit("bootstrap.join")
         config = initial_config(disks)
         self._log.bootstrap(config)
-        self._voters.update(bootstrap_id=bootstrap_id, disks=disks, role=role_in(config, self._voters.identity))
+        role = role_in(config, self._voters.identity)
+        self._voters.update(bootstrap_id=bootstrap_id, disks=disks, role=role, lineage=lineage)
         for peer in self._others:
             self._send_status(peer)
 

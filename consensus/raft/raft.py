@@ -9,6 +9,7 @@ Invariants:
 from collections.abc import Callable, Mapping, Sequence
 
 from quorate.consensus.protocol.failpoints import NO_FAILPOINTS, Failpoints
+from quorate.consensus.protocol.lineage import ClusterRecovery, Lineage
 from quorate.consensus.protocol.members import ConfChange, ConfChangeRejection
 from quorate.consensus.protocol.messages import BootstrapStatus, Hello, RaftMessage, RequestVote
 from quorate.consensus.protocol.ports import MAX_FRAME_BYTES, Clock, Disk, DiskOp, Entropy, PeerId
@@ -124,6 +125,11 @@ class Raft(RaftView):
         self._core.voters.update(incarnation=incarnation)
         self._core.gate.when_durable(durable)
 
+    def record_supersession(self, recovery: ClusterRecovery, durable: Callable[[], object]) -> None:
+        """Persist that `recovery` has replaced this cluster, and call `durable` once that is on disk."""
+        self._core.voters.update(lineage=Lineage(self.lineage.root, self.lineage.recoveries, recovery))
+        self._core.gate.when_durable(durable)
+
     # --- handshakes and connections
 
     def hello(self) -> Hello:
@@ -140,6 +146,7 @@ class Raft(RaftView):
             config=self.config.index,
             member=self.me in self.config.members,
             address=self.address,
+            lineage=identity.lineage,
         )
 
     def on_hello(self, hello: Hello) -> str | None:
@@ -149,14 +156,18 @@ class Raft(RaftView):
         if hello.cluster != self.cluster:
             return f"{hello.peer} belongs to cluster {hello.cluster!r}, but this peer belongs to {self.cluster!r}"
         core = self._core
+        # A peer of another cluster must be rejected first, because the other checks record what the handshake says.
         rejection = (
-            core.contacts.check_hello(hello, self.commit_index)
+            self._components.bootstrap.check_hello(hello)
+            or core.contacts.check_hello(hello, self.commit_index)
             or core.voters.on_hello(hello)
-            or self._components.bootstrap.on_hello(hello)
         )
-        if rejection is None and core.voters.update_address(hello):
+        if rejection is not None:
+            return rejection
+        self._components.bootstrap.on_hello(hello)
+        if core.voters.update_address(hello):
             core.contacts.version += 1
-        return rejection
+        return None
 
     def connected(self, peer: PeerId) -> None:
         """Record that the connection to `peer` is established and its handshake was accepted."""

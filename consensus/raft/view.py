@@ -2,6 +2,7 @@
 
 from typing import NoReturn
 
+from quorate.consensus.protocol.lineage import Lineage
 from quorate.consensus.protocol.ports import Clock, PeerId
 from quorate.consensus.raft.components import RaftComponents
 from quorate.consensus.raft.core.context import RaftContext
@@ -104,9 +105,8 @@ class RaftView(RaftState):
         return self._core.voters.identity.bootstrap_id
 
     @property
-    def abandoned_by(self) -> PeerId:
-        """The peer that is known to have left this cluster with `quorate recover`, or ""."""
-        return self._components.bootstrap.abandoned_by
+    def lineage(self) -> Lineage:
+        return self._core.voters.identity.lineage
 
     @property
     def bootstrapped(self) -> bool:

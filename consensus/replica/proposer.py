@@ -240,6 +240,10 @@ class Proposer:
     def change_incarnation(self, incarnation: int) -> None:
         """Start using a new value of this peer's restart counter, and fail the operations proposed with the old one."""
         self.incarnation = incarnation
+        self.abandon_all()
+
+    def abandon_all(self) -> None:
+        """Fail all pending operations."""
         for number in self.numbers():
             self._abandon(number)
 

@@ -58,6 +58,8 @@ class Replica:
         self.waiters = CoordinationWaiters(lambda: self.machine, ports.failpoints.hit)
         self.rejected_frames = 0
         self.stopping = False
+        self.superseded = ""
+        """The explanation for clients if a recovery or a restore has replaced this cluster, and otherwise empty."""
         self.disk = TimedDisk(ports.disk, ports.clock)
         self._restore: SnapshotRestore | None = None
         self.raft: Raft = Raft(
@@ -104,7 +106,7 @@ class Replica:
 
     def send(self, to: PeerId, message: Message) -> bool:
         """Send a message to another peer. Return False if it was dropped."""
-        return self.ports.network.send(to, codec.encode_message(message))
+        return not self.superseded and self.ports.network.send(to, codec.encode_message(message))
 
     def new_id(self) -> TaskId:
         """Generate a task or group ID."""
@@ -113,7 +115,16 @@ class Replica:
     @property
     def serving(self) -> bool:
         """Whether this peer may start attempts."""
-        return not (self.stopping or self.divergence.quarantined)
+        return not (self.stopping or self.divergence.quarantined or self.superseded)
+
+    def supersede(self, reason: str) -> None:
+        """Leave the cluster for good, and fail the requests that are waiting for it."""
+        self.superseded = reason
+        self.raft.stand_down()
+        for peer in self.raft.connected_peers():
+            self.raft.disconnected(peer)
+        self.proposer.abandon_all()
+        self.reads.expire(float("inf"))
 
     # --- writes
 
@@ -135,7 +146,10 @@ class Replica:
         return False
 
     def reject_write_if_unavailable(self, reply: Reply) -> bool:
-        """Reply with a rejection and return True if this peer is stopping or replica divergence was detected."""
+        """Reply with a rejection and return True if this peer is stopping, has diverged or was superseded."""
+        if self.superseded:
+            reply(Refused("cluster_superseded", self.superseded), 0)
+            return True
         if self.divergence.quarantined:
             reply(Refused("quarantined", self.divergence.quarantined), 0)
             return True
@@ -148,7 +162,7 @@ class Replica:
 
     def read(self, deadline: float, reply: ReadReply) -> None:
         """Call `reply` with the applied index once reading `machine` is linearizable, or with None on failure."""
-        if self.divergence.quarantined:
+        if self.divergence.quarantined or self.superseded:
             reply(None)
             return
         self.reads.add(deadline, reply)

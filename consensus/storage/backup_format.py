@@ -18,6 +18,7 @@ from zlib import crc32
 
 import msgspec
 
+from quorate.consensus.protocol.lineage import Lineage
 from quorate.scheduling.model.task import Task
 
 MAGIC = b"QRTSAVE1"
@@ -41,6 +42,7 @@ class BackupHeader(msgspec.Struct, frozen=True, array_like=True):
     at_ms: int
     index: int
     state_bytes: int
+    lineage: Lineage = Lineage()
 
 
 class BackupState(msgspec.Struct, frozen=True):

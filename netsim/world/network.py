@@ -12,6 +12,7 @@ Invariants:
 from collections.abc import Container, Mapping
 from typing import Any, Protocol
 
+from quorate.consensus.protocol.lineage import Lineage
 from quorate.consensus.protocol.messages import Hello
 from quorate.consensus.protocol.ports import MAX_FRAME_BYTES, PeerId
 from quorate.netsim.scenario.trace import Trace
@@ -34,6 +35,8 @@ class NetworkEndpoint(Protocol):
     def hello(self) -> Hello: ...
 
     def on_hello(self, hello: Hello) -> str | None: ...
+
+    def on_lineage(self, peer: PeerId, lineage: Lineage) -> None: ...
 
     def on_connected(self, peer: PeerId) -> None: ...
 
@@ -265,7 +268,13 @@ class SimNetwork:
         dialler, acceptor = self._world.endpoint(source), self._world.endpoint(target)
         if dialler is None or acceptor is None or not (dialler.can_send_hello and acceptor.can_send_hello):
             return
-        if acceptor.on_hello(dialler.hello()) is not None or dialler.on_hello(acceptor.hello()) is not None:
+        if acceptor.on_hello(hello := dialler.hello()) is not None:
+            if (lineage := acceptor.hello().lineage) != hello.lineage:
+                dialler.on_lineage(target, lineage)
+                self._world.wake(source)
+                self._world.wake(target)
+            return
+        if dialler.on_hello(acceptor.hello()) is not None:
             return
         link.connection = SimConnection()
         link.blocked_since = None

@@ -14,6 +14,7 @@ import msgspec
 
 from quorate.consensus.admin import restore as admin_restore
 from quorate.consensus.admin.backup import BackupContents, verify_backup
+from quorate.consensus.fsm.recovery import EPOCH_MS, LATEST_MS
 from quorate.consensus.raft.core.identity import DiskIdentity, read_identity
 from quorate.consensus.storage import backup_format
 from quorate.node.config import ClusterConfig
@@ -45,10 +46,21 @@ def read_last_entry(config: ClusterConfig, peer_id: str) -> LastLogEntry:
 
 def recover(config: ClusterConfig, peer_id: str) -> None:
     """Force a new cluster with this peer as its only voter. Raises the same errors as `read_last_entry`."""
+    wall_ms = _plausible_wall_ms()
     with open_offline(config.peer(peer_id).data) as directory:
         identity = _require_identity(directory, config, peer_id)
-        for batch in admin_restore.force_new_cluster(directory, identity, secrets.token_hex(16)):
+        for batch in admin_restore.force_new_cluster(directory, identity, secrets.token_hex(16), wall_ms):
             directory.execute(batch)
+
+
+def _plausible_wall_ms() -> int:
+    wall_ms = time.time_ns() // 1_000_000
+    if not EPOCH_MS <= wall_ms < LATEST_MS:
+        raise RestoreError(
+            f"this host's clock says {time.strftime('%Y-%m-%d', time.gmtime(wall_ms // 1000))}; correct it first, "
+            "because the new cluster's fencing tokens are derived from the current time"
+        )
+    return wall_ms
 
 
 def _require_identity(directory: OfflineDirectory, config: ClusterConfig, peer_id: str) -> DiskIdentity:
@@ -67,13 +79,13 @@ def restore(config: ClusterConfig, peer_id: str, file: Path) -> BackupContents:
     The other peers then join with empty directories.
 
     Raises:
-        RestoreError: The data directory is not empty.
+        RestoreError: The data directory is not empty, or the clock is obviously wrong.
         DirectoryInUseError: The peer is running.
         OSError: A file cannot be read or written.
     """
     with file.open("rb") as stream:
         backup = verify_backup(stream)
-    data = config.peer(peer_id).data
+    data, wall_ms = config.peer(peer_id).data, _plausible_wall_ms()
     with open_offline(data) as directory:
         if names := directory.names():
             raise RestoreError(f"{data} is not empty (found {names[0]}); move it aside or restore to another peer")
@@ -81,19 +93,20 @@ def restore(config: ClusterConfig, peer_id: str, file: Path) -> BackupContents:
             cluster=config.cluster,
             peer=peer_id,
             disk=secrets.token_hex(16),
-            incarnation=time.time_ns() // 1_000_000 << 6,
+            incarnation=wall_ms << 6,
             bootstrap_id="",
             disks={},
             role="",
             config_index=0,
             flushed=0,
+            lineage=backup.header.lineage,
         )
         _restore_history(data, file, backup)
         peer_ids = [peer.id for peer in config.peers]
         with file.open("rb") as stream:
             state = (part.data for part in backup_format.read(stream) if isinstance(part, backup_format.BackupState))
             for batch in admin_restore.restore_from_backup(
-                backup.snapshot, state, identity, peer_ids, secrets.token_hex(16)
+                backup.snapshot, state, identity, peer_ids, secrets.token_hex(16), wall_ms
             ):
                 directory.execute(batch)
     return backup

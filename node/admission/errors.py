@@ -120,6 +120,7 @@ _REJECTIONS: Final[dict[str, tuple[int, int]]] = {
     "window": (429, 1),
     "no_quorum": (503, 1),
     "quarantined": (503, 5),
+    "cluster_superseded": (503, 1),
     "stopping": (503, 1),
     "superseded": (503, 1),
     "stale_lookup": (503, 1),

@@ -36,6 +36,7 @@ from quorate.scheduling.model.effects import (
 from quorate.scheduling.model.hooks import Hook, apply_submit_middleware
 from quorate.scheduling.model.islands import IslandRule
 from quorate.scheduling.model.task import Attempt, NewTask, Retry, TaskId
+from quorate.scheduling.model.types import MAX_TOKEN
 
 P = ParamSpec("P")
 
@@ -335,7 +336,7 @@ def check_identifier(field: str, value: Any) -> None:
 
 
 def check_version(expect: Any) -> None:
-    if expect is not None and (isinstance(expect, bool) or not isinstance(expect, int) or not 0 <= expect < 1 << 48):
+    if expect is not None and (isinstance(expect, bool) or not isinstance(expect, int) or not 0 <= expect <= MAX_TOKEN):
         raise InvalidEffectError(
             "expect", f"got {expect!r}, expected a version, 0 (the key must not exist) or None (any version)"
         )

@@ -17,10 +17,12 @@ from aiohttp import web
 from aiohttp.web_request import BaseRequest
 from prometheus_client import CollectorRegistry
 
+from quorate.api.cluster import LIVEZ, METRICS, OPENAPI, READYZ
 from quorate.api.endpoint import Endpoint
 from quorate.consensus.peer import Peer
+from quorate.consensus.protocol.commands import Refused
 from quorate.consensus.status import ReadinessCheck
-from quorate.node.admission.errors import ProblemError
+from quorate.node.admission.errors import ProblemError, problem_from_outcome
 from quorate.node.http import audit
 from quorate.node.http.authentication import ANONYMOUS, Authenticator
 from quorate.node.http.cluster.metrics import PeerCollector, RequestMetrics
@@ -43,6 +45,8 @@ MIN_SHUTDOWN_TIMEOUT_S: Final = 0.01
 """Lower bound for the shutdown timeout, because aiohttp treats a timeout of 0 as unlimited."""
 UNMATCHED_OPERATION: Final = "other"
 """Metric label for requests that match no endpoint."""
+DIAGNOSTIC_OPERATIONS: Final = frozenset(endpoint.name for endpoint in (LIVEZ, READYZ, METRICS, OPENAPI))
+"""The only operations that a peer serves after its cluster was superseded."""
 
 log = structlog.get_logger(__name__)
 
@@ -133,6 +137,10 @@ class HttpServer:
         self._server.pre_shutdown()
         await self._server.shutdown(max(timeout_s, MIN_SHUTDOWN_TIMEOUT_S))
 
+    def end_waiting_requests(self) -> None:
+        """End all long polls and streams, so that their clients move to another peer."""
+        self._service.shutdown.trigger()
+
     def _sweep(self) -> None:
         self._limiter.sweep(self._loop.time())
         self._sweeper = self._loop.call_later(SWEEP_INTERVAL_S, self._sweep)
@@ -194,6 +202,8 @@ class HttpServer:
         if not route.endpoint.public or "verbose" in query:
             principal = self._authenticator.authenticate(raw.headers, connection)
         caller = self._authorize(route.endpoint, principal)
+        if self._service.peer.superseded and route.endpoint.name not in DIAGNOSTIC_OPERATIONS:
+            raise problem_from_outcome(Refused("cluster_superseded", self._service.peer.superseded))
         if self._in_flight >= self._settings.limits.requests:
             raise ProblemError(
                 429,

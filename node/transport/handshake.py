@@ -10,6 +10,7 @@ import struct
 
 import msgspec
 
+from quorate.consensus.protocol.lineage import Lineage
 from quorate.consensus.protocol.messages import Hello
 from quorate.consensus.protocol.ports import PeerId
 from quorate.node.transport.frames import WireError
@@ -27,6 +28,16 @@ class HandshakeRejection(msgspec.Struct, frozen=True, array_like=True, tag="no")
     """Sent instead of a `Hello`, so that the rejected peer can log the reason."""
 
     reason: str
+    lineage: Lineage = Lineage()
+    """The sender's lineage, from which the rejected peer can tell whether its cluster was superseded."""
+
+
+class HandshakeRejectedError(WireError):
+    """The remote peer answered the handshake with a rejection."""
+
+    def __init__(self, rejection: HandshakeRejection) -> None:
+        super().__init__("rejected_by_peer", f"rejected by remote peer: {rejection.reason}")
+        self.lineage = rejection.lineage
 
 
 _decode = msgspec.msgpack.Decoder(Hello | HandshakeRejection).decode
@@ -42,8 +53,8 @@ def encode_hello(hello: Hello) -> bytes:
     return MAGIC + _LENGTH.pack(len(encoded)) + encoded
 
 
-def encode_rejection(reason: str) -> bytes:
-    encoded = _encode(HandshakeRejection(reason[:MAX_REASON_LENGTH]))
+def encode_rejection(reason: str, lineage: Lineage) -> bytes:
+    encoded = _encode(HandshakeRejection(reason[:MAX_REASON_LENGTH], lineage))
     return MAGIC + _LENGTH.pack(len(encoded)) + encoded
 
 
@@ -72,7 +83,7 @@ class HandshakeReader:
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
             raise WireError("bad_hello", f"cannot decode handshake: {error}") from None
         if isinstance(hello, HandshakeRejection):
-            raise WireError("rejected_by_peer", f"rejected by remote peer: {hello.reason}")
+            raise HandshakeRejectedError(hello)
         return hello, bytes(self._buffer[end:])
 
 

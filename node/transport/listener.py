@@ -169,7 +169,7 @@ class PeerListener:
             )
         reason = self._callbacks.on_hello(hello)
         if reason is not None:
-            connection.send_and_close(handshake.encode_rejection(reason))
+            connection.send_and_close(handshake.encode_rejection(reason, local.lineage))
             raise WireError("rejected", reason)
         if older is not None:
             older.close()

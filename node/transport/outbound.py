@@ -12,6 +12,7 @@ from typing import cast
 
 import structlog
 
+from quorate.consensus.protocol.messages import Hello
 from quorate.consensus.protocol.ports import PeerId
 from quorate.node.transport import handshake
 from quorate.node.transport.frames import WireError, append_frame
@@ -289,7 +290,7 @@ class OutboundConnection(asyncio.Protocol):
             self._fail("the remote peer sent unexpected data on a send-only connection")
             return
         try:
-            read = self._reader.feed(data)
+            read = self._read_handshake(data)
             if read is None:
                 return
             remote, rest = read
@@ -305,6 +306,14 @@ class OutboundConnection(asyncio.Protocol):
         if self._deadline is not None:
             self._deadline.cancel()
         self.handshake_done.set_result(None)
+
+    def _read_handshake(self, data: bytes) -> tuple[Hello, bytes] | None:
+        try:
+            return self._reader.feed(data)
+        except handshake.HandshakeRejectedError as rejection:
+            if self._certificate() in (None, self._peer):
+                self._callbacks.on_lineage(self._peer, rejection.lineage)
+            raise
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._mark_closed(

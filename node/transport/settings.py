@@ -5,6 +5,7 @@ from collections.abc import Callable
 
 import msgspec
 
+from quorate.consensus.protocol.lineage import Lineage
 from quorate.consensus.protocol.messages import Hello
 from quorate.consensus.protocol.ports import PeerId
 
@@ -47,6 +48,8 @@ class TransportCallbacks(msgspec.Struct, frozen=True):
     """Returns this peer's current handshake."""
     on_hello: Callable[[Hello], str | None]
     """Checks a remote handshake. Returns None to accept it, or the reason for rejecting it."""
+    on_lineage: Callable[[PeerId, Lineage], None]
+    """Receives the lineage of a dialled peer that rejected this one. With TLS, its certificate has been verified."""
     on_frames: Callable[[PeerId, list[bytes]], None]
     """Receives a batch of frames from one peer, in the order sent."""
     on_connected: Callable[[PeerId], None]

@@ -25,7 +25,7 @@ MAX_DELAY_S: Final = 3600
 Wait = Annotated[float, Meta(ge=0, le=MAX_QUEUE_WAIT_S, description=f"seconds, 0 to {MAX_QUEUE_WAIT_S:,}")]
 Delay = Annotated[float, Meta(ge=0, le=MAX_DELAY_S, description=f"seconds, 0 to {MAX_DELAY_S:,}")]
 Permits = Annotated[int, Meta(ge=1, le=1000000, description="an integer from 1 to 1,000,000")]
-Fence = Annotated[int, Meta(ge=1, le=1 << 60, description="the fencing token returned on acquisition")]
+Fence = Annotated[int, Meta(ge=1, lt=1 << 53, description="the fencing token returned on acquisition")]
 
 
 class OwnerRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):

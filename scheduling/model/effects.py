@@ -20,7 +20,7 @@ from quorate.scheduling.model.barrier import (
     Party,
     RetentionMs,
 )
-from quorate.scheduling.model.types import Count, Ms
+from quorate.scheduling.model.types import Count, FencingToken, KvVersion, Ms
 
 CHECKSUM_BYTES = 16
 
@@ -28,7 +28,7 @@ PREVIOUS_VERSIONS_MAX = 100
 COUNTER_MAX = (1 << 53) - 1
 """The largest integer that all JSON parsers represent exactly (RFC 8259, section 6)."""
 
-ExpectedVersion = Count | None
+ExpectedVersion = KvVersion | None
 """The precondition of a conditional write. None accepts any version, and 0 requires that the key does not exist."""
 Checksum = Annotated[bytes, msgspec.Meta(min_length=CHECKSUM_BYTES, max_length=CHECKSUM_BYTES)]
 
@@ -88,7 +88,7 @@ class StagedRelease(msgspec.Struct, frozen=True, array_like=True, forbid_unknown
     """The kind of primitive: `lock`, `semaphore` or `election`."""
     namespace: str
     name: str
-    fence: Count
+    fence: FencingToken
 
 
 class StagedArrival(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="staged_arrival"):
@@ -116,7 +116,7 @@ class SavedCheckpoint(msgspec.Struct, array_like=True, gc=False):
 
     number: Count
     attempt: Count
-    fence: Count
+    fence: FencingToken
     stamp: int
     state: bytes
     checksum: bytes

@@ -18,6 +18,7 @@ from quorate.scheduling.model.options import HandlerCall, OnPartition, TaskOptio
 from quorate.scheduling.model.types import (
     TERMINAL_STATES,
     Count,
+    FencingToken,
     HlcTimestamp,
     Instant,
     Ms,
@@ -170,7 +171,7 @@ class Task(msgspec.Struct, array_like=True, gc=False):
     state: State
     reason: str = ""
     attempt: Count = 0
-    fence: Count = 0
+    fence: FencingToken = 0
     peer: str = ""
     incarnation: Count = 0
     failures: Count = 0
@@ -263,7 +264,7 @@ class Attempt(msgspec.Struct, frozen=True):
     args: bytes
     """The JSON arguments, before their `$result` placeholders are replaced with the results of dependencies."""
     attempt: Count
-    fence: Count
+    fence: FencingToken
     """The fencing token, or 0 if the attempt started in a minority partition."""
     timeout_ms: Ms
     """The time limit of the attempt, or 0 for no limit."""

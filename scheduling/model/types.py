@@ -17,7 +17,12 @@ The upper bound ensures that the sum of a few such values can still be encoded.
 Instant = Annotated[int, msgspec.Meta(ge=0, le=1 << 48)]
 """A point in time in milliseconds. Its upper bound is above that of `Ms`, so that a time plus a duration fits."""
 Count = Annotated[int, msgspec.Meta(ge=0, le=1 << 48)]
-"""A non-negative counter, such as a sequence number, attempt number or fencing token."""
+"""A non-negative counter, such as a sequence number or attempt number."""
+MAX_TOKEN = (1 << 53) - 1
+FencingToken = Annotated[int, msgspec.Meta(ge=0, le=MAX_TOKEN)]
+"""A fencing token. It can be far larger than a `Count` after a recovery, but every JSON parser reads it exactly."""
+KvVersion = FencingToken
+"""The version of a key-value entry, which jumps after a recovery in the same way as fencing tokens."""
 HlcTimestamp = Annotated[int, msgspec.Meta(ge=0, le=1 << 62)]
 """A hybrid logical clock (HLC) timestamp."""
 Priority = Annotated[int, msgspec.Meta(ge=-100, le=100)]

@@ -27,6 +27,8 @@ def open_session(store: Store, command: OpenClientSession) -> Applied:
     session = store.client_sessions.records.get(command.id)
     if session is not None and session.state != "live":
         return reject("session_closing", session=command.id, state=session.state)
+    if session is not None and _predates_recovery(store, session):
+        return reject("session_closing", session=command.id, state="expired")
     if session is None:
         if len(store.client_sessions.records) >= MAX_CLIENT_SESSIONS:
             return reject("too_many_sessions.client", limit=MAX_CLIENT_SESSIONS)
@@ -45,11 +47,16 @@ def keep_alive(store: Store, command: RenewClientSessions) -> Applied:
     missing = []
     for name in command.ids:
         session = store.client_sessions.records.get(name)
-        if session is None or session.state != "live":
+        if session is None or session.state != "live" or _predates_recovery(store, session):
             missing.append(name)
         else:
             _renew(store, session, session.ttl_ms)
     return Done(missing)
+
+
+def _predates_recovery(store: Store, session: ClientSession) -> bool:
+    """Return whether a session must be left to expire. Ending it at once could reassign locks that are in use."""
+    return session.since < store.now.recovered_stamp
 
 
 def _renew(store: Store, session: ClientSession, ttl_ms: int) -> None:

@@ -11,6 +11,7 @@ import msgspec
 from quorate.consensus.fsm.records.sorted_index import SortedIndex
 from quorate.scheduling.model.breaker import BreakerRule, WindowBucket
 from quorate.scheduling.model.task import Count, HlcTimestamp, Instant
+from quorate.scheduling.model.types import FencingToken
 
 BreakerKind = Literal["handler", "peer", "peers"]
 """What a circuit breaker covers: one handler or one peer.
@@ -33,7 +34,7 @@ class Breaker(msgspec.Struct, array_like=True, gc=False):
     """
     slots: list[WindowBucket] = []
     """Buckets of the sliding window."""
-    probe_fences: list[Count] = []
+    probe_fences: list[FencingToken] = []
     """Fencing tokens of the probe attempts that are running."""
     probes_passed: Count = 0
     """Number of successful probes since the breaker became half-open."""

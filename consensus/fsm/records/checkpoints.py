@@ -5,6 +5,7 @@ import msgspec
 from quorate.consensus.fsm.records.sorted_index import SortedIndex
 from quorate.scheduling.model.effects import SavedCheckpoint
 from quorate.scheduling.model.task import Count, Instant, TaskId
+from quorate.scheduling.model.types import FencingToken
 
 
 class TaskCheckpoints(msgspec.Struct, array_like=True, gc=False):
@@ -18,7 +19,7 @@ class TaskCheckpoints(msgspec.Struct, array_like=True, gc=False):
 
     The choice applies only to attempts that start after it was made.
     """
-    chosen_at: Count = 0
+    chosen_at: FencingToken = 0
     """The latest fencing token when an operator chose a checkpoint. Attempts with a higher token started later."""
     final: Count = 0
     """Number of the checkpoint committed with the task's result."""

@@ -11,6 +11,7 @@ import msgspec
 from quorate.consensus.protocol.commands import Applied, Done, PeerDescriptor, Slots
 from quorate.scheduling.model.declaration import Declaration
 from quorate.scheduling.model.task import Count, HlcTimestamp, Instant, Ms, State, Task, TaskId
+from quorate.scheduling.model.types import FencingToken, KvVersion
 from quorate.scheduling.placement.candidate import PeerLoad
 
 
@@ -23,7 +24,7 @@ class StateCounters(msgspec.Struct, array_like=True, gc=False):
     stamp: HlcTimestamp = 0
     seq: Count = 0
     """Number of tasks accepted."""
-    fence: Count = 0
+    fence: FencingToken = 0
     """The most recently issued fencing token."""
     end_seq: Count = 0
     """Number of tasks ended."""
@@ -35,7 +36,7 @@ class StateCounters(msgspec.Struct, array_like=True, gc=False):
     """
     groups: Count = 0
     """Number of groups accepted."""
-    version: Count = 0
+    version: KvVersion = 0
     """The most recently issued key-value version."""
     tickets: Count = 0
     """The last number given to a lock request, barrier generation, barrier arrival or vote."""
@@ -49,6 +50,8 @@ class StateCounters(msgspec.Struct, array_like=True, gc=False):
     """Number of peer failures recorded."""
     level: Count = 1
     """The cluster's feature level, a version number. The log contains no command that needs a higher level."""
+    recovered_stamp: HlcTimestamp = 0
+    """Client sessions opened before this timestamp belong to a cluster that was recovered or restored since."""
 
 
 class PeerSession(msgspec.Struct, array_like=True):

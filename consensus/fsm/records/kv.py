@@ -10,6 +10,7 @@ from sortedcontainers import SortedList
 
 from quorate.consensus.fsm.records.sorted_index import UniqueSortedIndex
 from quorate.scheduling.model.task import Count, HlcTimestamp, Instant
+from quorate.scheduling.model.types import KvVersion
 
 ValueKey = tuple[str, str]
 """The (namespace, key) of an entry."""
@@ -18,7 +19,7 @@ ValueKey = tuple[str, str]
 class PreviousVersion(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """An earlier version of a key-value entry."""
 
-    version: Count
+    version: KvVersion
     stamp: HlcTimestamp
     value: bytes
 
@@ -28,7 +29,7 @@ class KvRecord(msgspec.Struct, array_like=True, gc=False):
     key: str
     value: bytes
     """The value, encoded as JSON."""
-    version: Count
+    version: KvVersion
     stamp: HlcTimestamp
     task: str
     """ID of the task that wrote the entry, or "" if a client wrote it."""

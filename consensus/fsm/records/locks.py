@@ -15,6 +15,7 @@ import msgspec
 
 from quorate.consensus.fsm.records.sorted_index import UniqueSortedIndex
 from quorate.scheduling.model.task import Count, HlcTimestamp, Instant, Ms, Task, attempt_owner_id
+from quorate.scheduling.model.types import FencingToken
 
 MAX_PER_ATTEMPT = 16
 """Maximum number of lock requests and barrier arrivals per attempt.
@@ -54,7 +55,7 @@ class ForcedRelease(msgspec.Struct, frozen=True, array_like=True, gc=False):
     principal: str
     reason: str
     owner: str
-    fence: Count
+    fence: FencingToken
     until_elapsed: Instant
 
 
@@ -106,7 +107,7 @@ class LockTicket(msgspec.Struct, array_like=True, gc=False):
     data: bytes
     principal: str
     since: HlcTimestamp
-    fence: Count = 0
+    fence: FencingToken = 0
     """Fencing token issued when the lock was granted, or 0 while waiting."""
     first: Count = 0
     """ID of the request that created this record.

@@ -3,7 +3,7 @@
 import msgspec
 
 from quorate.scheduling.model.configs import TaskConfig
-from quorate.scheduling.model.task import Count
+from quorate.scheduling.model.types import KvVersion
 
 
 class PutConfig(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="put_config"):
@@ -16,7 +16,7 @@ class PutConfig(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fie
     name: str
     config: TaskConfig
     principal: str = ""
-    expect: Count | None = None
+    expect: KvVersion | None = None
 
 
 class DeleteConfig(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="drop_config"):

@@ -5,7 +5,8 @@ from typing import Annotated
 import msgspec
 
 from quorate.scheduling.model.limits import MAX_LOCK_NAMES, MAX_TTL_MS, MIN_TTL_MS, PrimitiveKind
-from quorate.scheduling.model.task import Count, Ms, Priority
+from quorate.scheduling.model.task import Ms, Priority
+from quorate.scheduling.model.types import FencingToken
 
 DATA_BYTES_MAX = 4_096
 EXCLUSIVE = 0
@@ -94,7 +95,7 @@ class Release(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_field
     name: Name
     lease: LeaseId
     owner: Owner
-    fence: Count
+    fence: FencingToken
     key: Annotated[str, msgspec.Meta(max_length=256)] = ""
 
 
@@ -121,7 +122,7 @@ class Proclaim(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fiel
     name: Name
     lease: LeaseId
     owner: Owner
-    fence: Count
+    fence: FencingToken
     data: Data
 
 
@@ -135,6 +136,6 @@ class ForceRelease(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_
     kind: PrimitiveKind
     namespace: Text
     name: Name
-    fence: Count
+    fence: FencingToken
     reason: Text
     principal: Text

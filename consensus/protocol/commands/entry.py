@@ -29,3 +29,12 @@ class LogEntry(msgspec.Struct, frozen=True, array_like=True):
     stamp: HlcTimestamp
     first_of_term: bool
     ops: list[msgspec.Raw]
+
+
+class RecoveryEntry(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="recovery"):
+    """The log entry with which `quorate recover` or a restore starts a new cluster at the Unix time `wall_ms`.
+
+    It is written to the data directory of a stopped peer. It is not a command, so no peer can propose it.
+    """
+
+    wall_ms: Ms

@@ -4,6 +4,7 @@ import msgspec
 
 from quorate.scheduling.model.effects import Checkpoint, DeleteValue, IncrementValue, PutValue
 from quorate.scheduling.model.task import Count, TaskId
+from quorate.scheduling.model.types import FencingToken
 
 
 class ChangeValue(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="value"):
@@ -17,7 +18,7 @@ class SaveCheckpoint(msgspec.Struct, frozen=True, array_like=True, forbid_unknow
     """Save a checkpoint for a running attempt, given its fencing token. Result: the checkpoint number."""
 
     task: TaskId
-    fence: Count
+    fence: FencingToken
     checkpoint: Checkpoint
 
 
@@ -25,7 +26,7 @@ class RejectCheckpoint(msgspec.Struct, frozen=True, array_like=True, forbid_unkn
     """Mark a checkpoint as unusable. `reason` is "checksum" for corrupt data, or else a validation error message."""
 
     task: TaskId
-    fence: Count
+    fence: FencingToken
     number: Count
     reason: str
 

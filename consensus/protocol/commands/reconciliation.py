@@ -7,7 +7,7 @@ import msgspec
 from quorate.consensus.protocol.commands.tasks import FinishOp
 from quorate.scheduling.model.limits import ConflictResolution
 from quorate.scheduling.model.task import NewTask
-from quorate.scheduling.model.types import Count, HlcTimestamp, Ms, TaskId
+from quorate.scheduling.model.types import Count, FencingToken, HlcTimestamp, Ms, TaskId
 
 RESULTS_MAX = 1_000
 """The maximum number of offline results per command."""
@@ -35,7 +35,7 @@ class OfflineResult(msgspec.Struct, frozen=True, array_like=True, forbid_unknown
     task: TaskId
     new: NewTask | None
     """The task, if it was submitted without a quorum, or None if it was claimed before the network partition."""
-    fence: Count
+    fence: FencingToken
     """The fencing token of the claimed attempt, or 0 if the task started without a quorum."""
     peer: str
     """The peer that ran the task."""

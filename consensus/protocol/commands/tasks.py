@@ -6,6 +6,7 @@ import msgspec
 
 from quorate.scheduling.model.effects import Effect
 from quorate.scheduling.model.task import Count, Ms, NewTask, State, TaskError, TaskId
+from quorate.scheduling.model.types import FencingToken
 from quorate.scheduling.policy.recovery import FailureType, RecoveryAction
 
 MAX_PURGE = 1_000
@@ -69,7 +70,7 @@ class WithdrawClaim(msgspec.Struct, frozen=True, array_like=True, forbid_unknown
     """Undo a delegated claim whose attempt has not started. The task is ready again and the attempt is not counted."""
 
     task: TaskId
-    fence: Count
+    fence: FencingToken
     reason: str
 
 
@@ -147,7 +148,7 @@ class Finish(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields
     """
 
     task: TaskId
-    fence: Count
+    fence: FencingToken
     ops: tuple[FinishOp, ...]
 
 

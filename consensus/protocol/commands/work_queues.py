@@ -3,6 +3,7 @@
 import msgspec
 
 from quorate.scheduling.model.task import Count, TaskId
+from quorate.scheduling.model.types import FencingToken
 
 
 class AddItems(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="add_items"):
@@ -19,5 +20,5 @@ class TakeItem(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fiel
     """
 
     task: TaskId
-    fence: Count
+    fence: FencingToken
     done: Count = 0

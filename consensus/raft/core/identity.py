@@ -12,6 +12,7 @@ from zlib import crc32
 
 import msgspec
 
+from quorate.consensus.protocol.lineage import Lineage
 from quorate.consensus.protocol.members import Role
 from quorate.consensus.protocol.ports import Create, Disk, DiskOp, PeerId, Rename, Sync, Write
 from quorate.consensus.storage.wal_format import Position
@@ -39,6 +40,7 @@ class DiskIdentity(msgspec.Struct, frozen=True, array_like=True):
     """The log index of the configuration from which `role` was taken, or 0 for the bootstrap configuration."""
     flushed: Position
     """A WAL position known to be flushed. It is updated once per segment, to detect truncated or missing segments."""
+    lineage: Lineage = Lineage()
 
 
 RECOVERED, RESTORED = "recovered", "restored"

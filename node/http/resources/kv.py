@@ -33,9 +33,10 @@ from quorate.node.http.route import route
 from quorate.node.http.serialization import encode, format_hlc
 from quorate.node.http.service import HttpService
 from quorate.scheduling.model.effects import PREVIOUS_VERSIONS_MAX, DeleteValue, IncrementValue, PutValue
+from quorate.scheduling.model.types import MAX_TOKEN
 
 MAX_TTL_S: Final = 10 * 365 * 24 * 3600
-_ETAG: Final = re.compile(r'"?([1-9]\d{0,14})"?', re.ASCII)
+_ETAG: Final = re.compile(r'"?([1-9]\d{0,15})"?', re.ASCII)
 _PREFIX: Final = re.compile(r"[A-Za-z0-9_.:-]{0,200}", re.ASCII)
 
 
@@ -141,7 +142,7 @@ def expected_version(request: HttpRequest) -> int | None:
     if match is None:
         return None
     tag = _ETAG.fullmatch(match.strip())
-    if tag is None:
+    if tag is None or int(tag[1]) > MAX_TOKEN:
         raise invalid_field(
             "If-Match",
             f'invalid If-Match header: got {match[:40]!r}, expected a single version as an ETag, such as "7"',

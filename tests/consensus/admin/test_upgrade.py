@@ -34,6 +34,7 @@ class FakeLeader:
         self.members = {peer: RaftMember("", "voter", "") for peer in VOTERS}
         raft = SimpleNamespace(
             leading=True,
+            bootstrap_id="f",
             voters=VOTERS,
             config=SimpleNamespace(members=self.members),
             connected_peers=lambda: self.connected,

@@ -176,11 +176,10 @@ def test_invalid_handshake_is_rejected_with_reason(hello: Hello, reason: str) ->
     assert solo.raft.hello() == before
 
 
-def test_peer_believes_cluster_was_forcibly_recreated_only_if_a_known_voter_reports_it() -> None:
+def test_handshake_from_another_cluster_does_not_cost_its_namesake_the_vote() -> None:
     solo = SoloRaft().bootstrapped()
-    for disk, abandoned_by in (("a new disk of b", ""), (solo.raft.config.voters["b"], "b")):
-        assert solo.raft.on_hello(Hello(1, "lab", "recovered-1", "b", disk, 2, {}, 0)) is not None
-        assert solo.raft.abandoned_by == abandoned_by
+    assert solo.raft.on_hello(Hello(1, "lab", "restored-1", "b", "a disk of a test machine", 2, {}, 0)) is not None
+    assert solo.raft.is_voter("b")
 
 
 def test_restart_counter_increases_and_is_flushed_before_handshake() -> None:

@@ -1,17 +1,12 @@
-"""Deliberate bugs in leadership transfer, draining, backup and disaster recovery."""
-
-from collections.abc import Iterable
+"""Deliberate bugs in leadership transfer, draining and backup."""
 
 from msgspec.structs import replace
 
-from quorate.consensus.admin import restore
 from quorate.consensus.admin.backup import BackupCallback, BackupService
 from quorate.consensus.execution.attempts import AttemptManager
 from quorate.consensus.leader.transfer import ManualTransfers, PendingTransfer, TransferPolicy
 from quorate.consensus.protocol.commands import Done, Outcome
-from quorate.consensus.protocol.members import RaftMember
 from quorate.consensus.protocol.ports import PeerId
-from quorate.consensus.raft.bootstrap import Bootstrap
 from quorate.consensus.raft.compaction import Compaction
 from quorate.consensus.replica.health import LeaderHealth, TimedDisk
 from quorate.consensus.replica.settings import LeadershipSettings
@@ -86,23 +81,3 @@ def back_up_outdated_snapshot(patch: Patcher) -> None:
 
 
 def _nothing() -> None: ...
-
-
-def accept_peers_of_old_cluster(patch: Patcher) -> None:
-    """Accept any peer with the same cluster name, even one from before the cluster was bootstrapped again."""
-    original = Bootstrap._record_status
-
-    def mutated(self: Bootstrap, peer: PeerId, bootstrap_id: str, disk: str, claimed: dict[PeerId, str]) -> str | None:
-        own = self._voters.identity.bootstrap_id
-        return original(self, peer, own if own and bootstrap_id else bootstrap_id, disk, claimed)
-
-    patch.setattr(Bootstrap, "_record_status", mutated)
-
-
-def restore_with_absent_voters(patch: Patcher) -> None:
-    """Make all members voters in a restored cluster, although only one has the data."""
-
-    def all_voters(me: PeerId, disk: str, members: Iterable[PeerId], _known: object) -> dict[PeerId, RaftMember]:
-        return {peer: RaftMember(disk if peer == me else "") for peer in sorted(members)}
-
-    patch.setattr(restore, "_single_voter_members", all_voters)

@@ -22,6 +22,7 @@ from tests.mutation.scenarios import (
     membership,
     placement,
     reconciliation,
+    recovery,
     replication,
     scheduler,
     upgrades,
@@ -53,6 +54,7 @@ SCENARIOS: dict[str, Callable[[], None]] = {
         coordination,
         events,
         admin,
+        recovery,
         reconciliation,
         upgrades,
     )

@@ -1,22 +1,19 @@
-"""Scenarios for leadership transfer, draining, backup and disaster recovery."""
+"""Scenarios for leadership transfer, draining and backup."""
 
 from io import BytesIO
 
 from msgspec.structs import replace
 
 from quorate.consensus.admin.backup import BackupStream, verify_backup
-from quorate.consensus.admin.restore import force_new_cluster, restore_from_backup
 from quorate.consensus.protocol.commands import Command, Pause, Resume
 from quorate.consensus.protocol.ports import PeerId
-from quorate.consensus.raft.core.identity import DiskIdentity, read_identity
 from quorate.consensus.replica.settings import LeadershipSettings
-from quorate.consensus.storage.backup_format import BackupState, InvalidBackupError, read
+from quorate.consensus.storage.backup_format import InvalidBackupError
 from quorate.netsim.scenario.violation import Violation
 from tests.mutation.scenarios.harness import SETUP, ReplyRecorder, ScenarioCluster, require
 
 MIN_TENURE_S = 10.0
 DRAIN_CHECK = "drain"
-OLD_CLUSTER_CHECK = "old_cluster_isolation"
 TRANSFER_CHECK = "automatic_transfer"
 SLOW_S = 0.4
 
@@ -196,76 +193,4 @@ def slow_backup_reader() -> None:
     lost = [task for task in before if task not in found.machine.tasks]
     require(not lost, "complete_backup", f"the backup lacks {len(lost)} acknowledged tasks")
     backup.close()
-    cluster.finish()
-
-
-def permanent_quorum_loss() -> None:
-    """Force a new cluster from the only surviving peer.
-
-    The survivor must keep its data, and must reject former members that return with data from the old cluster.
-    """
-    cluster = ScenarioCluster(138)
-    survivor = cluster.leader()
-    gone, returning = cluster.others(survivor)
-    written = cluster.write(survivor, 20)
-    cluster.run(1.0)
-    for peer in cluster.ids:
-        cluster.world.kill(peer)
-    disk = cluster.host(survivor).disk
-    identity = read_identity(disk, "sim", survivor)
-    assert identity is not None
-    for batch in force_new_cluster(disk, identity, "0" * 32):
-        disk.apply_offline(batch)
-    old_files = dict(cluster.host(returning).disk.files)
-    cluster.world.start(survivor)
-    cluster.run_until(lambda: cluster.has_session(survivor), 10.0, f"{survivor} opens a session in the new cluster")
-    lost = [task for task in written if cluster.find(survivor, task) is None]
-    require(not lost, "survivor_durability", f"{len(lost)} tasks are lost")
-    cluster.world.start(returning)
-    cluster.run(5.0)
-    require(
-        not cluster.has_session(returning),
-        OLD_CLUSTER_CHECK,
-        f"{returning} joined the new cluster with its old disk",
-    )
-    require(
-        old_files.keys() <= cluster.host(returning).disk.files.keys(),
-        OLD_CLUSTER_CHECK,
-        f"the old disk of {returning} changed",
-    )
-    for peer in (returning, gone):
-        cluster.world.kill(peer)
-        cluster.world.wipe(peer)
-        cluster.world.start(peer)
-    cluster.run_until(
-        lambda: all(cluster.peer(survivor).raft.is_voter(peer) for peer in cluster.ids), 30.0, "all peers are voters"
-    )
-    cluster.finish()
-
-
-def new_cluster_from_backup() -> None:
-    """Restore a backup on one peer and let the others join with empty disks. Every task must be present."""
-    cluster = ScenarioCluster(139)
-    leader = cluster.leader()
-    before = cluster.write(leader, 30)
-    backups: list[BackupStream | None] = []
-    cluster.peer(leader).admin.backups.request(cluster.peer(leader).now() + 10.0, backups.append)
-    cluster.world.wake(leader)
-    cluster.run_until(lambda: bool(backups), 11.0, "the backup is ready")
-    assert backups[0] is not None
-    file = b"".join(backups[0].chunks())
-    header = verify_backup(BytesIO(file)).snapshot
-    state = [part.data for part in read(BytesIO(file)) if isinstance(part, BackupState)]
-    for peer in cluster.ids:
-        cluster.world.kill(peer)
-        cluster.world.wipe(peer)
-    first = cluster.ids[0]
-    identity = DiskIdentity("sim", first, "d" * 32, 1 << 47, "", {}, "", 0, 0)
-    for batch in restore_from_backup(header, state, identity, cluster.ids, "0" * 32):
-        cluster.host(first).disk.apply_offline(batch)
-    for peer in cluster.ids:
-        cluster.world.start(peer)
-    cluster.run_until(lambda: all(cluster.has_session(peer) for peer in cluster.ids), 30.0, "every peer has a session")
-    lost = [task for task in before if cluster.find(cluster.ids[1], task) is None]
-    require(not lost, "complete_backup", f"{len(lost)} tasks are missing in the new cluster")
     cluster.finish()

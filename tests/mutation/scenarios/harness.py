@@ -90,14 +90,17 @@ class ScenarioCluster:
         self.replies: list[ReplyRecorder] = []
         self.record = ClientRecord()
         """A record of client requests and the replies to them, kept for the invariant checkers."""
-        self._checkers = InvariantMonitor(world, checkers_for_partial_run(world, self.record))
-        world.watchers.append(self._checkers.step)
+        self._install_checkers()
         detect_busy_loop(world)
         for peer in world.ids:
             world.start(peer)
         self.run_until(
             lambda: all(self.has_session(peer) for peer in world.ids), STARTUP_TIMEOUT_S, "every peer has a session"
         )
+
+    def _install_checkers(self) -> None:
+        self._checkers = InvariantMonitor(self.world, checkers_for_partial_run(self.world, self.record))
+        self.world.watchers.append(self._checkers.step)
 
     # --- queries
 
@@ -211,7 +214,7 @@ class ScenarioCluster:
         return self.world.partition(*side)
 
     def isolate(self, *peers: PeerId) -> list[tuple[PeerId, PeerId]]:
-        """Disconnect each of the peers from all others, and return the links to pass to `World.heal`."""
+        """Disconnect each of the peers from all others, and return the links to pass to `World.unblock_links`."""
         links = [(a, b) for a in self.ids for b in self.ids if a < b and (a in peers or b in peers)]
         self.world.block_links(links)
         return links

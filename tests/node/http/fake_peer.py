@@ -231,6 +231,7 @@ class FakePeer:
 
     id = ME
     cluster = "test"
+    superseded = ""
 
     def __init__(self, *, retained_events: int = 1_000) -> None:
         self.machine = LogHarness().machine

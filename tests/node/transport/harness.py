@@ -4,6 +4,7 @@ import random
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 
+from quorate.consensus.protocol.lineage import Lineage
 from quorate.consensus.protocol.messages import Hello
 from quorate.node.transport import PeerTls, Transport, TransportCallbacks, TransportSettings
 from tests.polling import eventually_async
@@ -17,10 +18,12 @@ class TransportHarness:
         self.hello = Hello(1, "shop", "", peer, f"disk-{peer}", 1, {}, 0)
         self.reject_with: str | None = None
         self.frames: list[tuple[str, bytes]] = []
+        self.lineages: dict[str, Lineage] = {}
         self.events: list[str] = []
         self.callbacks = TransportCallbacks(
             hello=lambda: self.hello,
             on_hello=lambda hello: self.reject_with if hello.peer in ports else f"{hello.peer} is not a member",
+            on_lineage=lambda peer, lineage: self.lineages.update({peer: lineage}),
             on_frames=lambda peer, frames: self.frames.extend((peer, frame) for frame in frames),
             on_connected=lambda peer: self.events.append(f"+{peer}"),
             on_disconnected=lambda peer: self.events.append(f"-{peer}"),

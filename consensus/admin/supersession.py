@@ -1,0 +1,97 @@
+"""Detect that `quorate recover` or a restore has replaced this peer's cluster, and take the peer out of service.
+
+Invariants:
+
+- The fact is on disk before it has any effect. The peer then stays out of service until an operator empties or recovers
+  its data directory.
+- Only a current member is believed, and only about a recovery that a current member performed. A peer that was removed,
+  or that was never a member, cannot stop the cluster with a recovery of its own.
+- A member of another cluster is believed only if it has taken that member's place: it answers at the member's address,
+  or it has the member's data directory. A backup that is restored on a test machine has neither.
+- A recovery is ignored while the peer that performed it is still active in this cluster, because the new cluster is
+  then a copy.
+"""
+
+from collections.abc import Callable
+
+from quorate.consensus.protocol import codec
+from quorate.consensus.protocol.lineage import ClusterRecovery, Lineage
+from quorate.consensus.protocol.members import RaftMember
+from quorate.consensus.protocol.messages import ClusterSuperseded, Hello
+from quorate.consensus.protocol.ports import PeerId
+from quorate.consensus.replica.replica import Replica
+
+NOTIFY_INTERVAL_S = 1.0
+
+
+class SupersessionDetector:
+    """Compares the lineages of other peers with this peer's, and passes the news on to the rest of the old cluster."""
+
+    on_superseded: Callable[[], None]
+    """Called once, to stop all work. `Peer` sets the callback after construction."""
+
+    def __init__(self, replica: Replica) -> None:
+        self._replica = replica
+        self._raft = replica.raft
+        self._notify_at = float("inf")
+
+    def open(self) -> None:
+        """Stay out of service if the data directory records that the cluster was superseded."""
+        if self._raft.lineage.superseded_by is not None:
+            self._stop_serving()
+
+    def check_hello(self, hello: Hello) -> str | None:
+        """Examine the lineage in a handshake. Return the reason to reject the connection, or None."""
+        member = self._member(hello.peer)
+        if member is not None and (member.disk == hello.disk or hello.bootstrap_id == self._raft.bootstrap_id):
+            self.on_lineage(hello.peer, hello.lineage)
+        if self._replica.superseded:
+            return f"{self._replica.settings.me} belongs to a cluster that was superseded"
+        if hello.lineage.superseded_by is not None:
+            return f"{hello.peer} belongs to a cluster that was superseded; empty its data directory"
+        return None
+
+    def on_lineage(self, peer: PeerId, lineage: Lineage) -> None:
+        """Examine the lineage of a peer that is known to hold the place of member `peer`."""
+        own = self._raft.lineage
+        if own.superseded_by is not None or self._member(peer) is None:
+            return
+        recovery = next(filter(self._is_credible, own.successors_in(lineage)), None)
+        if recovery is not None:
+            self._raft.record_supersession(recovery, self._stop_serving)
+
+    def _member(self, peer: PeerId) -> RaftMember | None:
+        """Return a member, unless it has only been invited and may still hold the data of some other cluster."""
+        member = self._raft.config.members.get(peer)
+        return None if member is None or (member.role == "learner" and not member.disk) else member
+
+    def _is_credible(self, recovery: ClusterRecovery) -> bool:
+        raft, member = self._raft, self._member(recovery.peer)
+        if member is None or (recovery.disk and member.disk and recovery.disk != member.disk):
+            return False
+        is_active = raft.leader is not None if recovery.peer == raft.me else raft.is_reachable(recovery.peer)
+        return not is_active
+
+    def _stop_serving(self) -> None:
+        recovery, me = self._raft.lineage.superseded_by, self._replica.settings.me
+        assert recovery is not None
+        command = "quorate recover" if recovery.disk else "quorate snapshot restore"
+        self._replica.supersede(
+            f"this cluster was superseded when `{command}` created a new one on peer {recovery.peer}; use the new "
+            f"cluster, and restart {me} with an empty data directory to let it join"
+        )
+        self._notify_at = float("-inf")
+        self._replica.ticker.request_tick()
+        self.on_superseded()
+
+    def step(self, now: float) -> None:
+        """Notify the peers that are still connected. All others find out in their next handshake."""
+        if now < self._notify_at:
+            return
+        self._notify_at = now + NOTIFY_INTERVAL_S
+        frame = codec.encode_message(ClusterSuperseded(self._raft.lineage))
+        for peer in sorted(self._raft.contacts):
+            self._replica.ports.network.send(peer, frame)
+
+    def wake_at(self) -> float:
+        return self._notify_at

@@ -1,0 +1,42 @@
+"""The first state change of a cluster that was created by `quorate recover` or by a restore.
+
+The old cluster may have issued fencing tokens that the surviving data does not know, and so may any other cluster that
+was created from the same data. The new tokens are therefore derived from the time of the recovery, which all these
+clusters have in common. `docs/operations/recovery.md` explains the margins.
+
+Invariants:
+
+- Fencing tokens and key-value versions continue above those of every cluster that was created earlier and issued fewer
+  than `TOKENS_PER_MS` of them per millisecond. They stay below 2**53.
+- No client session of the old cluster is renewed, because its owner may hold locks that the surviving data lacks.
+"""
+
+from quorate.consensus.fsm.store.store import Store
+from quorate.consensus.protocol.commands.entry import RecoveryEntry
+from quorate.scheduling.model.hlc import wall_ms_of
+
+FIRST_TOKEN = 1 << 48
+"""The lowest token after a recovery. A cluster that was never recovered counts from 1 and does not get this far."""
+TOKENS_PER_MS = 1 << 12
+EPOCH_MS = 1_735_689_600_000
+"""2025-01-01T00:00:00Z."""
+LATEST_MS = 3_786_912_000_000
+"""2090-01-01T00:00:00Z. A recovery at this time still leaves more than 2**48 tokens below 2**53."""
+FALLBACK_JUMP = 1 << 40
+"""The increase if the tokens are ahead of the clock, because a clock was wrong at this or an earlier recovery."""
+
+
+def token_floor(wall_ms: int) -> int:
+    """Return the number above which a cluster that is recovered at the given Unix time issues its tokens."""
+    return FIRST_TOKEN + TOKENS_PER_MS * (min(max(wall_ms, EPOCH_MS), LATEST_MS) - EPOCH_MS)
+
+
+def start_recovered_cluster(store: Store, entry: RecoveryEntry) -> None:
+    now = store.now
+    floor = token_floor(max(entry.wall_ms, wall_ms_of(now.stamp)))
+    now.fence, now.version = _jump(now.fence, floor), _jump(now.version, floor)
+    now.recovered_stamp = now.stamp + 1
+
+
+def _jump(last: int, floor: int) -> int:
+    return floor if floor > last else max(last, min(last + FALLBACK_JUMP, token_floor(LATEST_MS)))

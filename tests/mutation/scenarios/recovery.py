@@ -1,0 +1,231 @@
+"""Scenarios for `quorate recover` and restore, and for the peers of the old cluster that return afterwards."""
+
+from io import BytesIO
+
+from quorate.consensus.admin.backup import BackupStream, verify_backup
+from quorate.consensus.admin.restore import force_new_cluster, restore_from_backup
+from quorate.consensus.protocol.commands import Command, Done, OpenClientSession, RenewClientSessions
+from quorate.consensus.protocol.members import ConfChange
+from quorate.consensus.protocol.ports import PeerId
+from quorate.consensus.raft.core.identity import DiskIdentity, read_identity
+from quorate.consensus.storage.backup_format import BackupState, read
+from quorate.netsim.checkers.raft.recoveries import FencesAcrossRecoveries, SupersededPeersIdle
+from tests.mutation.scenarios.harness import SETUP, ReplyRecorder, ScenarioCluster, require
+
+OLD_CLUSTER_CHECK = "old_cluster_isolation"
+SUPERSEDED_CHECK = "old_cluster_stops"
+HEALTHY_CHECK = "healthy_cluster_continues"
+
+
+class DivergingCluster(ScenarioCluster):
+    """A cluster with only the checkers that hold while its peers have different logs."""
+
+    def _install_checkers(self) -> None:
+        self.world.watchers += [FencesAcrossRecoveries(self.world).step, SupersededPeersIdle().step]
+
+
+def _recover(cluster: ScenarioCluster, peer: PeerId) -> None:
+    """Run `quorate recover` on a stopped peer."""
+    host = cluster.host(peer)
+    identity = read_identity(host.disk, "sim", peer)
+    assert identity is not None
+    for batch in force_new_cluster(host.disk, identity, _nonce(cluster, peer), host.clock.wall_ms()):
+        host.disk.apply_offline(batch)
+
+
+def _save_backup(cluster: ScenarioCluster) -> bytes:
+    leader = cluster.peer(cluster.leader())
+    backups: list[BackupStream | None] = []
+    leader.admin.backups.request(leader.now() + 10.0, backups.append)
+    cluster.world.wake(leader.id)
+    cluster.run_until(lambda: bool(backups), 11.0, "the backup is ready")
+    assert backups[0] is not None
+    return b"".join(backups[0].chunks())
+
+
+def _restore(cluster: ScenarioCluster, peer: PeerId, backup: bytes) -> None:
+    """Restore a backup on a stopped peer with an empty disk."""
+    contents, host, nonce = verify_backup(BytesIO(backup)), cluster.host(peer), _nonce(cluster, peer)
+    state = [part.data for part in read(BytesIO(backup)) if isinstance(part, BackupState)]
+    identity = DiskIdentity("sim", peer, nonce, 1 << 47, "", {}, "", 0, 0, contents.header.lineage)
+    for batch in restore_from_backup(contents.snapshot, state, identity, cluster.ids, nonce, host.clock.wall_ms()):
+        host.disk.apply_offline(batch)
+
+
+def _nonce(cluster: ScenarioCluster, peer: PeerId) -> str:
+    return f"{cluster.world.stream(f'recovery {peer} {cluster.world.now}').getrandbits(128):032x}"
+
+
+def _start_new_cluster(cluster: ScenarioCluster, peer: PeerId, backup: bytes = b"") -> None:
+    """Stop a peer, recover it or restore a backup on it, and start it again."""
+    cluster.world.kill(peer)
+    if backup:
+        cluster.world.wipe(peer)
+        _restore(cluster, peer, backup)
+    else:
+        _recover(cluster, peer)
+    cluster.world.start(peer)
+
+
+def _run_task(cluster: ScenarioCluster, peer: PeerId) -> None:
+    """Run a task to completion, so that the peer's cluster issues a fencing token."""
+    reply = cluster.submit(peer, [cluster.new_task(peer)])
+    cluster.run_until(reply.answered, 15.0, f"{peer} answers a submission")
+    require(reply.done, HEALTHY_CHECK, f"{peer} rejected a task: {reply.outcome}")
+    cluster.run_until(lambda: reply.task not in cluster.peer(peer).machine.tasks, 30.0, "the task ends")
+
+
+def _require_superseded(cluster: ScenarioCluster, *peers: PeerId) -> None:
+    cluster.run(3.0)
+    for peer in peers:
+        reply = cluster.submit(peer, deadline_s=2.0)
+        cluster.run_until(reply.answered, 5.0, f"{peer} answers a submission")
+        reason = getattr(reply.outcome, "reason", "")
+        require(reason == "cluster_superseded", SUPERSEDED_CHECK, f"{peer} answered {reply.outcome}")
+
+
+def _propose(cluster: ScenarioCluster, peer: PeerId, command: Command) -> ReplyRecorder:
+    reply = ReplyRecorder()
+    cluster.peer(peer).propose(command, cluster.peer(peer).now() + 10.0, reply)
+    cluster.world.wake(peer)
+    cluster.run_until(reply.answered, 11.0, "a request is answered")
+    return reply
+
+
+def permanent_quorum_loss() -> None:
+    """Force a new cluster from the only surviving peer.
+
+    The survivor must keep its data, and must reject former members that return with data from the old cluster.
+    """
+    cluster = ScenarioCluster(138)
+    survivor = cluster.leader()
+    gone, returning = cluster.others(survivor)
+    written = cluster.write(survivor, 20)
+    cluster.run(1.0)
+    for peer in cluster.ids:
+        cluster.world.kill(peer)
+    _recover(cluster, survivor)
+    old_files = dict(cluster.host(returning).disk.files)
+    cluster.world.start(survivor)
+    cluster.run_until(lambda: cluster.has_session(survivor), 10.0, f"{survivor} opens a session in the new cluster")
+    lost = [task for task in written if cluster.find(survivor, task) is None]
+    require(not lost, "survivor_durability", f"{len(lost)} tasks are lost")
+    cluster.world.start(returning)
+    cluster.run(5.0)
+    require(
+        not cluster.has_session(returning),
+        OLD_CLUSTER_CHECK,
+        f"{returning} joined the new cluster with its old disk",
+    )
+    require(
+        old_files.keys() <= cluster.host(returning).disk.files.keys(),
+        OLD_CLUSTER_CHECK,
+        f"the old disk of {returning} changed",
+    )
+    for peer in (returning, gone):
+        cluster.world.kill(peer)
+        cluster.world.wipe(peer)
+        cluster.world.start(peer)
+    cluster.run_until(
+        lambda: all(cluster.peer(survivor).raft.is_voter(peer) for peer in cluster.ids), 30.0, "all peers are voters"
+    )
+    cluster.finish()
+
+
+def new_cluster_from_backup() -> None:
+    """Restore a backup on one peer and let the others join with empty disks. Every task must be present."""
+    cluster = ScenarioCluster(139)
+    leader = cluster.leader()
+    before = cluster.write(leader, 30)
+    backup = _save_backup(cluster)
+    for peer in cluster.ids:
+        cluster.world.kill(peer)
+        cluster.world.wipe(peer)
+    _restore(cluster, cluster.ids[0], backup)
+    for peer in cluster.ids:
+        cluster.world.start(peer)
+    cluster.run_until(lambda: all(cluster.has_session(peer) for peer in cluster.ids), 30.0, "every peer has a session")
+    lost = [task for task in before if cluster.find(cluster.ids[1], task) is None]
+    require(not lost, "complete_backup", f"{len(lost)} tasks are missing in the new cluster")
+    cluster.finish()
+
+
+def old_majority_meets_recovered_peer() -> None:
+    """Only one old peer can reach the recovered peer. All must stop, also after a restart in isolation."""
+    cluster = DivergingCluster(140, peers=5)
+    _run_task(cluster, "a")
+    cluster.isolate("a")
+    _start_new_cluster(cluster, "a")
+    _run_task(cluster, "b")
+    _run_task(cluster, "a")
+    cluster.world.kill("e")
+    cluster.world.unblock_links([("a", "b")])
+    _require_superseded(cluster, "b", "c", "d")
+    cluster.world.kill("a")
+    cluster.world.start("e")
+    _require_superseded(cluster, "e")
+    cluster.isolate("c")
+    cluster.world.kill("c")
+    cluster.world.start("c")
+    _require_superseded(cluster, "c")
+    cluster.run(30.0)  # Long enough to enter island mode.
+
+
+def repeated_recoveries_and_restores() -> None:
+    """Create one cluster after another from outdated data. The newest must always win, with the highest tokens."""
+    cluster = DivergingCluster(141)
+    _run_task(cluster, "a")
+    backup = _save_backup(cluster)
+    cluster.world.kill("b")
+    cluster.world.kill("c")
+    for source in (b"", b"", backup, backup):
+        _start_new_cluster(cluster, "a", source)
+        _run_task(cluster, "a")
+    cluster.world.start("c")
+    _require_superseded(cluster, "c")
+    _recover(cluster, "b")
+    cluster.world.start("b")
+    _require_superseded(cluster, "a")
+    _run_task(cluster, "b")
+    _start_new_cluster(cluster, "c")  # An operator can still choose the data of a superseded peer.
+    _require_superseded(cluster, "b")
+    _run_task(cluster, "c")
+
+
+def removed_peer_recovers_its_data() -> None:
+    """A removed peer creates a cluster of its own and stops a stale member. The real cluster must not stop."""
+    cluster = DivergingCluster(142, peers=5)
+    leader = cluster.leader()
+    removed, stale, *_ = cluster.others(leader)
+    cluster.world.kill(stale)
+    cluster.peer(leader).raft.change(ConfChange(removed, None))
+    cluster.world.wake(leader)
+    cluster.run(1.0)
+    require(removed not in cluster.peer(leader).raft.config.members, SETUP, f"{removed} is still a member")
+    links = [link for link in cluster.isolate(stale) if link != tuple(sorted((stale, removed)))]
+    cluster.world.unblock_links([(min(stale, removed), max(stale, removed))])
+    _start_new_cluster(cluster, removed)
+    cluster.world.start(stale)
+    _require_superseded(cluster, stale)
+    cluster.world.unblock_links(links)
+    cluster.run(5.0)
+    cluster.peer(leader).raft.change(ConfChange(removed, "voter"))  # The operator forgets to empty its directory.
+    cluster.world.wake(leader)
+    cluster.run(5.0)
+    for peer in cluster.others(removed, stale):
+        require(not cluster.peer(peer).superseded, HEALTHY_CHECK, f"{peer} believed the removed peer {removed}")
+
+
+def client_session_outlives_recovery() -> None:
+    """A client may hold locks that the survivor never heard of, so its session must not be renewed."""
+    cluster = DivergingCluster(143)
+    old, new = "0" * 26, "1" * 26
+    require(_propose(cluster, "a", OpenClientSession(old, 60_000)).done, SETUP, "the session was not opened")
+    cluster.world.kill("b")
+    cluster.world.kill("c")
+    _start_new_cluster(cluster, "a")
+    require(_propose(cluster, "a", OpenClientSession(new, 60_000)).done, SETUP, "the session was not opened")
+    lost = _propose(cluster, "a", RenewClientSessions((old, new))).outcome
+    require(lost == Done([old]), OLD_CLUSTER_CHECK, f"renewing an old and a new session gave {lost}")
+    reopened = _propose(cluster, "a", OpenClientSession(old, 60_000))
+    require(reopened.rejected, OLD_CLUSTER_CHECK, "a session of the old cluster was reopened")
