@@ -98,6 +98,7 @@ nav:
   - Concepts:
       - concepts/guarantees.md
       - concepts/architecture.md
+      - concepts/raft.md
       - concepts/simulation.md
       - concepts/glossary.md
   - Operations:

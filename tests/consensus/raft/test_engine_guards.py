@@ -1,0 +1,163 @@
+"""Tests that messages reach PySyncObj, and for the guards that `docs/concepts/raft.md` lists."""
+
+import sys
+from types import FrameType
+
+from quorate.consensus.protocol.members import ConfChange
+from quorate.consensus.protocol.messages import (
+    AppendEntries,
+    Hello,
+    PreVote,
+    PreVoteReply,
+    RequestVoteReply,
+)
+from quorate.consensus.raft.core.log import REGULAR
+from tests.consensus.raft.lab import SMALL, LabCluster
+from tests.consensus.raft.solo import SoloRaft
+from tests.consensus.raft.test_leader import make_leader
+
+
+def sent_indexes(solo: SoloRaft, to: str) -> list[int]:
+    return [index for message in solo.all(AppendEntries, to) for _, index, _ in message.entries]
+
+
+def leader_whose_follower_lost_its_disk() -> SoloRaft:
+    """Return a leader whose follower b has reconnected with a disk that the configuration does not name."""
+    solo = make_leader()
+    solo.raft.disconnected("b")
+    assert solo.raft.on_hello(Hello(1, "lab", solo.raft.bootstrap_id, "b", "new disk", 1, {}, 0)) is None
+    solo.raft.connected("b")
+    solo.settle()
+    return solo
+
+
+def test_pysyncobj_sends_and_receives_every_vote_and_append() -> None:
+    received: set[str] = set()
+    senders: set[str] = set()
+
+    def record(frame: FrameType, event: str, _argument: object) -> None:
+        if event != "call":
+            return
+        if frame.f_code.co_qualname == "SyncObj.__onMessageReceived":
+            received.add(frame.f_locals["message"]["type"])
+        elif frame.f_code.co_qualname == "Engine._on_send" and frame.f_back is not None:
+            senders.add(frame.f_back.f_code.co_qualname.removeprefix("SyncObj."))
+
+    world = LabCluster(1).start()
+    previous = sys.getprofile()
+    sys.setprofile(record)
+    try:
+        world.wait_for_leader()
+    finally:
+        sys.setprofile(previous)
+    assert received == {"request_vote", "response_vote", "append_entries", "next_node_idx"}
+    assert senders == {"_onTick", "__onMessageReceived", "__sendAppendEntries", "__sendNextNodeIdx"}
+
+
+def test_append_from_second_leader_in_one_term_is_ignored() -> None:
+    solo = SoloRaft().bootstrapped()
+    solo.append("b", 1, (1, 0), [b"first"])
+    solo.append("c", 1, (2, 1), [b"second"])
+    assert (solo.raft.leader, solo.raft.last_index, solo.raft.counters["two_leaders"]) == ("b", 2, 1)
+
+
+def test_acknowledgement_does_not_make_leader_resend_entries_in_flight() -> None:
+    solo = make_leader()
+    first = solo.raft.last_index + 1
+    for _ in range(3):
+        assert solo.raft.propose(b"x")
+        solo.settle()
+    solo.acknowledge("b", first)
+    solo.settle()
+    assert sent_indexes(solo, "b") == [first, first + 1, first + 2]
+
+
+def test_follower_with_full_window_gets_heartbeats_and_later_every_entry_once() -> None:
+    solo = make_leader()
+    first = solo.raft.last_index + 1
+    for _ in range(SMALL.inflight_messages + 3):
+        assert solo.raft.propose(b"x")
+        solo.settle()
+    solo.now += SMALL.heartbeat_s
+    solo.step()
+    heartbeat = solo.all(AppendEntries, "b")[-1]
+    assert (heartbeat.prev_index, heartbeat.entries) == (first + SMALL.inflight_messages - 1, [])
+    solo.acknowledge("b", heartbeat.prev_index)
+    solo.step()
+    assert sent_indexes(solo, "b") == list(range(first, solo.raft.last_index + 1))
+
+
+def test_entry_larger_than_a_batch_is_sent_whole() -> None:
+    solo = make_leader()
+    entry = b"x" * SMALL.append_bytes * 3
+    assert solo.raft.propose(entry)
+    solo.step()
+    assert [message.entries[0][0] for message in solo.all(AppendEntries, "b")] == [REGULAR + entry]
+
+
+def test_entry_of_earlier_term_commits_only_once_leader_has_flushed_an_entry_of_its_term() -> None:
+    """Until then, only one of three disks has the new term's entry (figure 8 of the Raft paper)."""
+    solo = SoloRaft().bootstrapped()
+    solo.append("b", 1, (1, 0), [b"earlier"])
+    solo.settle()
+    solo.now += 5.0
+    solo.step()
+    term = solo.take(PreVote)[-1].term
+    solo.deliver("c", PreVoteReply(term, granted=True, term=1))
+    solo.settle()
+    solo.deliver("c", RequestVoteReply(term, granted=True))
+    solo.step()
+    solo.acknowledge("c", 3)
+    solo.step()
+    assert (solo.raft.flushed_index, solo.raft.commit_index) == (2, 1)
+    solo.settle()
+    assert solo.raft.commit_index == 3
+
+
+def test_only_voter_does_not_announce_commit_of_unflushed_entry() -> None:
+    solo = SoloRaft(peers=1)
+    assert isinstance(solo.raft.change(ConfChange("b", "nonvoter", "b:1")), int)
+    assert solo.raft.on_hello(Hello(1, "lab", solo.raft.bootstrap_id, "b", "disk of b", 1, {}, 0)) is None
+    solo.raft.connected("b")
+    solo.settle()
+    assert solo.raft.propose(b"x")
+    solo.now += SMALL.heartbeat_s
+    solo.step()
+    assert solo.all(AppendEntries, "b")[-1].commit == solo.raft.flushed_index < solo.raft.last_index
+
+
+def test_acknowledgement_from_voter_with_replaced_disk_does_not_commit() -> None:
+    solo = leader_whose_follower_lost_its_disk()
+    committed = solo.raft.commit_index
+    assert solo.raft.propose(b"x")
+    solo.settle()
+    solo.acknowledge("b", solo.raft.last_index)
+    solo.settle()
+    assert solo.raft.match_index("b") == solo.raft.last_index
+    assert solo.raft.commit_index == committed
+
+
+def test_replies_from_voter_with_replaced_disk_do_not_keep_leader_in_office() -> None:
+    solo = leader_whose_follower_lost_its_disk()
+    until = solo.now + SMALL.election_max_s + SMALL.heartbeat_s
+    while solo.now < until:
+        solo.acknowledge("b", solo.raft.last_index)
+        solo.now += SMALL.heartbeat_s
+        solo.step()
+    assert not solo.raft.leading
+
+
+def test_leader_that_removes_itself_does_not_count_itself_in_check_quorum() -> None:
+    solo = make_leader()
+    solo.now += SMALL.election_max_s * 0.75
+    solo.acknowledge("b", solo.raft.last_index, epoch=epoch_of(solo, "b"))
+    assert isinstance(solo.raft.change(ConfChange("a", None)), int)
+    solo.now += SMALL.election_max_s * 0.5
+    solo.step()
+    assert not solo.raft.leading, "the remaining voters are b and c, and c has not replied in time"
+
+
+def epoch_of(solo: SoloRaft, follower: str) -> int:
+    progress = solo.raft.follower_progress(follower)
+    assert progress is not None
+    return progress.epoch
