@@ -82,9 +82,21 @@ class GroupSubmitter:
             reply(reject_purged_key(group, first.id, first.digest), 0)
 
     def _look_up(
-        self, group: NewGroup, tasks: tuple[NewTask, ...], items: tuple[bytes, ...], deadline: float, reply: Reply
+        self,
+        group: NewGroup,
+        tasks: tuple[NewTask, ...],
+        items: tuple[bytes, ...],
+        deadline: float,
+        reply: Reply,
+        *,
+        is_current: bool = False,
     ) -> None:
         lookup = look_up_submission(self._replica, tasks)
+        if isinstance(lookup, Refused) and not is_current:
+            # This replica may not have applied the submission of a dependency yet.
+            repeat = partial(self._look_up, group, tasks, items, deadline, reply, is_current=True)
+            self._submitter.after_read(deadline, reply, repeat)
+            return
         if isinstance(lookup, Refused):
             reply(lookup, 0)
             return

@@ -13,7 +13,7 @@ import msgspec
 
 from quorate.consensus.execution.attempts import AttemptManager
 from quorate.consensus.protocol.commands import Done, IdempotentCommand, Outcome, Refused, RetryTask, Submit
-from quorate.consensus.replica.lookup import look_up_ended, look_up_submission
+from quorate.consensus.replica.lookup import look_up_ended, look_up_submission, reject_unknown_dependency
 from quorate.consensus.replica.proposer import Reply
 from quorate.consensus.replica.replica import Replica
 from quorate.scheduling.model.task import NewTask, TaskId
@@ -75,7 +75,7 @@ class TaskSubmitter:
         if isinstance(lookup, Refused) or lookup.missing or lookup.duplicates:
             # The rejection may be based on outdated data, such as the idempotency key of a purged task. Catch up with a
             # linearizable read, then repeat the lookup.
-            self._after_read(deadline, reply, lambda: self._submit_looked_up(tasks, deadline, reply))
+            self.after_read(deadline, reply, lambda: self._submit_looked_up(tasks, deadline, reply))
         else:
             self._submit_looked_up(tasks, deadline, reply)
 
@@ -85,8 +85,7 @@ class TaskSubmitter:
             reply(lookup, 0)
             return
         if lookup.missing:
-            detail = f"dependency {lookup.missing} does not exist or is no longer in the history"
-            reply(Refused("unknown_dependency", detail, "after"), 0)
+            reply(reject_unknown_dependency(lookup.missing), 0)
             return
         if not lookup.new_tasks:
             # After a restart, the history can be ahead of the state machine, which starts from a snapshot.
@@ -107,7 +106,7 @@ class TaskSubmitter:
         self._replica.propose(submit, deadline, on_outcome)
         self._attempts.claim_with_submission(lookup.new_tasks)
 
-    def _after_read(self, deadline: float, reply: Reply, proceed: Callable[[], None]) -> None:
+    def after_read(self, deadline: float, reply: Reply, proceed: Callable[[], None]) -> None:
         """Call `proceed` after a linearizable read has brought this replica up to date."""
 
         def on_read(index: int | None) -> None:
@@ -125,7 +124,7 @@ class TaskSubmitter:
 
     def _look_up_and_retry(self, task: TaskId, key: str, deadline: float, reply: Reply) -> None:
         if self._replica.find(task) is None:
-            self._after_read(deadline, reply, lambda: self._retry_looked_up(task, key, deadline, reply))
+            self.after_read(deadline, reply, lambda: self._retry_looked_up(task, key, deadline, reply))
         else:
             self._retry_looked_up(task, key, deadline, reply)
 

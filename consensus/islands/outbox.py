@@ -19,6 +19,7 @@ import msgspec
 from quorate.consensus.intake.tasks import TaskSubmitter
 from quorate.consensus.protocol.commands import Done, Outcome, Refused, Unknown
 from quorate.consensus.protocol.ports import Create, Disk, DiskOp, Remove, Rename, Sync, Write
+from quorate.consensus.replica.lookup import check_dependency_scopes
 from quorate.consensus.replica.proposer import Reply
 from quorate.consensus.replica.replica import Replica
 from quorate.scheduling.model.task import NewTask, TaskId
@@ -81,6 +82,9 @@ class OutboxEntry(msgspec.Struct, array_like=True):
     task_ids: tuple[TaskId, ...] = ()
     """The final task IDs, in submission order."""
     reason: str = ""
+    principal: str = ""
+    namespaces: tuple[str, ...] = ()
+    """The namespaces of the tasks, which determine who may see the entry."""
 
 
 class OutboxHooks(Protocol):
@@ -166,6 +170,10 @@ class Outbox:
         """Store a submission, and reply with its entry number once it is durable."""
         if self._replica.reject_submission_if_unavailable(reply):
             return
+        # A dependency that this replica does not know is checked on delivery.
+        if (rejection := check_dependency_scopes(self._replica, tasks, allow_unknown=True)) is not None:
+            reply(rejection, 0)
+            return
         duplicate = self._find_duplicate(tasks)
         if duplicate is not None:
             self._replica.raft.write_durably([], lambda: reply(Done([str(duplicate)]), 0))
@@ -173,6 +181,7 @@ class Outbox:
         keyed = tuple([task if task.key else msgspec.structs.replace(task, key=f"outbox/{task.id}") for task in tasks])
         ids = tuple([task.id for task in keyed])
         entry = OutboxEntry(self._last + 1, self._replica.ports.clock.wall_ms(), keyed, ids)
+        entry.principal, entry.namespaces = tasks[0].principal, tuple(sorted({task.namespace for task in tasks}))
         data = _encode_entry(entry)
         if len(self._waiting) >= MAX_WAITING or self.size_bytes + len(data) > MAX_BYTES:
             detail = f"the outbox is full ({len(self._waiting):,} requests, {self.size_bytes:,} bytes); retry later"

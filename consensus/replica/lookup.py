@@ -28,7 +28,10 @@ class SubmissionLookup(NamedTuple):
 
 
 def look_up_submission(replica: Replica, tasks: Sequence[NewTask]) -> SubmissionLookup | Refused:
-    """Look up the idempotency keys and dependencies of tasks. Reject a key that was used for a different request."""
+    """Look up the idempotency keys and dependencies of tasks. Reject a key that was used for a different request.
+
+    Every submission with dependencies passes through this function, so it also enforces `NewTask.dependency_scope`.
+    """
     duplicates: dict[TaskId, TaskId] = {}
     for task in tasks:
         first = (_find_by_key(replica, task) or replica.machine.find_duplicate(task)) if task.key else None
@@ -39,9 +42,42 @@ def look_up_submission(replica: Replica, tasks: Sequence[NewTask]) -> Submission
             return Refused("key_reused", detail, "key")
         duplicates[task.id] = first.id
     new_tasks = tuple(_redirect_dependencies(task, duplicates) for task in tasks if task.id not in duplicates)
+    if (rejection := check_dependency_scopes(replica, new_tasks)) is not None:
+        return rejection
     submitted = {task.id for task in new_tasks}
     found, missing = look_up_ended(replica, [d for task in new_tasks for d in task.after if d not in submitted])
     return SubmissionLookup(new_tasks, duplicates, found, missing)
+
+
+def check_dependency_scopes(
+    replica: Replica, tasks: Sequence[NewTask], *, allow_unknown: bool = False
+) -> Refused | None:
+    """Reject tasks that depend on a task outside the namespaces that their submitter may read.
+
+    An unknown dependency is rejected too, because it could exist in any namespace by the time the command is applied.
+    """
+    restricted = [task for task in tasks if task.dependency_scope is not None]
+    if not restricted:
+        return None
+    namespaces = {task.id: task.namespace for task in tasks}
+    for task in restricted:
+        for dependency in task.after:
+            if dependency not in namespaces:
+                found = replica.find(dependency)
+                if found is None and allow_unknown:
+                    continue
+                if found is None:
+                    return reject_unknown_dependency(dependency)
+                namespaces[dependency] = found.namespace
+            if namespaces[dependency] not in (task.dependency_scope or ()):
+                detail = f"permission denied: principal {task.principal!r} may not read the dependency {dependency}"
+                return Refused("forbidden", detail, "after")
+    return None
+
+
+def reject_unknown_dependency(dependency: str) -> Refused:
+    detail = f"dependency {dependency} does not exist or is no longer in the history"
+    return Refused("unknown_dependency", detail, "after")
 
 
 def look_up_ended(replica: Replica, dependencies: Sequence[TaskId]) -> tuple[tuple[FinishedDependency, ...], str]:

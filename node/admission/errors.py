@@ -9,6 +9,7 @@ from typing import Final
 from quorate.api.endpoint import PROBLEM_TYPE_PREFIX
 from quorate.api.types import ProblemInfo
 from quorate.consensus.protocol.commands import Refused, Unknown
+from quorate.node.security.authorization import AccessDeniedError
 
 
 class ProblemError(Exception):
@@ -71,6 +72,10 @@ def too_large(field: str, detail: str) -> ProblemError:
     return ProblemError(413, "too_large", detail, field=field)
 
 
+def forbidden(denial: AccessDeniedError) -> ProblemError:
+    return ProblemError(403, "forbidden", denial.detail, field=denial.field)
+
+
 def no_such_task(task: str) -> ProblemError:
     detail = f"task {task[:64]!r} not found; the ID is wrong or the task has been removed from history"
     return ProblemError(404, "not_found", detail, field="id")
@@ -87,6 +92,7 @@ _REJECTIONS: Final[dict[str, tuple[int, int]]] = {
     "malformed": (400, 0),
     "unknown_handler": (400, 0),
     "unknown_dependency": (400, 0),
+    "forbidden": (403, 0),
     "cycle": (400, 0),
     "unknown_group": (404, 0),
     "unknown_config": (400, 0),

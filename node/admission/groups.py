@@ -17,6 +17,7 @@ from quorate.node.admission.decode import check_depth
 from quorate.node.admission.defaults import apply_config
 from quorate.node.admission.errors import ProblemError, invalid_field, too_large
 from quorate.node.admission.tasks import SubmissionContext, admit_task, build_compensation, build_task
+from quorate.node.security.authorization import Caller
 from quorate.scheduling.model.configs import TaskConfigRecord, attach_config
 from quorate.scheduling.model.group import NewGroup
 from quorate.scheduling.model.options import Constraint
@@ -271,7 +272,7 @@ async def build_group(
         name=request.name,
         key=key.key,
         digest=key.digest,
-        principal=context.principal,
+        principal=context.caller.principal,
         config="" if record is None else record.reference,
         max_parallel=request.max_parallel or 0,
         tolerance_percent=request.failure_tolerance or 0,
@@ -281,27 +282,34 @@ async def build_group(
     return GroupSubmission(new, tasks, encode_items(request.items or ()) if request.mode == "worker_pool" else ())
 
 
-def build_key(request: GroupRequest, key: str) -> GroupKey:
+def build_key(request: GroupRequest, key: str, caller: Caller) -> GroupKey:
     """Pair the idempotency key with a hash of the request, to detect reuse of the key for a different request.
 
     Call this before applying a task config, so that a change to the config does not change the hash.
     """
     contents = msgspec.structs.replace(request, key=None)
-    return GroupKey(key, hashlib.blake2b(_canonical(contents), digest_size=16).digest() if key else b"")
+    digest = hashlib.blake2b(_canonical(contents), digest_size=16).digest() if key else b""
+    return GroupKey(key, caller.bind_digest(digest))
 
 
 def build_child_task(
-    group: TaskId, mode: str, request: TaskRequest, context: SubmissionContext, new_id: Callable[[], TaskId]
+    group: TaskId,
+    mode: str,
+    request: TaskRequest,
+    context: SubmissionContext,
+    siblings: Mapping[str, TaskId],
+    new_id: Callable[[], TaskId],
 ) -> NewTask:
     """Build a task that is submitted by a running task of a group.
 
     The new task joins that group. If the group is a saga, the new task may have a compensation that undoes it.
+    `siblings` has the IDs of the tasks that the same attempt has already submitted.
     """
     if request.compensate is not None and mode != "saga":
         raise invalid_field(
             "compensate", f"only members of a saga can have `compensate`, but this group has mode {mode!r}"
         )
-    task = admit_task(msgspec.structs.replace(request, compensate=None), "", context, {}, new_id)
+    task = admit_task(msgspec.structs.replace(request, compensate=None), "", context, siblings, new_id)
     compensation = build_compensation(request, task.id, context, {"self": task.id})
     options = msgspec.structs.replace(
         task.options or TaskOptions(), group=group, stage="child", compensate=compensation

@@ -27,8 +27,8 @@ from quorate.node.admission.defaults import (
     apply_defaults,
     require_config,
 )
-from quorate.node.admission.errors import ProblemError, invalid_field, too_large
-from quorate.node.security.authorization import UNRESTRICTED, Permissions
+from quorate.node.admission.errors import ProblemError, forbidden, invalid_field, too_large
+from quorate.node.security.authorization import AccessDeniedError, Caller
 from quorate.scheduling.model import hlc
 from quorate.scheduling.model.configs import TaskConfigRecord, attach_config
 from quorate.scheduling.model.islands import (
@@ -122,11 +122,10 @@ _OPTION_BUILDERS: Final[tuple[Callable[[TaskRequest, str, OptionFields], None], 
 class SubmissionContext(msgspec.Struct, frozen=True):
     """The caller's identity and the server settings that apply to all tasks in a request."""
 
-    principal: str
+    caller: Caller
     trace: str
     attempt_timeout_ms: int
     args_bytes: int
-    permissions: Permissions = UNRESTRICTED
     region: str = ""
     """Region of the peer that received the request."""
     configs: Mapping[str, TaskConfigRecord] = {}
@@ -239,12 +238,14 @@ def build_task(
     """Check the caller's permission and build the task with the given ID and idempotency key."""
     if request.config is not None:
         return _build_with_config(request, task, key, context, refs)
-    denial = context.permissions.denial_reason(context.principal, "submit", request.namespace)
-    if denial:
-        raise ProblemError(403, "forbidden", denial, field="namespace")
-    # A duplicate returns the existing task, which another principal may have submitted.
-    if request.unique_key is not None and (denial := context.permissions.denial_reason(context.principal, "read")):
-        raise ProblemError(403, "forbidden", denial, field="unique_key")
+    try:
+        context.caller.check_submission(
+            request.namespace,
+            existing_dependencies=bool(request.after) and any(name not in refs for name in request.after),
+            unique_key=request.unique_key is not None,
+        )
+    except AccessDeniedError as denial:
+        raise forbidden(denial) from None
     after = _resolve_dependencies(request.after, refs) if request.after else ()
     args = _encode_args(request.args, "args", frozenset(request.after), refs, context.args_bytes)
     effective = apply_defaults(request, context.defaults, context.attempt_timeout_ms)
@@ -261,7 +262,7 @@ def build_task(
         queue=effective.queue,
         priority=effective.priority,
         key=key,
-        digest=_compute_digest(request, not_before_ms, deadline_ms) if key else b"",
+        digest=context.caller.bind_digest(_compute_digest(request, not_before_ms, deadline_ms)) if key else b"",
         held=request.held,
         not_before_ms=not_before_ms,
         deadline_ms=deadline_ms,
@@ -270,10 +271,11 @@ def build_task(
         run_after_failure=request.on_dependency_failure == "run",
         retry=effective.retry,
         labels=request.labels or None,
-        principal=context.principal,
+        principal=context.caller.principal,
         trace=context.trace,
         options=_build_options(request, context, island),
         delay_ms=round(request.delay * 1000),
+        dependency_scope=context.caller.dependency_scope if after else None,
     )
 
 
@@ -290,7 +292,7 @@ def _build_with_config(
     if not key:
         return new_task
     digest = _compute_digest(request, new_task.not_before_ms, new_task.deadline_ms)
-    return msgspec.structs.replace(new_task, digest=digest)
+    return msgspec.structs.replace(new_task, digest=context.caller.bind_digest(digest))
 
 
 def _build_island_options(

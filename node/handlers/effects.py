@@ -17,11 +17,12 @@ from typing import Any, ParamSpec, Protocol
 import msgspec
 
 from quorate.api.endpoint import Permission
-from quorate.consensus.protocol.handler_rpc import DefaultsReply, GetDefaults, RpcResponse
+from quorate.consensus.protocol.commands import Acquire
+from quorate.consensus.protocol.handler_rpc import DefaultsReply, GetDefaults, GetValue, RpcRequest, RpcResponse
 from quorate.conversion.plain import require_plain
 from quorate.conversion.requests import normalize_request
 from quorate.errors import QuorateError
-from quorate.node.security.authorization import UNRESTRICTED, Permissions, permissions_for
+from quorate.node.security.authorization import AccessDeniedError, Permissions, identify_task
 from quorate.scheduling.model import ulid
 from quorate.scheduling.model.effects import (
     Checkpoint,
@@ -35,7 +36,7 @@ from quorate.scheduling.model.effects import (
 )
 from quorate.scheduling.model.hooks import Hook, apply_submit_middleware
 from quorate.scheduling.model.islands import IslandRule
-from quorate.scheduling.model.task import Attempt, NewTask, Retry, TaskId
+from quorate.scheduling.model.task import Attempt, NewTask, Retry, TaskId, unique_key_of
 from quorate.scheduling.model.types import MAX_TOKEN
 
 P = ParamSpec("P")
@@ -51,6 +52,8 @@ KEY_PATTERN = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.:-]{0,199}", re.ASCII)
 KEY_DESCRIPTION = "1 to 200 letters, digits, `_`, `.`, `:` and `-`, beginning with a letter, digit or `_`"
 IDENTIFIER_PATTERN = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}", re.ASCII)
 IDENTIFIER_DESCRIPTION = "1 to 63 letters, digits, `.`, `_` and `-`, beginning with a letter or digit"
+_FOREIGN_MEMBER = "a task in another namespace cannot join the group of the submitting task; use `submit_detached`"
+
 NO_DEFAULTS = DefaultsReply(None, None, None)
 """Empty task defaults, used when a handler submits a task and its peer does not answer the request for defaults.
 
@@ -146,9 +149,8 @@ class EffectBuffer:
         self._call_peer = call_peer
         self._middleware = middleware
         self._defaults_cache: dict[GetDefaults, DefaultsReply] = {}
-        self._permissions = (
-            permissions_for(settings.principals, attempt.principal) if settings.principals else UNRESTRICTED
-        )
+        self._caller = identify_task(settings.principals, attempt.principal, attempt.namespace)
+        self._task_ids: dict[str, TaskId] = {}
         self._size_bytes = 0
         self._events = 0
         # A failure handler commits its tasks, but a manual retry can run the task again, so each needs its own IDs.
@@ -183,6 +185,7 @@ class EffectBuffer:
         task = self._build_task(_encode_request(request, self._attempt.namespace), group)
         self._reserve_bytes("tasks", len(msgspec.msgpack.encode(task)))
         self.tasks.append(task)
+        self._task_ids[task.id] = task.id
         return task.id
 
     def put(self, namespace: str, key: str, value: Any, expect: int | None) -> None:
@@ -225,9 +228,10 @@ class EffectBuffer:
         self._stage(arrival, "barriers", len(arrival.name))
 
     def check_permission(self, permission: Permission, namespace: str) -> None:
-        denial = self._permissions.denial_reason(self._attempt.principal, permission, namespace)
-        if denial:
-            raise InvalidEffectError("namespace", denial)
+        try:
+            self._caller.check_namespace(permission, namespace)
+        except AccessDeniedError as denial:
+            raise InvalidEffectError(denial.field, denial.detail) from None
 
     def _stage(self, effect: Effect, field: str, size: int) -> None:
         self._check_count(field)
@@ -272,11 +276,10 @@ class EffectBuffer:
                 GetDefaults(request.handler, request.namespace, request.config or group_config)
             )
             submitter = SubmissionContext(
-                attempt.principal,
+                self._caller,
                 attempt.trace,
                 settings.attempt_timeout_ms,
                 settings.args_max_bytes,
-                self._permissions,
                 configs={} if defaults.configured is None else {defaults.configured.name: defaults.configured},
                 defaults=TaskDefaults(
                     lambda _: defaults.declared, lambda _: defaults.retry, settings.retry, settings.queues
@@ -291,11 +294,13 @@ class EffectBuffer:
                     ),
                 )
             if not group:
-                return admit_task(request, "", submitter, {}, self._next_id)
+                return admit_task(request, "", submitter, self._task_ids, self._next_id)
+            if request.namespace != attempt.namespace:
+                raise InvalidEffectError("namespace", _FOREIGN_MEMBER)
             if request.config is None and defaults.configured is not None and defaults.configured.config.active:
                 # Do not pin the config version: a concurrent update must not invalidate the result.
                 request = apply_config(request, defaults.configured)
-            return build_child_task(TaskId(group), attempt.mode, request, submitter, self._next_id)
+            return build_child_task(TaskId(group), attempt.mode, request, submitter, self._task_ids, self._next_id)
         except ProblemError as problem:
             raise InvalidEffectError(problem.field, problem.detail) from None
 
@@ -357,7 +362,8 @@ def verify_child_effects(
 
     The parent repeats this check because user code in the child could have bypassed it.
     """
-    buffer = EffectBuffer(attempt, settings, lambda _: NO_DEFAULTS)
+    caller = identify_task(settings.principals, attempt.principal, attempt.namespace)
+    staged = {task.id for task in tasks}
     try:
         for task in tasks:
             if task.principal != attempt.principal:
@@ -376,10 +382,29 @@ def verify_child_effects(
                         f"{task.options.group!r}, expected {attempt.group!r} or none"
                     ),
                 )
-            buffer.check_permission("submit", task.namespace)
+            if task.options is not None and task.options.group and task.namespace != attempt.namespace:
+                raise InvalidEffectError("namespace", _FOREIGN_MEMBER)
+            caller.check_submission(
+                task.namespace,
+                existing_dependencies=not staged.issuperset(task.after),
+                unique_key=unique_key_of(task) is not None,
+            )
+            if task.after and task.dependency_scope != caller.dependency_scope:
+                raise InvalidEffectError("after", "a task submitted by a handler must keep its principal's namespaces")
         for effect in effects:
             if isinstance(effect, PutValue | DeleteValue | StagedArrival):
-                buffer.check_permission("submit", effect.namespace)
-    except InvalidEffectError as error:
+                caller.check_namespace("submit", effect.namespace)
+    except (InvalidEffectError, AccessDeniedError) as error:
         return str(error)
+    return ""
+
+
+def verify_child_request(attempt: Attempt, settings: StagingSettings, request: RpcRequest) -> str:
+    """Check that a worker's request to its peer is permitted. Return an error message, or ""."""
+    if isinstance(request, GetValue | Acquire):
+        caller = identify_task(settings.principals, attempt.principal, attempt.namespace)
+        try:
+            caller.check_namespace("read" if isinstance(request, GetValue) else "submit", request.namespace)
+        except AccessDeniedError as denial:
+            return denial.detail
     return ""

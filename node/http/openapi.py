@@ -11,7 +11,7 @@ from aiohttp import web
 
 from quorate.api import cluster as api
 from quorate.api import join_tokens
-from quorate.api.endpoint import JSON, NDJSON, SSE, Endpoint, ResponseVariant, RetrySafety
+from quorate.api.endpoint import ANY_PERMISSION, JSON, NDJSON, SSE, Endpoint, ResponseVariant, RetrySafety
 from quorate.api.events import GapInfo
 from quorate.api.outbox import OutboxEntryInfo
 from quorate.api.pauses import PauseScope
@@ -392,8 +392,8 @@ def _parameters(endpoint: Endpoint[Any]) -> Iterator[dict[str, Any]]:
 def _describe_access(endpoint: Endpoint[Any]) -> str:
     if endpoint.public:
         return "Requires no authentication" + (", unless `verbose` is set." if "verbose" in endpoint.query else ".")
-    if endpoint.permission is None:
-        return "Available to every authenticated principal."
+    if endpoint.permission == ANY_PERMISSION:
+        return "Available to every principal, whatever its permissions."
     scope = "" if endpoint.namespaced else " for all namespaces"
     return f"Requires the `{endpoint.permission}` permission{scope}."
 

@@ -4,20 +4,21 @@ import asyncio
 import math
 import re
 from collections.abc import Mapping, Sequence
-from typing import Final, NamedTuple, cast
+from typing import Any, Final, cast
 from urllib.parse import parse_qsl, unquote_to_bytes
 
 import msgspec
 from aiohttp import web
 from aiohttp.web_request import BaseRequest
 
-from quorate.api.endpoint import Permission
+from quorate.api.endpoint import ANY_PERMISSION, Endpoint, Permission
 from quorate.api.types import MAX_WAIT_S, PATTERN_END, Identifier
 from quorate.consensus.protocol.commands import Command, IdempotentCommand
+from quorate.consensus.protocol.commands.idempotency import scope_key
 from quorate.node.admission.errors import ProblemError, invalid_field, too_large
 from quorate.node.http.connection import HttpConnection
 from quorate.node.http.settings import HttpSettings
-from quorate.node.security.authorization import Permissions
+from quorate.node.security.authorization import AccessDeniedError, Caller
 from quorate.scheduling.model.task import TaskId
 
 MIN_TIMEOUT_S: Final = 0.01
@@ -30,19 +31,14 @@ _TRACE: Final = re.compile(r"^(?!ff)[0-9a-f]{2}-(?!0{32})[0-9a-f]{32}-(?!0{16})[
 _WAIT: Final = re.compile(r'^wait\s*=\s*"?([^";]*)"?\s*(?:;.*)?$', re.IGNORECASE)
 
 
-class Caller(NamedTuple):
-    """An authenticated principal, its permissions, and the permission that the endpoint requires."""
-
-    principal: str
-    permissions: Permissions
-    permission: Permission
-
-
 class HttpRequest:
     """An authenticated request. Its parsing methods raise `ProblemError` on invalid input.
 
+    The `authorize` methods raise `AccessDeniedError`, to which the server responds with 403.
+
     Attributes:
         raw: The underlying aiohttp request.
+        caller: The principal and its permissions.
         path_param: The decoded ID or name in the path. Empty if the path has no parameter.
         raw_path_param: The same parameter, still percent-encoded.
         query: The query parameters, validated against the endpoint's declaration.
@@ -51,29 +47,34 @@ class HttpRequest:
 
     __slots__ = (
         "_limits",
+        "_permission",
         "_query_string",
         "_settings",
         "_started",
         "applied_preference",
+        "caller",
         "connection",
         "path_param",
-        "permission",
-        "permissions",
-        "principal",
         "query",
         "raw",
         "raw_path_param",
     )
 
     def __init__(
-        self, raw: BaseRequest, raw_path_param: str, query: str, caller: Caller, settings: HttpSettings, now: float
+        self,
+        raw: BaseRequest,
+        endpoint: Endpoint[Any],
+        raw_path_param: str,
+        query: str,
+        caller: Caller,
+        settings: HttpSettings,
+        now: float,
     ) -> None:
         self.raw = raw
         self.raw_path_param = raw_path_param
         self.path_param = _percent_decode(raw_path_param)
-        self.principal = caller.principal
-        self.permissions = caller.permissions
-        self.permission = caller.permission
+        self.caller = caller
+        self._permission = endpoint.permission
         self.connection = cast(HttpConnection, raw.protocol)
         self.applied_preference = ""
         self.query: dict[str, str] = {}
@@ -86,20 +87,22 @@ class HttpRequest:
     def task_id(self) -> TaskId:
         return TaskId(self.path_param)
 
+    @property
+    def principal(self) -> str:
+        return self.caller.principal
+
     def authorize(self, namespace: str | None, field: str = "namespace") -> None:
-        """Raise `ProblemError` (403) unless the caller has permission in `namespace`. None means all namespaces."""
-        if not self.permissions.is_namespace_scoped:
-            return
-        if namespace is None:
-            allowed = ", ".join(sorted(self.permissions.namespaces or ())) or "none"
-            detail = (
-                f"principal {self.principal!r} must specify a namespace; it has the {self.permission} "
-                f"permission in: {allowed}"
-            )
-            raise ProblemError(403, "forbidden", detail, field=field)
-        denial = self.permissions.denial_reason(self.principal, self.permission, namespace)
-        if denial:
-            raise ProblemError(403, "forbidden", denial, field=field)
+        """Require the endpoint's permission in a namespace that the request names. None means all namespaces."""
+        self.caller.check_namespace(self._required_permission(), namespace, field)
+
+    def authorize_object(self, namespace: str, field: str = "id") -> None:
+        """Require the endpoint's permission in the namespace of an object that the request identifies by its ID."""
+        self.caller.check_object(self._required_permission(), namespace, field)
+
+    def _required_permission(self) -> Permission:
+        if self._permission is None or self._permission == ANY_PERMISSION:
+            raise AccessDeniedError("principal", "this operation gives no access to any namespace")
+        return self._permission
 
     def parse_query(self, allowed: Sequence[str]) -> dict[str, str]:
         """Parse the query string, rejecting unknown, duplicate and non-UTF-8 parameters."""
@@ -145,6 +148,13 @@ class HttpRequest:
                 self.applied_preference = f"wait={found[1].strip()}"
                 return wait_s
         return 0.0
+
+    def result_wait_s(self) -> float:
+        """Return how long a submission should wait for its outcome, which the caller must be allowed to read."""
+        wait_s = self.preferred_wait_s()
+        if wait_s:
+            self.caller.check_permission("read", "Prefer")
+        return wait_s
 
     def clamp_wait_s(self, wait_s: float) -> float:
         """Shorten `wait_s` so that the wait ends within the `Quorate-Timeout` of the request, if it has one."""
@@ -358,4 +368,4 @@ def make_idempotent(request: HttpRequest, command: Command) -> Command:
 def scoped_idempotency_key(request: HttpRequest) -> str:
     """Return the idempotency key prefixed with the principal, or an empty string if the request has none."""
     key = request.idempotency_key()
-    return f"{request.principal}/{key}" if key else ""
+    return scope_key(request.principal, key) if key else ""

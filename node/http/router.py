@@ -71,11 +71,13 @@ HANDLER_MODULES: Final = (
 
 
 class Router:
-    """Looks up routes by exact path first, then by path template."""
+    """Looks up routes by exact path first, then by path template. An endpoint without an access rule is an error."""
 
     def __init__(self) -> None:
         self._by_path: dict[str, dict[str, Route]] = {}
         for route in ROUTES:
+            if (route.endpoint.permission is None) != route.endpoint.public:
+                raise ValueError(f"endpoint {route.endpoint.name!r} must either declare a permission or be public")
             self._by_path.setdefault(route.endpoint.path, {})[route.endpoint.method] = route
         self._templates = {
             tuple("" if part.startswith("{") else part for part in path.split("/")): path

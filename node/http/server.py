@@ -11,6 +11,7 @@ import asyncio
 import ssl
 from collections.abc import Callable, Mapping
 from typing import Any, Final, cast
+from urllib.parse import unquote
 
 import structlog
 from aiohttp import web
@@ -22,7 +23,7 @@ from quorate.api.endpoint import Endpoint
 from quorate.consensus.peer import Peer
 from quorate.consensus.protocol.commands import Refused
 from quorate.consensus.status import ReadinessCheck
-from quorate.node.admission.errors import ProblemError, problem_from_outcome
+from quorate.node.admission.errors import ProblemError, forbidden, problem_from_outcome
 from quorate.node.http import audit
 from quorate.node.http.authentication import ANONYMOUS, Authenticator
 from quorate.node.http.cluster.metrics import PeerCollector, RequestMetrics
@@ -32,13 +33,13 @@ from quorate.node.http.connection_limits import ConnectionLimiter, ConnectionSlo
 from quorate.node.http.gateway import GroupWaiters, PeerGateway, ShutdownSignal, WaiterPool
 from quorate.node.http.listener import HttpListener
 from quorate.node.http.ports import CertificatePrincipal, HistoryList, Wake
-from quorate.node.http.request import Caller, HttpRequest
+from quorate.node.http.request import HttpRequest
 from quorate.node.http.response import ResponseBuilder
 from quorate.node.http.route import Route
 from quorate.node.http.router import Router
 from quorate.node.http.service import HttpService
 from quorate.node.http.settings import HttpSettings
-from quorate.node.security.authorization import UNRESTRICTED, permissions_for
+from quorate.node.security.authorization import UNLISTED, AccessDeniedError, Caller, identify
 
 SWEEP_INTERVAL_S: Final = 0.25
 MIN_SHUTDOWN_TIMEOUT_S: Final = 0.01
@@ -47,6 +48,9 @@ UNMATCHED_OPERATION: Final = "other"
 """Metric label for requests that match no endpoint."""
 DIAGNOSTIC_OPERATIONS: Final = frozenset(endpoint.name for endpoint in (LIVEZ, READYZ, METRICS, OPENAPI))
 """The only operations that a peer serves after its cluster was superseded."""
+
+_UNAUTHENTICATED: Final = Caller(ANONYMOUS, UNLISTED)
+"""The caller of a public endpoint, which has no permissions."""
 
 log = structlog.get_logger(__name__)
 
@@ -198,10 +202,10 @@ class HttpServer:
     ) -> web.StreamResponse:
         connection = cast(HttpConnection, raw.protocol)
         self._authenticator.check_origin(raw.headers)
-        principal = ANONYMOUS
-        if not route.endpoint.public or "verbose" in query:
-            principal = self._authenticator.authenticate(raw.headers, connection)
-        caller = self._authorize(route.endpoint, principal)
+        caller = _UNAUTHENTICATED
+        if not route.endpoint.public or "verbose" in unquote(query):
+            caller = self._authorize(route.endpoint, self._authenticator.authenticate(raw.headers, connection))
+        principal = caller.principal
         if self._service.peer.superseded and route.endpoint.name not in DIAGNOSTIC_OPERATIONS:
             raise problem_from_outcome(Refused("cluster_superseded", self._service.peer.superseded))
         if self._in_flight >= self._settings.limits.requests:
@@ -213,7 +217,8 @@ class HttpServer:
             )
         if principal != ANONYMOUS or not raw.can_read_body:
             connection.mark_established()
-        request, status = HttpRequest(raw, path_param, query, caller, self._settings, now), INTERNAL_ERROR.status
+        request = HttpRequest(raw, route.endpoint, path_param, query, caller, self._settings, now)
+        status = INTERNAL_ERROR.status
         self._in_flight += 1
         try:
             request.query = request.parse_query(route.endpoint.query)
@@ -223,26 +228,22 @@ class HttpServer:
         except ProblemError as problem:
             status = problem.status
             raise
+        except AccessDeniedError as denial:
+            status = 403
+            raise forbidden(denial) from None
         finally:
             self._in_flight -= 1
             audit.record(route.endpoint, principal, request.path_param, status)
 
     def _authorize(self, endpoint: Endpoint[Any], principal: str) -> Caller:
         """Look up the principal's permissions. Raise `ProblemError` (403) if they do not cover the endpoint."""
-        principals = self._settings.principals
-        if not principals or endpoint.permission is None:
-            return Caller(principal, UNRESTRICTED, "read")
-        permissions = permissions_for(principals, principal)
-        denial = permissions.denial_reason(principal, endpoint.permission)
-        if not denial and permissions.is_namespace_scoped and not endpoint.namespaced:
-            denial = (
-                f"permission denied: principal {principal!r} is restricted to specific namespaces, but this "
-                "operation is cluster-wide"
-            )
-        if denial:
+        caller = identify(self._settings.principals, principal)
+        try:
+            caller.check_endpoint(endpoint)
+        except AccessDeniedError as denial:
             audit.record(endpoint, principal, "", 403)
-            raise ProblemError(403, "forbidden", denial, field="principal")
-        return Caller(principal, permissions, endpoint.permission)
+            raise forbidden(denial) from None
+        return caller
 
 
 INTERNAL_ERROR: Final = ProblemError(

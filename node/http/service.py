@@ -58,11 +58,13 @@ class HttpService:
         record = self.peer.machine.namespaces.get(name)
         return msgspec.msgpack.decode(record.retry, type=Retry) if record is not None and record.retry else None
 
-    def require_task(self, task: TaskId) -> Task:
-        """Return a live or finished task, or raise `ProblemError` (404)."""
+    def require_task(self, request: HttpRequest, task: TaskId | None = None) -> Task:
+        """Return the task in the request's path, or `task`, if the caller may access it. Raise 404 if it is unknown."""
+        task = task or request.task_id
         found = self.peer.find(task)
         if found is None:
             raise no_such_task(task)
+        request.authorize_object(found.namespace)
         return found
 
     def require_member(self, peer_id: str, field: str) -> str:
@@ -89,12 +91,12 @@ class HttpService:
         finally:
             self.ndjson_streams -= 1
 
-    def encode_task(self, task: Task) -> bytes:
-        return encode(render_task(task, self.peer.machine))
+    def encode_task(self, task: Task, request: HttpRequest) -> bytes:
+        return encode(render_task(task, self.peer.machine, request.caller))
 
     def task_response(
         self, task: Task, request: HttpRequest, index: int, *, status: int = 200, headers: dict[str, str] | None = None
     ) -> web.Response:
         if request.applied_preference:
             headers = {**(headers or {}), "Preference-Applied": request.applied_preference}
-        return self.responses.json(self.encode_task(task), status=status, index=index, headers=headers)
+        return self.responses.json(self.encode_task(task, request), status=status, index=index, headers=headers)

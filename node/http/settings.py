@@ -71,7 +71,7 @@ class HttpSettings(msgspec.Struct, frozen=True, kw_only=True):
     tokens: Mapping[str, str] = {}
     """Principal names, keyed by the lowercase hex SHA-256 of their bearer token."""
     principals: Mapping[str, Permissions] = {}
-    """Permissions of restricted principals, by name."""
+    """Permissions by principal. If there are no entries, every authenticated caller has full access."""
     region: str = ""
     """Region of this peer."""
     placement: PlacementPolicy = PlacementPolicy()

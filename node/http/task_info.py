@@ -21,6 +21,7 @@ from quorate.api.tasks import (
 from quorate.consensus.fsm import StateMachine
 from quorate.consensus.protocol.rejections import expand_message
 from quorate.node.http.serialization import NULL, OMITTED, format_hlc, format_optional_hlc, format_optional_time
+from quorate.node.security.authorization import Caller
 from quorate.scheduling.model.group import user_key
 from quorate.scheduling.model.lifecycle import EVENT_DESCRIPTIONS
 from quorate.scheduling.model.options import IslandOptions, RecoveryPlan, TaskOptions, Throttle
@@ -62,7 +63,10 @@ def _render_plan(plan: RecoveryPlan) -> RecoveryPlanInfo:
     )
 
 
-def render_task(task: Task, machine: StateMachine) -> TaskInfo:
+def render_task(task: Task, machine: StateMachine, caller: Caller) -> TaskInfo:
+    """Render a task. A caller that may change it but not read it gets only its identity and progress."""
+    if not caller.allows("read", task.namespace):
+        task = _redact(task, is_own=task.principal == caller.principal)
     info = TaskInfo(
         task.id,
         task.state,
@@ -103,6 +107,12 @@ def render_task(task: Task, machine: StateMachine) -> TaskInfo:
     if task.runtime is not None and task.runtime.version:
         info.version = task.runtime.version
     return info
+
+
+def _redact(task: Task, *, is_own: bool) -> Task:
+    """Remove what the handlers produced and, unless the caller submitted the task, what the submitter supplied."""
+    task = msgspec.structs.replace(task, result=None, error=None, reason="", runtime=None)
+    return task if is_own else msgspec.structs.replace(task, args=b"null", key="", labels=None, options=None)
 
 
 def _add_failure_handler(info: TaskInfo, task: Task) -> None:

@@ -18,7 +18,7 @@ import structlog
 from quorate.consensus.protocol.commands import Acquire, Refused, Release, Unknown, Withdraw
 from quorate.consensus.protocol.handler_rpc import AwaitGrant, GetDefaults, GetValue, RpcRequest, RpcResponse
 from quorate.consensus.protocol.ports import ISOLATED_TASK
-from quorate.node.handlers.effects import verify_child_effects
+from quorate.node.handlers.effects import verify_child_effects, verify_child_request
 from quorate.node.handlers.registry import HandlerManifest, HandlerRegistry, HandlerSources, HandlerTraits
 from quorate.node.workers.estimates import MAX_PREFETCH, HandlerEstimate, prefetch_count
 from quorate.node.workers.ipc import (
@@ -335,6 +335,8 @@ class WorkerPool:
         job = self._jobs.get((message.task, message.fence))
         if job is None or job.worker is not worker:
             reply(Refused("stale_fence", "the handler's context can no longer be used, because this attempt has ended"))
+        elif denial := verify_child_request(job.attempt, self.settings.staging, message.request):
+            reply(Refused("forbidden", denial, "namespace"))
         else:
             self.request_listener(_bind_to_attempt(job.attempt, message.request), reply)
 

@@ -6,7 +6,7 @@ from typing import Annotated, Final, Literal
 import msgspec
 from msgspec import Meta
 
-from quorate.api.endpoint import Endpoint, ResponseVariant, RetrySafety
+from quorate.api.endpoint import ANY_PERMISSION, Endpoint, ResponseVariant, RetrySafety
 from quorate.api.types import PATTERN_END, Reason
 from quorate.scheduling.model.task import State
 
@@ -137,10 +137,10 @@ class ClusterInfo(msgspec.Struct):
         incarnation: Restart counter of the responding peer.
         disk_id: ID of this peer's data directory.
         state_hash: Hash of the replicated state, used to detect divergence.
-        live_tasks: Number of unfinished tasks.
+        live_tasks: Number of unfinished tasks in the caller's namespaces.
         accepted: Number of tasks accepted since the cluster was created.
         ended: Number of task completions since the cluster was created. A manually retried task counts again.
-        tasks: Number of unfinished tasks in each state.
+        tasks: Number of unfinished tasks in each state. Empty if the caller is restricted to some namespaces.
         ready: Whether this peer passes its consensus readiness checks. `/readyz` also checks the host.
         island: Peers on this peer's side of a network partition. Empty while it has a quorum.
         level: Feature level of the cluster.
@@ -273,7 +273,7 @@ PEERS: Final = Endpoint(
     "peers",
     "List the HTTP addresses of the members",
     PeerListInfo,
-    permission=None,
+    permission=ANY_PERMISSION,
     retry=RetrySafety.READ_ONLY,
     headers=(),
 )
@@ -283,7 +283,7 @@ ADD_MEMBER: Final = Endpoint(
     "peer_add",
     "Add a peer, or change its role or address",
     MemberChangeInfo,
-    permission="operate",
+    permission="admin",
     retry=RetrySafety.IDEMPOTENT,
     requests=(MemberRequest,),
     body_required=True,
@@ -294,7 +294,7 @@ REMOVE_MEMBER: Final = Endpoint(
     "peer_remove",
     "Remove a peer",
     MemberChangeInfo,
-    permission="operate",
+    permission="admin",
     retry=RetrySafety.NOT_IDEMPOTENT,
 )
 TRANSFER_LEADERSHIP: Final = Endpoint(
@@ -303,7 +303,7 @@ TRANSFER_LEADERSHIP: Final = Endpoint(
     "leader_transfer",
     "Transfer leadership to another peer",
     LeaderInfo,
-    permission="operate",
+    permission="admin",
     retry=RetrySafety.NOT_IDEMPOTENT,
     requests=(LeaderTransferRequest,),
 )
@@ -313,7 +313,7 @@ RAISE_LEVEL: Final = Endpoint(
     "level_raise",
     "Enable new features by raising the feature level; peers cannot be downgraded below it",
     FeatureLevelInfo,
-    permission="operate",
+    permission="admin",
     retry=RetrySafety.IDEMPOTENT,
     requests=(FeatureLevelRequest,),
 )
@@ -323,7 +323,7 @@ DRAIN: Final = Endpoint(
     "peer_drain",
     "Drain a peer: move its tasks and leadership to other peers, and give it no new tasks",
     DrainInfo,
-    permission="operate",
+    permission="admin",
     retry=RetrySafety.IDEMPOTENT,
     requests=(DrainRequest,),
 )

@@ -18,8 +18,11 @@ TIMEOUT_HEADERS: Final = ("Quorate-Timeout",)
 WAIT_HEADERS: Final = (*TIMEOUT_HEADERS, "Prefer")
 
 Permission = Literal["submit", "read", "operate", "admin"]
-"""`submit` creates tasks and writes keys, `read` inspects state, `operate` changes existing tasks, resources and
-cluster members, and `admin` manages namespaces, join tokens and backups."""
+"""`submit` creates tasks and writes keys, `read` inspects state, `operate` changes existing tasks and resources, and
+`admin` manages membership, leadership, credentials, namespaces and backups."""
+
+ANY_PERMISSION: Final = "any"
+"""The rule of an endpoint that every known principal may call, whatever its permissions and namespaces."""
 ResponseT = TypeVar("ResponseT")
 T = TypeVar("T")
 
@@ -74,7 +77,7 @@ class Endpoint(Generic[ResponseT]):
         response_headers: Headers of a successful response that the query parameters and request headers do not imply.
         query: Accepted query parameters. The server rejects all others.
         headers: Request headers that the operation supports.
-        permission: Permission that the caller needs. None allows every authenticated caller.
+        permission: Permission that the caller needs, or `ANY_PERMISSION`. Only a public operation may have None.
         public: Whether the operation is available without authentication.
         namespaced: Whether principals that are restricted to some namespaces may call the operation. Its handler
             must then check every namespace that it accesses.
@@ -87,7 +90,7 @@ class Endpoint(Generic[ResponseT]):
     summary: str
     response: type[ResponseT]
     _: KW_ONLY
-    permission: Permission | None
+    permission: Permission | Literal["any"] | None
     retry: RetrySafety
     requests: tuple[type[msgspec.Struct], ...] = ()
     body_required: bool = False

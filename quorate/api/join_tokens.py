@@ -149,7 +149,7 @@ LIST: Final = Endpoint(
     "join_tokens",
     "List join tokens and the peers that used them",
     JoinTokenListInfo,
-    permission="read",
+    permission="admin",
     retry=RetrySafety.READ_ONLY,
     query=("consistency",),
 )

@@ -59,7 +59,7 @@ class OutboxInfo(msgspec.Struct):
     """A page of outbox entries, oldest first.
 
     Attributes:
-        waiting: Total number of entries that are not yet delivered.
+        waiting: Total number of undelivered entries in the caller's namespaces.
         entries: The entries on this page.
         cursor: Cursor of the next page. Null on the last page.
     """
@@ -79,6 +79,7 @@ LIST: Final = Endpoint(
     retry=RetrySafety.READ_ONLY,
     query=("limit", "cursor"),
     headers=(),
+    namespaced=True,
 )
 GET: Final = Endpoint(
     "GET",
@@ -89,6 +90,7 @@ GET: Final = Endpoint(
     permission="read",
     retry=RetrySafety.READ_ONLY,
     headers=(),
+    namespaced=True,
 )
 DELETE: Final = Endpoint(
     "DELETE",
@@ -100,4 +102,5 @@ DELETE: Final = Endpoint(
     retry=RetrySafety.NOT_IDEMPOTENT,
     status=204,
     headers=(),
+    namespaced=True,
 )

@@ -36,6 +36,7 @@ from quorate.node.handlers import builtin
 from quorate.node.handlers.registry import Definition, HandlerRegistry
 from quorate.node.http.serialization import encode
 from quorate.node.http.task_info import render_task
+from quorate.node.security.authorization import UNRESTRICTED, Caller
 from quorate.node.system.logs import configure_embedded_logging
 from quorate.node.system.zones import load_zone
 from quorate.scheduling.model.handler import Handler
@@ -48,7 +49,7 @@ from quorate.testing.fault import InjectedFault
 from quorate.testing.guarantees import GuaranteeChecker
 from quorate.testing.hooks import HookRunner
 from quorate.testing.ledger import Ledger
-from quorate.testing.server import SimulatedServers
+from quorate.testing.server import PRINCIPAL, SimulatedServers
 from quorate.testing.transcript import format_transcript
 from quorate.testing.workers import LockstepWorkers
 
@@ -195,7 +196,7 @@ class Cluster(SimulatedClient):
         for peer in self._replicas():
             found = peer.find(TaskId(task))
             if found is not None:
-                return tasks_api.GET.decode(encode(render_task(found, peer.machine)))
+                return tasks_api.GET.decode(encode(render_task(found, peer.machine, Caller(PRINCIPAL, UNRESTRICTED))))
         raise NotFoundError(404, {"detail": f"task {task} not found on any running peer"})
 
     def value(self, key: str, namespace: str = "default") -> Any:

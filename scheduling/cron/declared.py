@@ -8,12 +8,9 @@ import msgspec
 from quorate.scheduling.cron.schedule import ScheduleSpec
 from quorate.scheduling.model.declaration import Declaration
 from quorate.scheduling.model.islands import EMPTY_ISLAND_RULE, IslandRule, resolve_island_options
-from quorate.scheduling.model.schedules import NamePart
+from quorate.scheduling.model.schedules import DECLARED_SCHEDULE_PRINCIPAL, NamePart
 from quorate.scheduling.model.task import NewTask, Retry, TaskId, TaskOptions
 from quorate.scheduling.policy.retry import resolve_retry
-
-PRINCIPAL = "schedule"
-"""The principal of the tasks of declared schedules, which no client has submitted."""
 
 
 class ClusterDefaults(msgspec.Struct, frozen=True):
@@ -68,6 +65,6 @@ def _build_template(declaration: Declaration, namespace: str, args: bytes, defau
         declaration.priority or 0,
         timeout_ms=defaults.timeout_ms if declaration.timeout_ms is None else declaration.timeout_ms,
         retry=None if retry is None else resolve_retry(retry),
-        principal=PRINCIPAL,
+        principal=DECLARED_SCHEDULE_PRINCIPAL,
         options=None if island is None else TaskOptions(island=island),
     )

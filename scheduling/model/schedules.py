@@ -20,6 +20,9 @@ NAME_PATTERN: Final = r"^[A-Za-z0-9][A-Za-z0-9._-]{0,62}$(?!\n)"
 NamePart = Annotated[str, msgspec.Meta(pattern=NAME_PATTERN)]
 """One part of a schedule's full name, `namespace/name`."""
 
+DECLARED_SCHEDULE_PRINCIPAL = "schedule"
+"""The principal of the tasks of declared schedules, which no client has submitted."""
+
 
 class ScheduleDeclaration(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True, gc=False):
     """A schedule from the `cron` option of `@quorate.task`. `ScheduleSpec` describes the fields."""

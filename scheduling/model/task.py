@@ -143,6 +143,8 @@ class NewTask(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, 
     options: TaskOptions | None = None
     delay_ms: Ms = 0
     """If not 0, the start time is this long after the timestamp of the log entry that accepts the task."""
+    dependency_scope: tuple[str, ...] | None = None
+    """The namespaces in which the tasks in `after` must be, or None for any. The proposing peer checks this."""
 
 
 class Task(msgspec.Struct, array_like=True, gc=False):

@@ -265,6 +265,7 @@ def describe_deadlock(store: Store, party: Party, address: Address, taken: Seque
     """Describe the deadlock that would result if the owner `party` waited for the lock at `address`.
 
     Return "" if there would be none. `taken` lists the locks that the request acquires before it starts to wait.
+    The description is visible in the namespace of `address`, so it omits the waits in other namespaces.
     """
     if party not in store.lock_index.parties and not taken:
         return ""  # A party that holds nothing cannot be part of a cycle.
@@ -273,12 +274,15 @@ def describe_deadlock(store: Store, party: Party, address: Address, taken: Seque
         tickets = [store.tickets.records[number] for number in store.lock_index.parties.get(other, ())]
         return [wait_at(ticket.address) for ticket in tickets if not ticket.fence]
 
-    def wait_at(address: Address) -> WaitEdge[Party]:
-        wait = _wait_at(store, address)
-        return wait._replace(holders=[*wait.holders, party]) if address in taken else wait
+    def wait_at(other: Address) -> WaitEdge[Party]:
+        wait = _wait_at(store, other)
+        if other[1] != address[1]:
+            return wait._replace(resource="")
+        return wait._replace(holders=[*wait.holders, party]) if other in taken else wait
 
     found = find_deadlock(party, _wait_at(store, address), waits_of)
-    return ", ".join([f"{owner or lease} waits for {resource}" for (lease, owner), resource in found])
+    waits = [f"{owner or lease} waits for {resource}" if resource else "..." for (lease, owner), resource in found]
+    return ", ".join(waits)
 
 
 def _wait_at(store: Store, address: Address) -> WaitEdge[Party]:

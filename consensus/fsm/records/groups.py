@@ -103,3 +103,5 @@ class GroupMember(msgspec.Struct, array_like=True, gc=False):
     priority: Priority = 0
     labels: dict[str, str] | None = None
     """Labels of a saga step, which its compensation inherits."""
+    principal: str = ""
+    """The principal of a saga step, on whose behalf its compensation runs."""

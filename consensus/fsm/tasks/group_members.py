@@ -76,6 +76,7 @@ def join(store: Store, task: Task) -> None:
     member = GroupMember(task.id, group.id, group.last, options.stage, ref, task.handler, task.after)
     if group.mode == "saga" and options.compensate is not None:
         member.compensation, member.priority, member.labels = options.compensate, task.priority, task.labels
+        member.principal = task.principal
     store.members.put(task.id, member)
     store.group_index.attach_member(member)
 

@@ -288,7 +288,7 @@ def _compensate_one(store: Store, group: GroupRecord) -> None:
         timeout_ms=spec.timeout_ms,
         retry=Retry(max=spec.retries),
         labels=step.labels or group.labels,
-        principal=group.principal,
+        principal=step.principal,
         options=TaskOptions(group=group.id, stage=COMPENSATION_STAGE, ref=f"undo-{step.ref}"[:128]),
     )
     group.compensation_task = task

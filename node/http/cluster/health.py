@@ -81,11 +81,17 @@ def _health_response(
 
 
 @route(api.STATUS)
-async def get_cluster(service: HttpService, _request: HttpRequest) -> web.StreamResponse:
+async def get_cluster(service: HttpService, request: HttpRequest) -> web.StreamResponse:
     status, machine = service.peer.status(), service.peer.machine
     by_state: Counter[State] = Counter()
-    for counts in machine.counts().values():
-        by_state.update(counts)
+    live_tasks = status.live_tasks
+    if request.caller.is_namespace_scoped:
+        live_tasks = sum(
+            machine.live_in(name) for name in machine.live_namespaces if request.caller.allows("read", name)
+        )
+    else:
+        for counts in machine.counts().values():
+            by_state.update(counts)
     peers = [
         MemberInfo(
             member.id,
@@ -123,7 +129,7 @@ async def get_cluster(service: HttpService, _request: HttpRequest) -> web.Stream
         incarnation=status.incarnation,
         disk_id=status.disk_id,
         state_hash=status.state_hash,
-        live_tasks=status.live_tasks,
+        live_tasks=live_tasks,
         accepted=machine.last_seq,
         ended=machine.end_seq,
         tasks=by_state,

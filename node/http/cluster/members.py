@@ -1,7 +1,7 @@
 """`/v1/cluster/peers`: lists member addresses, and adds or removes members.
 
 A change is acknowledged when it is committed. The later promotion of a learner is visible in `GET /v1/cluster`. Every
-authenticated caller can list the addresses, because clients need them for failover.
+principal can list the addresses, because clients need them for failover.
 """
 
 import re

@@ -19,8 +19,8 @@ from quorate.consensus.protocol.commands import Acquire, Done, OpenClientSession
 from quorate.consensus.replica.waiters import WaitResult
 from quorate.node.admission.errors import ProblemError, invalid_field, problem_from_outcome
 from quorate.node.admission.locks import build_acquire, parse_acquire
-from quorate.node.http.coordination.owners import NO_KEY, ResolvedOwner, parse_address, resolve_owner
-from quorate.node.http.coordination.sessions import expires_in, no_session
+from quorate.node.http.coordination.owners import NO_KEY, ResolvedOwner, no_session, parse_address, resolve_owner
+from quorate.node.http.coordination.sessions import expires_in
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route_kinds
 from quorate.node.http.serialization import encode
@@ -35,6 +35,12 @@ RENEWAL_FRACTION: Final = 1 / 3
 async def acquire(kind: PrimitiveKind, service: HttpService, request: HttpRequest) -> web.StreamResponse:
     address = parse_address(request, kind)
     body, options = parse_acquire(kind, await request.json_body())
+    if body.session is not None and body.ttl is not None:
+        raise invalid_field(
+            "ttl",
+            "`ttl` cannot be combined with `session`, because a session has its own TTL; send either `session`, or "
+            "`owner` and `ttl`",
+        )
     owner = await resolve_owner(service, request, body)
     key = request.idempotency_key() or NO_KEY
     command = build_acquire(kind, address, body, options, (owner.session, owner.name), key, request.principal)
@@ -62,14 +68,6 @@ async def _propose_acquire(
     """
     timeout_s = request.timeout_s()
     if not owner.has_implicit_session:
-        if body.ttl is not None:
-            raise invalid_field(
-                "ttl",
-                (
-                    "`ttl` cannot be combined with `session`, because a session has its own TTL; send either "
-                    "`session`, or `owner` and `ttl`"
-                ),
-            )
         if service.peer.machine.coordination.waiting_request(command):
             # A repeated request needs no log entry. The read confirms that this peer still has quorum.
             await service.gateway.read_index(timeout_s)

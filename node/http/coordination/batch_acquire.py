@@ -20,7 +20,7 @@ from quorate.api.sessions import BatchAcquireRequest, BatchItemInfo, BatchItemRe
 from quorate.consensus.protocol.commands import Acquire, Done, Outcome
 from quorate.consensus.replica.waiters import GONE, WaitResult
 from quorate.node.admission.decode import decode
-from quorate.node.admission.errors import ProblemError, invalid_field, problem_from_outcome
+from quorate.node.admission.errors import ProblemError, forbidden, invalid_field, problem_from_outcome
 from quorate.node.admission.locks import build_acquire, parse_acquire
 from quorate.node.http.coordination.acquire import require_fences
 from quorate.node.http.coordination.owners import resolve_session
@@ -28,6 +28,7 @@ from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route
 from quorate.node.http.serialization import encode
 from quorate.node.http.service import HttpService
+from quorate.node.security.authorization import AccessDeniedError
 
 GRANTED = 200
 WAITING = 202
@@ -52,8 +53,15 @@ async def acquire_many(service: HttpService, request: HttpRequest) -> web.Stream
         raise invalid_field(
             "requests", "the batch contains a duplicate idempotency key; give each request a unique `key`"
         )
-    session = await resolve_session(service, request, request.path_param)
-    batch = _BatchAcquisition(service, request, session)
+    batch = _BatchAcquisition(service, request, request.path_param)
+    try:
+        await resolve_session(service, request, request.path_param)
+    except ProblemError as problem:
+        if problem.kind != "no_session":
+            raise
+        for item in body.requests:
+            batch.reject(item.key, problem)
+        return await batch.respond(0)
     with service.waiters.reserve(len(body.requests)):
         try:
             for start in range(0, len(body.requests), BATCH_SIZE):
@@ -103,8 +111,11 @@ class _BatchAcquisition:
                     "session",
                     ("all requests in a batch use the session in the URL; remove `session` and `ttl` from the request"),
                 )
+        except AccessDeniedError as denial:
+            self.reject(entry.key, forbidden(denial))
+            return None
         except ProblemError as problem:
-            self._reject(entry.key, problem)
+            self.reject(entry.key, problem)
             return None
         address = (entry.kind, entry.namespace, entry.name)
         owner = (self._session, body.owner or "")
@@ -125,7 +136,7 @@ class _BatchAcquisition:
         if problem.status >= 500 or problem.kind in PEER_REJECTIONS:
             self._batch_problem = problem
         else:
-            self._reject(item.key, problem)
+            self.reject(item.key, problem)
 
     def _wait(self, item: _BatchItem, number: int) -> None:
         self._emit(BatchItemInfo(item.key, WAITING))
@@ -144,11 +155,11 @@ class _BatchAcquisition:
         try:
             fences = require_fences(self._service, number, result, address, self._session)
         except ProblemError as problem:
-            self._reject(item.key, problem)
+            self.reject(item.key, problem)
         else:
             self._emit(BatchItemInfo(item.key, GRANTED, fences))
 
-    def _reject(self, key: str, problem: ProblemError) -> None:
+    def reject(self, key: str, problem: ProblemError) -> None:
         self._emit(BatchItemInfo(key, problem.status, problem=problem.to_info()))
 
     def _emit(self, info: BatchItemInfo) -> None:

@@ -27,8 +27,8 @@ from quorate.consensus.protocol.commands import (
 from quorate.node.admission.decode import decode
 from quorate.node.admission.errors import ProblemError, invalid_field, problem_from_outcome
 from quorate.node.admission.locks import encode_value
-from quorate.node.http.coordination.owners import ResolvedOwner, parse_address, resolve_owner
-from quorate.node.http.coordination.sessions import expires_in, no_session
+from quorate.node.http.coordination.owners import ResolvedOwner, no_session, parse_address, resolve_owner
+from quorate.node.http.coordination.sessions import expires_in
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route_kinds
 from quorate.node.http.serialization import encode

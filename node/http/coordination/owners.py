@@ -75,17 +75,21 @@ async def resolve_session(service: HttpService, request: HttpRequest, text: str)
 
 
 async def authorize_session(service: HttpService, request: HttpRequest, session: str) -> None:
-    """Raise `ProblemError` (403) if another principal opened the session.
+    """Check that the caller opened the session, and raise `ProblemError` (404) if it does not exist.
 
-    A session ID that does not exist passes this check, because the state machine rejects it later.
+    An unknown ID must not pass, because another principal could open that session before the command is applied.
     """
-    sessions = service.peer.machine.coordination.sessions
-    if session not in sessions:
+    if session not in service.peer.machine.coordination.sessions:
         await service.gateway.read_index(request.timeout_s())
-    record = sessions.get(session)
-    if record is not None and record.principal != request.principal:
-        detail = f"permission denied: principal {request.principal!r} did not open this session"
-        raise ProblemError(403, "forbidden", detail, field="session")
+    record = service.peer.machine.coordination.sessions.get(session)
+    if record is None:
+        raise no_session(session)
+    request.caller.check_session(record.principal)
+
+
+def no_session(session: str) -> ProblemError:
+    detail = f"session {session} does not exist or has ended; anything that it held has been released"
+    return ProblemError(404, "no_session", detail, field="session")
 
 
 def implicit_session_id(principal: str, owner: str) -> str:

@@ -18,7 +18,7 @@ from quorate.consensus.protocol.commands import CloseClientSession, OpenClientSe
 from quorate.node.admission.decode import decode
 from quorate.node.admission.errors import ProblemError, problem_from_outcome
 from quorate.node.http.consistency import prepare_read
-from quorate.node.http.coordination.owners import keyed_session_id, resolve_session
+from quorate.node.http.coordination.owners import keyed_session_id, no_session, resolve_session
 from quorate.node.http.request import HttpRequest, make_idempotent
 from quorate.node.http.route import route
 from quorate.node.http.serialization import encode
@@ -86,9 +86,13 @@ async def renew_session(service: HttpService, request: HttpRequest) -> web.Strea
 @route(api.CLOSE)
 async def close_session(service: HttpService, request: HttpRequest) -> web.StreamResponse:
     """Close a session and release everything that it holds. Closing an unknown session succeeds."""
-    index = await service.gateway.propose(
-        CloseClientSession(await _session_from_path(service, request)), request.timeout_s()
-    )
+    try:
+        session = await _session_from_path(service, request)
+    except ProblemError as problem:
+        if problem.status != HTTPStatus.NOT_FOUND:
+            raise
+        return service.responses.json(b"", status=204, index=service.peer.machine.index)
+    index = await service.gateway.propose(CloseClientSession(session), request.timeout_s())
     return service.responses.json(b"", status=204, index=index)
 
 
@@ -111,8 +115,3 @@ def expires_in(service: HttpService, session: ClientSession, held: Sequence[Lock
     machine = service.peer.machine
     deadlines = [machine.coordination.expires_at(session), *[ticket.until for ticket in held if ticket.hold_ms]]
     return max(0, min(deadlines) - machine.elapsed) / 1000
-
-
-def no_session(session: str) -> ProblemError:
-    detail = f"session {session} does not exist or has ended; anything that it held has been released"
-    return ProblemError(404, "no_session", detail, field="session")

@@ -26,6 +26,7 @@ from quorate.consensus.fsm.queries.groups import GroupQueries
 from quorate.consensus.fsm.records.groups import GroupMember, GroupRecord
 from quorate.consensus.protocol.rejections import expand_message
 from quorate.node.http.serialization import WireTime, format_hlc, format_time
+from quorate.node.security.authorization import Caller
 from quorate.scheduling.model.group import verdict_of
 from quorate.scheduling.model.hlc import wall_ms_of
 from quorate.scheduling.model.task import State
@@ -41,7 +42,19 @@ _STYLES: Final = {
 }
 
 
-def render_group(group: GroupRecord, machine: StateMachine) -> GroupInfo:
+def render_group(group: GroupRecord, machine: StateMachine, caller: Caller) -> GroupInfo:
+    """Render a group. A caller that may change it but not read it gets none of its members' errors."""
+    info = _render_group(group, machine)
+    if not caller.allows("read", group.namespace):
+        info.cause = None
+        if info.saga is not None:
+            info.saga.intervention = None
+        if group.principal != caller.principal:
+            info.key, info.labels = None, {}
+    return info
+
+
+def _render_group(group: GroupRecord, machine: StateMachine) -> GroupInfo:
     groups = machine.groups
     states = groups.live_counts(group.id)
     counts = {str(state): count for state, count in sorted(states.items())}

@@ -43,7 +43,7 @@ FIRST_PAGE: Final = 1 << 62
 
 @route(api.SUBMIT)
 async def post_group(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    timeout_s, wait_s, header_key = request.timeout_s(), request.preferred_wait_s(), request.idempotency_key()
+    timeout_s, wait_s, header_key = request.timeout_s(), request.result_wait_s(), request.idempotency_key()
     body = decode(await request.json_body(), GroupRequest)
     if header_key and body.key and body.key != header_key:
         raise invalid_field(
@@ -54,7 +54,7 @@ async def post_group(service: HttpService, request: HttpRequest) -> web.StreamRe
             ),
         )
     request.authorize(body.namespace)
-    key = groups.build_key(body, header_key or body.key or "")
+    key = groups.build_key(body, header_key or body.key or "", request.caller)
     await refresh_configs(service, (body.config,), timeout_s)
     config = None
     if body.config is not None:
@@ -157,7 +157,7 @@ async def list_groups(service: HttpService, request: HttpRequest) -> web.StreamR
             break
     page = matching[:limit]
     cursor = str(page[-1].seq) if len(matching) > limit else None
-    body = encode(GroupListInfo([render_group(group, machine) for group in page], cursor))
+    body = encode(GroupListInfo([render_group(group, machine, request.caller) for group in page], cursor))
     return service.responses.json(body, index=index, headers=headers)
 
 
@@ -266,7 +266,7 @@ def _respond(
 ) -> web.Response:
     if request.applied_preference:
         headers = {**(headers or {}), "Preference-Applied": request.applied_preference}
-    body = encode(render_group(group, service.peer.machine))
+    body = encode(render_group(group, service.peer.machine, request.caller))
     return service.responses.json(body, status=status, index=index, headers=headers)
 
 
@@ -278,7 +278,7 @@ def _find_by_id(service: HttpService, request: HttpRequest, group: TaskId) -> Gr
     found = service.peer.machine.groups.get(group)
     if found is None:
         raise _no_such_group(group)
-    request.authorize(found.namespace, "id")
+    request.authorize_object(found.namespace)
     return found
 
 

@@ -31,8 +31,7 @@ async def list_namespaces(service: HttpService, request: HttpRequest) -> web.Str
     index, headers = await prepare_read(service, request, query.get("consistency"))
     machine = service.peer.machine
     names = sorted({*machine.namespaces, *machine.live_namespaces})
-    allowed = request.permissions.namespaces
-    names = [n for n in names if n > query.get("cursor", "") and (allowed is None or n in allowed)]
+    names = [n for n in names if n > query.get("cursor", "") and request.caller.allows("read", n)]
     info = [render_namespace(name, machine) for name in names[:limit]]
     cursor = names[limit - 1] if len(names) > limit else None
     return service.responses.json(encode(NamespaceListInfo(info, cursor)), index=index, headers=headers)

@@ -202,14 +202,20 @@ def _encode_conflict(service: HttpService, request: HttpRequest, number: int) ->
     """Look up a reconciliation conflict and return it as JSON.
 
     Raises:
-        ProblemError: The conflict does not exist, or the caller may not access it.
+        ProblemError: The conflict does not exist.
+        AccessDeniedError: The caller may not access it.
     """
     records = service.peer.machine.reconciliation
     conflict = records.conflict(number)
     if conflict is None:
         raise _not_found("conflict", number)
-    request.authorize(conflict.namespace, "number")
-    return encode(render_conflict(conflict, records))
+    request.authorize_object(conflict.namespace, "number")
+    info = render_conflict(conflict, records)
+    if not request.caller.allows("read", conflict.namespace):
+        info.detail = ""
+        for side in filter(None, (info.island, info.cluster)):
+            side.result = side.error = None
+    return encode(info)
 
 
 async def _paginate(

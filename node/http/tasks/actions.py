@@ -18,9 +18,9 @@ from quorate.scheduling.model.task import State
 
 async def authorize_task(service: HttpService, request: HttpRequest) -> None:
     """Check that the caller may access the task's namespace, unless the caller has access to every namespace."""
-    if request.permissions.is_namespace_scoped:
+    if request.caller.is_namespace_scoped:
         await service.gateway.read_index(request.timeout_s())
-        request.authorize(service.require_task(request.task_id).namespace)
+        service.require_task(request)
 
 
 @route(api.READY)
@@ -35,7 +35,7 @@ async def make_ready(service: HttpService, request: HttpRequest) -> web.StreamRe
         )
     except ProblemError as rejection:
         raise _refine_not_found(service, request, rejection) from rejection
-    return service.task_response(service.require_task(request.task_id), request, index)
+    return service.task_response(service.require_task(request), request, index)
 
 
 @route(api.CANCEL)
@@ -49,10 +49,10 @@ async def cancel(service: HttpService, request: HttpRequest) -> web.StreamRespon
         )
     except ProblemError as rejection:
         problem = _refine_not_found(service, request, rejection)
-        if problem is rejection or service.require_task(request.task_id).state is not State.CANCELLED:
+        if problem is rejection or service.require_task(request).state is not State.CANCELLED:
             raise problem from rejection
         index = service.peer.machine.index  # Already cancelled, so repeat the first response.
-    return service.task_response(service.require_task(request.task_id), request, index)
+    return service.task_response(service.require_task(request), request, index)
 
 
 @route(api.RETRY)
@@ -61,7 +61,7 @@ async def retry(service: HttpService, request: HttpRequest) -> web.StreamRespons
     decode(await request.optional_json_body(), EmptyRequest)
     await authorize_task(service, request)
     index = await service.gateway.retry(request.task_id, request.timeout_s(), scoped_idempotency_key(request))
-    return service.task_response(service.require_task(request.task_id), request, index)
+    return service.task_response(service.require_task(request), request, index)
 
 
 def _refine_not_found(service: HttpService, request: HttpRequest, rejection: ProblemError) -> ProblemError:

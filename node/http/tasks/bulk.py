@@ -192,6 +192,8 @@ async def post_bulk(service: HttpService, request: HttpRequest) -> web.StreamRes
     body = decode(await request.json_body(), BulkRequest)
     action = ACTIONS[body.action]
     task_filter = _validate_request(body, action)
+    if body.dry_run:
+        request.caller.check_permission("read", "dry_run")
     with service.reserve_task_stream():
         index, _ = await prepare_read(service, request, None)
         position = parse_cursor(body, service.peer.machine.last_seq)

@@ -21,7 +21,7 @@ from quorate.scheduling.model.effects import checksum_of
 async def list_checkpoints(service: HttpService, request: HttpRequest) -> web.StreamResponse:
     check_task_id(request)
     index, headers = await prepare_read(service, request, request.query.get("consistency"))
-    request.authorize(service.require_task(request.task_id).namespace)
+    service.require_task(request)
     return service.responses.json(encode(_render_checkpoints(service, request)), index=index, headers=headers)
 
 
@@ -39,6 +39,7 @@ def _render_checkpoints(service: HttpService, request: HttpRequest) -> Checkpoin
     record = store.checkpoints(request.task_id)
     if record is None:
         return CheckpointListInfo(request.task_id, [], None)
+    may_read = request.caller.allows("read", service.require_task(request).namespace)
     checkpoints = [
         CheckpointInfo(
             checkpoint.number,
@@ -49,7 +50,7 @@ def _render_checkpoints(service: HttpService, request: HttpRequest) -> Checkpoin
             not checkpoint.rejected and checksum_of(checkpoint.state) == checkpoint.checksum,
             checkpoint.rejected or None,
             checkpoint.number == record.chosen,
-            msgspec.Raw(checkpoint.state),
+            msgspec.Raw(checkpoint.state) if may_read else None,
         )
         for checkpoint in reversed(record.saved)
     ]

@@ -5,6 +5,7 @@ they can be computed. The wording may change, but the fields and reason codes ar
 """
 
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from typing import Final
 
 from quorate.api.explain import (
@@ -19,17 +20,19 @@ from quorate.consensus.protocol.rejections import expand_message
 from quorate.node.http.serialization import format_hlc, format_time
 from quorate.node.http.task_info import current_reason, has_ended, read_timeline, render_recovery
 from quorate.node.http.tasks.explain_ready import explain_ready
+from quorate.node.security.authorization import Caller
 from quorate.scheduling.model.hlc import wall_ms_of
 from quorate.scheduling.model.task import Ms, State, Task, TaskError, TaskId
 
 MAX_LISTED_DEPENDENCIES: Final = 20
 
 
-def explain_task(task: Task, machine: StateMachine) -> ExplanationInfo:
+def explain_task(task: Task, machine: StateMachine, caller: Caller) -> ExplanationInfo:
     info = ExplanationInfo(task.id, task.state, current_reason(task, machine), "")
     info.plan, info.group = next(reversed(render_recovery(task)), None), _render_group(task, machine)
     info.retry = _render_retry_progress(task) if not has_ended(task) else None
-    sentences = [*_EXPLAINERS[task.state](task, machine, info), *_explain_time_limits(task, machine)]
+    explain = partial(_explain_blocked, caller) if task.state is State.BLOCKED else _EXPLAINERS[task.state]
+    sentences = [*explain(task, machine, info), *_explain_time_limits(task, machine)]
     info.explanation = " ".join(f"{sentence[0].upper()}{sentence[1:]}." for sentence in sentences if sentence)
     return info
 
@@ -63,16 +66,18 @@ def _explain_scheduled(task: Task, machine: StateMachine, info: ExplanationInfo)
     return summary, f"retry {retry.number} of {retry.max} starts in {left_s:.1f} s"
 
 
-def _explain_blocked(task: Task, machine: StateMachine, info: ExplanationInfo) -> Sequence[str]:
-    dependencies = [machine.tasks[dependency] for dependency in task.after if dependency in machine.tasks]
+def _explain_blocked(caller: Caller, task: Task, machine: StateMachine, info: ExplanationInfo) -> Sequence[str]:
+    unfinished = [machine.tasks[dependency] for dependency in task.after if dependency in machine.tasks]
+    dependencies = [dependency for dependency in unfinished if caller.allows("read", dependency.namespace)]
     info.waits_for = [_render_dependency(dependency, machine) for dependency in dependencies[:MAX_LISTED_DEPENDENCIES]]
-    states: dict[State, int] = {}
+    states: dict[str, int] = {}
     for dependency in dependencies:
         states[dependency.state] = states.get(dependency.state, 0) + 1
+    if len(dependencies) < len(unfinished):
+        states["in other namespaces"] = len(unfinished) - len(dependencies)
     breakdown = ", ".join([f"{count} {state}" for state, count in states.items()])
     summary = (
-        f"the task is waiting for {len(dependencies)} of its {len(task.after)} dependencies "
-        f"({breakdown or 'just ended'})"
+        f"the task is waiting for {len(unfinished)} of its {len(task.after)} dependencies ({breakdown or 'just ended'})"
     )
     first = dependencies[0] if dependencies else None
     if first is None:
@@ -209,7 +214,6 @@ def _error_suffix(error: TaskError | None) -> str:
 _EXPLAINERS: Final[Mapping[State, Callable[[Task, StateMachine, ExplanationInfo], Sequence[str]]]] = {
     State.HELD: _explain_held,
     State.SCHEDULED: _explain_scheduled,
-    State.BLOCKED: _explain_blocked,
     State.READY: explain_ready,
     State.RUNNING: _explain_running,
     State.SUCCEEDED: _explain_succeeded,

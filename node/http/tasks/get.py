@@ -14,7 +14,6 @@ from quorate.node.http.serialization import encode
 from quorate.node.http.service import HttpService
 from quorate.node.http.task_info import has_ended, render_timeline
 from quorate.node.http.tasks.explain import explain_task
-from quorate.scheduling.model.task import Task
 from quorate.scheduling.model.ulid import is_task_id
 
 
@@ -23,22 +22,16 @@ def check_task_id(request: HttpRequest) -> None:
         raise no_such_task(request.path_param)
 
 
-def _find_authorized(service: HttpService, request: HttpRequest) -> Task:
-    task = service.require_task(request.task_id)
-    request.authorize(task.namespace)
-    return task
-
-
 @route(api.GET)
 async def get_task(service: HttpService, request: HttpRequest) -> web.StreamResponse:
     query = request.query
     wait_s = parse_seconds(query["wait"], "wait", 0.0, MAX_WAIT_S) if "wait" in query else request.preferred_wait_s()
     check_task_id(request)
     index, headers = await prepare_read(service, request, query.get("consistency"))
-    task = _find_authorized(service, request)
+    task = service.require_task(request)
     if wait_s and not has_ended(task):
         await service.waiters.wait_for_tasks([task.id], request.clamp_wait_s(wait_s))
-        task = service.require_task(request.task_id)
+        task = service.require_task(request)
         index = service.peer.machine.index
     return service.task_response(task, request, index, headers=headers)
 
@@ -47,7 +40,7 @@ async def get_task(service: HttpService, request: HttpRequest) -> web.StreamResp
 async def head_task(service: HttpService, request: HttpRequest) -> web.StreamResponse:
     check_task_id(request)
     index, headers = await prepare_read(service, request, request.query.get("consistency"))
-    _find_authorized(service, request)
+    service.require_task(request)
     return service.responses.json(b"", index=index, headers=headers)
 
 
@@ -55,7 +48,7 @@ async def head_task(service: HttpService, request: HttpRequest) -> web.StreamRes
 async def get_timeline(service: HttpService, request: HttpRequest) -> web.StreamResponse:
     check_task_id(request)
     index, headers = await prepare_read(service, request, request.query.get("consistency"))
-    info = render_timeline(_find_authorized(service, request))
+    info = render_timeline(service.require_task(request))
     if NDJSON in request.raw.headers.get("Accept", ""):
         lines = b"".join([encode(event) + b"\n" for event in info.events])
         return service.responses.build(lines, NDJSON, index=index, headers=headers)
@@ -66,5 +59,5 @@ async def get_timeline(service: HttpService, request: HttpRequest) -> web.Stream
 async def get_why(service: HttpService, request: HttpRequest) -> web.StreamResponse:
     check_task_id(request)
     index, headers = await prepare_read(service, request, request.query.get("consistency"))
-    info = explain_task(_find_authorized(service, request), service.peer.machine)
+    info = explain_task(service.require_task(request), service.peer.machine, request.caller)
     return service.responses.json(encode(info), index=index, headers=headers)

@@ -43,7 +43,7 @@ async def submit_to_outbox(service: HttpService, request: HttpRequest, tasks: Se
         raise problem_from_outcome(outcome)
     entry = service.peer.islands.outbox.entries[int(outcome.value[0])]
     headers = {"Location": f"/v1/outbox/{entry.number}"}
-    return service.responses.json(encode(_render_entry(service, entry)), status=202, headers=headers)
+    return service.responses.json(encode(_render_entry(service, request, entry)), status=202, headers=headers)
 
 
 @route(api.LIST)
@@ -51,28 +51,28 @@ async def list_entries(service: HttpService, request: HttpRequest) -> web.Stream
     query = request.query
     limit = parse_limit(query.get("limit"))
     after = _parse_number(query["cursor"], "cursor") if "cursor" in query else 0
-    outbox = service.peer.islands.outbox
-    found = list(islice((entry for entry in outbox.entries.values() if entry.number > after), limit + 1))
+    readable = [entry for entry in service.peer.islands.outbox.entries.values() if _may_read(request, entry)]
+    waiting = sum(entry.state == "waiting" for entry in readable)
+    found = list(islice((entry for entry in readable if entry.number > after), limit + 1))
     cursor = str(found[limit - 1].number) if len(found) > limit else None
-    entries = [_render_entry(service, entry) for entry in found[:limit]]
-    return service.responses.json(encode(OutboxInfo(outbox.waiting, entries, cursor)))
+    entries = [_render_entry(service, request, entry) for entry in found[:limit]]
+    return service.responses.json(encode(OutboxInfo(waiting, entries, cursor)))
 
 
 @route(api.GET)
 async def get_entry(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    entry = service.peer.islands.outbox.entries.get(_parse_number(request.path_param, "number"))
-    if entry is None:
-        raise _no_such_entry(service, request)
-    return service.responses.json(encode(_render_entry(service, entry)))
+    entry = _require_entry(service, request)
+    for namespace in _namespaces_of(entry):
+        request.authorize_object(namespace, "number")
+    return service.responses.json(encode(_render_entry(service, request, entry)))
 
 
 @route(api.DELETE)
 async def delete_entry(service: HttpService, request: HttpRequest) -> web.StreamResponse:
     """Delete a submission from this peer's outbox. If it has not reached the cluster yet, this withdraws it."""
-    number = _parse_number(request.path_param, "number")
-    if number not in service.peer.islands.outbox.entries:
-        raise _no_such_entry(service, request)
-    if not service.peer.islands.outbox.delete(number):
+    entry = _require_entry(service, request)
+    request.caller.check_withdrawal(entry.principal, _namespaces_of(entry), "number")
+    if not service.peer.islands.outbox.delete(entry.number):
         raise ProblemError(
             409,
             "conflict",
@@ -92,16 +92,28 @@ def _parse_number(text: str, field: str) -> int:
     return int(text)
 
 
-def _no_such_entry(service: HttpService, request: HttpRequest) -> ProblemError:
+def _namespaces_of(entry: OutboxEntry) -> tuple[str, ...]:
+    """Return the entry's namespaces. A corrupt entry gets a name that no namespace-scoped principal can have."""
+    return entry.namespaces or ("",)
+
+
+def _may_read(request: HttpRequest, entry: OutboxEntry) -> bool:
+    return all(request.caller.allows("read", namespace) for namespace in _namespaces_of(entry))
+
+
+def _require_entry(service: HttpService, request: HttpRequest) -> OutboxEntry:
+    entry = service.peer.islands.outbox.entries.get(_parse_number(request.path_param, "number"))
+    if entry is not None:
+        return entry
     detail = (
         f"the outbox of peer {service.peer.id!r} has no entry {request.path_param[:40]!r}; query the peer "
         "that accepted the submission"
     )
-    return ProblemError(404, "not_found", detail, field="number")
+    raise ProblemError(404, "not_found", detail, field="number")
 
 
-def _render_entry(service: HttpService, entry: OutboxEntry) -> OutboxEntryInfo:
-    results = service.peer.islands.island.offline_log.results
+def _render_entry(service: HttpService, request: HttpRequest, entry: OutboxEntry) -> OutboxEntryInfo:
+    results = service.peer.islands.island.offline_log.results if _may_read(request, entry) else {}
     settled = format_time(entry.settled_ms) if entry.settled_ms else None
     return OutboxEntryInfo(
         entry.number,

@@ -26,8 +26,7 @@ SCORE_DIGITS = 4
 async def get_placement(service: HttpService, request: HttpRequest) -> web.StreamResponse:
     check_task_id(request)
     index, headers = await prepare_read(service, request, request.query.get("consistency"))
-    task = service.require_task(request.task_id)
-    request.authorize(task.namespace)
+    task = service.require_task(request)
     info = render_placement(service, task)
     return service.responses.json(encode(info), index=index, headers=headers)
 

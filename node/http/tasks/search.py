@@ -39,13 +39,13 @@ async def list_tasks(service: HttpService, request: HttpRequest) -> web.StreamRe
     before_seq = decode_cursor(query.get("cursor"))
     index, headers = await prepare_read(service, request, query.get("consistency"))
     found = await find_tasks(service, task_filter, before_seq, limit + 1)
-    page = _encode_page(service, found[:limit])
+    page = _encode_page(service, request, found[:limit])
     cursor = encode(encode_cursor(found[len(page) - 1].seq)) if len(found) > len(page) else b"null"
     body = b'{"tasks":[' + b",".join(page) + b'],"cursor":' + cursor + b"}"
     return service.responses.json(body, index=index, headers=headers)
 
 
-def _encode_page(service: HttpService, found: Sequence[Task]) -> list[bytes]:
+def _encode_page(service: HttpService, request: HttpRequest, found: Sequence[Task]) -> list[bytes]:
     """Encode as many tasks as fit in the page's byte limit, but at least one."""
     machine = service.peer.machine
     page: list[bytes] = []
@@ -54,7 +54,7 @@ def _encode_page(service: HttpService, found: Sequence[Task]) -> list[bytes]:
         size += len(task.args) + len(task.result or b"")
         if page and size > service.settings.limits.page_bytes:
             break
-        page.append(encode(render_task(task, machine)))
+        page.append(encode(render_task(task, machine, request.caller)))
     return page
 
 

@@ -32,11 +32,10 @@ REPLAYED_HEADER: Final = "Idempotent-Replayed"
 
 def submission_context(service: HttpService, request: HttpRequest) -> SubmissionContext:
     return SubmissionContext(
-        principal=request.principal,
+        caller=request.caller,
         trace=request.trace(),
         attempt_timeout_ms=round(service.settings.attempt_timeout_s * 1000),
         args_bytes=service.settings.limits.args_bytes,
-        permissions=request.permissions,
         region=service.settings.region,
         defaults=service.defaults,
         configs=service.peer.machine.configs,
@@ -54,7 +53,7 @@ async def post_tasks(service: HttpService, request: HttpRequest) -> web.StreamRe
             )
         return await post_stream(service, request, context)
     timeout_s = request.timeout_s()
-    wait_s = request.preferred_wait_s()
+    wait_s = request.result_wait_s()
     key = request.idempotency_key()
     body = await request.json_body()
     if is_local:
@@ -71,7 +70,7 @@ async def post_tasks(service: HttpService, request: HttpRequest) -> web.StreamRe
     headers = {"Location": f"/v1/tasks/{task_id}"}
     if task_id != task.id:
         headers[REPLAYED_HEADER] = "true"
-    return service.task_response(service.require_task(task_id), request, index, status=201, headers=headers)
+    return service.task_response(service.require_task(request, task_id), request, index, status=201, headers=headers)
 
 
 async def _post_locally(
@@ -96,7 +95,7 @@ async def _post_locally(
         return await outbox.submit_to_outbox(service, request, tasks)
     if not is_batch(body):
         headers = {"Location": f"/v1/tasks/{ids[0]}"}
-        return service.task_response(service.require_task(ids[0]), request, index, status=201, headers=headers)
+        return service.task_response(service.require_task(request, ids[0]), request, index, status=201, headers=headers)
     headers = {**service.responses.common_headers, "Content-Type": JSON, "Quorate-Index": str(index)}
     return await _stream_tasks(service, request, ids, headers)
 
@@ -136,7 +135,7 @@ async def _stream_tasks(
     service: HttpService, request: HttpRequest, ids: Sequence[TaskId], headers: Headers
 ) -> web.StreamResponse:
     """Stream the response in chunks, so that a large batch is rendered only as fast as the client reads."""
-    service.require_task(ids[0])
+    service.require_task(request, ids[0])
     response = web.StreamResponse(status=201, headers=headers)
     await response.prepare(request.raw)
     separator = b'{"tasks":['
@@ -144,7 +143,8 @@ async def _stream_tasks(
         machine = service.peer.machine
         found = [service.peer.find(task) for task in ids[start : start + YIELD_EVERY]]
         await response.write(
-            separator + b",".join(encode(render_task(task, machine)) for task in found if task is not None)
+            separator
+            + b",".join(encode(render_task(task, machine, request.caller)) for task in found if task is not None)
         )
         await asyncio.sleep(0)
         separator = b","

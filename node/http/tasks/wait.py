@@ -43,11 +43,11 @@ async def post_wait(service: HttpService, request: HttpRequest) -> web.StreamRes
     if len(set(ids)) < len(ids):
         raise invalid_field("ids", "the list contains a duplicate task ID; remove it")
     index, _ = await prepare_read(service, request, None)
-    if request.permissions.is_namespace_scoped:
+    if request.caller.is_namespace_scoped:
         for task in ids:
             found = service.peer.find(task)
             if found is not None:
-                request.authorize(found.namespace, "ids")
+                request.authorize_object(found.namespace, "ids")
     with service.waiters.reserve(len(ids)):
         return await _TaskWaitStream(service, request, index).run(ids, request.clamp_wait_s(body.wait))
 
@@ -113,7 +113,10 @@ class _TaskWaitStream:
 
     def _encode_line(self, task: TaskId) -> bytes:
         found = self._service.peer.find(task)
-        return _encode_missing_task(task) if found is None else self._service.encode_task(found)
+        # A task can appear after the request was authorized, for example when an outbox delivers it.
+        if found is None or not self._request.caller.allows("read", found.namespace):
+            return _encode_missing_task(task)
+        return self._service.encode_task(found, self._request)
 
     async def _write(self, lines: Sequence[bytes]) -> None:
         if lines:

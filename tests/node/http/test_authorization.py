@@ -7,7 +7,7 @@ import msgspec
 import pytest
 
 from quorate.node.http import HttpSettings
-from quorate.node.security.authorization import UNRESTRICTED, Permissions, permissions_for
+from quorate.node.security.authorization import Permissions
 from tests.node.http.conftest import OpenSite, Site
 
 NAMES = ("ann", "shop", "reader", "unlisted")
@@ -39,11 +39,12 @@ async def request_as(site: Site, principal: str, method: str, path: str, body: A
 TASK = {"handler": "shop.charge"}
 
 
-async def test_authenticated_user_without_a_permissions_entry_has_all_permissions(site: Site) -> None:
-    assert (await request_as(site, "ann", "POST", "/v1/tasks", TASK))[0] == 201
-    assert (await request_as(site, "unlisted", "GET", "/v1/tasks"))[0] == 200
-    assert permissions_for({}, "ann") is UNRESTRICTED
-    assert not permissions_for({"*": Permissions(None, frozenset())}, "ann").granted
+async def test_unlisted_principal_has_access_only_through_the_wildcard_or_without_principals(
+    open_site: OpenSite,
+) -> None:
+    for principals, status in [(PRINCIPALS, 403), ({**PRINCIPALS, "*": Permissions()}, 201), ({}, 201)]:
+        site = await open_site(msgspec.structs.replace(SETTINGS, principals=principals))
+        assert (await request_as(site, "unlisted", "POST", "/v1/tasks", TASK))[0] == status
 
 
 async def test_any_authenticated_principal_can_list_peer_addresses(open_site: OpenSite) -> None:
