@@ -25,6 +25,7 @@ from quorate.consensus.protocol.commands import Command, PeerDescriptor
 from quorate.consensus.protocol.lineage import Lineage
 from quorate.consensus.protocol.messages import Hello
 from quorate.consensus.protocol.ports import PeerId, Ports
+from quorate.consensus.protocol.revocations import Certificate, is_certificate_revoked
 from quorate.consensus.raft import StartupRecovery
 from quorate.consensus.replica.proposer import Reply
 from quorate.consensus.replica.reactor import EventSink, Subscription, TaskCallback
@@ -168,15 +169,22 @@ class Peer:
         """Build this peer's handshake."""
         return self.admin.upgrades.annotate_hello(self.raft.hello())
 
-    def on_hello(self, hello: Hello) -> str | None:
-        """Check another peer's handshake. Return the reason to reject the connection, or None to accept it."""
+    def on_hello(self, hello: Hello, certificate: Certificate | None = None) -> str | None:
+        """Check another peer's handshake and, with TLS, its certificate. Return the reason to reject it, or None."""
+        if rejection := self.raft.check_sender(hello, certificate):
+            return rejection
         self.replica.ticker.request_tick()  # The sender's address may have changed.
         admin = self.admin
-        return admin.supersession.check_hello(hello) or admin.upgrades.check_hello(hello) or self.raft.on_hello(hello)
+        return (
+            admin.supersession.check_hello(hello)
+            or admin.upgrades.check_hello(hello)
+            or self.raft.on_hello(hello, certificate)
+        )
 
-    def on_lineage(self, peer: PeerId, lineage: Lineage) -> None:
+    def on_lineage(self, peer: PeerId, lineage: Lineage, certificate: Certificate | None = None) -> None:
         """Examine the lineage that `peer` sent when it rejected a connection that this peer had dialled."""
-        self.admin.supersession.on_lineage(peer, lineage)
+        if certificate is None or not is_certificate_revoked(self.raft.config.revocations, certificate):
+            self.admin.supersession.on_lineage(peer, lineage)
 
     def on_connected(self, peer: PeerId) -> None:
         if self.replica.superseded:
@@ -198,7 +206,8 @@ class Peer:
         except codec.MalformedMessageError:
             self.replica.rejected_frames += 1
             return
-        self._handlers[type(message)](peer, message)
+        if self.raft.accepts(peer, message):
+            self._handlers[type(message)](peer, message)
 
     def on_flushed(self, ticket: int) -> None:
         self.replica.disk.flushed()

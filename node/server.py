@@ -27,6 +27,7 @@ from quorate.consensus.protocol.lineage import Lineage
 from quorate.consensus.protocol.messages import Hello
 from quorate.consensus.protocol.ports import Ports
 from quorate.consensus.protocol.rejections import expand_message
+from quorate.consensus.protocol.revocations import Certificate
 from quorate.consensus.raft import StartupRecovery
 from quorate.consensus.status import ReadinessCheck
 from quorate.node.config import ClusterConfig
@@ -36,7 +37,7 @@ from quorate.node.handlers.registry import Definition, HandlerRegistry, HandlerS
 from quorate.node.history import SqliteHistory
 from quorate.node.http import HttpServer, create_server
 from quorate.node.http.ports import RetentionFloor
-from quorate.node.security.tls import ReloadableTls, principal_of
+from quorate.node.security.tls import ReloadableTls, identify
 from quorate.node.security.tokens import ReloadableTokens
 from quorate.node.settings import (
     http_settings,
@@ -192,6 +193,8 @@ class Node:
         self.peer.on_superseded = self._on_superseded
         if self.peer.superseded:
             self._on_superseded()
+        if self.config.tls is not None or self.config.tokens is not None:
+            self.http.revocation_sync.start(is_new_peer=recovery.kind in ("fresh", "learner"))
         address = self.me.bind_address(self.me.http)
         await self.http.start(address.host, address.port, self._tls.http_server if self._tls else None)
         self._call_every(SLOTS_INTERVAL_S, self._update_slots)
@@ -244,16 +247,9 @@ class Node:
             history_list,
             wake=self.driver.wake,
             registry=self.metrics,
-            certificate_principal=self._principal_of,
+            identify_certificate=lambda certificate: identify(certificate, config.cluster),
             extra_checks=self._readiness_checks,
         )
-
-    def _principal_of(self, certificate: Mapping[str, object]) -> str | None:
-        """Return the principal of a client certificate, or None if it is untrusted or belongs to a removed peer."""
-        principal = principal_of(certificate, self.config.cluster)
-        members = self.peer.raft.config.members
-        role, _, name = (principal or "").partition("/")
-        return None if role == "peer" and members and name not in members else principal
 
     def _readiness_checks(self) -> Mapping[str, ReadinessCheck]:
         """Return the readiness checks that the consensus layer cannot perform, such as disk space and loop lag."""
@@ -304,12 +300,12 @@ class Node:
     def _hello(self) -> Hello:
         return self.peer.hello()
 
-    def _on_hello(self, hello: Hello) -> str | None:
+    def _on_hello(self, hello: Hello, certificate: Certificate | None) -> str | None:
         self.driver.wake()
-        return self.peer.on_hello(hello)
+        return self.peer.on_hello(hello, certificate)
 
-    def _on_lineage(self, peer: str, lineage: Lineage) -> None:
-        self.peer.on_lineage(peer, lineage)
+    def _on_lineage(self, peer: str, lineage: Lineage, certificate: Certificate | None) -> None:
+        self.peer.on_lineage(peer, lineage, certificate)
         self.driver.wake()
 
     def _on_frames(self, peer: str, frames: Sequence[bytes]) -> None:

@@ -94,12 +94,13 @@ def read_text(path: Path, max_bytes: int) -> str:
         raise StrictYamlError(YamlProblem(line, "", message, "save the file as UTF-8")) from error
 
 
-def parse(text: str, example: str) -> tuple[dict[str, YamlValue], dict[str, int]]:
+def parse(text: str, example: str, *, may_be_empty: bool = False) -> tuple[dict[str, YamlValue], dict[str, int]]:
     """Parse a document whose top level is a mapping.
 
     Args:
         text: The document.
         example: A starting point to suggest if the document is not a mapping.
+        may_be_empty: Whether a document without content counts as an empty mapping.
 
     Returns:
         The data, and the line number of each key path, such as `peers[1].raft`.
@@ -117,6 +118,8 @@ def parse(text: str, example: str) -> tuple[dict[str, YamlValue], dict[str, int]
         raise StrictYamlError(YamlProblem(0, "", f"invalid YAML: {error}", "save it as plain UTF-8 text")) from error
     except RecursionError as error:
         raise StrictYamlError(YamlProblem(0, "", *_TOO_DEEP)) from error
+    if may_be_empty and (root is None or root.value == ""):
+        return {}, {}
     if not isinstance(root, yaml.MappingNode):
         got = "an empty file" if root is None else "no mapping at the top level"
         raise StrictYamlError(YamlProblem(1, "", f"got {got}, expected `key: value` lines", f"start from {example}"))

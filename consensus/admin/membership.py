@@ -1,14 +1,16 @@
-"""Add, remove and replace cluster members.
+"""Add, remove and replace cluster members, and revoke credentials.
 
 Invariants:
 
 - Any peer accepts a change and resends it to the leader until it gets a reply or times out. A change names the desired
   role, so it is idempotent.
-- A change succeeds when its configuration entry is committed.
+- A change succeeds when its configuration entry is committed. The result of a removal or revocation lists the members
+  that have not stored it yet.
 - A removed peer fails its pending requests immediately, so that clients can try another peer.
 """
 
 from collections.abc import Callable
+from typing import NamedTuple
 
 from quorate.consensus.admin.upgrade import UpgradeManager
 from quorate.consensus.execution.drain import is_drained
@@ -16,6 +18,7 @@ from quorate.consensus.protocol.commands import Done, Outcome, Refused, Resume, 
 from quorate.consensus.protocol.members import ConfChange, ConfChangeRejection
 from quorate.consensus.protocol.messages import ConfChangeReply, ConfChangeRequest
 from quorate.consensus.protocol.ports import PeerId
+from quorate.consensus.protocol.revocations import RevocationChange
 from quorate.consensus.replica.replica import Replica
 
 RESUME_TIMEOUT_S = 10.0
@@ -123,10 +126,20 @@ class VoterReplacer:
 RESEND_S = 0.25
 MAX_PENDING = 64
 """The maximum number of pending membership changes per peer."""
+REVOCATION_WAIT_S = 0.5
+"""How long the leader delays its reply to a removal or revocation, so that all connected members can store it."""
+
+Change = ConfChange | RevocationChange
+
+
+class _ProposedChange(NamedTuple):
+    log_index: int
+    wait_until: float | None
+    """For a removal or revocation, the time until which the leader waits for all connected members."""
 
 
 class _PendingChange:
-    def __init__(self, change: ConfChange, deadline: float, reply: Callable[[Outcome, int], None]) -> None:
+    def __init__(self, change: Change, deadline: float, reply: Callable[[Outcome, int], None]) -> None:
         self.change = change
         self.deadline = deadline
         self.reply = reply
@@ -147,8 +160,8 @@ class MembershipManager:
         The number is derived from the peer's restart counter, so a late reply to a request from before a restart cannot
         match a new request.
         """
-        self._awaiting_commit: dict[tuple[PeerId, int], int] = {}
-        """On the leader, the log index that must commit before each membership request can be answered.
+        self._awaiting_commit: dict[tuple[PeerId, int], _ProposedChange] = {}
+        """On the leader, the change that must commit before each membership request can be answered.
 
         The keys are (requesting peer, request number).
         """
@@ -161,8 +174,8 @@ class MembershipManager:
         """The log index of the current configuration, which increases with every change."""
         return self._replica.raft.config.index
 
-    def change(self, change: ConfChange, deadline: float, reply: Callable[[Outcome, int], None]) -> None:
-        """Request a membership change. `reply` is called exactly once."""
+    def change(self, change: Change, deadline: float, reply: Callable[[Outcome, int], None]) -> None:
+        """Request a membership change or a revocation. `reply` is called exactly once."""
         if len(self._pending) >= MAX_PENDING:
             reply(Refused("overloaded", f"{MAX_PENDING} membership changes are already pending; retry later"), 0)
             return
@@ -174,7 +187,7 @@ class MembershipManager:
         raft = self._replica.raft
         if raft.contacts_version != self._contacts_version:
             self._contacts_version = raft.contacts_version
-            self._replica.ports.network.set_peers({peer: raft.address_of(peer) for peer in sorted(raft.contacts)})
+            self._update_connections()
         if raft.removed:
             self._replica.proposer.expire_requests()
             self._replica.reads.expire(float("inf"))
@@ -194,6 +207,14 @@ class MembershipManager:
             elif now >= pending.resend_at:
                 pending.resend_at = now + RESEND_S
                 self._send(number, pending)
+
+    def _update_connections(self) -> None:
+        raft, network = self._replica.raft, self._replica.ports.network
+        peers = {peer: raft.address_of(peer) for peer in sorted(raft.contacts)}
+        if revoked := raft.take_revoked_peers():
+            # Close their connections. A member that already has a new certificate reconnects with it.
+            network.set_peers({peer: address for peer, address in peers.items() if peer not in revoked})
+        network.set_peers(peers)
 
     def _has_work(self) -> bool:
         raft = self._replica.raft
@@ -233,7 +254,10 @@ class MembershipManager:
         if isinstance(response, ConfChangeRejection):
             self._reply(sender, ConfChangeReply(message.number, 0, response))
         elif response is not None:
-            self._awaiting_commit[sender, message.number] = response
+            revokes = isinstance(message.change, RevocationChange) or message.change.role is None
+            wait_until = self._replica.now() + REVOCATION_WAIT_S if revokes else None
+            self._awaiting_commit[sender, message.number] = _ProposedChange(response, wait_until)
+            self._replica.ticker.request_tick()
             self._reply_to_committed()
 
     def _reply_to_committed(self) -> None:
@@ -241,10 +265,20 @@ class MembershipManager:
         if not raft.leading:
             self._awaiting_commit.clear()  # The requesting peers resend their changes to the next leader.
             return
-        for (sender, number), index in list(self._awaiting_commit.items()):
-            if index <= raft.commit_index:
-                del self._awaiting_commit[sender, number]
-                self._reply(sender, ConfChangeReply(number, index, None))
+        for (sender, number), (index, wait_until) in list(self._awaiting_commit.items()):
+            if index > raft.commit_index:
+                continue
+            pending: tuple[PeerId, ...] = ()
+            if wait_until is not None:
+                pending = tuple([peer for peer in raft.config.members if not self._has_stored(peer, index)])
+                can_wait = raft.is_voter(self._me) and self._replica.now() < wait_until
+                if can_wait and any(map(raft.is_reachable, pending)):
+                    continue
+            del self._awaiting_commit[sender, number]
+            self._reply(sender, ConfChangeReply(number, index, None, pending))
+
+    def _has_stored(self, peer: PeerId, index: int) -> bool:
+        return peer == self._me or self._replica.raft.match_index(peer) >= index
 
     def _reply(self, sender: PeerId, response: ConfChangeReply) -> None:
         if sender == self._me:
@@ -261,6 +295,6 @@ class MembershipManager:
         rejection = message.rejection
         already_removed = rejection is not None and rejection.reason == "unknown_peer" and pending.times_sent > 1
         if rejection is None or already_removed:  # An earlier request succeeded, but its reply was lost.
-            pending.reply(Done(), message.index)
+            pending.reply(Done(list(message.pending)), message.index)
         else:
             pending.reply(Refused(rejection.reason, rejection.detail), 0)

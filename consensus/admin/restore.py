@@ -7,6 +7,7 @@ Invariants:
 - Its lineage supersedes the old cluster (see `supersession.py`), and its first log entry raises the fencing tokens
   (see `fsm/recovery.py`).
 - The cluster starts with one voter. The other peers join as learners and are promoted once they catch up.
+- Revoked credentials stay revoked.
 - After a crash midway, the peer cannot commit anything. Running the command again completes the operation.
 """
 
@@ -76,7 +77,7 @@ def force_new_cluster(disk: Disk, identity: DiskIdentity, nonce: str, wall_ms: i
     term = max(log.term, log.last_term) + 1
     log.save_hard_state(term, None)
     log.add(_recovery_entry(lineage), state.last_index + 1, term)
-    log.add(encode_config(members), state.last_index + 1, term)
+    log.add(encode_config(members, log.config.revocations), state.last_index + 1, term)
     yield _with_syncs(wal.take())
 
 
@@ -108,7 +109,7 @@ def restore_from_backup(
     )
     lineage = identity.lineage.descendant(wall_ms, identity.peer, "")
     name, writer, parser = snapshot_name(header.index), SnapshotWriter(), SnapshotParser()
-    config = RaftConfig(header.index, members)
+    config = RaftConfig(header.index, members, header.config.revocations)
 
     def write(data: bytes) -> list[DiskOp]:
         return [Write(f"{name}.tmp", writer.size - len(data), data)]

@@ -1,4 +1,4 @@
-"""The Raft configuration: the members of the cluster and their roles.
+"""The Raft configuration: the members of the cluster, their roles and the revoked credentials.
 
 Invariants:
 
@@ -15,6 +15,7 @@ from typing import Literal
 import msgspec
 
 from quorate.consensus.protocol.ports import PeerId
+from quorate.consensus.protocol.revocations import Revocation
 
 Role = Literal["voter", "learner", "nonvoter"]
 """A `learner` is promoted to voter once it has caught up. A `nonvoter` replicates and runs tasks but never votes."""
@@ -33,10 +34,11 @@ class RaftMember(msgspec.Struct, frozen=True, array_like=True):
 
 
 class RaftConfig(msgspec.Struct, frozen=True, array_like=True, dict=True):
-    """The members as of log entry `index`. Index 0 is the bootstrap configuration."""
+    """The members and revocations as of log entry `index`. Index 0 is the bootstrap configuration."""
 
     index: int
     members: dict[PeerId, RaftMember]
+    revocations: dict[str, Revocation] = {}
 
     @functools.cached_property
     def voters(self) -> dict[PeerId, str]:
@@ -60,7 +62,7 @@ def majority_of(voters: Iterable[PeerId]) -> int:
     return len(tuple(voters)) // 2 + 1
 
 
-class ConfChange(msgspec.Struct, frozen=True, array_like=True):
+class ConfChange(msgspec.Struct, frozen=True, array_like=True, tag="member"):
     """The desired role of a peer, or None to remove it. An empty `address` keeps the current one."""
 
     peer: PeerId

@@ -9,6 +9,7 @@ import msgspec
 from quorate.consensus.protocol.commands.reconciliation import OfflineResult
 from quorate.consensus.protocol.lineage import Lineage
 from quorate.consensus.protocol.members import ConfChange, ConfChangeRejection
+from quorate.consensus.protocol.revocations import RevocationChange
 from quorate.scheduling.model.task import NewTask, TaskId
 
 
@@ -237,10 +238,10 @@ class TransferLeaderReply(msgspec.Struct, frozen=True, array_like=True, tag="hor
 
 
 class ConfChangeRequest(msgspec.Struct, frozen=True, array_like=True, tag="ac"):
-    """Ask the leader for a membership change. The reply repeats `number`."""
+    """Ask the leader for a membership change or a revocation. The reply repeats `number`."""
 
     number: int
-    change: ConfChange
+    change: ConfChange | RevocationChange
 
 
 class ConfChangeReply(msgspec.Struct, frozen=True, array_like=True, tag="cs"):
@@ -249,6 +250,8 @@ class ConfChangeReply(msgspec.Struct, frozen=True, array_like=True, tag="cs"):
     number: int
     index: int
     rejection: ConfChangeRejection | None
+    pending: tuple[str, ...] = ()
+    """After a revocation or removal, the members that have not stored it yet."""
 
 
 class HashVerdict(msgspec.Struct, frozen=True, array_like=True, tag="hv"):

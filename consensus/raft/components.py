@@ -90,7 +90,7 @@ class RaftComponents(msgspec.Struct, frozen=True):
     def busy(self) -> bool:
         """Whether a snapshot, leadership transfer or member removal is in progress."""
         snapshots = self.snapshot_receiver.incoming is not None or self.compaction.in_progress is not None
-        return snapshots or self.transfer.in_progress or bool(self.core.contacts.leaving)
+        return snapshots or self.transfer.in_progress or self.core.contacts.busy
 
     def wake_at(self) -> float:
         """Return the earliest time at which a long-running Raft operation, such as a snapshot, has more work to do."""
@@ -139,7 +139,7 @@ def assemble(arguments: RaftArguments, host: EngineHost, state: RaftState) -> tu
     components = _connect(arguments, host, state, log, wal, identity)
     components.core.gate.write(contents.cleanup)
     components.core.engine.jump_to(covered)
-    components.core.contacts.begin(bootstrapped=bool(identity.bootstrap_id))
+    components.core.contacts.begin(log.config_at(max(covered, identity.config_index)))
     backlog = sum(len(command) for command, index, _ in contents.log.entries if index > covered)
     components.compaction.on_open(contents.snapshot, contents.snapshot_bytes, backlog)
     return components, _recovery(arguments, contents, identity, state.last_index)
@@ -201,7 +201,9 @@ def _connect(
         gate=gate,
         wire=wire,
         roster=roster,
-        contacts=Contacts(state, roster, arguments.listed, arguments.settings.election_max_s),
+        contacts=Contacts(
+            state, roster, arguments.listed, arguments.settings.election_max_s, arguments.clock.monotonic
+        ),
         voters=voters,
         counters=log.counters,
         failpoints=arguments.failpoints,

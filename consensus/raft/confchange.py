@@ -10,12 +10,14 @@ Invariants:
 - A voter with a new disk is demoted by one change and promoted by the next.
 - A change is rejected if a majority of the resulting voters is unreachable.
 - A leader that is no longer a voter transfers leadership once that change is committed (section 4.2.2).
+- The entry that removes a peer also revokes its identity.
 """
 
 from msgspec.structs import replace
 
 from quorate.consensus.protocol.members import ConfChange, ConfChangeRejection, RaftMember, apply_change, majority_of
 from quorate.consensus.protocol.ports import PeerId
+from quorate.consensus.protocol.revocations import MAX_CREDENTIALS, RevocationChange, with_change, with_removal
 from quorate.consensus.raft.core.context import RaftContext
 from quorate.consensus.raft.core.log import encode_config
 from quorate.consensus.raft.progress import FollowerProgress
@@ -118,6 +120,25 @@ class ConfChanger:
         self._propose(after)
         return self._roster.config.index
 
+    def revoke(self, change: RevocationChange, commit_index: int) -> int | ConfChangeRejection | None:
+        """Propose a change to the revocations. The result is the same as that of `request`."""
+        before = self._roster.config
+        after = with_change(before.revocations, change)
+        if after is None:
+            return ConfChangeRejection(
+                "too_many_revocations",
+                (
+                    f"at most {MAX_CREDENTIALS:,} tokens and certificates can be revoked; delete the revocations of "
+                    "expired certificates and deleted tokens with `quorate cluster revocations delete`"
+                ),
+            )
+        if after == before.revocations:
+            return before.index
+        if not self.may_change(commit_index):
+            return None
+        self._log.propose(encode_config(before.members, after))
+        return self._roster.config.index
+
     def _member_at(self, address: str, excluded: PeerId) -> PeerId | None:
         """Return the member that uses an address. An address from a handshake overrides the configured one."""
         for peer, member in self._roster.config.members.items():
@@ -142,4 +163,8 @@ class ConfChanger:
         return self._replication.counts(peer) and self._engine.last_response_at(peer) >= since
 
     def _propose(self, members: dict[PeerId, RaftMember]) -> None:
-        self._log.propose(encode_config(dict(sorted(members.items()))))
+        before = self._roster.config
+        revocations = before.revocations
+        for removed in sorted(before.members.keys() - members.keys()):
+            revocations = with_removal(revocations, removed, self._core.clock.wall_ms())
+        self._log.propose(encode_config(dict(sorted(members.items())), revocations))

@@ -11,8 +11,9 @@ from collections.abc import Callable, Mapping, Sequence
 from quorate.consensus.protocol.failpoints import NO_FAILPOINTS, Failpoints
 from quorate.consensus.protocol.lineage import ClusterRecovery, Lineage
 from quorate.consensus.protocol.members import ConfChange, ConfChangeRejection
-from quorate.consensus.protocol.messages import BootstrapStatus, Hello, RaftMessage, RequestVote
+from quorate.consensus.protocol.messages import BootstrapStatus, Hello, Message, RaftMessage, RequestVote
 from quorate.consensus.protocol.ports import MAX_FRAME_BYTES, Clock, Disk, DiskOp, Entropy, PeerId
+from quorate.consensus.protocol.revocations import Certificate, RevocationChange
 from quorate.consensus.raft.compaction import SnapshotSource
 from quorate.consensus.raft.components import MessageHandlers, RaftComponents, assemble, message_handlers
 from quorate.consensus.raft.core.context import RaftContext
@@ -104,6 +105,7 @@ class Raft(RaftView):
         components, recovery = assemble(arguments=self, host=self, state=self)
         self._components, self._core = components, components.core
         self._core.voters.addresses[self.me] = self.address
+        self._core.contacts.leader_contact = lambda: self.leader_contact
         self._handlers = message_handlers(components)
         roster = components.core.roster
         if not roster.others and (roster.is_voter or self.listed == (self.me,)):
@@ -149,25 +151,34 @@ class Raft(RaftView):
             lineage=identity.lineage,
         )
 
-    def on_hello(self, hello: Hello) -> str | None:
-        """Return the reason to reject a connection, or None to accept it."""
+    def check_sender(self, hello: Hello, certificate: Certificate | None) -> str | None:
+        """Return the reason why the sender of a handshake may not connect, or None. This changes nothing."""
         if hello.version != PROTOCOL:
             return f"{hello.peer} uses protocol {hello.version}, but this peer uses {PROTOCOL}"
         if hello.cluster != self.cluster:
             return f"{hello.peer} belongs to cluster {hello.cluster!r}, but this peer belongs to {self.cluster!r}"
+        return self._core.contacts.check_hello(hello, certificate)
+
+    def on_hello(self, hello: Hello, certificate: Certificate | None = None) -> str | None:
+        """Return the reason to reject a connection, or None to accept it. `certificate` is None without TLS."""
         core = self._core
         # A peer of another cluster must be rejected first, because the other checks record what the handshake says.
         rejection = (
             self._components.bootstrap.check_hello(hello)
-            or core.contacts.check_hello(hello, self.commit_index)
+            or self.check_sender(hello, certificate)
             or core.voters.on_hello(hello)
         )
         if rejection is not None:
             return rejection
+        core.contacts.admit(hello, certificate)
         self._components.bootstrap.on_hello(hello)
         if core.voters.update_address(hello):
             core.contacts.version += 1
         return None
+
+    def take_revoked_peers(self) -> set[PeerId]:
+        """Return the peers whose connections must be closed because of a revocation since the last call."""
+        return self._core.contacts.take_revoked()
 
     def connected(self, peer: PeerId) -> None:
         """Record that the connection to `peer` is established and its handshake was accepted."""
@@ -195,11 +206,19 @@ class Raft(RaftView):
 
     # --- inputs
 
+    def accepts(self, sender: PeerId, message: Message) -> bool:
+        """Return whether a message may be handled. Count it if it comes from a removed, revoked or unknown peer."""
+        contacts = self._core.contacts
+        if sender in contacts.trusted or contacts.accepts(sender, message):
+            return True
+        self._core.counters.unknown_senders += 1
+        return False
+
     def receive(self, sender: PeerId, message: RaftMessage) -> None:
         """Handle a message from a peer that has completed the handshake."""
-        if sender not in self._core.contacts.peers:
-            self._core.counters.unknown_senders += 1
-        elif self._bootstrapped or (
+        if sender not in self._core.contacts.trusted and not self.accepts(sender, message):
+            return
+        if self._bootstrapped or (
             self._identity_durable and (self._components.bootstrap.done or type(message) is BootstrapStatus)
         ):
             self._handlers[type(message)](sender, message)
@@ -242,10 +261,12 @@ class Raft(RaftView):
         self._components.core.gate.write(ops)
         self._components.core.gate.when_durable(done)
 
-    def change(self, change: ConfChange) -> int | ConfChangeRejection | None:
-        """Propose a membership change. Return its log index, a rejection, or None if the caller must retry later."""
+    def change(self, change: ConfChange | RevocationChange) -> int | ConfChangeRejection | None:
+        """Propose a configuration change. Return its log index, a rejection, or None if the caller must retry later."""
         if not self.accepting:
             return None
+        if isinstance(change, RevocationChange):
+            return self._components.confchange.revoke(change, self.commit_index)
         return self._components.confchange.request(change, self.commit_index, self.clock.monotonic())
 
     def transfer(self, to: PeerId | None) -> bool:
@@ -301,7 +322,7 @@ class Raft(RaftView):
         if self.leading:
             replication.send(now)
         if self.commit_index != self._commit_seen:
-            self._on_commit(self._core, now)
+            self._on_commit(self._core)
         if self.busy:
             self._core.contacts.step(now)
             components.transfer.step(now)
@@ -316,11 +337,12 @@ class Raft(RaftView):
         if components.follower.ack_pending:
             components.follower.send_ack(now)
 
-    def _on_commit(self, core: RaftContext, now: float) -> None:
+    def _on_commit(self, core: RaftContext) -> None:
         self.failpoints.hit("commit.advance")
         self._commit_seen = self.commit_index
         core.voters.on_commit(self.commit_index)
-        core.contacts.on_commit(self.commit_index, now)
+        config = self.config
+        core.contacts.on_commit(config if config.index <= self.commit_index else core.log.config_at(self.commit_index))
 
     def _step_leader(self, components: RaftComponents, now: float) -> None:
         replication, commit_index = components.replication, self.commit_index

@@ -145,7 +145,7 @@ def now_utc() -> datetime:
 
 def _check_identity(leaf: x509.Certificate, cluster: str, expected: CertificateIdentity) -> list[CertificateProblem]:
     try:
-        found = parse_identity(_uris(leaf), cluster)
+        found = parse_identity(uris_of(leaf), cluster)
     except UntrustedCertificateError as error:
         return [CertificateProblem("cert", str(error), REISSUE_HINT)]
     if found != expected:
@@ -195,7 +195,7 @@ def _read_file(path: Path, field: str, problems: list[CertificateProblem]) -> by
     return None
 
 
-def _uris(certificate: x509.Certificate) -> list[str]:
+def uris_of(certificate: x509.Certificate) -> list[str]:
     try:
         names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     except (x509.ExtensionNotFound, ValueError):

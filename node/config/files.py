@@ -67,7 +67,7 @@ def _check_tokens(config: ClusterConfig) -> Iterator[ConfigProblem]:
         tokens_file.load(config.tokens.file)
     except ConfigError as error:
         details = "; ".join(str(problem) for problem in error.problems)
-        fix = "create it with `quorate tokens create CLUSTER_FILE NAME`, or remove the `tokens` section"
+        fix = "correct the file, or delete it and run `quorate tokens create CLUSTER_FILE NAME`"
         yield config.source.problem("tokens.file", f"cannot load the token file ({details})", fix)
 
 
@@ -76,13 +76,16 @@ def _warn_exposed_secrets(config: ClusterConfig, peer_id: str) -> Iterator[Confi
         yield from _warn_file_mode(config, "tls.key", config.tls.for_peer(peer_id).key)
     if config.tokens is not None:
         yield from _warn_file_mode(config, "tokens.file", config.tokens.file)
+        if not os.path.exists(config.tokens.file):
+            message = f"{config.tokens.file} does not exist, so no token is valid"
+            yield config.source.problem("tokens.file", message, "run `quorate tokens create CLUSTER_FILE NAME`")
 
 
 def _warn_file_mode(config: ClusterConfig, key: str, path: Path) -> Iterator[ConfigProblem]:
     try:
         mode = path.stat().st_mode & 0o777
     except OSError:
-        return  # Already reported as an error.
+        return  # A missing file is reported separately.
     if mode & 0o077:
         message = f"{path} is accessible to other users (mode {mode:04o}, expected 0600)"
         yield config.source.problem(key, message, f"chmod 600 {path}")

@@ -26,16 +26,18 @@ class ConfigSource(msgspec.Struct, frozen=True):
         return find_line(self.lines, key)
 
 
-def read(path: Path) -> tuple[dict[str, YamlValue], ConfigSource]:
-    """Return the content of a YAML file and the locations of its keys.
+def read(path: Path, *, optional: bool = False) -> tuple[dict[str, YamlValue], ConfigSource]:
+    """Return the content of a YAML file and the locations of its keys. An `optional` file may be empty or missing.
 
     Raises:
         ConfigError: The file cannot be read or is not valid YAML.
     """
     name = str(path)
     try:
-        data, lines = parse(read_text(path, MAX_FILE_BYTES), example="cluster.example.yaml")
+        data, lines = parse(read_text(path, MAX_FILE_BYTES), example="cluster.example.yaml", may_be_empty=optional)
     except OSError as error:
+        if optional and isinstance(error, FileNotFoundError | NotADirectoryError):
+            return {}, ConfigSource(name)
         problem = ConfigProblem(
             name, 0, "", f"the file cannot be read: {error.strerror}", "check the path and its permissions"
         )

@@ -1,6 +1,8 @@
 """Read the bearer token file, which maps each name to the SHA-256 hash of its token.
 
-Invariant: error messages never include values from the file, in case one is a plaintext token.
+Invariants:
+- An empty or missing file means that no token is valid.
+- Error messages never include values from the file, in case one is a plaintext token.
 """
 
 import re
@@ -16,7 +18,7 @@ _HASH = re.compile(r"[0-9a-f]{64}")
 
 def load(file: Path) -> dict[str, str]:
     """Return a mapping from lowercase hex digest to token name. Raises ConfigError if the file is invalid."""
-    entries, source = read(file)
+    entries, source = read(file, optional=True)
     problems = [problem for name, value in entries.items() if (problem := _check_entry(name, value, source))]
     tokens = {str(value): name for name, value in entries.items()}
     if not problems and len(tokens) < len(entries):

@@ -3,15 +3,19 @@
 Invariants:
 - A request without credentials is `anonymous` only if the cluster does not require authentication.
 - A browser can send requests only from pages that this peer served.
+- Revocations are checked on every request. They apply as soon as they are in this peer's log.
 """
 
+from collections.abc import Callable
 from ipaddress import ip_address
 from typing import Any, Final, Protocol
 
 from multidict import CIMultiDictProxy
 
+from quorate.consensus.protocol.members import RaftConfig
+from quorate.consensus.protocol.revocations import Certificate, is_certificate_revoked, revocation_id
 from quorate.node.admission.errors import ProblemError
-from quorate.node.http.ports import CertificatePrincipal
+from quorate.node.http.ports import IdentifyCertificate
 from quorate.node.http.settings import HttpSettings
 from quorate.node.security.tokens import hash_token
 
@@ -19,14 +23,22 @@ ANONYMOUS: Final = "anonymous"
 _MAX_CACHED_HOSTS: Final = 256
 
 
-class CertificateSource(Protocol):
+class CredentialHolder(Protocol):
+    """A connection that remembers the credentials that it was authenticated with."""
+
+    token_hash: str | None
+    client_certificate: Certificate | None
+
     def certificate(self) -> dict[str, Any] | None: ...
 
 
 class Authenticator:
-    def __init__(self, settings: HttpSettings, certificate_principal: CertificatePrincipal) -> None:
+    def __init__(
+        self, settings: HttpSettings, identify_certificate: IdentifyCertificate, config: Callable[[], RaftConfig]
+    ) -> None:
         self._settings = settings
-        self._certificate_principal = certificate_principal
+        self._identify_certificate = identify_certificate
+        self._config = config
         self._verified_hosts: set[str] = set()
 
     def check_origin(self, headers: CIMultiDictProxy[str]) -> None:
@@ -65,34 +77,59 @@ class Authenticator:
         if len(self._verified_hosts) < _MAX_CACHED_HOSTS:
             self._verified_hosts.add(host)
 
-    def authenticate(self, headers: CIMultiDictProxy[str], connection: CertificateSource) -> str:
+    def authenticate(self, headers: CIMultiDictProxy[str], connection: CredentialHolder) -> str:
         """Return the caller's principal, or raise `ProblemError` (401) if authentication fails."""
         authorization = headers.get("Authorization")
         if authorization is not None:
-            return self._verify_token(authorization)
-        certificate = connection.certificate()
-        if certificate:
-            principal = self._certificate_principal(certificate)
-            if principal is not None:
-                return principal
-            if self._settings.requires_auth:
+            return self._verify_token(authorization, connection)
+        if connection.client_certificate is None and (presented := connection.certificate()):
+            connection.client_certificate = self._identify_certificate(presented)
+            if connection.client_certificate is None and self._settings.requires_auth:
                 raise _unauthenticated(
-                    "the client certificate is not accepted: it belongs to another cluster, to a removed "
-                    "peer or to a role without API access"
+                    "the client certificate is not accepted: it belongs to another cluster or to a role without "
+                    "API access"
                 )
+        if connection.client_certificate is not None:
+            if problem := self._check_certificate(connection.client_certificate):
+                raise problem
+            return connection.client_certificate.principal
         if self._settings.requires_auth:
             raise _unauthenticated(
                 "authentication required; use a client certificate of this cluster or `Authorization: Bearer <token>`"
             )
         return ANONYMOUS
 
-    def _verify_token(self, authorization: str) -> str:
+    def recheck(self, connection: CredentialHolder) -> ProblemError | None:
+        """Return the problem to end a connection with if its credential is no longer valid."""
+        if connection.token_hash is not None:
+            return self._check_token(connection.token_hash)
+        if connection.client_certificate is not None:
+            return self._check_certificate(connection.client_certificate)
+        return None
+
+    def _check_certificate(self, certificate: Certificate) -> ProblemError | None:
+        config = self._config()
+        if is_certificate_revoked(config.revocations, certificate):
+            return _unauthenticated(f"the client certificate with serial number {certificate.serial} is revoked")
+        if certificate.role == "peer" and config.members and certificate.name not in config.members:
+            return _unauthenticated(f"the client certificate belongs to {certificate.name!r}, which is not a member")
+        return None
+
+    def _check_token(self, digest: str) -> ProblemError | None:
+        if digest not in self._settings.tokens or revocation_id("token", digest) in self._config().revocations:
+            return _unauthenticated("the token is revoked; ask an administrator for a new one")
+        return None
+
+    def _verify_token(self, authorization: str, connection: CredentialHolder) -> str:
         scheme, _, token = authorization.partition(" ")
         # Looking up the hash keeps the response time from revealing anything about valid tokens.
         digest = hash_token(token.strip())
         name = self._settings.tokens.get(digest) if scheme.lower() == "bearer" else None
         if name is None:
             raise _unauthenticated("invalid token; send a token of this cluster as `Authorization: Bearer <token>`")
+        if problem := self._check_token(digest):
+            raise problem
+        connection.token_hash = digest
         return name
 
 

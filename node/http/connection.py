@@ -10,6 +10,7 @@ from aiohttp import web
 from aiohttp.http_exceptions import LineTooLong
 from aiohttp.web_request import BaseRequest
 
+from quorate.consensus.protocol.revocations import Certificate
 from quorate.node.admission.errors import ProblemError
 from quorate.node.http.connection_limits import ConnectionLimiter, ConnectionSlot
 from quorate.node.http.response import ResponseBuilder, serialize_problem
@@ -23,7 +24,18 @@ Closing a socket that has unread data resets the connection, and the client coul
 
 
 class HttpConnection(web.RequestHandler):
-    __slots__ = ("_head_bytes", "_limiter", "_limits", "_lost", "_responses", "_stall_timer", "head_too_large", "slot")
+    __slots__ = (
+        "_head_bytes",
+        "_limiter",
+        "_limits",
+        "_lost",
+        "_responses",
+        "_stall_timer",
+        "client_certificate",
+        "head_too_large",
+        "slot",
+        "token_hash",
+    )
 
     def __init__(
         self,
@@ -47,6 +59,10 @@ class HttpConnection(web.RequestHandler):
         )
         self.slot = slot
         self.head_too_large = False
+        self.token_hash: str | None = None
+        """The hash of the bearer token of the request in progress."""
+        self.client_certificate: Certificate | None = None
+        """The client certificate, once a request has been authenticated with it."""
         self._limiter = limiter
         self._limits = limits
         self._responses = responses
@@ -154,6 +170,17 @@ class HttpConnection(web.RequestHandler):
         """Return the verified client certificate, if there is one."""
         found: dict[str, Any] | None = None if self.transport is None else self.transport.get_extra_info("peercert")
         return found
+
+    def revoke(self, problem: ProblemError) -> None:
+        """Close the connection because its credential is no longer valid, and cancel the request in progress.
+
+        Only a read gets an error response. A write may already have been applied, so its outcome must stay unknown.
+        """
+        request = self._current_request
+        if request is not None and request.method == "GET" and self._response_pending():
+            self._close_with_problem(problem)
+        else:
+            self.abort()
 
     def _close_with_problem(self, problem: ProblemError) -> None:
         """Send an error response, unless another response has already started, and close the connection."""

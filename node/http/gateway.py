@@ -16,6 +16,7 @@ from quorate.consensus.peer import Peer
 from quorate.consensus.protocol.commands import Command, Done, Outcome, Unknown
 from quorate.consensus.protocol.events import GroupEvent
 from quorate.consensus.protocol.members import ConfChange
+from quorate.consensus.protocol.revocations import RevocationChange
 from quorate.consensus.replica.reactor import IndexedEvent
 from quorate.consensus.replica.waiters import WaitResult
 from quorate.node.admission.errors import ProblemError, no_quorum, problem_from_outcome
@@ -116,12 +117,18 @@ class PeerGateway:
             lambda reply: self._peer.intake.keepalives.renew(session, deadline, reply), timeout_s
         )
 
-    async def change_member(self, change: ConfChange, timeout_s: float) -> int:
-        """Commit a membership change and return its log index."""
+    async def change_config(self, change: ConfChange | RevocationChange, timeout_s: float) -> tuple[list[str], int]:
+        """Commit a membership change or revocation.
+
+        Return the members that have not stored a removal or revocation yet, and the log index.
+        """
         deadline = self._peer.now() + timeout_s
-        return await self._await_index(
+        outcome, index = await self._await_outcome(
             lambda reply: self._peer.admin.membership.change(change, deadline, reply), timeout_s
         )
+        if not isinstance(outcome, Done):
+            raise problem_from_outcome(outcome)
+        return outcome.value, index
 
     async def retry(self, task: TaskId, timeout_s: float, key: str = "") -> int:
         deadline = self._peer.now() + timeout_s

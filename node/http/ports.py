@@ -7,6 +7,7 @@ loop iteration result in a single call to `Peer.step()`.
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 
 from quorate.consensus.fsm import SeqRange, TaskFilter
+from quorate.consensus.protocol.revocations import Certificate
 from quorate.scheduling.model.task import Task
 
 Wake = Callable[[], None]
@@ -18,5 +19,5 @@ HistoryList = Callable[[TaskFilter, SeqRange, int, RetentionFloor], Awaitable[Se
 """A function that lists finished tasks, given a filter, a sequence number range, a limit and the expiry cutoff."""
 
 
-CertificatePrincipal = Callable[[Mapping[str, object]], str | None]
-"""Maps a verified client certificate to its principal, or to None if it grants no access."""
+IdentifyCertificate = Callable[[Mapping[str, object]], Certificate | None]
+"""Parses a verified client certificate. Returns None if it names no peer or client of this cluster."""

@@ -201,6 +201,10 @@ class HttpRequest:
             )
         return kind.strip().lower()
 
+    def outlive_credential(self) -> None:
+        """Let this request finish even if it revokes the caller's own credential."""
+        self.connection.token_hash = self.connection.client_certificate = None
+
     def mark_established(self) -> None:
         """Record that the whole request has arrived, so that the deadline for new connections no longer applies."""
         self.connection.mark_established()

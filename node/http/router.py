@@ -13,6 +13,7 @@ from quorate.node.http.cluster import (
     metrics,
     operations,
     peer_failures,
+    revocations,
 )
 from quorate.node.http.coordination import acquire, barriers, batch_acquire, grants, limiters, queries, sessions, votes
 from quorate.node.http.resources import (
@@ -39,6 +40,7 @@ HANDLER_MODULES: Final = (
     metrics,
     operations,
     peer_failures,
+    revocations,
     acquire,
     barriers,
     batch_acquire,

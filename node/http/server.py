@@ -4,6 +4,7 @@ Invariants:
 - Every request gets a response or a closed connection.
 - An unexpected exception is logged and returned as 500, or closes the connection if the response has already started.
   It never stops the peer.
+- A request or TLS connection ends when its credential is revoked or removed from the token file.
 - Request bodies are never logged.
 """
 
@@ -32,9 +33,10 @@ from quorate.node.http.connection import HttpConnection
 from quorate.node.http.connection_limits import ConnectionLimiter, ConnectionSlot
 from quorate.node.http.gateway import GroupWaiters, PeerGateway, ShutdownSignal, WaiterPool
 from quorate.node.http.listener import HttpListener
-from quorate.node.http.ports import CertificatePrincipal, HistoryList, Wake
+from quorate.node.http.ports import HistoryList, IdentifyCertificate, Wake
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.response import ResponseBuilder
+from quorate.node.http.revocation_sync import RevocationSync
 from quorate.node.http.route import Route
 from quorate.node.http.router import Router
 from quorate.node.http.service import HttpService
@@ -62,7 +64,7 @@ def create_server(
     *,
     wake: Wake,
     registry: CollectorRegistry,
-    certificate_principal: CertificatePrincipal,
+    identify_certificate: IdentifyCertificate,
     extra_checks: Callable[[], Mapping[str, ReadinessCheck]],
 ) -> "HttpServer":
     """Create the HTTP server of a peer. This requires a running event loop.
@@ -73,7 +75,7 @@ def create_server(
         history: Queries finished tasks.
         wake: Called whenever a request may have given the peer work.
         registry: The peer's Prometheus registry, to which the server adds its collectors.
-        certificate_principal: Maps a client certificate to a principal.
+        identify_certificate: Parses a client certificate.
         extra_checks: Returns further readiness checks, such as disk space and event-loop lag.
     """
     loop = asyncio.get_running_loop()
@@ -90,7 +92,7 @@ def create_server(
         extra_checks=extra_checks,
         shutdown=shutdown,
     )
-    return HttpServer(service, Authenticator(settings, certificate_principal), loop)
+    return HttpServer(service, Authenticator(settings, identify_certificate, lambda: peer.raft.config), loop)
 
 
 class HttpServer:
@@ -99,6 +101,7 @@ class HttpServer:
         self._settings = service.settings
         self._authenticator = authenticator
         self._loop = loop
+        self.revocation_sync = RevocationSync(service.gateway)
         self._router = Router()
         self._request_metrics = RequestMetrics()
         self._in_flight = 0
@@ -118,6 +121,7 @@ class HttpServer:
         """Start listening and return the bound port. Port 0 selects a free one. Raise `OSError` on failure."""
         self._listener = HttpListener(self._loop, self._limiter, self._protocol, tls, self._settings.limits.pre_auth_s)
         bound = await self._listener.listen(host, port)
+        self._service.peer.raft.when_members_change(lambda: self._loop.call_soon(self._close_revoked))
         self._sweep()
         return bound
 
@@ -135,6 +139,7 @@ class HttpServer:
             self._sweeper.cancel()
         if self._listener is not None:
             self._listener.close()
+        self.revocation_sync.stop()
         self._task_subscription.close()
         self._occurrence_subscription.close()
         self._service.shutdown.trigger()
@@ -147,7 +152,13 @@ class HttpServer:
 
     def _sweep(self) -> None:
         self._limiter.sweep(self._loop.time())
+        self._close_revoked()
         self._sweeper = self._loop.call_later(SWEEP_INTERVAL_S, self._sweep)
+
+    def _close_revoked(self) -> None:
+        for connection in cast(list[HttpConnection], self._server.connections):
+            if problem := self._authenticator.recheck(connection):
+                connection.revoke(problem)
 
     async def _handle(self, raw: BaseRequest) -> web.StreamResponse:
         started = self._loop.time()
@@ -168,6 +179,7 @@ class HttpServer:
             log.exception("http.internal_error", operation=name)
             response = connection.problem_response(raw, INTERNAL_ERROR)
         self._request_metrics.observe(name, response.status, self._loop.time() - started)
+        connection.token_hash = None
         self._limiter.mark_idle(connection.slot)
         return response
 
@@ -203,6 +215,9 @@ class HttpServer:
         connection = cast(HttpConnection, raw.protocol)
         self._authenticator.check_origin(raw.headers)
         caller = _UNAUTHENTICATED
+        if self.revocation_sync.is_pending and not route.endpoint.public:
+            self._authenticator.authenticate(raw.headers, connection)  # Invalid credentials need not wait.
+            await self.revocation_sync.wait()
         if not route.endpoint.public or "verbose" in unquote(query):
             caller = self._authorize(route.endpoint, self._authenticator.authenticate(raw.headers, connection))
         principal = caller.principal

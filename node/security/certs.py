@@ -11,6 +11,7 @@ import hashlib
 import os
 from base64 import urlsafe_b64encode
 from collections.abc import Iterable
+from contextlib import suppress
 from datetime import timedelta
 from ipaddress import ip_address
 from pathlib import Path
@@ -22,7 +23,14 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from quorate.node.config import ClusterConfig, ConfigError, TlsConfig
-from quorate.node.config.certificate import CertificateIdentity, identity_uri, now_utc
+from quorate.node.config.certificate import (
+    CertificateIdentity,
+    UntrustedCertificateError,
+    identity_uri,
+    now_utc,
+    parse_identity,
+    uris_of,
+)
 from quorate.node.config.model import Address
 
 CA_DAYS = 3_650
@@ -85,6 +93,8 @@ def create(config: ClusterConfig, directory: Path) -> list[Path]:
 def rotate(config: ClusterConfig, directory: Path) -> list[Path]:
     """Reissue all certificates and keys with the existing CA, and return the files. Running peers reload them.
 
+    The replaced certificates stay valid until they expire or are revoked.
+
     Raises:
         CertsError: The CA is missing or belongs to another cluster.
     """
@@ -122,6 +132,32 @@ def issue(cluster: str, directory: Path, peer_id: str, addresses: Iterable[Addre
     return _pem(
         _create_leaf(cluster, CertificateIdentity("peer", peer_id), subject_alt_names(addresses), key, ca, ca_key)
     )
+
+
+def installed_serials(config: ClusterConfig, directory: Path) -> dict[str, str]:
+    """Return the hex serial number of each readable certificate that `rotate` would replace, by file name."""
+    serials = {}
+    for name in (*(peer.id for peer in config.peers), ADMIN):
+        with suppress(OSError, ValueError):
+            certificate = x509.load_pem_x509_certificate((directory / f"{name}.pem").read_bytes())
+            serials[f"{name}.pem"] = f"{certificate.serial_number:x}"
+    return serials
+
+
+def describe(pem: bytes, cluster: str) -> tuple[str, str]:
+    """Return the hex serial number and the principal of a PEM certificate.
+
+    Raises:
+        CertsError: The data is not the certificate of a peer or client of this cluster.
+    """
+    try:
+        certificate = x509.load_pem_x509_certificate(pem)
+        identity = parse_identity(uris_of(certificate), cluster)
+    except ValueError as error:
+        raise CertsError("expected a certificate in PEM format") from error
+    except UntrustedCertificateError as error:
+        raise CertsError(str(error)) from error
+    return f"{certificate.serial_number:x}", f"{identity.role}/{identity.id}"
 
 
 def has_ca_key(directory: Path) -> bool:
@@ -186,8 +222,12 @@ def _to_alt_name(host: str) -> x509.GeneralName:
         return x509.DNSName(host)
 
 
+def ca_common_name(cluster: str) -> str:
+    return f"quorate cluster {cluster} CA"
+
+
 def _ca_name(cluster: str) -> x509.Name:
-    return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, f"quorate cluster {cluster} CA")])
+    return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, ca_common_name(cluster))])
 
 
 def _create_ca(cluster: str, key: ec.EllipticCurvePrivateKey) -> x509.Certificate:

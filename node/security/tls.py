@@ -14,8 +14,10 @@ from typing import Any, NamedTuple
 
 import structlog
 
+from quorate.consensus.protocol.revocations import Certificate
 from quorate.node.config import ClusterConfig, TlsConfig, certificate
 from quorate.node.config.certificate import CertificateIdentity, UntrustedCertificateError, parse_identity, parse_role
+from quorate.node.security.certs import BACKDATED, ca_common_name
 
 RELOAD_INTERVAL_S = 1.0
 """Minimum interval between checks for changed files. Checks happen only when a connection is opened."""
@@ -33,13 +35,16 @@ def verify_peer(connection: ssl.SSLObject | ssl.SSLSocket, cluster: str) -> Cert
     return _certificate_identity(connection.getpeercert() or {}, cluster)
 
 
-def principal_of(certificate: Mapping[str, Any], cluster: str) -> str | None:
-    """Map a `getpeercert()` result to a principal such as `client/admin`, or to None if it is untrusted."""
+def identify(certificate: Mapping[str, Any], cluster: str) -> Certificate | None:
+    """Parse a `getpeercert()` result. Return None if it names no peer or client of this cluster."""
     try:
         identity = _certificate_identity(certificate, cluster)
     except UntrustedCertificateError:
         return None
-    return f"{identity.role}/{identity.id}"
+    issued_s = ssl.cert_time_to_seconds(certificate["notBefore"])
+    if (("commonName", ca_common_name(cluster)),) in certificate["issuer"]:
+        issued_s += int(BACKDATED.total_seconds())
+    return Certificate(identity.role, identity.id, f"{int(certificate['serialNumber'], 16):x}", issued_s * 1_000)
 
 
 def is_peer_certificate(certificate: Mapping[str, Any]) -> bool:
@@ -111,13 +116,10 @@ class ReloadableTls:
         self._reload_if_changed()
         return self._current.raft_client
 
-    def peer_of(self, connection: ssl.SSLObject) -> str | None:
-        """Return the remote peer's ID after a handshake, or None if it is not a peer of this cluster."""
-        try:
-            identity = verify_peer(connection, self._cluster)
-        except UntrustedCertificateError:
-            return None
-        return identity.id if identity.role == "peer" else None
+    def peer_of(self, connection: ssl.SSLObject) -> Certificate | None:
+        """Return the remote certificate after a handshake, or None if it does not belong to a peer of this cluster."""
+        found = identify(connection.getpeercert() or {}, self._cluster)
+        return found if found is not None and found.role == "peer" else None
 
     def http_client(self) -> ssl.SSLContext:
         """Return the context for outbound HTTPS connections, which verifies the host name."""

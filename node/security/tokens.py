@@ -3,6 +3,7 @@
 Invariants:
 - The token file stores only SHA-256 hashes. Tokens have 256 random bits, so an unsalted hash is sufficient.
 - Changes to the file apply within a second. An invalid file is ignored, and the previous tokens remain valid.
+- An empty or deleted file leaves no valid tokens.
 """
 
 import hashlib
@@ -46,11 +47,11 @@ def create(file: Path, name: str) -> str:
         raise TokensError(f"another process is adding a token; if not, delete the stale file {temporary}") from None
     try:
         with os.fdopen(descriptor, "w", encoding="utf-8") as stream:
-            names = {known: digest for digest, known in load(file).items()} if file.exists() else {}
+            names = {known: digest for digest, known in load(file).items()}
             if name in names:
                 raise TokensError(f"{file} already has a token named {name!r}; remove it or choose another name")
             token = PREFIX + secrets.token_urlsafe(32)
-            stream.write("# name: SHA-256 hash of the token. Delete a line to revoke its token.\n")
+            stream.write("# name: SHA-256 hash of the token. Delete a line to reject its token on this peer.\n")
             stream.writelines(f"{known}: {digest}\n" for known, digest in {**names, name: hash_token(token)}.items())
             stream.flush()
             os.fsync(descriptor)

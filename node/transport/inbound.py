@@ -8,6 +8,7 @@ from typing import Protocol, cast
 
 from quorate.consensus.protocol.messages import Hello
 from quorate.consensus.protocol.ports import PeerId
+from quorate.consensus.protocol.revocations import Certificate
 from quorate.node.transport.frames import FrameReader, WireError
 from quorate.node.transport.handshake import HandshakeReader
 
@@ -15,11 +16,11 @@ from quorate.node.transport.handshake import HandshakeReader
 class ConnectionOwner(Protocol):
     """The listener methods that an inbound connection calls."""
 
-    def admit(self, connection: "InboundConnection", hello: Hello, certificate: PeerId | None) -> bytes:
+    def admit(self, connection: "InboundConnection", hello: Hello, certificate: Certificate | None) -> bytes:
         """Accept a handshake and return the encoded reply, or raise WireError."""
 
-    def certificate_of(self, transport: asyncio.BaseTransport) -> PeerId | None:
-        """Return the peer ID in the TLS certificate, or None without TLS. Raises WireError for other certificates."""
+    def certificate_of(self, transport: asyncio.BaseTransport) -> Certificate | None:
+        """Return the remote peer's certificate, or None without TLS. Raises WireError for other certificates."""
 
     def deliver(self, peer: PeerId, frames: list[bytes], size_bytes: int) -> None: ...
 
@@ -35,7 +36,7 @@ class InboundConnection(asyncio.Protocol):
         self._handshake = HandshakeReader()
         self._frames = FrameReader()
         self._closed = False
-        self._certificate: PeerId | None = None
+        self._certificate: Certificate | None = None
         self.address = address
         self.hello: Hello | None = None
         """The remote handshake, once it has been accepted."""

@@ -16,6 +16,7 @@ import structlog
 
 from quorate.consensus.protocol.messages import Hello
 from quorate.consensus.protocol.ports import PeerId
+from quorate.consensus.protocol.revocations import Certificate
 from quorate.node.transport import handshake
 from quorate.node.transport.connection_limits import HandshakeLimiter
 from quorate.node.transport.frames import WireError
@@ -150,24 +151,24 @@ class PeerListener:
 
     # --- ConnectionOwner ---
 
-    def certificate_of(self, transport: asyncio.BaseTransport) -> PeerId | None:
+    def certificate_of(self, transport: asyncio.BaseTransport) -> Certificate | None:
         if self._tls is None:
             return None
-        peer = self._tls.verify(transport.get_extra_info("ssl_object"))
-        if peer is None:
+        certificate = self._tls.verify(transport.get_extra_info("ssl_object"))
+        if certificate is None:
             raise WireError("wrong_certificate", "the remote certificate does not belong to a peer of this cluster")
-        return peer
+        return certificate
 
-    def admit(self, connection: InboundConnection, hello: Hello, certificate: PeerId | None) -> bytes:
+    def admit(self, connection: InboundConnection, hello: Hello, certificate: Certificate | None) -> bytes:
         local = self._callbacks.hello()
-        handshake.validate_hello(hello, local, None, certificate)
+        handshake.validate_hello(hello, local, None, certificate.name if certificate else None)
         older = self._established.get(hello.peer)
         if older is not None and older.hello is not None and _is_outdated(hello, older.hello):
             raise WireError(
                 "outdated",
                 (f"this connection is from before a restart of peer {hello.peer!r}, which has already reconnected"),
             )
-        reason = self._callbacks.on_hello(hello)
+        reason = self._callbacks.on_hello(hello, certificate)
         if reason is not None:
             connection.send_and_close(handshake.encode_rejection(reason, local.lineage))
             raise WireError("rejected", reason)

@@ -87,6 +87,7 @@ class Transport:
         """Maintain connections to exactly these peers, given with their last known addresses."""
         for peer in self._links.keys() - peers.keys():
             self._links.pop(peer).close()
+        for peer in set(self._listener.connected()) - peers.keys():
             self._listener.disconnect(peer)
         for peer, last_known in sorted(peers.items()):
             addresses = self._addresses(peer, last_known)

@@ -14,6 +14,7 @@ import structlog
 
 from quorate.consensus.protocol.messages import Hello
 from quorate.consensus.protocol.ports import PeerId
+from quorate.consensus.protocol.revocations import Certificate
 from quorate.node.transport import handshake
 from quorate.node.transport.frames import WireError, append_frame
 from quorate.node.transport.handshake import HandshakeReader
@@ -294,8 +295,11 @@ class OutboundConnection(asyncio.Protocol):
             if read is None:
                 return
             remote, rest = read
-            handshake.validate_hello(remote, self._callbacks.hello(), self._peer, self._certificate())
-            rejection = self._callbacks.on_hello(remote)
+            certificate = self._certificate()
+            handshake.validate_hello(
+                remote, self._callbacks.hello(), self._peer, certificate.name if certificate else None
+            )
+            rejection = self._callbacks.on_hello(remote, certificate)
             if rejection is not None or rest:
                 raise WireError(
                     "rejected", rejection or "the remote peer sent unexpected data on a send-only connection"
@@ -311,8 +315,9 @@ class OutboundConnection(asyncio.Protocol):
         try:
             return self._reader.feed(data)
         except handshake.HandshakeRejectedError as rejection:
-            if self._certificate() in (None, self._peer):
-                self._callbacks.on_lineage(self._peer, rejection.lineage)
+            certificate = self._certificate()
+            if certificate is None or certificate.name == self._peer:
+                self._callbacks.on_lineage(self._peer, rejection.lineage, certificate)
             raise
 
     def connection_lost(self, exc: Exception | None) -> None:
@@ -338,13 +343,13 @@ class OutboundConnection(asyncio.Protocol):
         except TimeoutError:
             self.abort()
 
-    def _certificate(self) -> PeerId | None:
+    def _certificate(self) -> Certificate | None:
         if self._tls is None or self._transport is None:
             return None
-        peer = self._tls.verify(self._transport.get_extra_info("ssl_object"))
-        if peer is None:
+        certificate = self._tls.verify(self._transport.get_extra_info("ssl_object"))
+        if certificate is None:
             raise WireError("wrong_certificate", "the remote certificate does not belong to a peer of this cluster")
-        return peer
+        return certificate
 
     def _fail(self, reason: str, code: str = "unreachable") -> None:
         self.close_reason = self.close_reason or reason

@@ -8,6 +8,7 @@ import msgspec
 from quorate.consensus.protocol.lineage import Lineage
 from quorate.consensus.protocol.messages import Hello
 from quorate.consensus.protocol.ports import PeerId
+from quorate.consensus.protocol.revocations import Certificate
 
 Address = tuple[str, int]
 """A host name or IP address, and a port."""
@@ -37,8 +38,8 @@ class PeerTls(msgspec.Struct, frozen=True):
 
     server: ssl.SSLContext
     client: Callable[[], ssl.SSLContext]
-    verify: Callable[[ssl.SSLObject], PeerId | None]
-    """Returns the peer ID in the remote certificate, or None if it is not a peer of this cluster."""
+    verify: Callable[[ssl.SSLObject], Certificate | None]
+    """Returns the remote certificate, or None if it does not belong to a peer of this cluster."""
 
 
 class TransportCallbacks(msgspec.Struct, frozen=True):
@@ -46,10 +47,10 @@ class TransportCallbacks(msgspec.Struct, frozen=True):
 
     hello: Callable[[], Hello]
     """Returns this peer's current handshake."""
-    on_hello: Callable[[Hello], str | None]
-    """Checks a remote handshake. Returns None to accept it, or the reason for rejecting it."""
-    on_lineage: Callable[[PeerId, Lineage], None]
-    """Receives the lineage of a dialled peer that rejected this one. With TLS, its certificate has been verified."""
+    on_hello: Callable[[Hello, Certificate | None], str | None]
+    """Checks a remote handshake and, with TLS, its certificate. Returns the reason for rejecting it, or None."""
+    on_lineage: Callable[[PeerId, Lineage, Certificate | None], None]
+    """Receives the lineage of a dialled peer that rejected this one and, with TLS, that peer's certificate."""
     on_frames: Callable[[PeerId, list[bytes]], None]
     """Receives a batch of frames from one peer, in the order sent."""
     on_connected: Callable[[PeerId], None]

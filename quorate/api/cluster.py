@@ -181,10 +181,12 @@ class MemberChangeInfo(msgspec.Struct):
     Attributes:
         id: Peer ID.
         role: Membership role, such as `voter` or `nonvoter`.
+        pending: After a removal, the members that have not stored it yet.
     """
 
     id: str
     role: str | None
+    pending: list[str] = []
 
 
 class PeerAddressInfo(msgspec.Struct):

@@ -30,6 +30,7 @@ from quorate.api.outbox import OutboxEntryInfo
 from quorate.api.pauses import PauseInfo, PauseScope
 from quorate.api.peer_failures import PeerFailureInfo
 from quorate.api.reconciliation import ConflictInfo, ReconciliationInfo
+from quorate.api.revocations import RevocationInfo, RevocationResultInfo
 from quorate.api.rollouts import RolloutInfo
 from quorate.api.schedules import OccurrenceInfo, ScheduleInfo
 from quorate.api.tasks import (
@@ -806,6 +807,45 @@ class Operations(BlockingWrapper[AsyncOperations]):
         """
         return self._call(lambda target: target.revoke_join_token(token_id))
 
+    def revoke(self, *, tokens: Sequence[str] = (), certificates: Sequence[str] = ()) -> RevocationResultInfo:
+        """Revoke bearer tokens or certificates on all peers, and end their open requests and connections.
+
+        Args:
+            tokens: Names or SHA-256 hashes of tokens, as in the token file.
+            certificates: Client or peer certificates, each as PEM text or as a serial number in hex.
+
+        Returns:
+            The revocations, and the members that have not stored them yet. Repeat the call to check again.
+
+        Raises:
+            TypeError: An argument is a single string instead of a sequence of strings.
+            NotFoundError: The responding peer has no token with one of the names.
+            ConflictError: The revocation list is full.
+        """
+        return self._call(lambda target: target.revoke(tokens=tokens, certificates=certificates))
+
+    def revocations(self, consistency: Consistency = "linearizable") -> Sequence[RevocationInfo]:
+        """List the revoked tokens, certificates and peer identities.
+
+        Args:
+            consistency: "linearizable", or "stale" to read one peer's local state without quorum.
+
+        Returns:
+            The revocations, oldest first.
+        """
+        return self._call(lambda target: target.revocations(consistency))
+
+    def delete_revocation(self, revocation_id: str) -> None:
+        """Delete a revocation. The credential becomes valid again, unless it has expired or left the token file.
+
+        Args:
+            revocation_id: ID of the revocation.
+
+        Raises:
+            NotFoundError: The revocation does not exist.
+        """
+        return self._call(lambda target: target.delete_revocation(revocation_id))
+
     def failures(self, consistency: Consistency = "linearizable") -> Sequence[PeerFailureInfo]:
         """List recent peer failures.
 
@@ -1385,13 +1425,13 @@ class Resources(BlockingWrapper[AsyncResources]):
         return self._call(lambda target: target.add_member(peer, role, raft))
 
     def remove_member(self, peer: str) -> MemberChangeInfo:
-        """Remove a peer from the cluster.
+        """Remove a peer from the cluster, and revoke all certificates issued to it so far.
 
         Args:
             peer: Peer ID.
 
         Returns:
-            The peer's ID, with the role None.
+            The peer's ID, with the role None, and the members that have not stored the removal yet.
 
         Raises:
             NotFoundError: The peer is not a member.

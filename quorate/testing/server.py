@@ -142,7 +142,7 @@ class _PeerServer:
                 self._list_history,
                 wake=self._wake,
                 registry=CollectorRegistry(),
-                certificate_principal=lambda _certificate: None,
+                identify_certificate=lambda _certificate: None,
                 extra_checks=dict,
             )
 

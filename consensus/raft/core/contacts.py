@@ -1,111 +1,230 @@
-"""Decide which peers this peer communicates with.
+"""Decide which peers this peer communicates with, and which of their messages it accepts.
 
 Invariants:
 
-- Members of the latest configuration are accepted. A removed member stays connected briefly, so that it learns of its
-  removal.
-- A peer whose configuration is newer than the local commit index is accepted. It may be a new member that needs this
-  peer's vote (Raft thesis, section 4.1).
-- A peer that is not a member accepts all peers of its cluster, because it cannot know the membership.
-- All other peers are rejected with a reason, so they cannot disrupt the cluster.
+- Members of the latest and of the last committed configuration are trusted. A peer that is not a member also trusts the
+  peers in its cluster file, except those that it knows were removed.
+- A revoked certificate is rejected whatever its handshake claims, and its open connections are closed. Like a removal,
+  a revocation applies to peers once it is committed. An uncommitted one may be overwritten by a leader that this peer
+  would otherwise refuse to hear from.
+- A removed member stays connected briefly, so that it learns of its removal. During that time it can only acknowledge
+  entries or, if it is the leader, finish its term.
+- An unknown peer may be a leader that was added after the last configuration known here (Raft thesis, section 4.1). It
+  is admitted as a guest only after this peer has had no leader for several election timeouts, so it cannot disrupt a
+  working cluster.
 """
 
-from collections import deque
 from collections.abc import Callable
 
-from quorate.consensus.protocol.messages import Hello
+from quorate.consensus.protocol.members import MAX_MEMBERS, RaftConfig
+from quorate.consensus.protocol.messages import (
+    AppendEntries,
+    AppendEntriesReply,
+    BootstrapStatus,
+    ConfChangeReply,
+    Hello,
+    Message,
+    PreVote,
+    ReadIndexReply,
+    RequestVote,
+    SnapshotChunk,
+    SnapshotReply,
+    TimeoutNow,
+)
 from quorate.consensus.protocol.ports import PeerId
+from quorate.consensus.protocol.revocations import Certificate, is_certificate_revoked, revocation_id
 from quorate.consensus.raft.core.roster import Roster
 from quorate.consensus.raft.core.state import RaftState
 
-MAX_REMOVED = 64
+GUEST_AFTER_ELECTIONS = 3
+"""The number of election timeouts without a leader after which unknown peers are admitted."""
+
+_GUEST_MESSAGES = (PreVote, RequestVote, AppendEntries, SnapshotChunk, BootstrapStatus)
 
 
 class Contacts:
     """The set of peers to connect to. The peers `listed` in the cluster file are used until this peer is a member."""
 
-    def __init__(self, state: RaftState, roster: Roster, listed: tuple[PeerId, ...], linger_s: float) -> None:
+    def __init__(
+        self,
+        state: RaftState,
+        roster: Roster,
+        listed: tuple[PeerId, ...],
+        election_s: float,
+        now: Callable[[], float],
+    ) -> None:
         self._state = state
         self._roster = roster
         self._listed = frozenset(listed)
-        self._linger_s = linger_s
-        self._guests: dict[PeerId, int] = {}
-        """The non-members that may connect because they know a newer Raft configuration, with its log index."""
-        self.leaving: dict[PeerId, float] = {}
+        self._election_s = election_s
+        self._now = now
+        self._opened_at = now()
+        self.leader_contact: Callable[[], float] = lambda: self._opened_at
+        """Returns the time of the last contact with a leader. `Raft.open` sets it."""
+        self._committed = roster.config
+        self._known: frozenset[PeerId] = frozenset()
+        """The members and, while this peer is not a member, the listed peers."""
+        self._guests: set[PeerId] = set()
+        self._leaving: dict[PeerId, float] = {}
         """The time until which each removed member stays connected."""
-        self._removed: deque[PeerId] = deque(maxlen=MAX_REMOVED)
-        """Members removed since startup, used to explain why they are rejected."""
-        self._members = frozenset(roster.config.members)
-        self._bootstrapped = False
+        self._claimed_configs: dict[PeerId, int] = {}
+        """The index of the configuration that each peer reported in its last handshake."""
+        self._certificates: dict[PeerId, set[Certificate]] = {}
+        """The certificates with which each peer may still have a connection."""
+        self._revoked: set[PeerId] = set()
+        """The peers that connected with a certificate that was then revoked, until they present a valid one."""
+        self._to_disconnect: set[PeerId] = set()
         self.peers: frozenset[PeerId] = frozenset()
+        self.trusted: frozenset[PeerId] = frozenset()
+        """The peers from which every message is accepted."""
         self.version = 0
-        """A counter that increases when a peer is added, removed or changes its address."""
+        """A counter that increases when a peer is added, removed, must be disconnected or changes its address."""
         self._when_changed: list[Callable[[], object]] = []
-        roster.when_changed(self._on_config_change)
+        roster.when_changed(self._recompute)
 
     def when_changed(self, listener: Callable[[], object]) -> None:
         self._when_changed.append(listener)
 
-    def begin(self, *, bootstrapped: bool) -> None:
+    def begin(self, committed: RaftConfig) -> None:
         """Compute the initial set of peers to connect to. Call this after registering all listeners."""
-        self._bootstrapped = bootstrapped
+        self._committed = committed
         self._recompute()
 
-    def _on_config_change(self) -> None:
-        before, self._members = self._members, frozenset(self._roster.config.members)
-        self._bootstrapped = True
-        for removed in before - self._members:
-            self.leaving[removed] = float("inf")
-            self._state.busy = True
-            self._removed.append(removed)
-        for readded in self._members & self.leaving.keys():
-            del self.leaving[readded]
-        self._recompute()
+    @property
+    def busy(self) -> bool:
+        """Whether `step` has work to do."""
+        return bool(self._leaving or self._guests)
+
+    def take_revoked(self) -> set[PeerId]:
+        """Return the peers whose connections must be closed because of a revocation since the last call."""
+        revoked, self._to_disconnect = self._to_disconnect, set()
+        return revoked
+
+    # --- changes
+
+    def on_commit(self, committed: RaftConfig) -> None:
+        """Adopt the latest configuration that is known to be committed."""
+        if committed.index > self._committed.index:
+            self._committed = committed
+            self._recompute()
+
+    def step(self, now: float) -> None:
+        """Disconnect removed members after a delay, and guests once this peer has another leader."""
+        leader = self._state.leader
+        expired = {peer for peer, until in self._leaving.items() if until < now}
+        guests = self._guests if self._is_leaderless() else self._guests & {leader}
+        # A peer that replays an old removal of its current leader must keep that leader until it has caught up.
+        guests = {
+            peer
+            for peer in guests | (expired & {leader})
+            if not self._is_member or self._is_ahead(self._claimed_configs.get(peer, 0))
+        }
+        if expired or guests != self._guests:
+            self._leaving = {peer: until for peer, until in self._leaving.items() if peer not in expired}
+            self._guests = guests
+            self._recompute()
 
     def _recompute(self) -> None:
-        peers = self._members | self._guests.keys() | self.leaving.keys()
-        if not self._bootstrapped or self._roster.me not in self._members:
-            peers |= self._listed
-        peers -= {self._roster.me}
-        if peers != self.peers:
+        if not self._roster.config.index:
+            self._committed = self._roster.config  # The bootstrap configuration needs no commit.
+        known = {*self._roster.config.members, *self._committed.members}
+        if not self._is_member:
+            known |= {peer for peer in self._listed if not self._was_removed(peer)}
+        known.discard(self._roster.me)
+        for peer in self._known - known:
+            self._leaving[peer] = self._now() + self._election_s
+        self._known = frozenset(known)
+        self._leaving = {peer: until for peer, until in self._leaving.items() if peer not in known}
+        self._guests -= known
+        peers = self._known | self._guests | self._leaving.keys()
+        self._claimed_configs = {peer: index for peer, index in self._claimed_configs.items() if peer in peers}
+        self._certificates = {peer: seen for peer, seen in self._certificates.items() if peer in peers}
+        revoked = {
+            peer
+            for peer, seen in self._certificates.items()
+            if peer not in self._leaving and any(map(self._is_revoked, seen))
+        }
+        for peer in revoked:
+            del self._certificates[peer]
+        self._to_disconnect |= revoked
+        self._revoked = (self._revoked | revoked) & peers
+        self.trusted = self._known - self._revoked
+        self._state.busy |= self.busy
+        if peers != self.peers or revoked:
             self.peers = peers
             self.version += 1
             for listener in self._when_changed:
                 listener()
 
-    def on_commit(self, commit_index: int, now: float) -> None:
-        """Update the set of peers to connect to after the commit index advances.
+    # --- admission
 
-        Members whose removal is now committed are disconnected after a delay. An unknown peer that was accepted because
-        it reported a newer configuration loses that exemption once the commit index reaches that configuration.
-        """
-        if self._roster.config.index <= commit_index:
-            for peer, until in self.leaving.items():
-                if until == float("inf"):
-                    self.leaving[peer] = now + self._linger_s
-        if self._guests and self._roster.me in self._members:
-            self._guests = {peer: known for peer, known in self._guests.items() if known > commit_index}
-            self._recompute()
-
-    def step(self, now: float) -> None:
-        if self.leaving and min(self.leaving.values()) < now:
-            self.leaving = {peer: until for peer, until in self.leaving.items() if until >= now}
-            self._recompute()
-
-    def check_hello(self, hello: Hello, commit_index: int) -> str | None:
-        """Return the reason to reject a connection, or None to accept it."""
+    def check_hello(self, hello: Hello, certificate: Certificate | None) -> str | None:
+        """Return the reason to reject a connection, or None. This changes nothing."""
         peer = hello.peer
         if peer == self._roster.me:
             return f"the remote peer also has the ID {peer!r}; give every peer a unique ID"
-        if peer in self.peers:
+        removed = f"{peer!r} was removed from this cluster; to add it again, run: quorate member add {peer}"
+        if certificate is not None and self._is_revoked(certificate):
+            advice = "issue a new certificate with `quorate certs rotate`"
+            if peer not in self._known and self._was_removed(peer):
+                return f"{removed}, and {advice}"
+            return f"the certificate of {peer!r} with serial number {certificate.serial} is revoked; {advice}"
+        if peer in self._known or self._may_be_guest(hello):
             return None
-        outside = not self._bootstrapped or self._roster.me not in self._members
-        if outside and not hello.bootstrap_id:
+        if self._was_removed(peer):
+            return removed
+        if not self._is_member:
             return f"{peer!r} is not listed in this peer's cluster file"
-        if outside or hello.config > commit_index:
-            self._guests[peer] = hello.config
-            self._recompute()
-            return None
-        if hello.member or peer in self._removed:
-            return f"{peer!r} was removed from this cluster; to add it again, run: quorate member add {peer}"
         return f"{peer!r} is not a member of this cluster; to add it, run: quorate member add {peer}"
+
+    def _may_be_guest(self, hello: Hello) -> bool:
+        if not hello.bootstrap_id or (self._is_member and not self._is_ahead(hello.config)):
+            return False
+        if hello.peer in self._guests:
+            return True
+        return hello.peer not in self._leaving and self._is_leaderless() and len(self._guests) < MAX_MEMBERS
+
+    def admit(self, hello: Hello, certificate: Certificate | None) -> None:
+        """Record a handshake that has passed all checks."""
+        peer = hello.peer
+        self._claimed_configs[peer] = hello.config
+        if certificate is not None:
+            self._certificates.setdefault(peer, set()).add(certificate)
+        if peer not in self._to_disconnect:
+            self._revoked.discard(peer)
+        if peer not in self._known:
+            self._guests.add(peer)
+        self._recompute()
+
+    def accepts(self, sender: PeerId, message: Message) -> bool:
+        """Return whether to handle a message from a peer that is not in `trusted`."""
+        state = self._state
+        if sender in self._revoked:
+            return False
+        if sender in self._guests:
+            return sender == state.leader or (isinstance(message, _GUEST_MESSAGES) and self._is_leaderless())
+        if sender not in self._leaving:
+            return False
+        if isinstance(message, AppendEntriesReply | SnapshotReply):
+            return state.leading and message.term == state.term
+        if isinstance(message, AppendEntries | SnapshotChunk | TimeoutNow):
+            return sender == state.leader and message.term == state.term
+        return sender == state.leader and isinstance(message, ConfChangeReply | ReadIndexReply)
+
+    @property
+    def _is_member(self) -> bool:
+        return self._roster.me in self._roster.config.members
+
+    def _is_leaderless(self) -> bool:
+        silent_s = self._now() - max(self._opened_at, self.leader_contact())
+        return not self._state.leading and silent_s >= GUEST_AFTER_ELECTIONS * self._election_s
+
+    def _is_ahead(self, config_index: int) -> bool:
+        """Return whether a configuration is newer than everything that this peer knows to be committed."""
+        return config_index > max(self._state.commit_index, self._committed.index)
+
+    def _is_revoked(self, certificate: Certificate) -> bool:
+        return is_certificate_revoked(self._committed.revocations, certificate)
+
+    def _was_removed(self, peer: PeerId) -> bool:
+        return revocation_id("peer", peer) in self._committed.revocations

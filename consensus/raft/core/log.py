@@ -16,6 +16,7 @@ import msgspec
 
 from quorate.consensus.protocol.members import RaftConfig, RaftMember
 from quorate.consensus.protocol.ports import PeerId
+from quorate.consensus.protocol.revocations import Revocation, Revocations
 from quorate.consensus.raft.core.state import RaftCounters, RaftState
 from quorate.consensus.storage.wal import WriteAheadLog
 
@@ -26,12 +27,12 @@ REGULAR, NO_OP, CONFIG = b"\x00", b"\x01", b"\x02"
 """The entry types, stored in the first byte of a command."""
 
 
-_members = msgspec.msgpack.Decoder(dict[PeerId, RaftMember])
+_configs = msgspec.msgpack.Decoder(tuple[dict[PeerId, RaftMember], list[Revocation]])
 
 
-def encode_config(members: dict[PeerId, RaftMember]) -> bytes:
+def encode_config(members: dict[PeerId, RaftMember], revocations: Revocations) -> bytes:
     """Encode a configuration entry."""
-    return CONFIG + msgspec.msgpack.encode(members)
+    return CONFIG + msgspec.msgpack.encode((members, list(revocations.values())))
 
 
 class CommittedConflictError(Exception):
@@ -231,7 +232,8 @@ class RaftLog:
 
 
 def _config(command: bytes, index: int) -> RaftConfig:
-    return RaftConfig(index, _members.decode(command[1:]))
+    members, revocations = _configs.decode(command[1:])
+    return RaftConfig(index, members, {entry.id: entry for entry in revocations})
 
 
 def _ignore_config(_config: RaftConfig) -> None:

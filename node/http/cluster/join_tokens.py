@@ -128,7 +128,7 @@ async def join(service: HttpService, request: HttpRequest) -> web.StreamResponse
     member = members.get(peer)  # On a retry the peer is already a member, and its role may have changed.
     role = role if member is None else member.role
     change = ConfChange(peer, "nonvoter" if role == "nonvoter" else "voter", body.raft)
-    index = await service.gateway.change_member(change, request.timeout_s())
+    _, index = await service.gateway.change_config(change, request.timeout_s())
     bundle = issuer.issue(peer, body.raft, body.http, body.csr, members.values())
     headers = {"Cache-Control": "no-store"}
     return service.responses.json(encode(JoinInfo(peer, role, bundle)), index=index, headers=headers)

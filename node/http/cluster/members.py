@@ -4,6 +4,7 @@ A change is acknowledged when it is committed. The later promotion of a learner 
 principal can list the addresses, because clients need them for failover.
 """
 
+import asyncio
 import re
 
 from aiohttp import web
@@ -46,13 +47,19 @@ async def remove_member(service: HttpService, request: HttpRequest) -> web.Strea
     ]:
         # Revoke first, so that the removed peer cannot rejoin with its old token.
         await service.gateway.propose(RevokeJoinToken(name, request.path_param), request.timeout_s())
-    return await _change(service, request, ConfChange(request.path_param, None))
+    request.outlive_credential()
+    response = await _change(service, request, ConfChange(request.path_param, None))
+    if request.raw.secure:
+        # The removal revokes the peer's certificates up to now, and certificates record their age in whole seconds.
+        # Waiting for the next second ensures that one issued after this response is valid.
+        await asyncio.sleep(1 - service.peer.wall_ms() % 1_000 / 1_000)
+    return response
 
 
 async def _change(service: HttpService, request: HttpRequest, change: ConfChange) -> web.StreamResponse:
-    index = await service.gateway.change_member(change, request.timeout_s())
+    pending, index = await service.gateway.change_config(change, request.timeout_s())
     role = None if change.role is None else _role(service, change)
-    return service.responses.json(encode(MemberChangeInfo(change.peer, role)), index=index)
+    return service.responses.json(encode(MemberChangeInfo(change.peer, role, pending)), index=index)
 
 
 def _role(service: HttpService, change: ConfChange) -> str:

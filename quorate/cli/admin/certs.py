@@ -1,12 +1,19 @@
-"""The `quorate certs` commands, which do not need a running cluster."""
+"""The `quorate certs` commands. Only `revoke` needs a running cluster."""
 
+import os
+import re
 from pathlib import Path
 
 import click
 import msgspec
 
+from quorate.cli.common.connection import CliConnection, with_connection
 from quorate.cli.common.help import examples
 from quorate.cli.common.options import CLUSTER_FILE
+from quorate.cli.common.revocations import revoke
+
+SERIAL = re.compile(r"[0-9a-fA-F:]+")
+PEM_CERTIFICATE = re.compile(r"-----BEGIN CERTIFICATE-----.*?-----END CERTIFICATE-----", re.DOTALL)
 
 DIRECTORY = click.option(
     "--dir",
@@ -18,7 +25,7 @@ DIRECTORY = click.option(
 
 @click.group()
 def certs() -> None:
-    """Create and rotate TLS certificates."""
+    """Create, rotate and revoke TLS certificates."""
 
 
 @certs.command("create", epilog=examples("certs create cluster.yaml"))
@@ -45,13 +52,50 @@ def create_certs(file: Path, directory: Path | None) -> None:
 def rotate_certs(file: Path, directory: Path | None) -> None:
     """Issue new certificates from the existing CA.
 
-    Running peers reload them automatically.
+    Running peers reload them automatically. The replaced certificates are not revoked, because peers and clients use
+    them until the new files arrive. The command prints how to revoke them afterwards.
     """
     from quorate.node.config import load
     from quorate.node.security import certs as security_certs
 
     config = load(file)
-    _print_paths(security_certs.rotate(config, directory or security_certs.certificate_directory(config)))
+    target = directory or security_certs.certificate_directory(config)
+    replaced = security_certs.installed_serials(config, target)
+    _print_paths(security_certs.rotate(config, target))
+    if replaced:
+        click.echo(
+            f"The replaced certificates ({', '.join(replaced)}) stay valid until they expire or are revoked. Copy the "
+            "new files to all peers and clients, and then run:\n\n"
+            f"  quorate certs revoke {' '.join(replaced.values())}",
+            err=True,
+        )
+
+
+@certs.command("revoke", epilog=examples("certs revoke old/admin.pem"))
+@click.argument("certificates", metavar="CERTIFICATE...", nargs=-1, required=True)
+@with_connection
+def revoke_certs(connection: CliConnection, certificates: tuple[str, ...]) -> None:
+    """Revoke client or peer certificates on all peers.
+
+    CERTIFICATE is a PEM file or a serial number in hex. Open connections that use the certificate are closed. A peer
+    whose certificate is revoked stays a member, but is cut off until it has a new one. The command reports peers that
+    have not applied the revocation yet; repeat it to check again.
+    """
+    revoke(connection, certificates=[_read_certificate(argument) for argument in certificates])
+
+
+def _read_certificate(argument: str) -> str:
+    """Return a serial number, or the first certificate in a file. A private key in the same file is never sent."""
+    if SERIAL.fullmatch(argument) and not os.path.exists(argument):
+        return argument
+    try:
+        found = PEM_CERTIFICATE.search(Path(argument).read_text(encoding="ascii", errors="replace"))
+    except OSError as error:
+        message = f"cannot read {argument}: {error.strerror}; give a PEM file or a serial number in hex"
+        raise click.BadParameter(message, param_hint="CERTIFICATE") from error
+    if found is None:
+        raise click.BadParameter(f"{argument} contains no PEM certificate", param_hint="CERTIFICATE")
+    return found[0]
 
 
 def _print_paths(files: list[Path]) -> None:

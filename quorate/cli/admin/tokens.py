@@ -4,14 +4,16 @@ from pathlib import Path
 
 import click
 
+from quorate.cli.common.connection import CliConnection, with_connection
 from quorate.cli.common.errors import CommandError, ExitCode
 from quorate.cli.common.help import examples
 from quorate.cli.common.options import CLUSTER_FILE
+from quorate.cli.common.revocations import revoke
 
 
 @click.group()
 def tokens() -> None:
-    """Create bearer tokens for HTTP clients."""
+    """Create and revoke bearer tokens for HTTP clients."""
 
 
 @tokens.command("create", epilog=examples("tokens create cluster.yaml ci"))
@@ -30,3 +32,15 @@ def create_token(file: Path, name: str) -> None:
         hint = f"Add this section and try again:\n\ntokens:\n  file: {file.parent / 'tokens.yaml'}"
         raise CommandError(f"{file} does not configure a token file.", hint, ExitCode.REJECTED)
     click.echo(security_tokens.create(config.tokens.file, name))
+
+
+@tokens.command("revoke", epilog=examples("tokens revoke ci"))
+@click.argument("names", metavar="NAME...", nargs=-1, required=True)
+@with_connection
+def revoke_tokens(connection: CliConnection, names: tuple[str, ...]) -> None:
+    """Revoke tokens on all peers.
+
+    NAME is the name or the hash of a token, as in the token file. Open requests and streams that use the token end. The
+    command reports peers that have not applied the revocation yet; repeat it to check again.
+    """
+    revoke(connection, tokens=names)

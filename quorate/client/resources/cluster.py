@@ -10,6 +10,7 @@ from quorate.api import cluster as cluster_api
 from quorate.api import join_tokens as join_tokens_api
 from quorate.api import pauses as pauses_api
 from quorate.api import peer_failures as peer_failures_api
+from quorate.api import revocations as revocations_api
 from quorate.api.breakers import BreakerInfo, BreakerResetRequest
 from quorate.api.cluster import (
     DRAIN_S,
@@ -27,6 +28,7 @@ from quorate.api.endpoint import RetrySafety
 from quorate.api.join_tokens import JoinTokenInfo, JoinTokenRequest, NewJoinTokenInfo
 from quorate.api.pauses import PauseInfo, PauseRequest, PauseScope
 from quorate.api.peer_failures import PeerFailureInfo
+from quorate.api.revocations import RevocationInfo, RevocationRequest, RevocationResultInfo
 from quorate.client.core import AsyncResource
 from quorate.client.protocol.filters import Consistency
 from quorate.client.protocol.messages import build_request
@@ -58,13 +60,13 @@ class AsyncClusterMethods(AsyncResource):
         return await self._transport.call(cluster_api.ADD_MEMBER, body=MemberRequest(peer, role, raft))
 
     async def remove_member(self, peer: str) -> MemberChangeInfo:
-        """Remove a peer from the cluster.
+        """Remove a peer from the cluster, and revoke all certificates issued to it so far.
 
         Args:
             peer: Peer ID.
 
         Returns:
-            The peer's ID, with the role None.
+            The peer's ID, with the role None, and the members that have not stored the removal yet.
 
         Raises:
             NotFoundError: The peer is not a member.
@@ -222,6 +224,48 @@ class AsyncOperations(AsyncResource):
             NotFoundError: The token does not exist.
         """
         await self._transport.call(join_tokens_api.REVOKE, token_id)
+
+    async def revoke(self, *, tokens: Sequence[str] = (), certificates: Sequence[str] = ()) -> RevocationResultInfo:
+        """Revoke bearer tokens or certificates on all peers, and end their open requests and connections.
+
+        Args:
+            tokens: Names or SHA-256 hashes of tokens, as in the token file.
+            certificates: Client or peer certificates, each as PEM text or as a serial number in hex.
+
+        Returns:
+            The revocations, and the members that have not stored them yet. Repeat the call to check again.
+
+        Raises:
+            TypeError: An argument is a single string instead of a sequence of strings.
+            NotFoundError: The responding peer has no token with one of the names.
+            ConflictError: The revocation list is full.
+        """
+        if isinstance(tokens, str) or isinstance(certificates, str):
+            raise TypeError("`tokens` and `certificates` must be sequences of strings, such as tokens=['ci']")
+        body = RevocationRequest(list(tokens), list(certificates))
+        return await self._transport.call(revocations_api.REVOKE, body=body)
+
+    async def revocations(self, consistency: Consistency = "linearizable") -> Sequence[RevocationInfo]:
+        """List the revoked tokens, certificates and peer identities.
+
+        Args:
+            consistency: "linearizable", or "stale" to read one peer's local state without quorum.
+
+        Returns:
+            The revocations, oldest first.
+        """
+        return (await self._transport.call(revocations_api.LIST, query={"consistency": consistency})).revocations
+
+    async def delete_revocation(self, revocation_id: str) -> None:
+        """Delete a revocation. The credential becomes valid again, unless it has expired or left the token file.
+
+        Args:
+            revocation_id: ID of the revocation.
+
+        Raises:
+            NotFoundError: The revocation does not exist.
+        """
+        await self._transport.call(revocations_api.DELETE, revocation_id)
 
     async def failures(self, consistency: Consistency = "linearizable") -> Sequence[PeerFailureInfo]:
         """List recent peer failures.

@@ -161,7 +161,7 @@ def test_quorate_reverts_membership_change_when_its_log_entry_is_truncated() -> 
 
 
 def _append_config(disks: dict[str, str]) -> AppendEntries:
-    return AppendEntries(1, 1, 0, 1, 0, 0, [(encode_config(_members(disks)), 2, 1)])
+    return AppendEntries(1, 1, 0, 1, 0, 0, [(encode_config(_members(disks), {}), 2, 1)])
 
 
 def _members(disks: dict[str, str]) -> dict[str, RaftMember]:

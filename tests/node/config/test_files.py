@@ -65,7 +65,8 @@ def test_certificate_files_are_not_checked_when_config_is_loaded_without_peer_id
     assert load(path).tls is not None
 
 
-def test_all_missing_files_are_reported_together(tmp_path: Path) -> None:
+def test_all_unusable_files_are_reported_together(tmp_path: Path) -> None:
+    (tmp_path / "tokens.yaml").write_text("ci: nonsense\n")
     path = tmp_path / "cluster.yaml"
     path.write_text(FILE)
     with pytest.raises(ConfigError) as raised:

@@ -57,7 +57,7 @@ async def open_site() -> AsyncIterator[OpenSite]:
             peer.list_history,
             wake=peer.wake,
             registry=registry,
-            certificate_principal=lambda _certificate: None,
+            identify_certificate=lambda _certificate: None,
             extra_checks=dict,
         )
         port = await server.start("127.0.0.1", 0, None)

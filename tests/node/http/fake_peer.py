@@ -44,6 +44,7 @@ from quorate.consensus.protocol.failpoints import NO_FAILPOINTS
 from quorate.consensus.protocol.levels import NEWEST
 from quorate.consensus.protocol.members import ConfChange, ConfChangeRejection, RaftConfig, apply_change, initial_config
 from quorate.consensus.protocol.ports import DiskOp
+from quorate.consensus.protocol.revocations import RevocationChange, with_change
 from quorate.consensus.replica.reactor import EventSink, Reactor, Subscription
 from quorate.consensus.replica.replica import Replica
 from quorate.consensus.replica.ticker import Ticker
@@ -167,18 +168,27 @@ class FakeMembership:
     def __init__(self) -> None:
         self.config = initial_config({"a": "d1", "b": "d2"})
         self.changes: list[ConfChange] = []
+        self.listeners: list[Callable[[], object]] = []
 
     @property
     def version(self) -> int:
         return self.config.index
 
-    def change(self, change: ConfChange, _deadline: float, reply: Reply) -> None:
+    def change(self, change: ConfChange | RevocationChange, _deadline: float, reply: Reply) -> None:
+        if isinstance(change, RevocationChange):
+            revocations = with_change(self.config.revocations, change)
+            assert revocations is not None
+            self.config = RaftConfig(self.config.index + 1, self.config.members, revocations)
+            for listener in self.listeners:
+                listener()
+            asyncio.get_running_loop().call_later(0.01, reply, Done(["b"]), self.config.index)
+            return
         self.changes.append(change)
         after = apply_change(self.config.members, change)
         if isinstance(after, ConfChangeRejection):
             reply(Refused(after.reason, after.detail), 0)
             return
-        self.config = RaftConfig(self.config.index + 1, after)
+        self.config = RaftConfig(self.config.index + 1, after, self.config.revocations)
         reply(Done(), self.config.index)
 
 
@@ -187,6 +197,16 @@ class FakeRaft:
 
     leader = None
     leader_contact = 0.0
+
+    def __init__(self, membership: FakeMembership) -> None:
+        self._membership = membership
+
+    @property
+    def config(self) -> RaftConfig:
+        return self._membership.config
+
+    def when_members_change(self, listener: Callable[[], object]) -> None:
+        self._membership.listeners.append(listener)
 
     def write_durably(self, _ops: Sequence[DiskOp], done: Callable[[], None]) -> None:
         asyncio.get_running_loop().call_soon(done)
@@ -258,7 +278,7 @@ class FakePeer:
         self.propose_reserved = self.propose
         self.membership = FakeMembership()
         self.ports = FakePorts()
-        self.raft = FakeRaft()
+        self.raft = FakeRaft(self.membership)
         self.isolated_s = 0.0
         self.island = FakeIsland()
         self.uploader = FakeReconciler()

@@ -54,7 +54,7 @@ MISSING_RESOURCE_OPERATIONS = {
 }
 MISSING_RESOURCE_OPERATIONS |= {"barrier_release", "latch_release", "peer_remove", "peer_drain"}
 MISSING_RESOURCE_OPERATIONS |= {"outbox_entry", "outbox_delete", "join_token_revoke", "authorities"}
-MISSING_RESOURCE_OPERATIONS |= {"reconciliation", "conflict", "conflict_resolve"}
+MISSING_RESOURCE_OPERATIONS |= {"reconciliation", "conflict", "conflict_resolve", "revocation_delete"}
 
 
 def coordination_bodies() -> dict[str, Any]:
@@ -90,6 +90,7 @@ async def test_every_operation_returns_documented_status_and_content_type(site: 
     _, join_token = await site.post("/v1/cluster/join-tokens", {})
     joining_peer = {"peer_secret": "n" * 43, "raft": "127.0.0.1:7109", "http": "127.0.0.1:8109"}
     bodies |= {"peer_add": {"id": "d"}, "join": {"token": join_token["token"], **joining_peer}}
+    bodies["revoke"] = {"certificates": ["5f3a"]}
     bodies["breaker_reset"] = {"kind": "handler", "name": "x"}
     worker = {"handler": "shop.ship"}
     pool = {"mode": "worker_pool", "worker": worker, "open": True}

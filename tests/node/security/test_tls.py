@@ -15,7 +15,7 @@ from msgspec import structs
 from quorate.node.config import ClusterConfig, TlsConfig, TokensConfig
 from quorate.node.config.certificate import CertificateIdentity, UntrustedCertificateError
 from quorate.node.security import certs
-from quorate.node.security.tls import ReloadableTls, principal_of, verify_peer
+from quorate.node.security.tls import ReloadableTls, identify, verify_peer
 from tests.node.security.certificates import ManualClock, files_of, rotate_at, with_certificates
 
 LONG_AGO = datetime(2020, 1, 1, tzinfo=UTC)
@@ -297,7 +297,8 @@ async def test_rotation_works_with_asyncio_server(tmp_path: Path) -> None:
     peers: list[str | None] = []
 
     async def handle(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        peers.append(server_tls.peer_of(writer.get_extra_info("ssl_object")))
+        found = server_tls.peer_of(writer.get_extra_info("ssl_object"))
+        peers.append(found.name if found else None)
         writer.write(await reader.readexactly(5))
         writer.close()
         await writer.wait_closed()
@@ -332,8 +333,9 @@ async def test_certificate_maps_to_peer_id_and_http_principal(
     async def handle(_reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         connection = writer.get_extra_info("ssl_object")
         certificate = connection.getpeercert()
+        as_peer, own, foreign = tls.peer_of(connection), identify(certificate, "shop"), identify(certificate, "mall")
         identities.append(
-            (tls.peer_of(connection), principal_of(certificate, "shop"), principal_of(certificate, "mall"))
+            (as_peer.name if as_peer else None, own.principal if own else None, foreign.principal if foreign else None)
         )
         writer.write(b"x")
         writer.close()
@@ -350,8 +352,8 @@ async def test_certificate_maps_to_peer_id_and_http_principal(
 
 
 def test_certificate_without_identity_uri_does_not_authenticate_a_principal() -> None:
-    assert principal_of({}, "shop") is None
-    assert principal_of({"subjectAltName": (("DNS", "quorate://shop/peer/a"),)}, "shop") is None
+    assert identify({}, "shop") is None
+    assert identify({"subjectAltName": (("DNS", "quorate://shop/peer/a"),)}, "shop") is None
 
 
 @pytest.mark.parametrize("damage", ["half", "gone", "swapped", "other"])

@@ -101,9 +101,24 @@ def test_previous_tokens_stay_valid_if_token_file_becomes_invalid(tmp_path: Path
     token = create(file, "ci")
     clock = ManualClock()
     tokens = ReloadableTokens(file, clock)
-    for damage in ("ci: nonsense\n", ":::\n", None):
+    for damage in ("ci: nonsense\n", ":::\n"):
         file.unlink()
-        if damage is not None:
-            file.write_text(damage)
+        file.write_text(damage)
         clock.now += 1
         assert tokens.get(hash_token(token)) == "ci"
+
+
+@pytest.mark.parametrize("content", ["", "\n", "# ci was here\n", "---\n", "{}\n", None])
+def test_empty_or_deleted_token_file_leaves_no_valid_tokens(tmp_path: Path, content: str | None) -> None:
+    file = tmp_path / "tokens.yaml"
+    create(file, "ci")
+    clock = ManualClock()
+    tokens = ReloadableTokens(file, clock)
+    file.unlink()
+    if content is not None:
+        file.write_text(content)
+    clock.now += 1
+    assert dict(tokens) == dict(ReloadableTokens(file, clock)) == {}
+    token = create(file, "ci")
+    clock.now += 1
+    assert dict(tokens) == {hash_token(token): "ci"}

@@ -1,16 +1,13 @@
 """Mutual TLS between peer transports."""
 
 import asyncio
-import ssl
-from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
 from quorate.netsim.live.network.ports import free_ports
 from quorate.node.config import ClusterConfig
-from quorate.node.config.certificate import UntrustedCertificateError
-from quorate.node.security.tls import ReloadableTls, verify_peer
+from quorate.node.security.tls import ReloadableTls
 from quorate.node.transport import PeerTls
 from tests.node.security.certificates import with_certificates
 from tests.node.transport.harness import TransportHarness, running, wait_until
@@ -18,18 +15,7 @@ from tests.node.transport.harness import TransportHarness, running, wait_until
 
 def peer_tls(config: ClusterConfig, me: str) -> PeerTls:
     live = ReloadableTls(config, me)
-    return PeerTls(live.raft_server, live.raft_client, verifier(config.cluster))
-
-
-def verifier(cluster: str) -> Callable[[ssl.SSLObject], str | None]:
-    def verify(connection: ssl.SSLObject) -> str | None:
-        try:
-            identity = verify_peer(connection, cluster)
-        except UntrustedCertificateError:
-            return None
-        return identity.id if identity.role == "peer" else None
-
-    return verify
+    return PeerTls(live.raft_server, live.raft_client, live.peer_of)
 
 
 @pytest.fixture

@@ -236,6 +236,10 @@ def maintenance(cluster: Cluster) -> None:
     assert not operations.join_tokens()
     with pytest.raises(quorate.NotFoundError):
         operations.revoke_join_token("abcdefgh")
+    assert operations.revoke(certificates=["00:5F:3A"]).pending == []
+    assert [entry.id for entry in operations.revocations()] == ["certificate:5f3a"]
+    operations.delete_revocation("certificate:5f3a")
+    assert not operations.revocations()
     cluster.kill(follower)
     cluster.run(8)
     assert [failure.peer for failure in operations.failures()] == [follower]

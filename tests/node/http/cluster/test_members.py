@@ -9,8 +9,14 @@ PATH = "/v1/cluster/peers"
 
 
 async def test_peer_added_as_voter_starts_as_learner(site: Site) -> None:
-    assert await site.post(PATH, {"id": "d", "raft": "10.0.0.4:7101"}) == (200, {"id": "d", "role": "learner"})
-    assert await site.post(PATH, {"id": "e", "role": "nonvoter"}) == (200, {"id": "e", "role": "nonvoter"})
+    assert await site.post(PATH, {"id": "d", "raft": "10.0.0.4:7101"}) == (
+        200,
+        {"id": "d", "role": "learner", "pending": []},
+    )
+    assert await site.post(PATH, {"id": "e", "role": "nonvoter"}) == (
+        200,
+        {"id": "e", "role": "nonvoter", "pending": []},
+    )
     assert site.peer.membership.changes == [ConfChange("d", "voter", "10.0.0.4:7101"), ConfChange("e", "nonvoter")]
 
 
@@ -19,7 +25,7 @@ async def test_remove_peer_rejects_unknown_peer_and_last_voter(site: Site) -> No
     for peer in "bba":
         async with site.http.delete(f"{PATH}/{peer}") as response:
             data.append((response.status, await response.json(content_type=None)))
-    assert data[0] == (200, {"id": "b", "role": None})
+    assert data[0] == (200, {"id": "b", "role": None, "pending": []})
     assert [status for status, _ in data] == [200, 404, 409]
     assert "'b' is not a member" in data[1][1]["detail"]
     assert "add another voter first" in data[2][1]["detail"]
