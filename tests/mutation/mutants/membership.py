@@ -47,7 +47,7 @@ def commit_with_the_old_majority(patch: Patcher) -> None:
     def mutated(self: Engine) -> None:
         before = self._sync._SyncObj__otherNodes
         follow(self)
-        if before and len(self._sync._SyncObj__otherNodes) > len(before):
+        if len(self._sync._SyncObj__otherNodes) > len(before) > 1:
             self._sync._SyncObj__otherNodes = before
 
     patch.setattr(Engine, "_sync_voters", mutated)

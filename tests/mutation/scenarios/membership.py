@@ -59,6 +59,20 @@ def leader_removes_itself() -> None:
     cluster.finish()
 
 
+def even_split_after_adding_fourth_voter() -> None:
+    """Grow from three voters to four, then split them in half. The leader's half must not commit."""
+    cluster = ScenarioCluster(74, peers=4)
+    leader = cluster.leader()
+    added, follower, _ = cluster.others(leader)
+    cluster.run(0.5)
+    _demote(cluster, leader, added)
+    _restore_all_voters(cluster)
+    with cluster.partition(leader, follower):
+        cluster.write_without_waiting(leader, 3, deadline_s=1.0)
+        cluster.run(2.0)
+    cluster.finish()
+
+
 def partition_during_voter_replacement() -> None:
     """Split the cluster just as a non-voter replaces an offline voter. At most one side may have a quorum."""
     cluster = ScenarioCluster(73, peers=4, replace_voter_after_s=6)

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from quorate.consensus.protocol.messages import AppendEntries, AppendEntriesReply, Message, SnapshotChunk, TimeoutNow
 from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.storage.snapshot import snapshot_index
-from tests.mutation.scenarios.harness import ScenarioCluster, require
+from tests.mutation.scenarios.harness import SETUP, ScenarioCluster, require
 from tests.mutation.scenarios.interceptor import HeldMessage, MessageInterceptor, pass_through
 
 ENTRY_COUNT = 60
@@ -72,6 +72,33 @@ def heartbeat_to_diverged_follower() -> None:
         cluster.write(cluster.leader(), 20)
     interceptor.rule = lambda _source, target, message: _without_entries(message) if target == holder else message
     cluster.run(3.0)
+    interceptor.rule = pass_through
+    cluster.finish()
+
+
+def diverged_follower_decides_commit() -> None:
+    """Leave a new leader one acknowledgement short of a majority while a diverged follower answers its heartbeats.
+
+    The follower must not acknowledge the entries that it verified against the previous leader's log.
+    """
+    cluster = ScenarioCluster(32, peers=5)
+    interceptor = MessageInterceptor(cluster.world)
+    old_leader = cluster.leader()
+    holder = cluster.others(old_leader)[0]
+    with cluster.partition(old_leader, holder):
+        cluster.abandon(cluster.write_without_waiting(old_leader, 1, deadline_s=1.0))
+        cluster.run(0.05)
+        cluster.world.kill(old_leader)
+
+        def reach_one_follower(source: PeerId, target: PeerId, message: Message) -> Message:
+            return message if target == cluster.others(old_leader, holder, source)[0] else _without_entries(message)
+
+        interceptor.rule = reach_one_follower
+        cluster.run(3.0)
+    diverged_to = cluster.peer(holder).raft.last_index
+    leader = cluster.peer(cluster.leader()).raft
+    require(leader.commit_index < diverged_to <= leader.last_index, SETUP, "the diverged entry is not contested")
+    cluster.run(1.0)
     interceptor.rule = pass_through
     cluster.finish()
 

@@ -12,7 +12,7 @@ from quorate.netsim.world.workers import HANDLER
 from quorate.scheduling.cron.schedule import ScheduleSpec
 from quorate.scheduling.model.configs import TaskConfig
 from quorate.scheduling.model.effects import DeleteValue, PutValue
-from quorate.scheduling.model.options import Constraint, PrecomputedRecovery, TaskOptions
+from quorate.scheduling.model.options import Constraint, PrecomputedRecovery, TaskOptions, Throttle
 from quorate.scheduling.model.task import NewTask, State, TaskId
 from tests.mutation.scenarios.harness import SETUP, ReplyRecorder, ScenarioCluster, require
 
@@ -37,6 +37,21 @@ def late_namespace_behind_backlog() -> None:
     cluster.run_until(lambda: cluster.ended_everywhere(late_task.id), 60.0, "the late task finishes")
     left = sum(cluster.peer(leader).machine.live_in(name) for name in names)
     require(left > MIN_BACKLOG, "no_starvation", f"the late task waited until only {left} backlog tasks were left")
+    cluster.finish()
+
+
+def throttled_tasks_with_idle_workers() -> None:
+    """Submit tasks that share a concurrency limit of one while every peer has free worker slots."""
+    cluster = ScenarioCluster(122)
+    leader = cluster.leader()
+    for peer in cluster.ids:
+        cluster.workers(peer).run_s, cluster.workers(peer).failure_rate = (0.2, 0.3), 0.0
+    options = TaskOptions(throttle=Throttle("shared", running=1))
+    tasks = [replace(cluster.new_task(leader), options=options) for _ in range(6)]
+    for task in tasks:
+        cluster.submit(leader, [task])
+        cluster.run(0.02)
+    cluster.run_until(lambda: all(cluster.ended_everywhere(task.id) for task in tasks), 30.0, "the tasks finish")
     cluster.finish()
 
 
