@@ -338,7 +338,8 @@ class Peer:
                 replica.step_reads(leader_id, now)
             if proposer.pending and now >= proposer.due:
                 replica.forwarder.step(leader_id, now)
-            if not raft.leading or not leader.append_batch(now) or rounds == MAX_ROUNDS:
+            # If committed entries remain, Raft has used its budget for applying and asks for another step at once.
+            if not raft.leading or not leader.append_batch(now) or rounds == MAX_ROUNDS or raft.unapplied:
                 break
             rounds += 1
         if now >= ticker.due:

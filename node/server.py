@@ -309,9 +309,7 @@ class Node:
         self.driver.wake()
 
     def _on_frames(self, peer: str, frames: Sequence[bytes]) -> None:
-        for frame in frames:
-            self.peer.on_frame(peer, frame)
-        self.driver.wake()
+        self.driver.on_frames(peer, frames)
 
     def _on_connected(self, peer: str) -> None:
         self.peer.on_connected(peer)

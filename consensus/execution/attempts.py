@@ -38,6 +38,7 @@ from quorate.consensus.protocol.commands import (
 )
 from quorate.consensus.protocol.events import Event, TaskEvent
 from quorate.consensus.protocol.ports import PeerId
+from quorate.consensus.replica.batch import ENTRY_WORK
 from quorate.consensus.replica.lookup import look_up_submission
 from quorate.consensus.replica.proposer import Reply
 from quorate.consensus.replica.replica import Replica
@@ -265,11 +266,11 @@ class AttemptManager:
 
         Each task is claimed for the least loaded peer. It then needs only two Raft commits: one to submit and claim it,
         and one for its result. If the submission is rejected, the claim is rejected too. A rejected claim does not
-        affect the submission.
+        affect the submission. A bulk submission is not claimed here, because the claim would overtake it.
         """
         machine = self._replica.machine
         session = machine.sessions.get(self._settings.me)
-        if session is None:
+        if session is None or len(tasks) > ENTRY_WORK:
             return
         if self.planner.has_backlog(machine):
             urgent = [

@@ -9,8 +9,10 @@ Invariants:
 """
 
 from collections.abc import Iterable, Mapping, Sequence
+from itertools import chain, repeat
 
 from quorate.consensus.leader.clock import LeaderClock, SkewTracker
+from quorate.consensus.leader.pacing import BulkPacer
 from quorate.consensus.leader.transfer import TransferPolicy
 from quorate.consensus.protocol import codec
 from quorate.consensus.protocol.commands import Limits, Outcome, SetLimits
@@ -33,6 +35,7 @@ class Leader:
         self._me = replica.settings.me
         self._hit = replica.ports.failpoints.hit
         self._batch = OpBatch()
+        self._bulk = BulkPacer()
         self.leader_id: PeerId | None = None
         self.term = -1
         """The term in which `leader_id` was last observed."""
@@ -63,7 +66,7 @@ class Leader:
         self.due = NEVER
         self.transfer_policy.reset()
         if self._clock is not None:
-            self._clock = None
+            self._clock, self._bulk = None, BulkPacer()
             self._reject(self._batch.drain(), "not_leader")
 
     def on_connection_change(self) -> None:
@@ -74,6 +77,9 @@ class Leader:
         """Do the periodic work of a leader."""
         if self._clock is None:
             self._begin_term(now)
+        if self._bulk.index:
+            self._bulk.observe(self._replica.raft.applied_index, now)
+            self._batch.max_bulk_work = self._bulk.max_queued_work
         if self._clock is not None and self._replica.machine.limits is not self._limits:
             self._sync_limits(now)
         self.transfer_policy.step(now)
@@ -106,7 +112,7 @@ class Leader:
         self._hit("batch.accept")
         refused = []
         for pending in unsent:
-            queued = QueuedOp(self._me, pending.number, pending.data)
+            queued = QueuedOp(self._me, pending.number, pending.data, pending.work)
             taken = self._batch.add_reserved(queued) if pending.reserved else self._batch.add(queued)
             self._replica.proposer.mark_sent(pending, now)
             if not taken:
@@ -129,7 +135,7 @@ class Leader:
         Count and drop those that are malformed or name another peer as their origin.
         """
         ops: list[QueuedOp] = []
-        for raw in message.ops:
+        for raw, work in zip(message.ops, chain(message.work, repeat(1)), strict=False):
             try:
                 op = codec.decode_op(raw)
             except codec.MalformedMessageError:
@@ -138,7 +144,7 @@ class Leader:
             if op.peer != peer:
                 self._replica.rejected_frames += 1
                 continue
-            ops.append(QueuedOp(peer, op.number, bytes(raw)))
+            ops.append(QueuedOp(peer, op.number, bytes(raw), max(1, work)))
         return ops
 
     def _reject(self, ops: Iterable[QueuedOp], reason: str) -> None:
@@ -163,10 +169,22 @@ class Leader:
         self.due = NEVER  # A pending flush or leadership transfer triggers a step when it completes.
         if clock is None or not raft.accepting or raft.flushed_index != raft.last_index:
             return False
-        is_needed = self._batch.waiting or (raft.applied_index == raft.last_index and self._is_due(clock, now))
-        if not is_needed or self._transfer_if_skewed():
+        batch = self._batch
+        bulk_count = batch.bulk_count if batch.waiting else 0
+        bulk_at = self._bulk.next_at if bulk_count else NEVER
+        is_bulk = now >= bulk_at
+        has_ops = is_bulk or len(batch.waiting) > bulk_count
+        if not has_ops and not (raft.applied_index == raft.last_index and self._is_due(clock, now)):
+            self.due = min(self.due, bulk_at)
             return False
-        ops = self._batch.take()
+        if self._transfer_if_skewed():
+            return False
+        if is_bulk:
+            op = batch.take_bulk()
+            self._bulk.on_appended(raft.last_index + 1, op.work, now)
+            ops = [op.data]
+        else:
+            ops = batch.take()
         self._hit("batch.propose")
         return raft.propose(codec.encode_entry(clock.elapsed(now), clock.stamp(self._ahead_ms), False, ops))
 

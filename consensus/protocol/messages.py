@@ -163,11 +163,12 @@ class Forward(msgspec.Struct, frozen=True, array_like=True, tag="f"):
     """Encoded operations that a peer forwards to the leader to append.
 
     `reserved` marks session renewals, task completions and lock releases, which use reserved space in the leader's
-    queue.
+    queue. `work` holds the cost of applying each operation (see `replica/batch.py`). A missing value counts as 1.
     """
 
     ops: list[msgspec.Raw]
     reserved: bool
+    work: tuple[int, ...] = ()
 
 
 class ForwardRejected(msgspec.Struct, frozen=True, array_like=True, tag="nt"):

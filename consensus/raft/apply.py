@@ -28,6 +28,7 @@ class Applier:
         """The index of the entry being applied. It stays set if `apply` raises."""
         self._position = (0, 0)
         """The index and term of the entry being applied."""
+        self._postponed = 0
         self._engine = core.engine
         core.engine.when_applied(self._replicated)
 
@@ -40,6 +41,11 @@ class Applier:
         until = self._monotonic() + settings.heartbeat_s
         while index < last and left_bytes > 0 and self._can_apply():
             command, index, term = self._log.entry(index + 1)
+            if len(command) > settings.apply_bytes and self._postponed != index:
+                # A large entry blocks the event loop, so it waits one step for pending messages to be sent. The
+                # followers then learn the commit index and apply the entry at the same time as the leader.
+                self._postponed = index
+                return
             left_bytes -= len(command)
             self.running = index
             hit("apply.before")

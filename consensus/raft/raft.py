@@ -27,6 +27,8 @@ PROTOCOL = 1
 MAX_ENTRY_BYTES = MAX_FRAME_BYTES - 64 * 1024
 """The maximum entry size, which leaves space for the enclosing frame."""
 NEVER = float("inf")
+MAX_SILENT_TIMEOUTS = 3
+"""The number of maximum election timeouts without contact after which `defer_timeouts` has no effect."""
 
 
 class Raft(RaftView):
@@ -88,6 +90,7 @@ class Raft(RaftView):
         self._bootstrapped = False
         self._leads = False
         self._commit_seen = 0
+        self._deferred_until = float("-inf")
         self._handlers: MessageHandlers = {}
 
     # --- opening
@@ -282,6 +285,31 @@ class Raft(RaftView):
         if self.leading:
             self._components.core.engine.step_down()
 
+    def defer_timeouts(self, until: float) -> None:
+        """Neither campaign nor step down before `until`, because silence may only mean that the peers are busy.
+
+        This affects only liveness, because no Raft guarantee depends on a timeout.
+        """
+        self._deferred_until = max(self._deferred_until, until)
+
+    def _grace_ends_at(self) -> float:
+        return min(self._deferred_until, self.leader_contact + MAX_SILENT_TIMEOUTS * self.settings.election_max_s)
+
+    def _is_quorum_late(self, now: float) -> bool:
+        """Return whether check-quorum is about to fail during a grace period."""
+        silent_s = now - self.leader_contact
+        return silent_s > self.settings.election_max_s - self.settings.heartbeat_s and now < self._grace_ends_at()
+
+    def _postpone_election(self, now: float) -> bool:
+        """Extend the expired election timer by a heartbeat if timeouts are deferred, and return whether it was."""
+        if now >= self._deferred_until or self.election_at == -NEVER:  # A leadership transfer must not wait.
+            return False
+        if self.leader is None or not self.is_reachable(self.leader) or now >= self._grace_ends_at():
+            return False
+        # The random part keeps the followers from campaigning at the same time when the grace period ends.
+        self.election_at = now + self.settings.heartbeat_s * (1 + self.entropy.random())
+        return True
+
     def snapshot_now(self) -> None:
         self._components.compaction.request_snapshot()
 
@@ -313,9 +341,10 @@ class Raft(RaftView):
         """Step the components that have work. The idle checks are inline because this is the hot path."""
         replication = components.replication
         if self.leading:
-            if self.committed < self.flushed_index or now >= replication.heartbeat_at:
+            is_due = self.committed < self.flushed_index or now >= replication.heartbeat_at
+            if is_due and not (now < self._deferred_until and self._is_quorum_late(now)):
                 self._core.engine.tick_leader(replication.countable_matches())
-        elif now > self.election_at and components.elections.run_pre_vote(now):
+        elif now > self.election_at and not self._postpone_election(now) and components.elections.run_pre_vote(now):
             self._core.engine.tick_follower()
         if self.applied_index < self.commit_index:
             components.applier.apply_committed()

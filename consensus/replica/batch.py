@@ -1,54 +1,95 @@
 """Group commit: operations that reach the leader during one disk flush share the next log entry.
 
-Invariant: the batch is bounded by count and size. Session renewals, task completions and lock releases have reserved
-capacity, so a flood of submissions cannot block them.
+Applying an entry blocks the event loop of every peer, so entries are limited by work as well as by size. One unit of
+work is one operation, or one task or work item that an operation creates.
+
+Invariants:
+
+- The batch is bounded by work and size. Session renewals, task completions and lock releases have reserved capacity, so
+  a flood of submissions cannot block them.
+- A bulk operation, which exceeds the work limit of an entry, waits in a separate queue and gets an entry of its own.
+  Other operations can overtake it.
 """
 
 from collections import deque
 from typing import NamedTuple
 
+from quorate.consensus.protocol.commands import AddItems, Command, Finish, StageTasks, Submit, SubmitGroup
 from quorate.consensus.protocol.ports import PeerId
 
-MAX_OPS = 8_192
+MAX_WORK = 16_384
 MAX_BYTES = 16 * 1024 * 1024
+MAX_BULK_WORK = 40_000
 RESERVED_OPS = 65_536
 RESERVED_BYTES = 32 * 1024 * 1024
-ENTRY_OPS = 2_048
-"""The maximum number of operations per log entry. It limits one `apply` call to tens of milliseconds."""
+ENTRY_WORK = 2_048
+"""The maximum work per log entry, except for a bulk operation. It limits one `apply` call to tens of milliseconds."""
 ENTRY_BYTES = 5 * 1024 * 1024
 """The maximum entry size. It exceeds the largest request (4 MiB) and fits in one frame."""
+
+
+def count_work(command: Command) -> int:
+    """Return the units of work that applying a command takes."""
+    if type(command) is Submit:
+        return len(command.tasks) or 1
+    if type(command) is Finish and command.ops:
+        return sum([len(op.tasks) if type(op) is StageTasks else 1 for op in command.ops]) + 1
+    if type(command) is SubmitGroup:
+        return len(command.tasks) + len(command.items) + 1
+    if type(command) is AddItems:
+        return len(command.items) + 1
+    return 1
 
 
 class QueuedOp(NamedTuple):
     origin: PeerId
     number: int
     data: bytes
+    work: int = 1
+
+
+class _OpQueue:
+    """A FIFO queue that tracks the total size and work of its operations."""
+
+    def __init__(self) -> None:
+        self.ops: deque[QueuedOp] = deque()
+        self.size_bytes = 0
+        self.work = 0
+
+    def pop(self) -> QueuedOp:
+        op = self.ops.popleft()
+        self.size_bytes -= len(op.data)
+        self.work -= op.work
+        return op
+
+    def clear(self) -> None:
+        self.ops.clear()
+        self.size_bytes = self.work = 0
 
 
 class OpBatch:
     """The leader's queue of operations for upcoming log entries."""
 
     def __init__(self) -> None:
-        self._ops: deque[QueuedOp] = deque()
-        self._reserved: deque[QueuedOp] = deque()
-        self._ops_bytes = 0
-        self._reserved_bytes = 0
+        self._regular = _OpQueue()
+        self._reserved = _OpQueue()
+        self._bulk = _OpQueue()
+        self.max_bulk_work = MAX_BULK_WORK
         self.waiting: set[bytes] = set()
         """All queued operations, used to drop resent duplicates."""
 
     def __len__(self) -> int:
         return len(self.waiting)
 
+    @property
+    def bulk_count(self) -> int:
+        """The number of queued bulk operations."""
+        return len(self._bulk.ops)
+
     def add(self, op: QueuedOp) -> bool:
         """Queue an operation. Return False if the queue is full."""
-        if op.data in self.waiting:
-            return True
-        if len(self._ops) >= MAX_OPS or self._ops_bytes + len(op.data) > MAX_BYTES:
-            return False
-        self._ops.append(op)
-        self.waiting.add(op.data)
-        self._ops_bytes += len(op.data)
-        return True
+        queue, max_work = (self._bulk, self.max_bulk_work) if op.work > ENTRY_WORK else (self._regular, MAX_WORK)
+        return self._push(queue, op, MAX_BYTES, is_full=bool(queue.ops) and queue.work + op.work > max_work)
 
     def add_reserved(self, op: QueuedOp) -> bool:
         """Queue a session renewal, task completion or lock release in the space reserved for them.
@@ -56,46 +97,50 @@ class OpBatch:
         Return False if that space is full. This should not happen, because each peer limits its pending operations and
         the space is large enough for all peers together.
         """
+        return self._push(self._reserved, op, RESERVED_BYTES, is_full=len(self._reserved.ops) >= RESERVED_OPS)
+
+    def _push(self, queue: _OpQueue, op: QueuedOp, max_bytes: int, *, is_full: bool) -> bool:
         if op.data in self.waiting:
             return True
-        if len(self._reserved) >= RESERVED_OPS or self._reserved_bytes + len(op.data) > RESERVED_BYTES:
+        if is_full or queue.size_bytes + len(op.data) > max_bytes:
             return False
-        self._reserved.append(op)
+        queue.ops.append(op)
+        queue.size_bytes += len(op.data)
+        queue.work += op.work
         self.waiting.add(op.data)
-        self._reserved_bytes += len(op.data)
         return True
 
     def take(self) -> list[bytes]:
-        """Remove and return the operations for the next log entry.
+        """Remove and return the operations for the next log entry, excluding bulk operations.
 
         The queue reserved for session renewals, task completions and lock releases goes before the regular queue. Each
         queue is in arrival order.
 
         At least one operation is taken from each non-empty queue, so neither queue starves.
         """
-        if len(self.waiting) <= ENTRY_OPS and self._ops_bytes + self._reserved_bytes <= ENTRY_BYTES:
-            return [op.data for op in self.drain()]
         taken: list[bytes] = []
-        remaining_bytes = ENTRY_BYTES
-        for queue in (self._reserved, self._ops):
-            size = 0
-            while queue and (not size or (len(taken) < ENTRY_OPS and len(queue[0].data) <= remaining_bytes)):
-                data = queue.popleft().data
-                self.waiting.remove(data)
-                taken.append(data)
-                remaining_bytes -= len(data)
-                size += len(data)
-            if queue is self._reserved:
-                self._reserved_bytes -= size
-            else:
-                self._ops_bytes -= size
+        remaining_bytes, remaining_work = ENTRY_BYTES, ENTRY_WORK
+        for queue in (self._reserved, self._regular):
+            ops, is_first = queue.ops, True
+            while ops and (is_first or (ops[0].work <= remaining_work and len(ops[0].data) <= remaining_bytes)):
+                op, is_first = queue.pop(), False
+                taken.append(op.data)
+                remaining_bytes -= len(op.data)
+                remaining_work -= op.work
+        self.waiting.difference_update(taken)
         return taken
+
+    def take_bulk(self) -> QueuedOp:
+        """Remove and return the oldest bulk operation."""
+        op = self._bulk.pop()
+        self.waiting.remove(op.data)
+        return op
 
     def drain(self) -> list[QueuedOp]:
         """Remove and return all queued operations, starting with renewals, completions and releases."""
-        everything = [*self._reserved, *self._ops]
-        self._reserved.clear()
-        self._ops.clear()
+        queues = (self._reserved, self._regular, self._bulk)
+        everything = [op for queue in queues for op in queue.ops]
+        for queue in queues:
+            queue.clear()
         self.waiting.clear()
-        self._ops_bytes = self._reserved_bytes = 0
         return everything

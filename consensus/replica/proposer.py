@@ -21,13 +21,15 @@ from quorate.consensus.protocol.commands import Applied, Command, Outcome, Refus
 from quorate.consensus.protocol.levels import FeatureLevelError
 from quorate.consensus.protocol.messages import Forward, Message
 from quorate.consensus.protocol.ports import PeerId
-from quorate.consensus.replica.batch import ENTRY_BYTES
+from quorate.consensus.replica.batch import ENTRY_BYTES, ENTRY_WORK, count_work
 
 Reply = Callable[[Outcome, int], None]
 """A callback that receives a proposal's outcome and the log index at which it was observed (0 if there is none)."""
 
 RESEND_S = 1.0
 """The time after which an unanswered operation is resent, because a dropped connection can lose it silently."""
+BULK_RESEND_S = 5.0
+"""The same for a bulk operation, which can wait longer in the leader's queue and is expensive to send twice."""
 BACKOFF_S = 0.02
 """The pause after the leader rejects operations or cannot be reached."""
 RESERVED_EXTRA = 4_096
@@ -47,9 +49,10 @@ def _feature_level_message(level: int) -> str:
 
 
 class PendingOp:
-    __slots__ = ("data", "deadline", "number", "reply", "reserved", "sends_in_doubt", "sent_at", "timeout_code")
+    __slots__ = ("data", "deadline", "number", "reply", "reserved", "sends_in_doubt", "sent_at", "timeout_code", "work")
 
-    def __init__(self, number: int, data: bytes, deadline: float, reserved: bool, reply: Reply) -> None:
+    def __init__(self, number: int, data: bytes, deadline: float, reserved: bool, reply: Reply, work: int) -> None:
+        self.work = work
         self.number = number
         self.data = data
         self.deadline = deadline
@@ -58,6 +61,14 @@ class PendingOp:
         self.sends_in_doubt = 0  # The number of sends that may have reached a log.
         self.sent_at = -1.0  # Negative while the operation is waiting to be sent.
         self.timeout_code = "no_quorum"  # The rejection code if the operation reaches no log.
+
+    @property
+    def is_bulk(self) -> bool:
+        return self.work > ENTRY_WORK and not self.reserved
+
+    def is_overdue(self, now: float) -> bool:
+        resend_s = BULK_RESEND_S if self.is_bulk else RESEND_S
+        return 0.0 <= self.sent_at < now - resend_s * max(1, self.sends_in_doubt)
 
 
 class Proposer:
@@ -139,7 +150,7 @@ class Proposer:
             reply(Refused("too_large", detail), 0)
             return
         self._next += 1
-        pending = PendingOp(number, data, deadline, reserved, reply)
+        pending = PendingOp(number, data, deadline, reserved, reply, count_work(command))
         self.pending[number] = pending
         self._unsent[number] = pending
         heapq.heappush(self._deadlines, (deadline, number))
@@ -173,9 +184,7 @@ class Proposer:
 
     def _resend_overdue(self, now: float) -> None:
         """Mark overdue operations for resending. The delay grows each time, to avoid flooding a slow cluster."""
-        overdue = {
-            n: p for n, p in self.pending.items() if 0.0 <= p.sent_at < now - RESEND_S * max(1, p.sends_in_doubt)
-        }
+        overdue = {number: pending for number, pending in self.pending.items() if pending.is_overdue(now)}
         for pending in overdue.values():
             pending.sent_at = -1.0
         if overdue:
@@ -191,7 +200,11 @@ class Proposer:
         self._paused_until = now + BACKOFF_S
 
     def on_rejected(self, numbers: Iterable[int], reason: str, now: float) -> None:
-        """Record that the leader did not queue the latest send of these operations, and retry after a pause."""
+        """Record that the leader did not queue the latest send of these operations, and retry after a pause.
+
+        A bulk operation that found the leader's queue full fails immediately, unless an earlier send may have reached a
+        log. Sending it repeatedly would add to the overload.
+        """
         for number in numbers:
             pending = self.pending.get(number)
             if pending is None or pending.sent_at < 0:
@@ -200,6 +213,8 @@ class Proposer:
             pending.sends_in_doubt = max(0, pending.sends_in_doubt - 1)
             pending.timeout_code = "overloaded" if reason == "full" else "no_quorum"
             self._unsent[number] = pending
+            if reason == "full" and pending.is_bulk and not pending.sends_in_doubt:
+                self._abandon(number)
         self._unsent = dict(sorted(self._unsent.items()))
         self._paused_until = now + BACKOFF_S
         self.due = NOW
@@ -273,7 +288,7 @@ class Proposer:
 
 _TIMEOUT_MESSAGES = {
     "no_quorum": "no leader with a quorum was reachable before the timeout; the request was not applied",
-    "overloaded": "the leader's queue stayed full until the timeout; the request was not applied",
+    "overloaded": "the leader's queue is full; the request was not applied; retry later",
 }
 
 
@@ -324,7 +339,8 @@ class Forwarder:
                 if pending is not members[-1] and size < FORWARD_BYTES:
                     continue
                 self._hit("op.send")
-                if not self._send(leader, Forward([msgspec.Raw(op.data) for op in frame], reserved)):
+                work = tuple([op.work for op in frame])
+                if not self._send(leader, Forward([msgspec.Raw(op.data) for op in frame], reserved, work)):
                     self._proposer.pause(now)
                     return
                 for sent in frame:

@@ -34,6 +34,13 @@ class _Envelope(msgspec.Struct):
     tasks: msgspec.Raw | msgspec.UnsetType = msgspec.UNSET
 
 
+class _TaskList(msgspec.Struct):
+    tasks: list[msgspec.Raw] = []
+
+
+_task_list_decoder: Final = msgspec.json.Decoder(_TaskList)
+
+
 @cache
 def _decoder(request_type: type[msgspec.Struct]) -> msgspec.json.Decoder[Any]:
     has_arguments = request_type in (TaskRequest, TaskBatchRequest, GroupRequest, AddTasksRequest, ScheduleRequest)
@@ -96,6 +103,16 @@ def _locate_invalid_key(field: str, body: bytes, request_type: type[msgspec.Stru
 def is_batch(body: bytes) -> bool:
     """Return whether the body has the form `{"tasks": [...]}`."""
     return b'"tasks"' in body and decode(body, _Envelope).tasks is not msgspec.UNSET
+
+
+def count_tasks(body: bytes) -> int:
+    """Return the length of the body's `tasks` array without decoding the tasks, or 1 if there is no such array."""
+    if b'"tasks"' not in body:
+        return 1
+    try:
+        return len(_task_list_decoder.decode(body).tasks) or 1
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+        return 1  # Decoding the request reports the error.
 
 
 def check_depth(value: object, levels: int, field: str) -> None:

@@ -15,7 +15,7 @@ from quorate.node.security.authorization import AccessDeniedError
 class ProblemError(Exception):
     """An error that is sent to the client as an RFC 9457 problem response.
 
-    A positive `retry_after_s` means that a retry may succeed.
+    A positive `retry_after_s` means that a retry may succeed. It is always positive for status 429.
     """
 
     def __init__(
@@ -33,7 +33,7 @@ class ProblemError(Exception):
         self.kind = kind
         self.detail = detail
         self.field = field
-        self.retry_after_s = retry_after_s
+        self.retry_after_s = max(1, retry_after_s) if status == 429 else retry_after_s
         self.headers = headers
 
     def to_info(self) -> ProblemInfo:
@@ -149,6 +149,12 @@ _REJECTIONS: Final[dict[str, tuple[int, int]]] = {
     "join_token_expired": (403, 0),
     "join_token_exhausted": (403, 0),
     "too_many_join_tokens": (429, 60),
+    "too_many_conflicts": (429, 60),
+    "too_many_episodes": (429, 60),
+    "too_many_handlers": (429, 60),
+    # These limit one request or attempt, so waiting does not help.
+    "too_many_held": (413, 0),
+    "too_many_queues": (413, 0),
 }
 _DEFAULT_REJECTION: Final = (409, 0)
 """Rejection reasons without a status of their own are reported as 409 Conflict, without `Retry-After`."""

@@ -7,7 +7,7 @@ Invariants:
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from functools import partial
 from typing import Final, TypeVar
 
@@ -29,7 +29,6 @@ T = TypeVar("T")
 GRACE_S: Final = 1.0
 
 _TIMED_OUT: Final[tuple[Outcome, int]] = (Unknown("this peer did not process the request before the timeout"), 0)
-MAX_GROUP_WAITERS = 10_000
 _WAKE_PHASES = frozenset({"ended", "parked"})
 
 
@@ -254,7 +253,11 @@ class ShutdownSignal:
 
 
 class WaiterPool:
-    """Lets HTTP requests wait for tasks, locks, barriers and votes, and limits how many waits are in progress."""
+    """Lets HTTP requests wait for tasks, locks, barriers and votes, and limits how many waits are in progress.
+
+    The `wait_for_*` methods never reject a request, because its write may already be applied, and 429 means that
+    nothing was. Handlers call `require_capacity` before they write.
+    """
 
     def __init__(self, peer: Peer, limit: int, shutdown: ShutdownSignal, loop: asyncio.AbstractEventLoop) -> None:
         self._peer = peer
@@ -263,15 +266,22 @@ class WaiterPool:
         self._loop = loop
         self.waiting = 0
 
-    @contextmanager
-    def reserve(self, count: int) -> Iterator[None]:
-        """Reserve capacity for `count` waiters, or raise `ProblemError` (429) if the limit would be exceeded."""
+    def require_capacity(self, count: int) -> None:
+        """Raise `ProblemError` (429) if `count` more waiters would exceed the limit."""
         if self.waiting + count > self._limit:
             detail = (
                 f"clients of this peer are waiting for too many tasks and locks ({self.waiting:,} now, limit "
                 f"{self._limit:,}); use another peer"
             )
             raise ProblemError(429, "too_many", detail, retry_after_s=1)
+
+    def reserve(self, count: int) -> AbstractContextManager[None]:
+        """Reserve capacity for `count` waiters, or raise `ProblemError` (429) if the limit would be exceeded."""
+        self.require_capacity(count)
+        return self._count(count)
+
+    @contextmanager
+    def _count(self, count: int) -> Iterator[None]:
         self.waiting += count
         try:
             yield
@@ -282,7 +292,7 @@ class WaiterPool:
         """Wait until all tasks have finished, or for at most `seconds`."""
         if seconds <= 0:
             return
-        with self.reserve(len(tasks)):
+        with self._count(len(tasks)):
             remaining = len(tasks)
             done: asyncio.Future[None] = self._loop.create_future()
 
@@ -304,7 +314,7 @@ class WaiterPool:
 
     async def wait_for_result(self, request: int, seconds: float) -> WaitResult | None:
         """Wait for the result of a lock request, barrier or vote. Return None on timeout or shutdown."""
-        with self.reserve(1):
+        with self._count(1):
             future: asyncio.Future[WaitResult | None] = self._loop.create_future()
             unsubscribe = self._peer.replica.waiters.wait(request, lambda result: _resolve(future, result))
             timer = self._loop.call_later(max(0.0, seconds), _resolve, future, None)
@@ -328,7 +338,6 @@ class GroupWaiters:
         self._shutdown = shutdown
         self._loop = loop
         self._waiting: dict[TaskId, list[asyncio.Future[None]]] = {}
-        self._count = 0
         self._subscribed = False
 
     async def wait(self, group: TaskId, wait_s: float) -> None:
@@ -336,22 +345,17 @@ class GroupWaiters:
         record = self._peer.machine.groups.get(group)
         if record is None or record.phase in _WAKE_PHASES or wait_s <= 0:
             return
-        if self._count >= MAX_GROUP_WAITERS:
-            detail = f"this peer has reached its limit of {self._count:,} requests waiting for groups; use another peer"
-            raise ProblemError(429, "too_many", detail, retry_after_s=1)
         if not self._subscribed:
             self._peer.subscribe(None, self._on_events)
             self._subscribed = True
         ended: asyncio.Future[None] = self._loop.create_future()
         self._waiting.setdefault(group, []).append(ended)
-        self._count += 1
         timer = self._loop.call_later(wait_s, _resolve, ended, None)
         try:
             with self._shutdown.subscribe(lambda: _resolve(ended, None)):
                 await ended
         finally:
             timer.cancel()
-            self._count -= 1
             waiting = self._waiting[group]
             waiting.remove(ended)
             if not waiting:

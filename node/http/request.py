@@ -17,6 +17,7 @@ from quorate.consensus.protocol.commands import Command, IdempotentCommand
 from quorate.consensus.protocol.commands.idempotency import scope_key
 from quorate.node.admission.errors import ProblemError, invalid_field, too_large
 from quorate.node.http.connection import HttpConnection
+from quorate.node.http.overload import RequestPermit
 from quorate.node.http.settings import HttpSettings
 from quorate.node.security.authorization import AccessDeniedError, Caller
 from quorate.scheduling.model.task import TaskId
@@ -42,6 +43,7 @@ class HttpRequest:
         path_param: The decoded ID or name in the path. Empty if the path has no parameter.
         raw_path_param: The same parameter, still percent-encoded.
         query: The query parameters, validated against the endpoint's declaration.
+        permit: The request's share of the peer's capacity.
         applied_preference: Value for the `Preference-Applied` header. Empty unless the caller sent `Prefer: wait`.
     """
 
@@ -55,6 +57,7 @@ class HttpRequest:
         "caller",
         "connection",
         "path_param",
+        "permit",
         "query",
         "raw",
         "raw_path_param",
@@ -69,8 +72,10 @@ class HttpRequest:
         caller: Caller,
         settings: HttpSettings,
         now: float,
+        permit: RequestPermit,
     ) -> None:
         self.raw = raw
+        self.permit = permit
         self.raw_path_param = raw_path_param
         self.path_param = _percent_decode(raw_path_param)
         self.caller = caller
@@ -244,6 +249,7 @@ class HttpRequest:
             data = content.read_nowait(-1)
             if len(data) > limit:
                 raise _body_too_large(limit)
+            self.permit.reserve_body(len(data))
             self.mark_established()
             return data
         await self._before_body(limit)
@@ -255,10 +261,12 @@ class HttpRequest:
                     size += len(chunk)
                     if size > limit:
                         raise _body_too_large(limit)
+                    self.permit.reserve_body(size)
                     chunks.append(chunk)
         except TimeoutError:
             raise _body_timeout(self._limits.body_s) from None
         self.mark_established()
+        await self.permit.wait_for_turn()  # Many bodies can complete in the same iteration of the event loop.
         return b"".join(chunks)
 
     async def _before_body(self, limit: int) -> None:

@@ -33,6 +33,7 @@ from quorate.node.http.connection import HttpConnection
 from quorate.node.http.connection_limits import ConnectionLimiter, ConnectionSlot
 from quorate.node.http.gateway import GroupWaiters, PeerGateway, ShutdownSignal, WaiterPool
 from quorate.node.http.listener import HttpListener
+from quorate.node.http.overload import AdmissionControl
 from quorate.node.http.ports import HistoryList, IdentifyCertificate, Wake
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.response import ResponseBuilder
@@ -91,6 +92,7 @@ def create_server(
         registry=registry,
         extra_checks=extra_checks,
         shutdown=shutdown,
+        admission=AdmissionControl(settings.limits, loop, peer.now),
     )
     return HttpServer(service, Authenticator(settings, identify_certificate, lambda: peer.raft.config), loop)
 
@@ -104,7 +106,6 @@ class HttpServer:
         self.revocation_sync = RevocationSync(service.gateway)
         self._router = Router()
         self._request_metrics = RequestMetrics()
-        self._in_flight = 0
         self._server = web.Server(self._handle, handler_cancellation=True)
         self._limiter = ConnectionLimiter(self._settings.limits)
         self._listener: HttpListener | None = None
@@ -223,19 +224,13 @@ class HttpServer:
         principal = caller.principal
         if self._service.peer.superseded and route.endpoint.name not in DIAGNOSTIC_OPERATIONS:
             raise problem_from_outcome(Refused("cluster_superseded", self._service.peer.superseded))
-        if self._in_flight >= self._settings.limits.requests:
-            raise ProblemError(
-                429,
-                "too_many",
-                "this peer has reached its limit of concurrent requests; retry shortly",
-                retry_after_s=1,
-            )
         if principal != ANONYMOUS or not raw.can_read_body:
             connection.mark_established()
-        request = HttpRequest(raw, route.endpoint, path_param, query, caller, self._settings, now)
+        permit = self._service.admission.admit_request(route.endpoint)
+        request = HttpRequest(raw, route.endpoint, path_param, query, caller, self._settings, now, permit)
         status = INTERNAL_ERROR.status
-        self._in_flight += 1
         try:
+            await permit.wait_for_turn()
             request.query = request.parse_query(route.endpoint.query)
             response = await route.handler(self._service, request)
             status = response.status
@@ -247,7 +242,7 @@ class HttpServer:
             status = 403
             raise forbidden(denial) from None
         finally:
-            self._in_flight -= 1
+            permit.release()
             audit.record(route.endpoint, principal, request.path_param, status)
 
     def _authorize(self, endpoint: Endpoint[Any], principal: str) -> Caller:

@@ -13,6 +13,7 @@ from quorate.consensus.status import ReadinessCheck
 from quorate.node.admission.defaults import TaskDefaults
 from quorate.node.admission.errors import ProblemError, no_such_task
 from quorate.node.http.gateway import GroupWaiters, PeerGateway, ShutdownSignal, WaiterPool
+from quorate.node.http.overload import AdmissionControl
 from quorate.node.http.ports import HistoryList
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.response import ResponseBuilder
@@ -36,6 +37,7 @@ class HttpService:
     extra_checks: Callable[[], Mapping[str, ReadinessCheck]]
     """Returns further readiness checks, such as disk space and event-loop lag."""
     shutdown: ShutdownSignal
+    admission: AdmissionControl
     ndjson_streams: int = 0
     event_streams: int = 0
 

@@ -22,6 +22,8 @@ MIB = 1024 * KIB
 class HttpLimits(msgspec.Struct, frozen=True, kw_only=True):
     args_bytes: int = 256 * KIB
     request_bytes: int = 4 * MIB
+    bodies_bytes: int = 64 * MIB
+    """Maximum total size of the large bodies of all requests in progress."""
     request_tasks: int = 10_000
     ndjson_lines: int = 1_000_000
     ndjson_streams: int = 32

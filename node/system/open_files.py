@@ -54,6 +54,10 @@ class FileBudget(msgspec.Struct, frozen=True):
         """
         return max(limit - self.reserved(limit), limit // 4)
 
+    def http_connections(self, limit: int) -> int:
+        """Return the number of HTTP connections that certainly fit below the ceiling."""
+        return max(0, self.http_ceiling(limit) - STARTUP_FILES)
+
     def required(self, connections: int) -> int:
         """Return the open-file limit at which the peer can hold the given number of HTTP connections."""
         return STARTUP_FILES + connections + self.reserved(UNLIMITED)

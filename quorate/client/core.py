@@ -10,6 +10,7 @@ from collections.abc import AsyncIterator, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import Future, InvalidStateError
 from contextlib import AbstractContextManager, asynccontextmanager, contextmanager, nullcontext, suppress
 from functools import partial
+from http import HTTPStatus
 from typing import Any
 
 from quorate.api import tasks as tasks_api
@@ -160,6 +161,8 @@ class ClientCore:
             if len(ids) == len(bodies):
                 return ids
             rejected = next((line for line in lines if isinstance(line, RejectedLineInfo)), None)
+            if rejected is not None and rejected.status == HTTPStatus.TOO_MANY_REQUESTS:
+                pause_s = MAX_BACKOFF_S * (1 + self.backend.jitter() / 2)  # A line has no `Retry-After` header.
             is_last_try = self.backend.now() + pause_s > deadline
             if rejected is None or rejected.status in UNKNOWN_STATUSES:
                 if is_last_try:

@@ -52,6 +52,7 @@ class PeerCollector(Collector):
 
     def collect(self) -> Iterator[Metric]:
         yield from self._http()
+        yield from self._overload()
         yield from self._cluster()
 
     def describe(self) -> list[Metric]:
@@ -99,6 +100,22 @@ class PeerCollector(Collector):
             value=self._service.waiters.waiting,
         )
         yield GaugeMetricFamily("quorate_http_event_streams", "Open event streams", value=self._service.event_streams)
+
+    def _overload(self) -> Iterator[Metric]:
+        admission = self._service.admission
+        rejections = CounterMetricFamily(
+            "quorate_overload_rejections", "Requests rejected with 429 by admission control", labels=["cause"]
+        )
+        for cause, count in admission.rejections.items():
+            rejections.add_metric([cause], count)
+        yield rejections
+        yield GaugeMetricFamily("quorate_admission_waiting", "Requests waiting for their turn", value=admission.waiting)
+        yield GaugeMetricFamily(
+            "quorate_admission_work", "Units of admitted work that are not applied yet", value=admission.work
+        )
+        yield GaugeMetricFamily(
+            "quorate_admission_body_bytes", "Size of the large request bodies in memory", value=admission.body_bytes
+        )
 
     def _cluster(self) -> Iterator[Metric]:
         status = self._peer.status()

@@ -44,6 +44,8 @@ async def acquire(kind: PrimitiveKind, service: HttpService, request: HttpReques
     owner = await resolve_owner(service, request, body)
     key = request.idempotency_key() or NO_KEY
     command = build_acquire(kind, address, body, options, (owner.session, owner.name), key, request.principal)
+    if body.wait:
+        service.waiters.require_capacity(1)
     outcome = await _propose_acquire(service, request, owner, body, command)
     if not isinstance(outcome, Done):
         raise problem_from_outcome(outcome)

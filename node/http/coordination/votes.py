@@ -89,6 +89,7 @@ async def get_vote(service: HttpService, request: HttpRequest) -> web.StreamResp
     coordination = service.peer.machine.coordination
     vote = coordination.vote(namespace, name)
     if vote is not None and vote.state == OPEN and wait_s:
+        service.waiters.require_capacity(1)
         await service.waiters.wait_for_result(vote.number, request.clamp_wait_s(wait_s))
         vote, index = coordination.votes.get(vote.number), service.peer.machine.index
     return service.responses.json(encode(_render_vote(service, vote)), index=index, headers=headers)

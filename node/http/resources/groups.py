@@ -1,6 +1,5 @@
 """`/v1/groups`: submits, reads, extends, cancels and retries task groups."""
 
-import asyncio
 from typing import Final
 
 import msgspec
@@ -13,7 +12,7 @@ from quorate.api.types import MAX_WAIT_S, EmptyRequest
 from quorate.consensus.fsm.records.groups import GroupRecord
 from quorate.consensus.protocol.commands import AddItems, CancelGroup, CloseGroup, Command, ResumeSaga
 from quorate.node.admission import groups
-from quorate.node.admission.decode import decode
+from quorate.node.admission.decode import count_tasks, decode
 from quorate.node.admission.defaults import find_active_config, require_config
 from quorate.node.admission.errors import ProblemError, invalid_field
 from quorate.node.admission.groups import NO_UNIQUE_MEMBERS, encode_items
@@ -44,7 +43,8 @@ FIRST_PAGE: Final = 1 << 62
 @route(api.SUBMIT)
 async def post_group(service: HttpService, request: HttpRequest) -> web.StreamResponse:
     timeout_s, wait_s, header_key = request.timeout_s(), request.result_wait_s(), request.idempotency_key()
-    body = decode(await request.json_body(), GroupRequest)
+    raw = await request.json_body()
+    body = decode(raw, GroupRequest)
     if header_key and body.key and body.key != header_key:
         raise invalid_field(
             "key",
@@ -61,15 +61,16 @@ async def post_group(service: HttpService, request: HttpRequest) -> web.StreamRe
         config = require_config(body.config, service.peer.machine.configs)
         body = groups.apply_group_config(body, config)
     layout = groups.plan_group(body)
-    tasks = await groups.expand_tasks(body, layout)
-    samples = list(groups.sample_tasks(layout, tasks))
-    await check_handlers(service, [task for _, task in samples], [f"{path}." for path, _ in samples], timeout_s)
-    peers = sorted(service.peer.machine.sessions)
-    context, new_id = submission_context(service, request), service.peer.new_id
-    submission = await groups.build_group(body, layout, tasks, key, context, peers, new_id, config)
-    group_id, index = await service.gateway.submit_group(
-        submission.group, submission.tasks, submission.items, timeout_s
-    )
+    async with service.admission.admit_submission(len(layout.planned) + len(body.items or ()), len(raw), timeout_s):
+        tasks = await groups.expand_tasks(body, layout)
+        samples = list(groups.sample_tasks(layout, tasks))
+        await check_handlers(service, [task for _, task in samples], [f"{path}." for path, _ in samples], timeout_s)
+        peers = sorted(service.peer.machine.sessions)
+        context, new_id = submission_context(service, request), service.peer.new_id
+        submission = await groups.build_group(body, layout, tasks, key, context, peers, new_id, config)
+        group_id, index = await service.gateway.submit_group(
+            submission.group, submission.tasks, submission.items, timeout_s
+        )
     if wait_s:
         await service.group_waiters.wait(group_id, request.clamp_wait_s(wait_s))
     headers = {"Location": f"/v1/groups/{group_id}"}
@@ -83,7 +84,13 @@ async def add_tasks(service: HttpService, request: HttpRequest) -> web.StreamRes
     """Add tasks to a group that still accepts new members. They may depend on existing tasks or on each other."""
     timeout_s = request.timeout_s()
     _check_id(request)
-    body = decode(await request.json_body(), AddTasksRequest)
+    raw = await request.json_body()
+    async with service.admission.admit_submission(count_tasks(raw), len(raw), timeout_s):
+        index = await _submit_members(service, request, decode(raw, AddTasksRequest), timeout_s)
+    return _respond(service, request, _find(service, request), index, status=201)
+
+
+async def _submit_members(service: HttpService, request: HttpRequest, body: AddTasksRequest, timeout_s: float) -> int:
     for n, task in enumerate(body.tasks):
         if task.key is not None:
             raise invalid_field(
@@ -113,7 +120,7 @@ async def add_tasks(service: HttpService, request: HttpRequest) -> web.StreamRes
         _attach_to_group(task, task_request, group.id) for task, task_request in zip(admitted, body.tasks, strict=True)
     ]
     _, index = await service.gateway.submit(members, timeout_s)
-    return _respond(service, request, _find(service, request), index, status=201)
+    return index
 
 
 def _attach_to_group(task: NewTask, body: TaskRequest, group: TaskId) -> NewTask:
@@ -131,10 +138,12 @@ def _attach_to_group(task: NewTask, body: TaskRequest, group: TaskId) -> NewTask
 @route(api.ADD_ITEMS)
 async def add_items(service: HttpService, request: HttpRequest) -> web.StreamResponse:
     """Add work items to the queue of a `worker_pool` group that is still open, at most once per idempotency key."""
-    body = decode(await request.json_body(), AddItemsRequest)
-    return await _apply_and_respond(
-        service, request, make_idempotent(request, AddItems(request.task_id, encode_items(body.items)))
-    )
+    raw = await request.json_body()
+    body = decode(raw, AddItemsRequest)
+    async with service.admission.admit_submission(len(body.items), len(raw), request.timeout_s()):
+        return await _apply_and_respond(
+            service, request, make_idempotent(request, AddItems(request.task_id, encode_items(body.items)))
+        )
 
 
 @route(api.LIST)
@@ -150,7 +159,7 @@ async def list_groups(service: HttpService, request: HttpRequest) -> web.StreamR
     matching: list[GroupRecord] = []
     for seen, group in enumerate(machine.groups.newest(below)):
         if seen % 1_000 == 999:
-            await asyncio.sleep(0)
+            await service.admission.background.yield_to_others()
         if namespace in (None, group.namespace):
             matching.append(group)
         if len(matching) > limit:

@@ -57,6 +57,8 @@ _PURGE_MESSAGES: Final = {
 }
 _CURSOR_BYTES: Final = 17
 BATCH_SIZE: Final = 200
+WORK_PER_TASK: Final = 4
+"""Each task needs a proposal of its own, which costs more than a task in a submission."""
 SAMPLE_SIZE: Final = 10
 
 
@@ -252,7 +254,7 @@ async def _preview(
         matched += len(found)
         sample += found[: SAMPLE_SIZE - len(sample)]
         position = position.advance_past(found[-1].seq)
-        await asyncio.sleep(0)
+        await service.admission.background.yield_to_others()
     summaries = [TaskSummaryInfo(task.id, task.state, task.handler, task.namespace, task.queue) for task in sample]
     return BulkPreviewInfo(body.action, min(matched, body.limit), matched > body.limit, summaries)
 
@@ -305,7 +307,8 @@ class _BulkStream:
         if not tasks:
             self._has_more = False
             return ()
-        results = await self._executor.apply(tasks, index)
+        async with service.admission.admit_work(len(tasks) * WORK_PER_TASK, self._executor.timeout_s / 2):
+            results = await self._executor.apply(tasks, index)
         lines = []
         for task, result in zip(tasks, results, strict=True):
             self._position = self._position.advance_past(task.seq)

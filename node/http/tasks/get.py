@@ -30,6 +30,7 @@ async def get_task(service: HttpService, request: HttpRequest) -> web.StreamResp
     index, headers = await prepare_read(service, request, query.get("consistency"))
     task = service.require_task(request)
     if wait_s and not has_ended(task):
+        service.waiters.require_capacity(1)
         await service.waiters.wait_for_tasks([task.id], request.clamp_wait_s(wait_s))
         task = service.require_task(request)
         index = service.peer.machine.index

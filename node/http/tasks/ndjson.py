@@ -18,6 +18,7 @@ from quorate.consensus.protocol.commands import Done, Outcome, Refused
 from quorate.node.admission.decode import decode
 from quorate.node.admission.errors import ProblemError, invalid_field, no_quorum, problem_from_outcome, too_large
 from quorate.node.admission.tasks import SubmissionContext, admit_task
+from quorate.node.http.overload import BYTES_PER_WORK
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.serialization import encode
 from quorate.node.http.service import HttpService
@@ -72,11 +73,7 @@ class _SubmitStream:
     async def run(self) -> web.StreamResponse:
         try:
             async for texts in self._read_batches():
-                lines = [self._parse(text) for text in texts]
-                await self._refresh_configs(lines)
-                for line in lines:
-                    self._build_task(line)
-                await self._submit(lines)
+                lines = await self._submit_texts(texts)
                 await self._write(b"".join(map(self._encode_result, lines)))
         except ProblemError as problem:
             # Once the response has started, the problem can only be reported as its last line.
@@ -88,6 +85,18 @@ class _SubmitStream:
             raise ProblemError(400, "bad_request", "the body is empty; expected one task object per line")
         await self._response.write_eof()
         return self._response
+
+    async def _submit_texts(self, texts: Sequence[bytes]) -> list[_InputLine]:
+        admission = self._service.admission
+        # Waiting stops the stream from reading, which slows the client down without rejecting it.
+        async with admission.admit_work(len(texts) + sum(map(len, texts)) // BYTES_PER_WORK, self._timeout_s / 2):
+            await admission.background.enter()
+            lines = [self._parse(text) for text in texts]
+            await self._refresh_configs(lines)
+            for line in lines:
+                self._build_task(line)
+            await self._submit(lines)
+        return lines
 
     async def _write(self, data: bytes) -> None:
         if not self._response.prepared:

@@ -7,7 +7,6 @@ Invariants:
 - A finished task that is retried between the two reads could be missed by both, so it is looked up separately.
 """
 
-import asyncio
 import binascii
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 from collections.abc import Iterator, Sequence, Set
@@ -124,7 +123,7 @@ async def find_live_tasks(service: HttpService, task_filter: TaskFilter, before_
         found += selection.tasks
         below = selection.stopped_at
         if below is not None and len(found) < limit:
-            await asyncio.sleep(0)
+            await service.admission.background.yield_to_others()
     return found
 
 

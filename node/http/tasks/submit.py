@@ -1,6 +1,5 @@
 """`POST /v1/tasks`: submits one task or an atomic batch. `ndjson` handles streaming submissions."""
 
-import asyncio
 from collections.abc import Sequence
 from typing import Final
 
@@ -9,7 +8,7 @@ from aiohttp import web
 from quorate.api import tasks as api
 from quorate.api.endpoint import JSON, NDJSON
 from quorate.api.tasks import TaskBatchRequest, TaskRequest
-from quorate.node.admission.decode import decode, is_batch
+from quorate.node.admission.decode import count_tasks, decode, is_batch
 from quorate.node.admission.errors import ProblemError, invalid_field, too_large
 from quorate.node.admission.tasks import SubmissionContext, admit_batch, admit_task
 from quorate.node.http.request import HttpRequest
@@ -59,12 +58,15 @@ async def post_tasks(service: HttpService, request: HttpRequest) -> web.StreamRe
     if is_local:
         return await _post_locally(service, request, body, key, context)
     if is_batch(body):
-        return await _post_batch(service, request, _decode_batch(service, body), key, context, timeout_s, wait_s)
-    task_request = decode(body, TaskRequest)
-    await refresh_configs(service, (task_request.config,), timeout_s)
-    task = admit_task(task_request, key, context, {}, service.peer.new_id)
-    await check_handlers(service, (task_request,), ("",), timeout_s)
-    (task_id,), index = await service.gateway.submit((task,), timeout_s)
+        return await _post_batch(service, request, body, key, context, timeout_s, wait_s)
+    async with service.admission.admit_submission(1, len(body), timeout_s):
+        task_request = decode(body, TaskRequest)
+        await refresh_configs(service, (task_request.config,), timeout_s)
+        task = admit_task(task_request, key, context, {}, service.peer.new_id)
+        await check_handlers(service, (task_request,), ("",), timeout_s)
+        if wait_s:
+            service.waiters.require_capacity(1)
+        (task_id,), index = await service.gateway.submit((task,), timeout_s)
     if wait_s:
         await service.waiters.wait_for_tasks((task_id,), request.clamp_wait_s(wait_s))
     headers = {"Location": f"/v1/tasks/{task_id}"}
@@ -81,18 +83,19 @@ async def _post_locally(
     For stored tasks, checks that need the cluster's state, such as whether dependencies exist, happen when the outbox
     delivers them.
     """
-    if is_batch(body):
-        tasks = await admit_batch(_decode_batch(service, body), key, context, service.peer.new_id)
-    else:
-        tasks = [admit_task(decode(body, TaskRequest), key, context, {}, service.peer.new_id)]
-    if service.peer.isolated_s > ISOLATED_S:
-        return await outbox.submit_to_outbox(service, request, tasks)
-    try:
-        ids, index = await service.gateway.submit(tasks, request.timeout_s())
-    except ProblemError as problem:
-        if problem.kind != "no_quorum":
-            raise
-        return await outbox.submit_to_outbox(service, request, tasks)
+    async with service.admission.admit_submission(count_tasks(body), len(body), request.timeout_s()):
+        if is_batch(body):
+            tasks = await admit_batch(_decode_batch(service, body), key, context, service.peer.new_id)
+        else:
+            tasks = [admit_task(decode(body, TaskRequest), key, context, {}, service.peer.new_id)]
+        if service.peer.isolated_s > ISOLATED_S:
+            return await outbox.submit_to_outbox(service, request, tasks)
+        try:
+            ids, index = await service.gateway.submit(tasks, request.timeout_s())
+        except ProblemError as problem:
+            if problem.kind != "no_quorum":
+                raise
+            return await outbox.submit_to_outbox(service, request, tasks)
     if not is_batch(body):
         headers = {"Location": f"/v1/tasks/{ids[0]}"}
         return service.task_response(service.require_task(request, ids[0]), request, index, status=201, headers=headers)
@@ -111,22 +114,28 @@ def _decode_batch(service: HttpService, body: bytes) -> list[TaskRequest]:
 async def _post_batch(
     service: HttpService,
     request: HttpRequest,
-    task_requests: list[TaskRequest],
+    body: bytes,
     key: str,
     context: SubmissionContext,
     timeout_s: float,
     wait_s: float,
 ) -> web.StreamResponse:
-    await refresh_configs(service, [task.config for task in task_requests], timeout_s)
-    tasks = await admit_batch(task_requests, key, context, service.peer.new_id)
-    await check_handlers(service, task_requests, [f"tasks[{n}]." for n in range(len(tasks))], timeout_s)
-    ids, index = await service.gateway.submit(tasks, timeout_s)
+    async with service.admission.admit_submission(count_tasks(body), len(body), timeout_s):
+        task_requests = _decode_batch(service, body)
+        await refresh_configs(service, [task.config for task in task_requests], timeout_s)
+        tasks = await admit_batch(task_requests, key, context, service.peer.new_id)
+        await check_handlers(service, task_requests, [f"tasks[{n}]." for n in range(len(tasks))], timeout_s)
+        if wait_s:
+            service.waiters.require_capacity(len(tasks))
+        ids, index = await service.gateway.submit(tasks, timeout_s)
+    is_replayed = any(task_id != task.id for task_id, task in zip(ids, tasks, strict=True))
+    del task_requests, tasks  # A long poll or a slow reader must not keep the decoded batch in memory.
     if wait_s:
         await service.waiters.wait_for_tasks(ids, request.clamp_wait_s(wait_s))
     headers = {**service.responses.common_headers, "Content-Type": JSON, "Quorate-Index": str(index)}
     if request.applied_preference:
         headers["Preference-Applied"] = request.applied_preference
-    if any(task_id != task.id for task_id, task in zip(ids, tasks, strict=True)):
+    if is_replayed:
         headers[REPLAYED_HEADER] = "true"
     return await _stream_tasks(service, request, ids, headers)
 
@@ -146,7 +155,7 @@ async def _stream_tasks(
             separator
             + b",".join(encode(render_task(task, machine, request.caller)) for task in found if task is not None)
         )
-        await asyncio.sleep(0)
+        await service.admission.background.yield_to_others()
         separator = b","
     await response.write_eof(b"]}")
     return response

@@ -74,7 +74,7 @@ class _TaskWaitStream:
                 for task in missing:
                     del remaining[task]
                 await self._write([_encode_missing_task(task) for task in missing])
-                await asyncio.sleep(0)
+                await self._service.admission.background.yield_to_others()
             with self._service.shutdown.subscribe(self._wakeup.set):
                 while remaining and self._loop.time() < deadline and not self._service.shutdown.is_set:
                     await self._wakeup.wait()
@@ -109,7 +109,7 @@ class _TaskWaitStream:
     async def _write_tasks(self, ids: Sequence[TaskId]) -> None:
         for start in range(0, len(ids), LINES_PER_BATCH):
             await self._write([self._encode_line(task) for task in ids[start : start + LINES_PER_BATCH]])
-            await asyncio.sleep(0)
+            await self._service.admission.background.yield_to_others()
 
     def _encode_line(self, task: TaskId) -> bytes:
         found = self._service.peer.find(task)

@@ -27,6 +27,9 @@ definite rejection.
 """
 MIN_UPLOAD_BYTES_PER_S = 1_000_000.0
 """The slowest expected upload speed. A request's timeout is extended by the time that its body takes at this speed."""
+MIN_BATCH_BYTES_PER_S = 50_000.0
+MAX_BATCH_S = 10.0
+"""A busy cluster needs longer for a large batch, and sending the batch again would only add to its load."""
 INITIAL_BACKOFF_S = 0.05
 MAX_BACKOFF_S = 1.0
 TRANSIENT_STATUSES = frozenset({408, 429, 503})
@@ -92,7 +95,10 @@ class Failover:
         # Double the timeout after each failure, because the whole cluster may be slow.
         doubled = min(self._failures.get(endpoint, 0), 16)
         timeout_s = min(PEER_TIMEOUT_S, (self._request.peer_timeout_s or PEER_TIMEOUT_S) * 2**doubled)
-        timeout_s += len(self._request.body) / MIN_UPLOAD_BYTES_PER_S
+        size_bytes = len(self._request.body)
+        timeout_s += size_bytes / MIN_UPLOAD_BYTES_PER_S
+        if size_bytes > MIN_BATCH_BYTES_PER_S:
+            timeout_s += min(MAX_BATCH_S, size_bytes / MIN_BATCH_BYTES_PER_S)
         timeout_s = min(timeout_s, self._deadline - self._sent_at)
         return RequestAttempt(endpoint, pause_s, timeout_s + self._request.wait_s)
 
@@ -173,7 +179,10 @@ class Failover:
         self._pool.mark_failed(endpoint)
         failures = self._failures[endpoint] = self._failures.get(endpoint, 0) + 1
         pause_s = min(MAX_BACKOFF_S, INITIAL_BACKOFF_S * 2 ** min(failures - 1, 16))
-        self._retry_at[endpoint] = now + max(retry_after_s, pause_s * (1 + self._jitter()) / 2)
+        jitter = self._jitter()
+        # Clients that were rejected together must not all return at the same moment.
+        retry_after_s += jitter * min(retry_after_s / 2, MAX_BACKOFF_S)
+        self._retry_at[endpoint] = now + max(retry_after_s, pause_s * (1 + jitter) / 2)
 
     def _final_error(self) -> QuorateError:
         if self._in_doubt:

@@ -1,6 +1,6 @@
 """Tests for the size limits and fairness of the buffer in which the leader batches operations into log entries."""
 
-from quorate.consensus.replica.batch import ENTRY_BYTES, ENTRY_OPS, OpBatch, QueuedOp
+from quorate.consensus.replica.batch import ENTRY_BYTES, ENTRY_WORK, OpBatch, QueuedOp
 
 
 def test_steady_stream_of_task_completions_does_not_starve_large_submission() -> None:
@@ -17,7 +17,7 @@ def test_steady_stream_of_task_completions_does_not_starve_large_submission() ->
 def test_log_entry_includes_task_submission_despite_many_queued_task_completions() -> None:
     batch = OpBatch()
     assert batch.add(QueuedOp("a", 1, b"submission"))
-    for number in range(2 * ENTRY_OPS):
+    for number in range(2 * ENTRY_WORK):
         assert batch.add_reserved(QueuedOp("b", number, b"completion"))
     assert batch.take()[-1] == b"submission"
 

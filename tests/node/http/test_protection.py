@@ -234,7 +234,7 @@ async def test_concurrent_request_limit_returns_429(open_site: OpenSite) -> None
     site.peer.quorum = False
     pending = asyncio.create_task(site.get("/v1/tasks"))
     await eventually_async(lambda: _is(bool(site.peer.reads)), 2.0)
-    assert (await site.get("/v1/cluster"))[0] == 429
+    assert (await site.get("/openapi.json"))[0] == 429
     assert (await pending)[0] == 503
 
 
