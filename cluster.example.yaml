@@ -131,6 +131,7 @@ limits:
   #checkpoint_total_bytes: 268435456  # All checkpoints. Those of finished tasks are evicted first.
   #poison_limit: 5                    # Peer failures during a task's attempts before the task is quarantined.
   #history_rows: 1000000              # Finished tasks retained, with their idempotency keys.
+  #history_bytes: 1073741824          # Disk space of finished tasks on each peer. The oldest are removed first.
   #history_days: 7                    # Retention period of finished tasks.
   #connections: 2000                  # Open HTTP connections per peer.
   #connections_per_address: 100       # HTTP connections from one IP address that have not yet authenticated.

@@ -21,6 +21,7 @@ from bench.cases.failover import failover
 from bench.cases.http64 import http64
 from bench.cases.islands import islands
 from bench.cases.join import join
+from bench.cases.large_tasks import large_tasks
 from bench.cases.latency import chain, latency
 from bench.cases.locks import locks
 from bench.cases.log_throughput import log_throughput
@@ -46,6 +47,7 @@ CASES: dict[str, Case] = {
     "replacement": replacement,
     "join": join,
     "backlog": backlog,
+    "large-tasks": large_tasks,
     "cpu-bound": cpu_bound,
     "ready-queue": ready_queue,
     "start-latency": start_latency,

@@ -144,3 +144,11 @@ def resident_mb(process: int) -> float:
         if line.startswith("VmRSS:"):
             return int(line.split()[1]) * 1024 / 1e6
     raise ValueError(f"process {process} has no VmRSS in /proc")
+
+
+def resident_mb_of_tree(process: int) -> float:
+    """Return the resident memory of a process and all its descendants in decimal megabytes."""
+    children = [
+        child for file in Path(f"/proc/{process}/task").glob("*/children") for child in file.read_text().split()
+    ]
+    return resident_mb(process) + sum(resident_mb_of_tree(int(child)) for child in children)

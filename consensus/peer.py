@@ -383,6 +383,7 @@ class Peer:
         replica.reactor.publish(index, applied.events)
         self.ports.history.advance(index)
         replica.divergence.on_applied(before, index, machine)
+        replica.compact_if_state_shrank()
         if machine.pauses:
             enforce_drain_deadline(replica, self.execution.attempts)
 

@@ -29,6 +29,7 @@ from quorate.node.history.database import HistoryError
 from quorate.node.server import Node
 from quorate.node.settings import file_budget
 from quorate.node.system.gc import tune_gc
+from quorate.node.system.heap import start_heap_trimmer
 from quorate.node.system.logs import DEFAULT_LOGGING, LogSettings
 from quorate.node.system.plugins import PluginError
 
@@ -115,6 +116,7 @@ async def _run(
         await asyncio.wait([starting])
         return 0
     await starting
+    start_heap_trimmer()
     failed = asyncio.ensure_future(node.wait_for_failure())
     await asyncio.wait([failed, stop_requested], return_when=FIRST_COMPLETED)
     stop_requested.cancel()

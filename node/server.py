@@ -57,6 +57,7 @@ from quorate.node.system.logs import DEFAULT_LOGGING, LogSettings
 from quorate.node.system.loop_lag import LoopLag
 from quorate.node.system.zones import load_zone
 from quorate.node.transport import PeerTls, Transport, TransportCallbacks
+from quorate.node.usage_metrics import UsageMetrics
 from quorate.node.workers.ipc import LogFailure, WorkerSettings
 from quorate.node.workers.pool import OnDone, WorkerPool
 from quorate.scheduling.model.declaration import Declaration
@@ -188,6 +189,7 @@ class Node:
         await self._wait_for_durable_incarnation()
         await self.transport.start()
         self._cleanups.append(self.transport.close)
+        self.metrics.register(UsageMetrics(self.peer, self.history))
         self.http = self._create_http_server()
         self._cleanups.append(lambda: self.http.stop(0.0))
         self.peer.on_superseded = self._on_superseded
@@ -340,7 +342,7 @@ class Node:
         self.peer.execution.meter.record_host_usage(used.cpu, used.memory)
 
     def _prune_history(self) -> None:
-        self.history.prune(self.peer.machine.history_floor())
+        self.history.shrink(self.peer.machine.history_floor())
 
     def _call_every(self, seconds: float, call: Callable[[], None]) -> None:
         def tick() -> None:

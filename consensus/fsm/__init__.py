@@ -13,6 +13,7 @@ from quorate.consensus.fsm.queries.tasks import LAST_SEQ, SeqRange, TaskFilter, 
 from quorate.consensus.fsm.records.breakers import Breaker
 from quorate.consensus.fsm.records.core import PeerSession, Tombstone
 from quorate.consensus.fsm.snapshot import CorruptStateError, IncrementalSnapshot
+from quorate.consensus.fsm.store.retention import payload_bytes
 
 __all__ = [
     "LAST_SEQ",
@@ -29,4 +30,5 @@ __all__ = [
     "TaskFilter",
     "TaskSelection",
     "Tombstone",
+    "payload_bytes",
 ]

@@ -14,6 +14,7 @@ from quorate.consensus.fsm.reconciliation.upload import reconcile
 from quorate.consensus.fsm.resources import breakers, configs, join_tokens, kv, rollouts
 from quorate.consensus.fsm.resources.namespaces import set_namespace
 from quorate.consensus.fsm.resources.pauses import pause, resume
+from quorate.consensus.fsm.store.retention import trim_history
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks import (
     attempts,
@@ -67,6 +68,8 @@ library versions.
 def set_limits(store: Store, command: SetLimits) -> Applied:
     store.limits.put("", command.limits)
     store.bounds = command.limits
+    trim_history(store.now.history, command.limits.history_bytes)
+    store.timers.expect(0)  # A lower `tombstone_bytes` makes tombstones expire earlier.
     return Done()
 
 

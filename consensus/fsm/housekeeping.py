@@ -39,7 +39,8 @@ from quorate.consensus.fsm.tasks.groups import advance_one, next_purge
 from quorate.consensus.fsm.tasks.groups import purge_one as purge_one_group
 from quorate.consensus.fsm.tasks.leases import HOUSEKEEPING_BUDGET, expire_one, first_to_expire
 from quorate.consensus.fsm.tasks.schedules import release_one
-from quorate.consensus.fsm.tasks.tombstones import drop, is_unused, next_expiry
+from quorate.consensus.fsm.tasks.tombstones import expire_one as expire_one_tombstone
+from quorate.consensus.fsm.tasks.tombstones import next_expiry
 from quorate.consensus.fsm.tasks.transitions import make_ready
 
 BUDGET = HOUSEKEEPING_BUDGET
@@ -137,21 +138,6 @@ def _start_one(store: Store) -> bool:
     return True
 
 
-def _expire_one_tombstone(store: Store) -> bool:
-    """Delete one expired tombstone (the record of an ended task).
-
-    A tombstone that another task still needs is deleted later, when it is no longer needed.
-    """
-    expiry, elapsed = store.tombstone_expiry, store.now.elapsed
-    while expiry and expiry[0][0] <= elapsed:
-        _, ended, end_seq = expiry.popleft()
-        tombstone = store.tombstones.records.get(ended)
-        if tombstone is not None and tombstone.end_seq == end_seq and is_unused(store, tombstone):
-            drop(store, tombstone)
-            return True
-    return False
-
-
 def _due_from_tuple(_store: Store, queue: Any) -> int:
     time: int = queue[0][0]
     return time
@@ -204,7 +190,7 @@ JOBS: tuple[HousekeepingJob, ...] = (
     HousekeepingJob("throttle_index.timers.head", _due_from_tuple, _wake_one),
     HousekeepingJob("timers.retries.head", _due_from_packed, _retry_one),
     HousekeepingJob("timers.starts.head", _due_by_wall_clock, _start_one),
-    HousekeepingJob("tombstone_expiry", _due_from(next_expiry), _expire_one_tombstone),
+    HousekeepingJob("tombstone_expiry", _due_from(next_expiry), expire_one_tombstone),
     HousekeepingJob("checkpoint_index.ended.head", _due_from_tuple, expire_one_checkpoint),
     HousekeepingJob("group_index.ended.head", _due_from(next_purge), purge_one_group),
     HousekeepingJob("breaker_index.timers.head", _due_from_tuple, advance_one_breaker),

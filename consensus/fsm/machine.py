@@ -44,6 +44,7 @@ from quorate.consensus.fsm.resources.priority_recompute import recompute_priorit
 from quorate.consensus.fsm.snapshot import IncrementalSnapshot, StoreLoader
 from quorate.consensus.fsm.store import slots
 from quorate.consensus.fsm.store.purged import Span, is_purged, purged_spans
+from quorate.consensus.fsm.store.retention import expired_end_seq
 from quorate.consensus.fsm.store.slots import SlotUsage
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks import leases
@@ -56,6 +57,8 @@ from quorate.scheduling.model.hlc import wall_ms_of
 from quorate.scheduling.model.task import NewTask, State, Task, TaskId
 
 SCAN_LIMIT = 10_000
+TASK_RECORD_BYTES = 200
+"""The approximate size of a task in a snapshot, without its arguments and result."""
 
 
 class ApplyResult(msgspec.Struct):
@@ -206,6 +209,32 @@ class StateMachine:
         return self._store.live_bytes
 
     @property
+    def tombstone_bytes(self) -> int:
+        """The payload of the finished tasks that are still in the replicated state."""
+        return self._store.tombstone_bytes
+
+    @property
+    def kv_bytes(self) -> int:
+        return self._store.value_index.size
+
+    @property
+    def checkpoint_bytes(self) -> int:
+        return self._store.checkpoint_index.size
+
+    @property
+    def history_bytes(self) -> int:
+        """The estimated disk space of the finished tasks that `Limits.history_bytes` has not expired."""
+        return self._store.now.history.total_bytes
+
+    @property
+    def approximate_bytes(self) -> int:
+        """A rough estimate of the size of a snapshot."""
+        store = self._store
+        records = TASK_RECORD_BYTES * (len(self.tasks) + len(self.tombstones))
+        payload = max(store.live_bytes, store.tombstone_bytes)  # The two overlap.
+        return records + payload + store.value_index.size + store.checkpoint_index.size
+
+    @property
     def state_hash(self) -> bytes:
         """A 16-byte hash that is equal on peers that have applied the same entries."""
         return self._store.state_hash
@@ -216,7 +245,7 @@ class StateMachine:
         A task that ended at or before either limit counts as deleted.
         """
         now, bounds = self._store.now, self._store.bounds
-        return max(0, now.end_seq - bounds.history_rows), max(0, wall_ms_of(now.stamp) - bounds.history_ms)
+        return expired_end_seq(self._store), max(0, wall_ms_of(now.stamp) - bounds.history_ms)
 
     def is_purged(self, end_seq: int) -> bool:
         """Return whether the task history record numbered `end_seq` was deleted by a purge or a manual retry."""

@@ -147,6 +147,12 @@ class HistoryPort(Protocol):
     def backlog(self) -> int:
         """Return the number of finished tasks that are still waiting to be written to disk."""
 
+    def backlog_bytes(self) -> int:
+        """Return the size of the finished tasks that are still waiting to be written to disk."""
+
+    def prune(self, floor: tuple[int, int]) -> None:
+        """Delete, in the background, the tasks that have expired according to `StateMachine.history_floor`."""
+
     def find(self, task: TaskId) -> Task | None:
         """Look up a task by ID."""
 

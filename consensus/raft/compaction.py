@@ -5,8 +5,8 @@ Invariants:
 - A snapshot captures the state at one applied index. It is written in chunks while entries continue to be applied, then
   flushed and renamed.
 - The pause after each chunk is proportional to the time it took, so other work continues at nearly full speed.
-- Older snapshots, segments and entries are deleted only after the new snapshot is durable, and never while a transfer
-  needs them.
+- Older snapshots, segments and entries are deleted only after the new snapshot is durable. A snapshot is never deleted
+  during its transfer, and the log after it is retained unless sending the newest snapshot would be cheaper.
 """
 
 from collections.abc import Callable
@@ -37,7 +37,10 @@ class SnapshotSource(Protocol):
     """A consistent view of the state at the index at which the snapshot began."""
 
     def chunk(self, limit_bytes: int) -> bytes | None:
-        """Return the next chunk of about `limit_bytes`, or None at the end."""
+        """Return the next chunk of about `limit_bytes`, or None at the end.
+
+        An empty chunk means that the snapshot must not be completed yet.
+        """
 
 
 class _PendingSnapshot:
@@ -77,8 +80,9 @@ class Compaction:
         self._drop_due = True
         self.newest = (0, 0, 0)
         """The index, term and size of the newest durable snapshot."""
-        self._superseded: list[int] = []
-        """Older snapshots that have not been deleted yet."""
+        self._superseded: dict[int, int] = {}
+        """For each older snapshot that has not been deleted yet, the number of WAL bytes written when it began."""
+        self._newest_began = 0
         self._written_before = 0
         self._due_index = self._due_bytes = 0
         """The applied index and the number of WAL bytes at which the next snapshot is due."""
@@ -87,7 +91,7 @@ class Compaction:
 
     def on_open(self, header: SnapshotHeader | None, size: int, backlog_bytes: int) -> None:
         """Record the snapshot found at startup and the size of the log after it."""
-        self._written_before = -backlog_bytes
+        self._written_before = self._newest_began = -backlog_bytes
         if header is not None:
             self.newest = (header.index, header.term, size)
         self._plan()
@@ -162,6 +166,9 @@ class Compaction:
         if chunk is None:
             self._end(pending)
             return
+        if not chunk:
+            pending.next_at = started + MAX_PAUSE_S
+            return
         self._failpoints.hit("snapshot.chunk")
         pending.unwritten.append(pending.writer.chunk(chunk))
         if len(pending.unwritten) >= CHUNKS_PER_WRITE:
@@ -196,20 +203,23 @@ class Compaction:
         if header.index <= self.newest[0]:
             return
         if self.newest[0]:
-            self._superseded.append(self.newest[0])
+            self._superseded[self.newest[0]] = self._newest_began
+        self._newest_began = self._written_before
         self.newest = (header.index, header.term, size)
         self._plan()
         self._drop_due = True
 
     def _drop(self) -> None:
         """Delete the unused snapshots, entries and segments that the newest snapshot covers."""
-        in_use = [*self._needed(), *self._held]
+        sending = self._needed()
+        in_use = [*sending, *self._held]
         self._drop_due = bool(in_use)
         for index in [index for index in self._superseded if index not in in_use]:
             self._failpoints.hit("snapshot.drop")
-            self._superseded.remove(index)
+            del self._superseded[index]
             self._gate.write([Remove(snapshot_name(index))])
-        floor = self._compaction_floor(min([self.newest[0], self._state.applied_index, *in_use]))
+        catching_up = [index for index in sending if self._is_worth_replaying(index)]
+        floor = self._compaction_floor(min([self.newest[0], self._state.applied_index, *catching_up]))
         if floor <= self._log.base_index:
             return
         self._failpoints.hit("compaction.trim")
@@ -217,6 +227,14 @@ class Compaction:
         removals = self._wal.drop_to(floor)
         if removals:
             self._gate.write(removals)
+
+    def _is_worth_replaying(self, index: int) -> bool:
+        """Return whether to retain the log after a snapshot for the follower that is receiving that snapshot.
+
+        Without this limit, a slow or frozen follower would keep the leader from freeing any of its log.
+        """
+        replay_bytes = self._newest_began - self._superseded.get(index, self._newest_began)
+        return replay_bytes <= 2 * max(self.newest[2], self._settings.keep_bytes)
 
     def _compaction_floor(self, covered: int) -> int:
         """Return the last index to discard, retaining some entries for slightly lagging followers."""

@@ -2,8 +2,9 @@
 
 Invariants:
 
-- A finished task stays in the replicated state for a short time, as a tombstone. Its history row must be durable before
-  the tombstone expires, so the peer stops applying log entries if a row is still unwritten after half of that time.
+- A finished task stays in the replicated state for a short time, as a tombstone. A snapshot that lacks the tombstone is
+  completed only after the task's history row is durable, so a crash or a full disk cannot lose both.
+- The peer stops applying log entries while the unwritten rows are too many, too large or too old.
 - After a restart or snapshot install, rows are rewritten from tombstones and older rows are fetched from another peer.
   Until then, requests that need the full history wait.
 """
@@ -16,10 +17,10 @@ import msgspec
 
 from quorate.consensus.fsm import StateMachine
 from quorate.consensus.fsm.store.purged import spans_of
-from quorate.consensus.fsm.tasks.transitions import TOMBSTONE_MS
 from quorate.consensus.protocol.messages import HistoryReply, HistoryRequest, Message
 from quorate.consensus.protocol.ports import HistoryPort, PeerId, Ports
 from quorate.consensus.raft import Raft
+from quorate.consensus.raft.compaction import SnapshotSource
 from quorate.consensus.replica.reactor import Reactor
 from quorate.consensus.replica.settings import PeerSettings
 from quorate.consensus.replica.ticker import Ticker
@@ -27,9 +28,10 @@ from quorate.scheduling.model.hlc import wall_ms_of
 from quorate.scheduling.model.task import TERMINAL_STATES, Task, TaskId
 
 PAGE_BYTES = 1024 * 1024
-MAX_UNWRITTEN_MS = TOMBSTONE_MS // 2
+MAX_UNWRITTEN_MS = 7_500
 """How long a finished task may wait to be written to the history before this peer stops applying log entries."""
 REQUEST_RETRY_S = 1.0
+BACKLOG_POLL_S = 0.05
 INCOMPLETE_TTL_S = 30.0
 """How long a peer's report of an incomplete history stays valid."""
 
@@ -50,6 +52,19 @@ def find_task(machine: StateMachine, history: HistoryPort, task: TaskId) -> Task
         return None
     floor_end, floor_ms = machine.history_floor()
     return row if row.end_seq > floor_end and wall_ms_of(row.ended_stamp) > floor_ms else None
+
+
+class HistoryGatedSnapshot:
+    """A snapshot that ends only when the history durably holds every task that has left the replicated state."""
+
+    def __init__(self, machine: StateMachine, history: HistoryPort) -> None:
+        self._source: SnapshotSource = machine.begin_snapshot()
+        self._required_index = machine.lookup_floor
+        self._history = history
+
+    def chunk(self, limit_bytes: int) -> bytes | None:
+        chunk = self._source.chunk(limit_bytes)
+        return b"" if chunk is None and self._history.readable_index() < self._required_index else chunk
 
 
 class HistoryBackfill:
@@ -124,6 +139,7 @@ class HistoryBackfill:
 
     def on_rows_appended(self, index: int, elapsed: int) -> None:
         self._unwritten.append((index, elapsed))
+        self._ports.history.prune(self._machine().history_floor())
 
     def purge(self, index: int, ends: Sequence[int]) -> None:
         """Delete the rows with the given completion sequence numbers (`end_seq`)."""
@@ -141,12 +157,22 @@ class HistoryBackfill:
         if not unwritten:
             return True
         waiting_ms = self._machine().elapsed - unwritten[0][1]
-        return waiting_ms < MAX_UNWRITTEN_MS and history.backlog() < self._settings.history_backlog_rows
+        return waiting_ms < MAX_UNWRITTEN_MS and not self._is_backlog_full()
+
+    def _is_backlog_full(self) -> bool:
+        history, settings = self._ports.history, self._settings
+        return (
+            history.backlog() >= settings.history_backlog_rows
+            or history.backlog_bytes() >= settings.history_backlog_bytes
+        )
 
     # --- backfill from other peers
 
     def step(self, now: float) -> None:
         if self.complete or now < self._request_at:
+            return
+        if self._is_backlog_full():
+            self._request_at = now + BACKLOG_POLL_S
             return
         self._request_at = now + REQUEST_RETRY_S
         others = [

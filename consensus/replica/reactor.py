@@ -4,8 +4,9 @@ Invariants:
 
 - An event has the same position (log index, ordinal) on every peer.
 - A waiter is called exactly once, whichever peer it waits on.
-- The event buffer is bounded. A subscriber that asks for events that are no longer buffered is notified that it has
-  missed some.
+- The event buffer is bounded in count and in bytes. A subscriber that asks for events that are no longer buffered is
+  notified that it has missed some.
+- The task record of a buffered event is reliable only in the fields that event filters read.
 """
 
 from bisect import bisect_right
@@ -15,10 +16,10 @@ from itertools import islice
 from operator import attrgetter
 from typing import NamedTuple
 
-import msgspec
+from msgspec.structs import replace
 
-from quorate.consensus.protocol.events import Event, TaskEvent
-from quorate.scheduling.model.task import TERMINAL_STATES, Task, TaskId
+from quorate.consensus.protocol.events import Event, LockEvent, TaskEvent, ValueEvent
+from quorate.scheduling.model.task import TERMINAL_STATES, Task, TaskError, TaskId, TaskOptions
 
 TaskCallback = Callable[[Task], None]
 
@@ -36,8 +37,10 @@ _position = attrgetter("at", "n")
 EventSink = Callable[[Sequence[IndexedEvent]], None]
 """Receives batches of events in order. An empty batch signals that a snapshot install skipped events."""
 
-MAX_BUFFERED_RECORD_BYTES = 4_096
-"""Task payloads above this size are dropped from buffered events, which bounds the buffer's memory."""
+SMALL_PAYLOAD_BYTES = 512
+"""Payloads up to this size are neither stripped nor counted, because the limit on the number of events bounds them."""
+LABEL_BYTES = 120
+"""The memory that a label needs in addition to its text."""
 
 
 class Subscription:
@@ -67,8 +70,14 @@ class Subscription:
 class Reactor:
     """Demultiplexes the state machine's events to the callbacks registered on this peer."""
 
-    def __init__(self, capacity: int) -> None:
+    def __init__(self, capacity: int, capacity_bytes: int) -> None:
         self._capacity = capacity
+        self._capacity_bytes = capacity_bytes
+        self._unstripped = 0
+        """The number of newest events that still share their task record with the state machine."""
+        self._large: deque[tuple[tuple[int, int], int]] = deque()
+        """The position and payload size of each buffered event that has a large payload, oldest first."""
+        self.buffered_bytes = 0
         self._tail: deque[IndexedEvent] = deque(maxlen=capacity)
         self._subscriptions: list[Subscription] = []
         self._waiters: dict[TaskId, list[TaskCallback]] = {}
@@ -83,7 +92,7 @@ class Reactor:
     def publish(self, index: int, events: Sequence[Event]) -> None:
         if not events:
             return
-        indexed = [IndexedEvent(index, n, _strip_large_record(event)) for n, event in enumerate(events)]
+        indexed = [IndexedEvent(index, n, event) for n, event in enumerate(events)]
         tail = self._tail
         overflow = len(tail) + len(indexed) - self._capacity
         if overflow > 0:
@@ -91,10 +100,38 @@ class Reactor:
             last_lost = tail[overflow - 1] if overflow <= old else indexed[overflow - old - 1]
             self._complete_since = (last_lost.at, last_lost.n)
         tail.extend(indexed)
+        self._unstripped += len(indexed)
+        if _may_be_large(events):
+            self._strip_records()
+        if self._large:
+            self._enforce_byte_limit()
         for subscription in self._subscriptions.copy():
             subscription.deliver(indexed)
         if self._waiters:
             self._wake(events)
+
+    def _strip_records(self) -> None:
+        """Strip the task records of the new events and count the remaining payloads.
+
+        Earlier events are included, because a record that was small when they were published may have grown since.
+        """
+        tail = self._tail
+        newest = [tail.pop() for _ in range(min(self._unstripped, len(tail)))]
+        self._unstripped = 0
+        for item in map(_strip, reversed(newest)):
+            tail.append(item)
+            if (size := _payload_bytes(item.event)) > SMALL_PAYLOAD_BYTES:
+                self._large.append((_position(item), size))
+                self.buffered_bytes += size
+
+    def _enforce_byte_limit(self) -> None:
+        large, tail = self._large, self._tail
+        while large and (large[0][0] <= self._complete_since or self.buffered_bytes > self._capacity_bytes):
+            position, size = large.popleft()
+            self.buffered_bytes -= size
+            self._complete_since = max(self._complete_since, position)
+        while tail and _position(tail[0]) <= self._complete_since:
+            tail.popleft()
 
     def _wake(self, events: Sequence[Event]) -> None:
         for event in events:
@@ -135,6 +172,8 @@ class Reactor:
     def restart(self, index: int) -> None:
         """Clear the buffer after a snapshot install at `index`, and notify subscribers of the gap."""
         self._tail.clear()
+        self._large.clear()
+        self._unstripped = self.buffered_bytes = 0
         self._complete_since = (index, 1 << 30)
         for subscription in list(self._subscriptions):
             if subscription.after is None or subscription.after < self._complete_since:
@@ -157,12 +196,39 @@ class Reactor:
             self._subscriptions.remove(subscription)
 
 
-def _strip_large_record(event: Event) -> Event:
-    if not isinstance(event, TaskEvent):
-        return event
-    record = event.record
-    if len(record.args) + len(record.result or b"") + len(record.timeline) <= MAX_BUFFERED_RECORD_BYTES:
-        return event
-    return msgspec.structs.replace(
-        event, record=msgspec.structs.replace(record, args=b"null", result=None, timeline=b"")
-    )
+def _may_be_large(events: Sequence[Event]) -> bool:
+    """Return whether any of the events may refer to a large payload. Plain, small tasks are the hot path."""
+    for event in events:
+        if type(event) is TaskEvent:
+            task = event.record
+            if len(task.args) + len(task.result or b"") + len(task.timeline) > SMALL_PAYLOAD_BYTES:
+                return True
+            if task.options or task.runtime or task.error or task.labels or task.after or task.retry:
+                return True
+        elif _payload_bytes(event) > SMALL_PAYLOAD_BYTES:
+            return True
+    return False
+
+
+def _strip(item: IndexedEvent) -> IndexedEvent:
+    """Replace the record of a task event with a copy of the fields that event filters read."""
+    index, n, event = item
+    if type(event) is not TaskEvent:
+        return item
+    record = replace(event.record, args=b"null", result=None, timeline=b"", after=(), retry=None, runtime=None)
+    if record.options is not None:
+        record.options = TaskOptions(group=record.options.group, schedule=record.options.schedule)
+    if record.error is not None:
+        record.error = TaskError(record.error.type, "")
+    return IndexedEvent(index, n, replace(event, record=record))
+
+
+def _payload_bytes(event: Event) -> int:
+    """Return the size of the fields of a stripped event that can be large."""
+    if type(event) is TaskEvent:
+        labels = event.record.labels
+        size = len(event.detail)
+        return size + sum([LABEL_BYTES + len(name) + len(text) for name, text in labels.items()]) if labels else size
+    if type(event) is ValueEvent:
+        return len(event.name) + len(event.value)
+    return len(event.data) if type(event) is LockEvent else 0

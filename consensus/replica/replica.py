@@ -14,7 +14,7 @@ from quorate.consensus.protocol.ports import PeerId, Ports
 from quorate.consensus.raft import Raft, StartupRecovery
 from quorate.consensus.replica.divergence import DivergenceDetector
 from quorate.consensus.replica.health import TimedDisk
-from quorate.consensus.replica.history import HistoryBackfill, find_task
+from quorate.consensus.replica.history import HistoryBackfill, HistoryGatedSnapshot, find_task
 from quorate.consensus.replica.proposer import Forwarder, Proposer, Reply
 from quorate.consensus.replica.reactor import Reactor
 from quorate.consensus.replica.reads import LinearizableReads, ReadReply
@@ -54,7 +54,7 @@ class Replica:
         self.ticker = Ticker()
         self.machine = StateMachine()
         """The replicated state. Do not store a reference, because installing a snapshot replaces the object."""
-        self.reactor = Reactor(settings.events_kept)
+        self.reactor = Reactor(settings.events_kept, settings.events_kept_bytes)
         self.waiters = CoordinationWaiters(lambda: self.machine, ports.failpoints.hit)
         self.rejected_frames = 0
         self.stopping = False
@@ -62,6 +62,8 @@ class Replica:
         """The explanation for clients if a recovery or a restore has replaced this cluster, and otherwise empty."""
         self.disk = TimedDisk(ports.disk, ports.clock)
         self._restore: SnapshotRestore | None = None
+        self._shrunk_bytes = 0
+        """The size of the state below which the latest snapshot consists mostly of deleted data."""
         self.raft: Raft = Raft(
             me=settings.me,
             listed=settings.voters,
@@ -74,7 +76,7 @@ class Replica:
             send=self.send,
             apply=apply,
             can_apply=can_apply,
-            begin_snapshot=lambda: self.machine.begin_snapshot(),  # noqa: PLW0108 - `machine` can be replaced
+            begin_snapshot=self._begin_snapshot,
             install_begin=self._begin_restore,
             install_feed=self._feed_restore,
             install_finish=self._finish_install,
@@ -184,7 +186,25 @@ class Replica:
         """Whether the local history has no missing rows."""
         return self.backfill.complete
 
-    # --- restoring snapshots
+    # --- taking and restoring snapshots
+
+    def _begin_snapshot(self) -> HistoryGatedSnapshot:
+        self._record_snapshot_size()
+        return HistoryGatedSnapshot(self.machine, self.ports.history)
+
+    def _record_snapshot_size(self) -> None:
+        size = self.machine.approximate_bytes
+        self._shrunk_bytes = size - max(size, self.settings.snapshot_bytes) // 2
+
+    def compact_if_state_shrank(self) -> None:
+        """Request a snapshot if the state has shrunk to half of its size in the latest snapshot.
+
+        The log may grow as large as the latest snapshot. If the load stops after a large snapshot, both would otherwise
+        be retained indefinitely.
+        """
+        if self._shrunk_bytes > 0 and self.machine.approximate_bytes < self._shrunk_bytes:
+            self._shrunk_bytes = 0
+            self.raft.snapshot_now()
 
     def _begin_restore(self) -> None:
         self._restore = SnapshotRestore()
@@ -197,6 +217,7 @@ class Replica:
         assert self._restore is not None
         self.machine = self._restore.finish()
         self._restore = None
+        self._record_snapshot_size()
         self.reactor.restart(index)
 
     def _finish_install(self, index: int, _term: int) -> None:

@@ -86,8 +86,12 @@ class PeerSettings(msgspec.Struct, frozen=True, kw_only=True):
     """The maximum number of unanswered proposals. Further ones are rejected as `overloaded`."""
     waiting_reads: int = 16_384
     events_kept: int = 10_000
+    events_kept_bytes: int = 8 * 1024 * 1024
+    """The maximum total payload of the buffered events, such as values, labels and custom event data."""
     history_backlog_rows: int = 50_000
     """The number of unwritten history rows at which this peer pauses applying entries."""
+    history_backlog_bytes: int = 32 * 1024 * 1024
+    """The size of the unwritten history rows at which this peer pauses applying entries."""
     free_space_floor_bytes: int = 64 * 1024 * 1024
     """The free disk space below which submissions are rejected as `disk_full`. Other writes continue."""
     snapshot_entries: int = 50_000

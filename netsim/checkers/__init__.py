@@ -52,6 +52,7 @@ from quorate.netsim.checkers.tasks.peer_failures import RecoveryTracked
 from quorate.netsim.checkers.tasks.purge import PermanentPurge
 from quorate.netsim.checkers.tasks.responses import OneResponse
 from quorate.netsim.checkers.tasks.results import OneResult
+from quorate.netsim.checkers.tasks.retention import RetentionBounded
 from quorate.netsim.checkers.tasks.retries import RetriesEnforced
 from quorate.netsim.checkers.tasks.sagas import SagaCompensation
 from quorate.netsim.checkers.tasks.streams import EveryEventOnce, WaitResults
@@ -98,6 +99,7 @@ def all_checkers(world: World, record: ClientRecord) -> list[Checker]:
         TasksFinish(world),
         GroupsFinish(world),
         HistoriesEqual(world),
+        RetentionBounded(world),
         EveryEventOnce(world, event_log, record),
         WaitResults(world, event_log, record),
         *scheduling_checkers(world, record, ledger),

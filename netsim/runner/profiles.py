@@ -181,6 +181,7 @@ PROFILES = {
             fault_interval_s=(1.0, 2.5),
             snapshot_entries=FREQUENT_SNAPSHOTS,
             keep_entries=(3, 10),
+            conditions=Conditions(tombstone_bytes=4_000),
         ),
         Profile(
             name="four",

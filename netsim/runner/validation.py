@@ -141,7 +141,7 @@ def _check_conditions(conditions: Conditions) -> Iterator[ScenarioProblem]:
     yield from _check_range("conditions.drift", conditions.drift, 0.0, RATE_BOUND / 2)
     yield from _check_range("conditions.initial_level", conditions.initial_level, OLDEST, NEWEST)
     yield from _check_topology(conditions)
-    for name in ("snapshot_entries", "keep_entries", "pending_ops", "segment_bytes", "events_kept"):
+    for name in ("snapshot_entries", "keep_entries", "pending_ops", "segment_bytes", "events_kept", "tombstone_bytes"):
         yield from _check_range(f"conditions.{name}", getattr(conditions, name), 1, 1 << 40)
 
 

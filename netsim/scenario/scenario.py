@@ -49,6 +49,8 @@ class Conditions(_Data, frozen=True):
     segment_bytes: int = 65_536
     events_kept: int = 10_000
     """Number of events that each peer buffers for subscribers that resume."""
+    tombstone_bytes: int = 16 << 20
+    """The total payload of recently finished tasks above which the oldest leave the replicated state early."""
     regions: dict[str, tuple[str, ...]] = {}
     """The peers in each region."""
     region_delay_s: dict[str, float] = {}

@@ -77,6 +77,13 @@ class SimHistory:
     def backlog(self) -> int:
         return self._last_end - self._durable_end
 
+    def backlog_bytes(self) -> int:
+        unflushed = map(self._rows.get, range(self._durable_end + 1, self._last_end + 1))
+        return sum([len(row.args) + len(row.result or b"") for row in unflushed if row is not None])
+
+    def prune(self, floor: tuple[int, int]) -> None:
+        """Keep expired rows, as a real history may for some time. The peer must hide them."""
+
     def find(self, task: TaskId) -> Task | None:
         return self._by_id.get(task)
 

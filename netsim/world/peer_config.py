@@ -38,7 +38,7 @@ def build_settings(
         segment_bytes=conditions.segment_bytes,
         events_kept=conditions.events_kept,
         leadership=LeadershipSettings(regions=conditions.leader_regions, min_tenure_s=conditions.leader_min_tenure_s),
-        limits=Limits(handler_breaker=conditions.breaker) if conditions.breaker is not None else Limits(),
+        limits=Limits(handler_breaker=conditions.breaker, tombstone_bytes=conditions.tombstone_bytes),
     )
 
 

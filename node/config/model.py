@@ -227,7 +227,7 @@ class LimitsConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     live_tasks: Count = 1_000_000
     """Maximum number of unfinished tasks. Further submissions get status 429."""
     live_bytes: Bytes = 1024 * MIB
-    """Maximum total bytes of unfinished tasks' arguments and of the results that they depend on."""
+    """Maximum total bytes of unfinished tasks' arguments, labels and constraints, and of recent or awaited results."""
     kv_value_bytes: Bytes = 256 * KIB
     """Maximum size of one JSON value in the key-value store, in bytes."""
     kv_keys: Count = 100_000
@@ -247,6 +247,10 @@ class LimitsConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """
     history_rows: Count = 1_000_000
     """Maximum number of finished tasks to retain. Once a task is removed, its idempotency key can be reused."""
+    history_bytes: Annotated[int, Meta(ge=MIB, le=1 << 46, description="a number of bytes, at least 1,048,576")] = (
+        1024 * MIB
+    )
+    """Maximum disk space of the finished tasks on each peer, in bytes. The oldest tasks are removed first."""
     history_days: Annotated[float, Meta(gt=0, le=3_650, description="days, more than 0 and at most 3,650")] = 7.0
     """Days for which finished tasks are retained."""
     connections: Annotated[int, Meta(ge=16, le=1_000_000, description="a whole number from 16 to 1,000,000")] = 2_000
@@ -414,6 +418,7 @@ class ClusterConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_
             live_bytes=self.limits.live_bytes,
             poison_limit=self.limits.poison_limit,
             history_rows=self.limits.history_rows,
+            history_bytes=self.limits.history_bytes,
             history_ms=round(self.limits.history_days * 24 * 3600 * 1000),
             kv_value_bytes=self.limits.kv_value_bytes,
             kv_keys=self.limits.kv_keys,

@@ -6,11 +6,15 @@ Invariants:
 - Nothing is written outside the data directory.
 """
 
+import contextlib
 import sqlite3
 from pathlib import Path
 
 FILE_NAME = "history.sqlite"
 FORMAT = 2
+BUSY_TIMEOUT_MS = 5_000
+WAL_BYTES = 20 * 1024 * 1024
+"""The size to which SQLite's write-ahead log shrinks after a long read or a large transaction has made it grow."""
 
 _APPLICATION_ID = 0x51554F52  # "QUOR", stored in the database header.
 _MIN_SQLITE = (3, 35, 0)  # Required for multiple ON CONFLICT clauses.
@@ -83,7 +87,12 @@ def open_for_writing(path: Path) -> sqlite3.Connection:
         )
     connection = _connect(path)
     try:
+        if _query_int(connection, "PRAGMA page_count") == 0:
+            connection.execute("PRAGMA auto_vacuum = INCREMENTAL")  # This must precede the first write.
         connection.execute("PRAGMA journal_mode = WAL")
+        connection.execute(f"PRAGMA journal_size_limit = {WAL_BYTES}")
+        # Some builds of SQLite overwrite deleted pages by default, which doubles the writes of a full history.
+        connection.execute("PRAGMA secure_delete = FAST")
         connection.execute("PRAGMA synchronous = FULL")
         connection.execute("PRAGMA wal_autocheckpoint = 4000")  # In pages. Fewer, larger checkpoints are cheaper.
         if _query_int(connection, "PRAGMA schema_version") == 0:
@@ -100,6 +109,15 @@ def open_for_writing(path: Path) -> sqlite3.Connection:
     return connection
 
 
+def disk_bytes(path: Path) -> int:
+    """Return the total size of the database and its companion files."""
+    total = 0
+    for suffix in ("", "-wal", "-shm"):
+        with contextlib.suppress(FileNotFoundError):
+            total += path.with_name(path.name + suffix).stat().st_size
+    return total
+
+
 def open_for_reading(path: Path) -> sqlite3.Connection:
     """Open a read-only connection to an existing database. Only one thread may use it at a time."""
     connection = _connect(path)
@@ -109,7 +127,9 @@ def open_for_reading(path: Path) -> sqlite3.Connection:
 
 def _connect(path: Path) -> sqlite3.Connection:
     try:
-        connection = sqlite3.connect(path, timeout=5, isolation_level=None, check_same_thread=False)
+        connection = sqlite3.connect(
+            path, timeout=BUSY_TIMEOUT_MS / 1000, isolation_level=None, check_same_thread=False
+        )
         # Keep large batches from spilling task data into the system's temporary directory.
         connection.execute("PRAGMA temp_store = MEMORY")
         return connection

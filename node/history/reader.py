@@ -6,23 +6,37 @@ returning.
 
 import sqlite3
 import zlib
-from collections.abc import Mapping
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import closing, contextmanager
 from pathlib import Path
 
 import msgspec
 
-from quorate.consensus.fsm import SeqRange, TaskFilter
+from quorate.consensus.fsm import SeqRange, TaskFilter, payload_bytes
 from quorate.node.history.database import corruption_error, open_for_reading, translate_error
 from quorate.node.history.query import build_list_query
 from quorate.scheduling.model.task import Task, TaskId
+
+LIST_BYTES = 4 * 1024 * 1024
+"""A listing ends with the task at which its payload exceeds this size."""
 
 _BY_ID = "SELECT crc, record FROM ended WHERE id = ?"
 _BY_KEY = """
 SELECT crc, record FROM ended WHERE namespace = ? AND key = ? AND key <> '' ORDER BY seq DESC, end_seq DESC LIMIT 1
 """
-_BETWEEN = "SELECT crc, record FROM ended WHERE end_seq > ? AND end_seq <= ? ORDER BY end_seq LIMIT ?"
-_PAGE_ROWS = 256
+_BETWEEN = "SELECT crc, record FROM ended WHERE end_seq > ? AND end_seq <= ? ORDER BY end_seq"
 _decode = msgspec.msgpack.Decoder(Task).decode
+
+
+def take_bytes(rows: Iterable[Task], limit_bytes: int) -> list[Task]:
+    """Return the first rows, up to and including the one at which their payload exceeds `limit_bytes`."""
+    taken = []
+    for row in rows:
+        taken.append(row)
+        limit_bytes -= payload_bytes(row)
+        if limit_bytes < 0:
+            break
+    return taken
 
 
 class HistoryReader:
@@ -48,22 +62,18 @@ class HistoryReader:
         The scan stops after about `limit_bytes`, but returns at least one task if the range contains any.
         """
         rows: list[Task] = []
-        while after_end < upto_end:
-            page = self._execute(_BETWEEN, (after_end, upto_end, _PAGE_ROWS))
-            for crc, record in page:
-                row = self._decode_record(crc, record)
-                after_end = row.end_seq
-                rows.append(row)
+        with self._cursor(_BETWEEN, (after_end, upto_end)) as cursor:
+            for crc, record in cursor:
+                rows.append(self._decode_record(crc, record))
                 limit_bytes -= len(record)
                 if limit_bytes <= 0:
-                    return rows, after_end
-            if len(page) < _PAGE_ROWS:
-                break
+                    return rows, rows[-1].end_seq
         return rows, upto_end
 
     def query(self, task_filter: TaskFilter, window: SeqRange, limit: int, floor: tuple[int, int]) -> list[Task]:
         """Return up to `limit` matching tasks that have not expired, in the sort order that `window` specifies."""
-        return self._fetch_tasks(*build_list_query(task_filter, window, limit, floor))
+        with self._cursor(*build_list_query(task_filter, window, limit, floor)) as cursor:
+            return take_bytes((self._decode_record(crc, record) for crc, record in cursor), LIST_BYTES)
 
     def check_integrity(self) -> str | None:
         """Scan the whole database and return the first integrity error, or None."""
@@ -83,6 +93,15 @@ class HistoryReader:
     def _execute(self, sql: str, values: tuple[object, ...] | Mapping[str, object]) -> list[tuple[int, bytes]]:
         try:
             return self._connection.execute(sql, values).fetchall()
+        except sqlite3.Error as error:
+            raise translate_error(self._path, error) from error
+
+    @contextmanager
+    def _cursor(self, sql: str, values: tuple[object, ...]) -> Iterator[sqlite3.Cursor]:
+        """Run a query whose rows are read one at a time, so that the caller can stop early."""
+        try:
+            with closing(self._connection.execute(sql, values)) as cursor:
+                yield cursor
         except sqlite3.Error as error:
             raise translate_error(self._path, error) from error
 

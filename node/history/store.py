@@ -4,6 +4,7 @@ Invariants:
 - A row is readable as soon as it is appended, even before it is on disk.
 - All tasks that finished up to the Raft log index `readable_index()` are on disk.
 - No row is missing up to the completion sequence number `last_end()`, apart from rows that were deleted on purpose.
+- Transactions and query results are bounded in bytes as well as in rows.
 - A single writer thread modifies the database, and readers never wait for it.
 """
 
@@ -20,15 +21,23 @@ from typing import TypeVar
 
 import msgspec
 
-from quorate.consensus.fsm import SeqRange, TaskFilter
+from quorate.consensus.fsm import SeqRange, TaskFilter, payload_bytes
 from quorate.node.history.buffer import WriteBuffer
-from quorate.node.history.database import FILE_NAME, HistoryError, corruption_error, open_for_writing, translate_error
-from quorate.node.history.reader import HistoryReader
+from quorate.node.history.database import (
+    FILE_NAME,
+    HistoryError,
+    corruption_error,
+    disk_bytes,
+    open_for_writing,
+    translate_error,
+)
+from quorate.node.history.reader import LIST_BYTES, HistoryReader, take_bytes
 from quorate.node.history.spans import Spans, chunk_spans, merge_spans
-from quorate.node.history.writer import PRUNE_BATCH_ROWS, HistoryBatch, HistoryWriter
+from quorate.node.history.writer import HistoryBatch, HistoryWriter
 from quorate.scheduling.model.task import Task, TaskId
 
 BATCH_ROWS = 2_000
+BATCH_BYTES = 2 * 1024 * 1024
 BATCH_WAIT_S = 0.1
 MAX_BACKLOG_ROWS = 500_000
 """Having this many unwritten rows is treated as a disk failure. The peer applies backpressure much earlier."""
@@ -54,6 +63,7 @@ class _PendingChange(msgspec.Struct):
     span: tuple[int, int] | None = None
     purge: Sequence[tuple[int, int]] = ()
     readable_index: int = 0
+    size_bytes: int = 0
 
 
 class SqliteHistory:
@@ -73,11 +83,13 @@ class SqliteHistory:
         self._buffer = WriteBuffer()
         self._pending: deque[_PendingChange] = deque()
         self._pending_rows = 0
+        self._pending_bytes = 0
         self._pending_purges: deque[Spans] = deque()
         """Sequence number ranges of purged tasks that still have to be deleted from the database, oldest first."""
         self._in_flight: HistoryBatch | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._floor: RetentionFloor | None = None
+        self._is_prune_due = False
         self._replay_checked = False
         self._closed = False
         self._work: queue.SimpleQueue[HistoryBatch | None] = queue.SimpleQueue()
@@ -109,7 +121,7 @@ class SqliteHistory:
         if len(new) < len(rows) and not self._replay_checked:
             self._check_replay(rows[0])
         if new:
-            self._enqueue(_PendingChange(new, (new[0].end_seq, new[-1].end_seq)))
+            self._enqueue_rows(new, new[0].end_seq)
 
     def advance(self, index: int) -> None:
         if self._pending:
@@ -124,6 +136,13 @@ class SqliteHistory:
 
     def backlog(self) -> int:
         return len(self._buffer)
+
+    def backlog_bytes(self) -> int:
+        return self._pending_bytes + (0 if self._in_flight is None else self._in_flight.size_bytes)
+
+    def prune(self, floor: RetentionFloor) -> None:
+        """Delete some expired rows with each of the following writes."""
+        self._floor = floor
 
     def find(self, task: TaskId) -> Task | None:
         with self._report_errors():
@@ -142,7 +161,7 @@ class SqliteHistory:
             durable, scanned_to = self._loop_reader.between(after_end, upto_end, limit_bytes)
         rows = {row.end_seq: row for row in self._buffer.rows() if after_end < row.end_seq <= scanned_to}
         rows.update((row.end_seq, row) for row in durable)
-        return [rows[end] for end in sorted(rows) if self._unless_purged(rows[end])]
+        return take_bytes((rows[end] for end in sorted(rows) if self._unless_purged(rows[end])), limit_bytes)
 
     def last_end(self) -> int:
         return self._spans.complete_to()
@@ -154,7 +173,7 @@ class SqliteHistory:
         those rows have expired or were replaced by a later run of the same task.
         """
         if rows:
-            self._enqueue(_PendingChange(rows, (self.last_end() + 1, max(self.last_end() + 1, rows[-1].end_seq))))
+            self._enqueue_rows(rows, self.last_end() + 1)
 
     def purge(self, spans: Sequence[tuple[int, int]]) -> None:
         """Hide the tasks in these sequence number ranges from readers now, and delete them in the background.
@@ -179,7 +198,8 @@ class SqliteHistory:
     def list_ended(self, task_filter: TaskFilter, window: SeqRange, limit: int, floor: RetentionFloor) -> list[Task]:
         """List the finished tasks that match a filter, in the sort order that `window` specifies.
 
-        This can be slow, so call it in a thread. Raises HistoryError.
+        The list ends early with the task at which its payload exceeds `LIST_BYTES`. This can be slow, so call it in a
+        thread. Raises HistoryError.
         """
         # Read the pending state before the database. A row that commits in between is then seen at least once, and a
         # purged row is never seen, because its purge stays pending until the deletion has committed.
@@ -188,19 +208,24 @@ class SqliteHistory:
         durable: list[Task] = []
         with self._report_errors(), self._borrow_reader() as reader:
             rest = window
-            while len(durable) < limit:
+            while len(durable) < limit and sum(map(payload_bytes, durable)) <= LIST_BYTES:
                 page = reader.query(task_filter, rest, limit, floor)
                 durable += [row for row in page if row.end_seq not in purged]
-                if len(page) < limit:
+                if len(page) < limit and sum(map(payload_bytes, page)) <= LIST_BYTES:
                     break
                 rest = rest.after(page[-1].seq)
         last = {row.id: row for row in sorted([*durable, *buffered], key=lambda row: row.end_seq)}
-        return sorted(last.values(), key=lambda row: row.seq, reverse=window.order == "newest")[:limit]
+        ordered = sorted(last.values(), key=lambda row: row.seq, reverse=window.order == "newest")
+        return take_bytes(ordered[:limit], LIST_BYTES)
 
-    def prune(self, floor: RetentionFloor) -> None:
-        """Delete expired rows in small batches whenever no other writes are pending."""
-        self._floor = floor
+    def shrink(self, floor: RetentionFloor) -> None:
+        """Delete all expired rows and shrink the files, in small batches whenever no other writes are pending."""
+        self._floor, self._is_prune_due = floor, True
         self._schedule_write(PRUNE_PAUSE_S)
+
+    def disk_bytes(self) -> int:
+        """Return the size of the database files."""
+        return disk_bytes(self._path)
 
     def close(self) -> None:
         """Write pending changes, stop the threads and close the database. This method is idempotent."""
@@ -224,6 +249,16 @@ class SqliteHistory:
 
     # --- Batching (event-loop thread) ---
 
+    def _enqueue_rows(self, rows: Sequence[Task], first_end: int) -> None:
+        """Queue rows that cover the completion sequence numbers from `first_end`, in parts that fit in a batch."""
+        start = size = 0
+        for stop, row in enumerate(rows, start=1):
+            size += payload_bytes(row)
+            if size >= BATCH_BYTES or stop == len(rows):
+                last_end = max(first_end, row.end_seq)
+                self._enqueue(_PendingChange(rows[start:stop], (first_end, last_end), size_bytes=size))
+                start, size = stop, 0
+
     def _enqueue(self, change: _PendingChange) -> None:
         if len(self._buffer) + len(change.rows) > MAX_BACKLOG_ROWS:
             self._fail(
@@ -236,12 +271,13 @@ class SqliteHistory:
         self._buffer.add(change.rows)
         self._pending.append(change)
         self._pending_rows += len(change.rows)
+        self._pending_bytes += change.size_bytes
         self._schedule_write(BATCH_WAIT_S)
 
     def _schedule_write(self, wait_s: float) -> None:
         if self._in_flight is not None or self._failure is not None or self._closed:
             return
-        if self._pending_rows >= BATCH_ROWS:
+        if self._pending_rows >= BATCH_ROWS or self._pending_bytes >= BATCH_BYTES:
             self._submit_batch()
         elif self._timer is None:
             self._timer = self._loop.call_later(wait_s, self._submit_batch)
@@ -252,22 +288,24 @@ class SqliteHistory:
             self._timer = None
         if self._pending:
             self._in_flight = self._take_batch()
-        elif self._floor is not None:
-            self._in_flight = HistoryBatch([], [], 0, prune=self._floor)
+        elif self._is_prune_due:
+            self._in_flight = HistoryBatch([], [], 0, prune=self._floor, is_idle=True)
         else:
             return
         self._work.put(self._in_flight)
 
     def _take_batch(self) -> HistoryBatch:
-        batch = HistoryBatch([], [], 0)
-        while self._pending and len(batch.rows) + len(batch.purge) < BATCH_ROWS:
+        batch = HistoryBatch([], [], 0, prune=self._floor)
+        while self._pending and len(batch.rows) + len(batch.purge) < BATCH_ROWS and batch.size_bytes < BATCH_BYTES:
             change = self._pending.popleft()
             batch.rows.extend(change.rows)
+            batch.size_bytes += change.size_bytes
             batch.purge.extend(change.purge)
             batch.spans.extend(change.purge if change.span is None else [change.span])
             batch.purge_chunks += change.span is None
             batch.readable_index = max(batch.readable_index, change.readable_index)
         self._pending_rows -= len(batch.rows) + len(batch.purge)
+        self._pending_bytes -= batch.size_bytes
         return batch
 
     def _on_written(self, batch: HistoryBatch) -> None:
@@ -276,11 +314,11 @@ class SqliteHistory:
         for _ in range(batch.purge_chunks):
             self._pending_purges.popleft()
         self._readable_index = max(self._readable_index, batch.readable_index)
-        if batch.prune is not None and batch.pruned < PRUNE_BATCH_ROWS and batch.prune == self._floor:
-            self._floor = None
+        if batch.is_pruned and batch.prune == self._floor:
+            self._is_prune_due = False
         if self._pending:
             self._schedule_write(BATCH_WAIT_S)
-        elif self._floor is not None:
+        elif self._is_prune_due:
             self._schedule_write(PRUNE_PAUSE_S)
 
     def _fail(self, error: HistoryError) -> None:

@@ -15,10 +15,18 @@ from collections.abc import Sequence
 
 import msgspec
 
+from quorate.node.history.database import BUSY_TIMEOUT_MS
 from quorate.node.history.spans import Spans
 from quorate.scheduling.model.task import Task
 
 PRUNE_BATCH_ROWS = 500
+PRUNE_BATCH_BYTES = 8 * 1024 * 1024
+"""A transaction deletes up to this many expired rows and bytes more than it inserts, so pruning outpaces any load."""
+VACUUM_PAGES = 1_024
+"""The maximum number of free pages that one transaction returns to the file system."""
+SPARE_PAGES = 64
+SPARE_DIVISOR = 32
+"""Free pages are retained for reuse until they exceed both `SPARE_PAGES` and 1/32 of the file."""
 
 _COLUMNS = 17
 _ROWS_PER_CALL = (512, 64, 8, 1)
@@ -39,9 +47,14 @@ WHERE excluded.end_seq > ended.end_seq
 _STATEMENTS = {count: _INSERT + ", ".join([_ROW] * count) + _NEWER_WINS for count in _ROWS_PER_CALL}
 _LABEL = "INSERT OR IGNORE INTO label (name, value, seq) VALUES (?, ?, ?)"
 _PURGE = "DELETE FROM ended WHERE end_seq BETWEEN ? AND ?"
+_HAS_EXPIRED = "SELECT end_seq <= ? OR ended_ms <= ? FROM ended ORDER BY end_seq LIMIT 1"
 _PRUNE = """
-DELETE FROM ended
-WHERE end_seq IN (SELECT end_seq FROM ended ORDER BY end_seq LIMIT ?) AND (end_seq <= ? OR ended_ms <= ?)
+DELETE FROM ended WHERE (end_seq <= ? OR ended_ms <= ?) AND end_seq IN (
+    SELECT end_seq FROM (
+        SELECT end_seq, sum(size) OVER (ORDER BY end_seq) - size AS preceding_bytes
+        FROM (SELECT end_seq, length(record) AS size FROM ended ORDER BY end_seq LIMIT ?)
+    ) WHERE preceding_bytes < ?
+)
 """
 _encode = msgspec.msgpack.Encoder().encode
 
@@ -49,18 +62,23 @@ ColumnValue = int | str | bytes
 
 
 class HistoryBatch(msgspec.Struct):
-    """The changes to write in one transaction. If `prune` is set, the batch only deletes rows that have expired."""
+    """The changes to write in one transaction."""
 
     rows: list[Task]
     spans: list[tuple[int, int]]
     readable_index: int
     purge: list[tuple[int, int]] = []
     """Inclusive `end_seq` ranges to delete."""
+    size_bytes: int = 0
+    """The payload of `rows`."""
     purge_chunks: int = 0
     """Number of queued deletions that this batch carries out. The store dequeues that many after the commit."""
     prune: tuple[int, int] | None = None
-    pruned: int = 0
-    """Number of rows pruned, set by the writer."""
+    """The cutoff for expired rows, some of which the batch deletes."""
+    is_idle: bool = False
+    """Whether no changes were pending, so that the batch only prunes and shrinks the files."""
+    is_pruned: bool = False
+    """Whether nothing remains to prune or shrink, set by the writer."""
 
 
 class HistoryWriter:
@@ -80,14 +98,44 @@ class HistoryWriter:
     def execute(self, batch: HistoryBatch) -> None:
         """Commit a batch durably. Raises sqlite3.Error on failure."""
         self._connection.execute("BEGIN IMMEDIATE")
-        if batch.prune is not None:
-            batch.pruned = self._connection.execute(_PRUNE, (PRUNE_BATCH_ROWS, *batch.prune)).rowcount
-        else:
-            self._write(batch)
+        # Prune first, so that the new rows reuse the freed pages.
+        has_pruned = batch.prune is not None and self._prune(batch.prune, batch)
+        self._write(batch)
         self._connection.execute("COMMIT")
+        if batch.is_idle:
+            batch.is_pruned = not has_pruned and not self._vacuum()
+        if batch.is_pruned:
+            self._truncate_wal()
 
     def close(self) -> None:
         self._connection.close()
+
+    def _prune(self, floor: tuple[int, int], batch: HistoryBatch) -> bool:
+        """Delete some of the oldest expired rows. Return whether there were any."""
+        if self._connection.execute(_HAS_EXPIRED, floor).fetchall() != [(1,)]:
+            return False
+        limits = PRUNE_BATCH_ROWS + len(batch.rows), PRUNE_BATCH_BYTES + batch.size_bytes
+        self._connection.execute(_PRUNE, (*floor, *limits))
+        return True
+
+    def _vacuum(self) -> bool:
+        """Return some of the excess free pages to the file system. Return whether the database has shrunk."""
+        free, total = self._page_counts()
+        if free <= max(SPARE_PAGES, total // SPARE_DIVISOR):
+            return False
+        # `execute` would run only the first step of this statement, which frees one page.
+        self._connection.executescript(f"PRAGMA incremental_vacuum({VACUUM_PAGES})")
+        return self._page_counts()[1] < total
+
+    def _page_counts(self) -> tuple[int, int]:
+        [(free, total)] = self._connection.execute("SELECT * FROM pragma_freelist_count, pragma_page_count").fetchall()
+        return int(free), int(total)
+
+    def _truncate_wal(self) -> None:
+        """Empty SQLite's write-ahead log, unless a reader is using it."""
+        self._connection.executescript(
+            f"PRAGMA busy_timeout = 0; PRAGMA wal_checkpoint(TRUNCATE); PRAGMA busy_timeout = {BUSY_TIMEOUT_MS}"
+        )
 
     def _write(self, batch: HistoryBatch) -> None:
         self._insert([cell for row in batch.rows for cell in _to_columns(row)])

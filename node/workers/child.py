@@ -22,6 +22,7 @@ from types import FrameType
 import msgspec
 
 from quorate.node.handlers.registry import HandlerModuleError, HandlerRegistry
+from quorate.node.system.heap import start_heap_trimmer
 from quorate.node.system.logs import configure_worker_logging
 from quorate.node.workers.ipc import (
     FrameReader,
@@ -180,6 +181,7 @@ def main(socket_fd: int, memory_fd: int) -> None:
         return
     stop_signals.install()  # An imported library may have replaced the signal handlers.
     connection.start_threads(runner)
+    start_heap_trimmer()
     connection.send(WorkerReady(os.getpid(), registry.manifest()), False)
     runner.serve()
 

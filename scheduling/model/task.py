@@ -52,6 +52,7 @@ __all__ = [
     "TaskRuntime",
     "TimelineEvent",
     "UniqueKey",
+    "live_bytes_of",
     "total_args_bytes",
     "unique_key_of",
 ]
@@ -235,6 +236,16 @@ def total_args_bytes(task: "Task | NewTask") -> int:
         return len(task.args)
     calls = (options.on_failure, options.compensate)
     return len(task.args) + sum([len(call.args) for call in calls if call is not None])
+
+
+def live_bytes_of(task: "Task | NewTask") -> int:
+    """Return the size that an unfinished task counts towards the cluster's limit: arguments, labels and constraints."""
+    size = total_args_bytes(task)
+    if task.labels:
+        size += sum([len(name) + len(text) for name, text in task.labels.items()])
+    if task.options is not None and task.options.where:
+        size += len(msgspec.msgpack.encode(task.options.where))
+    return size
 
 
 UniqueKey = tuple[str, str, str]

@@ -7,7 +7,7 @@ import pytest
 
 from quorate.consensus.admin.backup import verify_backup
 from quorate.consensus.fsm import StateMachine
-from quorate.consensus.fsm.tasks import transitions
+from quorate.consensus.fsm.tasks import tombstones, transitions
 from tests.consensus.fsm.harness import check_invariants
 from tests.formats import files
 from tests.formats.files import BACKUP, GOLDEN_DIR, LOG, RecordedLog, malformed_in
@@ -66,5 +66,5 @@ def test_golden_files_detect_change_in_how_log_entries_are_applied(
     files.write("1.0")
     (log,) = tmp_path.rglob(f"*{LOG}")
     assert diverging_tables(log) == []
-    monkeypatch.setattr(transitions, "TOMBSTONE_MS", transitions.TOMBSTONE_MS + transitions.TOMBSTONE_STEP_MS)
+    monkeypatch.setattr(transitions, "TOMBSTONE_MS", tombstones.TOMBSTONE_MS + transitions.TOMBSTONE_STEP_MS)
     assert "tombstones" in diverging_tables(log)

@@ -15,8 +15,21 @@ from quorate.scheduling.model.types import FencingToken, KvVersion
 from quorate.scheduling.placement.candidate import PeerLoad
 
 
+class HistoryUsage(msgspec.Struct, array_like=True, gc=False):
+    """The estimated disk space of the tasks in the history, in blocks of consecutively finished tasks."""
+
+    floor: Count = 0
+    """The highest completion sequence number (`end_seq`) that the byte limit has expired."""
+    total_bytes: Count = 0
+    """The size of all tasks above `floor`."""
+    open_bytes: Count = 0
+    """The size of the tasks that ended after the last block."""
+    blocks: list[tuple[Count, Count]] = []
+    """The last completion sequence number and the size of each block, oldest first."""
+
+
 class StateCounters(msgspec.Struct, array_like=True, gc=False):
-    """Global counters and clocks. None of them ever decreases."""
+    """Global counters and clocks. Except for the sizes in `history`, none of them ever decreases."""
 
     index: Count = 0
     term: Count = 0
@@ -52,6 +65,7 @@ class StateCounters(msgspec.Struct, array_like=True, gc=False):
     """The cluster's feature level, a version number. The log contains no command that needs a higher level."""
     recovered_stamp: HlcTimestamp = 0
     """Client sessions opened before this timestamp belong to a cluster that was recovered or restored since."""
+    history: HistoryUsage = msgspec.field(default_factory=HistoryUsage)
 
 
 class PeerSession(msgspec.Struct, array_like=True):
@@ -104,6 +118,8 @@ class Tombstone(msgspec.Struct, array_like=True, gc=False):
     """
     notify_state: NotifyState = NotifyState.COMPLETE
     notified_seq: Count = 0
+    payload_bytes: Count = 0
+    """Size of all large fields of the task, which counts towards `Limits.tombstone_bytes`."""
 
     @property
     def record(self) -> Task | None:

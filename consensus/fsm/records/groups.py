@@ -105,3 +105,8 @@ class GroupMember(msgspec.Struct, array_like=True, gc=False):
     """Labels of a saga step, which its compensation inherits."""
     principal: str = ""
     """The principal of a saga step, on whose behalf its compensation runs."""
+
+    @property
+    def saga_bytes(self) -> int:
+        """The size of the result and compensation arguments, which a saga step retains until its saga has ended."""
+        return len(self.result or b"") + (0 if self.compensation is None else len(self.compensation.args))

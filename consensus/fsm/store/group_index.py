@@ -29,7 +29,7 @@ class GroupIndex:
         self.by_end: dict[int, TaskId] = {}
         """Maps the completion sequence number (`end_seq`) of each saga step that may need undoing to its task ID."""
         self.results: dict[TaskId, SortedInts] = {}
-        """For each saga, the numbers of the steps whose results are retained."""
+        """For each saga, the numbers of the steps whose results or compensation arguments are retained."""
         self.waiting: dict[TaskId, SortedInts] = {}
         """For each group with a work queue, the IDs of the items that are waiting for a worker."""
         self.taken: dict[TaskId, int] = {}
@@ -62,7 +62,7 @@ class GroupIndex:
         self.members.setdefault(member.group, []).append(member.task)
         if member.compensation_state == "pending":
             self.add_uncompensated(member)
-        if member.result:
+        if member.saga_bytes:
             self.add_result(member)
 
     def add_result(self, member: GroupMember) -> None:
@@ -169,8 +169,8 @@ class GroupIndex:
     def next_action(self, group: GroupRecord) -> str:
         """Return what housekeeping must do next for a group, or "" if there is nothing to do.
 
-        `cancel` cancels one member, `compensate` undoes one saga step, `end` ends the group, and `drop` deletes one
-        step result that an ended saga no longer needs.
+        `cancel` cancels one member, `compensate` undoes one saga step, `end` ends the group, and `drop` deletes the
+        data of one step that an ended saga no longer needs.
         """
         match group.phase:
             case "ended":

@@ -9,6 +9,7 @@ installed a snapshot therefore never reports an outdated outcome. Rows past the 
 from collections.abc import Iterable, Iterator
 
 from quorate.consensus.fsm.records.core import PURGED_BLOCK_SIZE, PurgedBlock
+from quorate.consensus.fsm.store.retention import expired_end_seq
 from quorate.consensus.fsm.store.store import Store
 
 Span = tuple[int, int]
@@ -32,7 +33,7 @@ def mark_purged(store: Store, end_seq: int) -> None:
 
 def _drop_old(store: Store) -> None:
     """Delete the bitmap blocks that cover only expired task history rows, so that the bitmap does not grow forever."""
-    floor = store.now.end_seq - store.bounds.history_rows
+    floor = expired_end_seq(store)
     for number in sorted(store.purged.records):
         if (number + 1) * PURGED_BLOCK_SIZE > floor:
             return
@@ -40,8 +41,8 @@ def _drop_old(store: Store) -> None:
 
 
 def is_retained(store: Store, end_seq: int) -> bool:
-    """Return whether a history row is still within the retention limit on row count."""
-    return max(0, store.now.end_seq - store.bounds.history_rows) < end_seq <= store.now.end_seq
+    """Return whether a history row is still within the retention limits on rows and bytes."""
+    return expired_end_seq(store) < end_seq <= store.now.end_seq
 
 
 def is_purged(store: Store, end_seq: int) -> bool:

@@ -34,7 +34,7 @@ from quorate.consensus.protocol.commands import Limits
 from quorate.consensus.protocol.events import Event
 from quorate.consensus.protocol.levels import OLDEST
 from quorate.scheduling.model.hlc import wall_ms_of
-from quorate.scheduling.model.task import State, Task, TaskId, UniqueKey, total_args_bytes, unique_key_of
+from quorate.scheduling.model.task import State, Task, TaskId, UniqueKey, live_bytes_of, unique_key_of
 
 READY = State.READY
 RUNNING = State.RUNNING
@@ -85,6 +85,7 @@ class Store(Tables):
         self.timers = TaskTimers()
         self.schedule_index = ScheduleIndex()
         self.live_bytes = 0
+        self.tombstone_bytes = 0
         self.tombstone_expiry: deque[tuple[int, TaskId, int]] = deque()
         """(expiry time, task ID, completion number) for each ended task that is still stored, in expiry order."""
         self.notify_queue: deque[tuple[TaskId, int]] = deque()
@@ -152,9 +153,9 @@ class Store(Tables):
         if task.key:
             self.keys[task.namespace, task.key] = task.id
         if task.options is None:
-            self.live_bytes += len(task.args)
+            self.live_bytes += live_bytes_of(task) if task.labels else len(task.args)
         else:
-            self.live_bytes += total_args_bytes(task)
+            self.live_bytes += live_bytes_of(task)
             self.throttle_index.attach(task)
             self.timers.watch(task)
             if (unique_key := unique_key_of(task)) is not None:
@@ -183,9 +184,9 @@ class Store(Tables):
         if not counts.live:
             del self.namespace_counts[task.namespace]
         if task.options is None:
-            self.live_bytes -= len(task.args)
+            self.live_bytes -= live_bytes_of(task) if task.labels else len(task.args)
         else:
-            self.live_bytes -= total_args_bytes(task)
+            self.live_bytes -= live_bytes_of(task)
             self.throttle_index.detach(task)
             self.timers.unwatch(task)
             if (unique_key := unique_key_of(task)) is not None:
@@ -288,7 +289,7 @@ class Store(Tables):
         self.group_index.add_item(item)
 
     def attach_member(self, member: GroupMember) -> None:
-        self.live_bytes += len(member.result or b"")
+        self.live_bytes += member.saga_bytes
         self.group_index.attach_member(member)
 
     def attach_failure(self, failure: PeerFailure) -> None:
@@ -338,6 +339,9 @@ class Store(Tables):
 
     def attach_tombstone(self, tombstone: Tombstone) -> None:
         self.live_bytes += tombstone.size
+        self.tombstone_bytes += tombstone.payload_bytes
+        if self.tombstone_bytes > self.bounds.tombstone_bytes:
+            self.timers.expect(0)  # Older tombstones now expire early.
         if tombstone.key:
             self.keys[tombstone.namespace, tombstone.key] = tombstone.id
         if tombstone.end_seq:
@@ -348,6 +352,7 @@ class Store(Tables):
 
     def detach_tombstone(self, tombstone: Tombstone) -> None:
         self.live_bytes -= tombstone.size
+        self.tombstone_bytes -= tombstone.payload_bytes
         if tombstone.key:
             del self.keys[tombstone.namespace, tombstone.key]
 

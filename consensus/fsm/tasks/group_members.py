@@ -78,7 +78,7 @@ def join(store: Store, task: Task) -> None:
         member.compensation, member.priority, member.labels = options.compensate, task.priority, task.labels
         member.principal = task.principal
     store.members.put(task.id, member)
-    store.group_index.attach_member(member)
+    store.attach_member(member)
 
 
 def activate_member(store: Store, task: Task) -> None:
@@ -130,9 +130,10 @@ def _count(store: Store, group: GroupRecord, member: GroupMember, task: Task) ->
 
 def _count_step(store: Store, group: GroupRecord, member: GroupMember, task: Task) -> None:
     if task.state is SUCCEEDED:
+        before = member.saga_bytes
         member.result = task.result
-        store.live_bytes += len(member.result or b"")
-        if member.result:
+        store.live_bytes += member.saga_bytes - before
+        if member.saga_bytes and not before:
             store.group_index.add_result(member)
     if member.compensation is not None and (member.effects_unknown or may_have_effects(task)):
         member.compensation_state = "pending"

@@ -9,6 +9,8 @@ Invariants:
 from collections.abc import Callable
 from typing import Any
 
+from msgspec.structs import replace
+
 from quorate.consensus.fsm.records.groups import GroupMember, GroupRecord
 from quorate.consensus.fsm.records.sort_keys import SEQ_MASK
 from quorate.consensus.fsm.resources.configs import validate_config_reference
@@ -308,11 +310,13 @@ def _restore_result(store: Store, dependency: TaskId) -> None:
 
 
 def _drop_result(store: Store, step: GroupMember) -> None:
-    """Drop an ended saga's copy of a step result. The result remains in task history."""
+    """Drop an ended saga's copy of a step's result and compensation arguments. They remain in task history."""
     store.members.touch(step.task)
     store.group_index.remove_result(step)
-    store.live_bytes -= len(step.result or b"")
+    store.live_bytes -= step.saga_bytes
     step.result = None
+    if step.compensation is not None:
+        step.compensation = replace(step.compensation, args=b"")
 
 
 def purge_one(store: Store) -> bool:
@@ -333,8 +337,8 @@ def purge_one(store: Store) -> bool:
     members = store.group_index.members.get(group.id)
     if members:
         member = store.members.drop(members.pop())
-        store.live_bytes -= len(member.result or b"")
-        if member.result:
+        store.live_bytes -= member.saga_bytes
+        if member.saga_bytes:
             store.group_index.remove_result(member)
         if member.compensation_state == "pending":
             store.group_index.remove_uncompensated(member)

@@ -36,7 +36,7 @@ from quorate.scheduling.model.task import (
     Task,
     TaskId,
     UniqueKey,
-    total_args_bytes,
+    live_bytes_of,
     unique_key_of,
 )
 from quorate.scheduling.model.types import MAX_MS
@@ -216,7 +216,7 @@ def _check_limits(store: Store, plan: SubmissionPlan) -> Refused | None:
     bounds = store.bounds
     if len(store.tasks.records) + len(plan.new) > bounds.live_tasks and plan.new:
         return reject("too_many_tasks", count=len(plan.new), limit=bounds.live_tasks)
-    size = sum([len(task.args) if task.options is None else total_args_bytes(task) for task in plan.new.values()])
+    size = sum([live_bytes_of(task) if task.options or task.labels else len(task.args) for task in plan.new.values()])
     size += sum([len(known.result or b"") for known in plan.found.values()])
     if size and store.live_bytes + size > bounds.live_bytes:
         return reject("too_many_bytes", limit=bounds.live_bytes)
@@ -264,7 +264,7 @@ def restore_tombstone(store: Store, found: FinishedDependency) -> None:
     if found.id in store.tombstones.records:
         return
     size = len(found.result or b"")
-    tombstone = Tombstone(found.id, 0, "", "", b"", found.state, found.result, 0, 0, 0, size, b"")
+    tombstone = Tombstone(found.id, 0, "", "", b"", found.state, found.result, 0, 0, 0, size, b"", payload_bytes=size)
     store.tombstones.put(found.id, tombstone)
     store.attach_tombstone(tombstone)
 

@@ -1,6 +1,6 @@
 """Expiry of tombstones, the records of recently ended tasks.
 
-A tombstone keeps an ended task in the replicated state until every peer can find the task in its local history.
+A tombstone keeps an ended task in the replicated state for commands whose history lookup preceded the task's end.
 
 Invariant: a tombstone is deleted only when it has expired, no unfinished task depends on it, and all dependents have
 been notified. A peer that searched its history before the task ended would then miss the task entirely, so the deletion
@@ -10,6 +10,40 @@ raises `lookup_floor`, and commands based on such a search are rejected.
 from quorate.consensus.fsm.records.core import NotifyState, Tombstone
 from quorate.consensus.fsm.store.store import Store
 from quorate.scheduling.model.task import TaskId
+
+TOMBSTONE_MS = 15_000
+"""How long an ended task normally stays in the replicated state.
+
+This is longer than the default request timeout, so a request in flight rarely has to repeat its history lookup.
+"""
+MIN_TOMBSTONE_MS = 2_000
+"""How long an ended task stays in the replicated state while the tombstones exceed `Limits.tombstone_bytes`."""
+
+
+def _lifetime_reduction_ms(store: Store) -> int:
+    return TOMBSTONE_MS - MIN_TOMBSTONE_MS if store.tombstone_bytes > store.bounds.tombstone_bytes else 0
+
+
+def expire_one(store: Store) -> bool:
+    """Delete the oldest expired tombstone. Return False if there is none.
+
+    A tombstone that another task still needs is deleted later, when it is no longer needed.
+    """
+    expiry, elapsed = store.tombstone_expiry, store.now.elapsed
+    cutoff = elapsed + _lifetime_reduction_ms(store)
+    while expiry and expiry[0][0] <= cutoff:
+        _, ended, end_seq = expiry.popleft()
+        tombstone = store.tombstones.records.get(ended)
+        if tombstone is None or tombstone.end_seq != end_seq:
+            continue
+        if tombstone.until_elapsed > elapsed:
+            # Record the early expiry, because a peer that restores a snapshot rebuilds the queue from the records.
+            store.tombstones.touch(ended)
+            tombstone.until_elapsed = elapsed
+        if is_unused(store, tombstone):
+            drop(store, tombstone)
+            return True
+    return False
 
 
 def next_expiry(store: Store) -> int | None:
@@ -23,7 +57,7 @@ def next_expiry(store: Store) -> int | None:
         until, task, end_seq = store.tombstone_expiry[0]
         tombstone = store.tombstones.records.get(task)
         if tombstone is not None and tombstone.end_seq == end_seq:
-            return until
+            return max(0, until - _lifetime_reduction_ms(store))
         store.tombstone_expiry.popleft()
     return None
 

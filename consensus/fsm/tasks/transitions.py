@@ -14,13 +14,14 @@ from quorate.consensus.fsm.records.locks import attempt_lease
 from quorate.consensus.fsm.resources.breakers import end_probe, start_probe
 from quorate.consensus.fsm.resources.priority import record_run_time, update_boost
 from quorate.consensus.fsm.resources.rollouts import assign_variants
+from quorate.consensus.fsm.store.retention import add_to_history, payload_bytes
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.store.tables import encode
 from quorate.consensus.fsm.tasks.checkpoint_retention import describe_resume_point, start_retention
 from quorate.consensus.fsm.tasks.group_members import end_member, record_failover
 from quorate.consensus.fsm.tasks.peer_failures import record_recovery
 from quorate.consensus.fsm.tasks.recovery_plans import close_plan
-from quorate.consensus.fsm.tasks.tombstones import drop_if_unused
+from quorate.consensus.fsm.tasks.tombstones import TOMBSTONE_MS, drop_if_unused
 from quorate.consensus.fsm.tasks.work_queues import finish_item, requeue_item
 from quorate.consensus.protocol.events import TaskEvent
 from quorate.scheduling.model.task import State, Task, TaskError, TimelineEvent, total_args_bytes
@@ -31,11 +32,6 @@ NEEDS_INTERVENTION = "needs_intervention"
 """The `reason` of a task that a recovery strategy has held for an operator."""
 CUSTOM_EVENT = "event"
 """Event kind of the custom events that handlers emit."""
-TOMBSTONE_MS = 15_000
-"""How long an ended task stays in the replicated state.
-
-This is longer than any request timeout, so a request in flight still finds a task that has just ended.
-"""
 TOMBSTONE_STEP_MS = 1_000
 """The removal times of ended tasks are rounded up to this interval, so that one log entry removes many tasks."""
 
@@ -279,6 +275,7 @@ def _end(store: Store, task: Task, state: State, detail: str) -> None:
     store.tombstones.put(task.id, tombstone)
     store.attach_tombstone(tombstone)
     store.rows.append(task)
+    add_to_history(store, task, tombstone.payload_bytes)
     if task.options is not None and task.options.group:
         end_member(store, task)
     if task.after:
@@ -308,6 +305,9 @@ def tombstone_of(task: Task, index: int, until_elapsed: int) -> Tombstone:
         until_elapsed,
         size,
         packed,
+        NotifyState.COMPLETE,
+        0,
+        payload_bytes(task),
     )
 
 

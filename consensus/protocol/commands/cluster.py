@@ -44,6 +44,10 @@ class Limits(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields
     handler_breaker: BreakerRule | None = None
     """The circuit breaker settings for handlers that do not declare their own, or None for no default breaker."""
     peer_breaker: BreakerRule | None = DEFAULT_PEER_RULE
+    history_bytes: Limit = 1 << 30
+    """The maximum disk space of the task history on each peer."""
+    tombstone_bytes: Limit = 16 << 20
+    """The total payload of recently finished tasks above which the oldest leave the replicated state early."""
 
 
 class SetLimits(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="set_limits"):

@@ -15,9 +15,10 @@ from contextlib import contextmanager
 from aiohttp import web
 
 from quorate.api import tasks as api
-from quorate.consensus.fsm import LAST_SEQ, SeqRange, TaskFilter
+from quorate.consensus.fsm import LAST_SEQ, SeqRange, TaskFilter, payload_bytes
 from quorate.consensus.protocol.events import TaskEvent
 from quorate.consensus.replica.reactor import IndexedEvent
+from quorate.node.history.reader import LIST_BYTES
 from quorate.node.http.consistency import prepare_read
 from quorate.node.http.pagination import invalid_cursor, parse_limit
 from quorate.node.http.request import HttpRequest
@@ -50,7 +51,7 @@ def _encode_page(service: HttpService, request: HttpRequest, found: Sequence[Tas
     page: list[bytes] = []
     size = 0
     for task in found:
-        size += len(task.args) + len(task.result or b"")
+        size += payload_bytes(task)
         if page and size > service.settings.limits.page_bytes:
             break
         page.append(encode(render_task(task, machine, request.caller)))
@@ -102,13 +103,16 @@ def matches_filter(service: HttpService, task_filter: TaskFilter, task: Task) ->
 
 
 async def find_ended_tasks(service: HttpService, task_filter: TaskFilter, window: SeqRange, limit: int) -> list[Task]:
-    """Return up to `limit` finished tasks from the history, omitting those that have been retried since."""
+    """Return up to `limit` finished tasks from the history, omitting those that have been retried since.
+
+    The list also ends once it is larger than two pages, so a short list does not mean that no more tasks match.
+    """
     machine = service.peer.machine
     found: list[Task] = []
-    while len(found) < limit:
+    while len(found) < limit and sum(map(payload_bytes, found)) <= 2 * service.settings.limits.page_bytes:
         rows = await service.history(task_filter, window, limit, machine.history_floor())
         found += [row for row in rows if row.id not in service.peer.machine.tasks]
-        if len(rows) < limit:
+        if len(rows) < limit and sum(map(payload_bytes, rows)) <= LIST_BYTES:
             break
         window = window.after(rows[-1].seq)
     return found[:limit]

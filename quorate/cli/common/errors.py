@@ -82,7 +82,7 @@ def _describe_cluster_error(error: QuorateError) -> ErrorReport:
                 message, "The request may have been applied. It is safe to retry with the same --key.", ExitCode.UNKNOWN
             )
         case NotFoundError():
-            hint = "Check the name or ID, and --namespace. Finished tasks are retained for 7 days by default."
+            hint = "Check the name or ID, and --namespace. Finished tasks are retained for up to 7 days by default."
             return ErrorReport(message, hint, ExitCode.NOT_FOUND)
         case ConflictError():
             hint = _CONFLICT_HINTS.get(

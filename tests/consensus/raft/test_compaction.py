@@ -3,8 +3,11 @@
 from itertools import pairwise
 
 import pytest
+from msgspec.structs import replace
 
+from quorate.consensus.protocol.messages import SnapshotChunk
 from tests.consensus.raft import solo
+from tests.consensus.raft.lab import LabCluster
 from tests.consensus.raft.solo import SoloRaft
 from tests.consensus.raft.toy import ToySnapshot
 
@@ -38,3 +41,31 @@ def test_snapshot_writer_uses_at_most_a_fifth_of_event_loop_time(
     assert len(pauses) >= 5
     assert min(pauses) >= 4 * SLICE_S
     assert max(pauses) < 5 * SLICE_S
+
+
+def test_stalled_snapshot_transfer_does_not_keep_the_leader_from_compacting() -> None:
+    world = LabCluster(7).start()
+    leader = world.wait_for_leader()
+    stalled = next(peer for peer in world.voters if peer != leader.peer)
+
+    def write(count: int, size: int) -> None:
+        for _ in range(count):
+            assert world.propose(bytes(size))
+            world.run(0.003)
+
+    world.kill(stalled)
+    write(300, 1)
+    world.filter = lambda _sender, _to, message: not (isinstance(message, SnapshotChunk) and message.data)
+    world.restart(stalled)
+    world.run(2.0)
+    compaction = leader.r._components.compaction
+    [sending] = compaction._needed()
+    # The toy state would retain every entry, so that its snapshot could never be smaller than the log.
+    compaction._settings = replace(compaction._settings, keep_bytes=1_000)
+    compaction._begin_snapshot = lambda: ToySnapshot([(index, term, b"") for index, term, _ in leader.toy.items])
+    write(300, 500)
+    world.run(1.0)
+    assert compaction._needed() == [sending]
+    assert compaction._log.base_index > sending
+    world.filter = lambda _sender, _to, _message: True
+    world.until(lambda: len(world.nodes[stalled].toy.items) == 600, 20.0)

@@ -63,7 +63,7 @@ class FakeReplica:
         self.ports = cast(Ports, _Ports())
         self.machine = cast(StateMachine, _State(ends, tombstones))
         self.raft = cast(Raft, _Raft())
-        self.reactor = Reactor(10)
+        self.reactor = Reactor(10, 1 << 20)
         self.sent: list[Message] = []
         self.ports.history.fill([row(end) for end in range(1, rows + 1)])
         self.backfill = HistoryBackfill(
@@ -119,3 +119,12 @@ def test_history_row_fetched_from_peer_wakes_request_waiting_for_that_task() -> 
     replica.backfill.on_reply("b", HistoryReply(rows, 20))
     assert [task.id for task in woken] == ["t15"]
     assert replica.backfill.complete
+
+
+def test_backfill_pauses_while_too_many_bytes_are_unwritten() -> None:
+    replica = FakeReplica(ends=20, rows=10, tombstones=[])
+    large = msgspec.structs.replace(row(11), result=bytes(replica.settings.history_backlog_bytes))
+    replica.backfill.on_reply("b", HistoryReply([msgspec.msgpack.encode(large)], 11))
+    replica.backfill.step(0.0)
+    assert replica.sent == []
+    assert replica.backfill.wake_at() < 1.0

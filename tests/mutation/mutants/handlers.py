@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from quorate.consensus.execution.attempts import AttemptManager
 from quorate.consensus.execution.plugins import RecoveryPlanner
 from quorate.consensus.execution.proctor import Proctor
-from quorate.consensus.fsm import StateMachine, housekeeping
+from quorate.consensus.fsm import StateMachine
 from quorate.consensus.fsm.records.core import Tombstone
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.store.timers import TaskTimers
@@ -91,7 +91,6 @@ def expire_result_with_dependents(patch: Patcher) -> None:
         return tombstone.until_elapsed <= store.now.elapsed
 
     patch.setattr(tombstones, "is_unused", is_spent)
-    patch.setattr(housekeeping, "is_unused", is_spent)
 
 
 def omit_dependency_results(patch: Patcher) -> None:

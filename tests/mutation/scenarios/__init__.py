@@ -24,6 +24,7 @@ from tests.mutation.scenarios import (
     reconciliation,
     recovery,
     replication,
+    retention,
     scheduler,
     upgrades,
 )
@@ -48,6 +49,7 @@ SCENARIOS: dict[str, Callable[[], None]] = {
         apply,
         attempts,
         handlers,
+        retention,
         groups,
         scheduler,
         placement,

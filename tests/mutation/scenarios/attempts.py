@@ -2,7 +2,7 @@
 
 from msgspec.structs import replace
 
-from quorate.consensus.fsm.tasks import transitions
+from quorate.consensus.fsm.tasks.tombstones import TOMBSTONE_MS
 from quorate.consensus.protocol.commands import MakeReady
 from quorate.consensus.protocol.messages import AppendEntries, Forward, HistoryReply
 from quorate.consensus.protocol.ports import PeerId
@@ -360,7 +360,7 @@ def read_during_history_backfill() -> None:
     reply = cluster.submit(leader, [cluster.new_task(leader)])
     cluster.run_until(reply.answered, 5.0, "the request is answered")
     cluster.run_until(lambda: cluster.ended_everywhere(reply.task), 20.0, "the task ends")
-    cluster.run(transitions.TOMBSTONE_MS / 1000 * 2 + 5.0)
+    cluster.run(TOMBSTONE_MS / 1000 * 2 + 5.0)
     interceptor = MessageInterceptor(cluster.world)
     lost = cluster.others(cluster.leader())[0]
     interceptor.rule = lambda _source, target, message: (

@@ -3,7 +3,7 @@
 from msgspec import json
 from msgspec.structs import replace
 
-from quorate.consensus.fsm.tasks.transitions import TOMBSTONE_MS
+from quorate.consensus.fsm.tasks.tombstones import TOMBSTONE_MS
 from quorate.netsim.world.workers import HandlerBehavior
 from quorate.scheduling.model.task import State
 from tests.mutation.scenarios.harness import ScenarioCluster, require

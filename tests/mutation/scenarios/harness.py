@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import AbstractContextManager
 
 from quorate.consensus.peer import Peer
-from quorate.consensus.protocol.commands import Done, Outcome, Refused
+from quorate.consensus.protocol.commands import Done, Limits, Outcome, Refused
 from quorate.consensus.protocol.levels import OLDEST
 from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.replica.settings import LeadershipSettings, PeerSettings
@@ -78,7 +78,7 @@ class ReplyRecorder:
 class ScenarioCluster:
     """A bootstrapped cluster in which every peer has a session. `settings` overrides fields of `PeerSettings`."""
 
-    def __init__(self, seed: int, peers: int = 3, **settings: int | LeadershipSettings) -> None:
+    def __init__(self, seed: int, peers: int = 3, **settings: int | LeadershipSettings | Limits) -> None:
         world = self.world = World(seed, peers)
         world.settings_of = lambda peer: PeerSettings(
             me=peer,

@@ -106,7 +106,7 @@ async def test_labels_are_deleted_with_purged_or_expired_tasks(harness: HistoryH
     await wait_until_durable(history)
     assert end_seqs(history.list_ended(TaskFilter(labels=(("team", "red"),)), SeqRange(), 2, NO_FLOOR)) == [9, 8]
     history.purge([(8, 9)])
-    history.prune((3, 0))
+    history.shrink((3, 0))
     await wait_until(lambda: stored_end_seqs(harness) == [4, 5, 6, 7])
     with closing(sqlite3.connect(harness.file)) as connection:
         assert sorted(seq for (seq,) in connection.execute("SELECT seq FROM label")) == [4, 5, 6, 7]

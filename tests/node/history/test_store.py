@@ -139,9 +139,9 @@ async def test_prune_deletes_only_rows_older_than_retention_cutoff(harness: Hist
     history = harness.open()
     history.append(1, [row(end) for end in range(1, 2001)])
     await wait_until_durable(history)
-    history.prune((1200, 0))
+    history.shrink((1200, 0))
     await wait_until(lambda: history.rows_between(0, 3000, 1)[0].end_seq == 1201)
-    history.prune((0, 1_999_000))
+    history.shrink((0, 1_999_000))
     await wait_until(lambda: end_seqs(history.rows_between(0, 3000, 10_000)) == [2000])
     assert history.last_end() == 2000
     history = await harness.reopen()

@@ -255,7 +255,7 @@ class FakePeer:
 
     def __init__(self, *, retained_events: int = 1_000) -> None:
         self.machine = LogHarness().machine
-        self.reactor = Reactor(retained_events)
+        self.reactor = Reactor(retained_events, 1 << 20)
         self.history: dict[TaskId, Task] = {}
         self.submitted: list[tuple[NewTask, ...]] = []
         self.called: list[Command] = []

@@ -365,7 +365,7 @@ def test_expired_group_is_purged_and_frees_its_idempotency_key() -> None:
 
 
 @pytest.mark.parametrize("fails", [False, True])
-def test_ended_saga_drops_step_results(fails: bool) -> None:
+def test_ended_saga_drops_step_results_and_compensation_arguments(fails: bool) -> None:
     log = ready_log()
     group = saga(log, 3)
     run(log, id_of(1))
@@ -376,7 +376,9 @@ def test_ended_saga_drops_step_results(fails: bool) -> None:
     while group.compensation_task:
         run(log, group.compensation_task)
     assert group.outcome == ("compensated" if fails else "done")
-    assert all(member.result is None for member in log.machine.groups.members(group.id, 0, 9))
+    for step in log.machine.groups.members(group.id, 0, 9):
+        assert step.result is None
+        assert step.compensation is None or not step.compensation.args
     check_groups(log.machine)
     log.open()
     log.wait(60_000)

@@ -6,7 +6,7 @@ import msgspec
 import pytest
 
 from quorate.consensus.fsm.idempotency import RETENTION_MS
-from quorate.consensus.fsm.tasks.transitions import TOMBSTONE_MS
+from quorate.consensus.fsm.tasks.tombstones import TOMBSTONE_MS
 from quorate.consensus.protocol.commands import (
     Finish,
     IdempotentCommand,

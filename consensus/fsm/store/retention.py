@@ -1,0 +1,65 @@
+"""Size accounting for finished tasks, and the retention limits of the task history.
+
+Invariants:
+- The cutoff of the history is computed from the replicated state, so all peers expire the same tasks at the same index.
+- Sizes do not depend on the encoded `Task`, which grows when a release appends a field.
+"""
+
+from quorate.consensus.fsm.records.core import HistoryUsage
+from quorate.consensus.fsm.store.store import Store
+from quorate.consensus.fsm.store.tables import encode
+from quorate.scheduling.model.task import Task
+
+BLOCKS = 128
+"""The history expires in blocks of about 1/128 of `Limits.history_bytes`, so that the state needs no size per task."""
+PAGE_BYTES = 4_096
+ROW_BYTES = 200
+"""The size of the fixed fields in a history row."""
+INDEX_BYTES = 90
+"""The size of the fixed fields in the index entries of a history row."""
+LABEL_BYTES = 24
+ID_BYTES = 28
+
+
+def payload_bytes(task: Task) -> int:
+    """Return the size of the fields of a task that can be large."""
+    size = len(task.args) + len(task.result or b"") + len(task.timeline) + ID_BYTES * len(task.after)
+    if task.options or task.runtime or task.error or task.labels or task.retry:
+        size += len(encode((task.options, task.runtime, task.error, task.labels, task.retry)))
+    return size
+
+
+def _stored_bytes(task: Task, payload: int) -> int:
+    """Estimate the disk space of a history row, including its index entries and the unused part of its pages."""
+    names = len(task.namespace) + len(task.queue) + len(task.handler) + len(task.key)
+    row = ROW_BYTES + 2 * names + len(task.principal) + len(task.trace) + payload
+    row = PAGE_BYTES // (PAGE_BYTES // row) if row <= PAGE_BYTES else -(-row // PAGE_BYTES) * PAGE_BYTES
+    if task.labels:
+        # Each label is also stored in a table and in the index of that table.
+        row += 2 * (len(encode(task.labels)) + LABEL_BYTES * len(task.labels))
+    return row + INDEX_BYTES + names
+
+
+def add_to_history(store: Store, task: Task, payload: int) -> None:
+    """Count a task that has just ended, and expire the oldest tasks if the history exceeds its byte limit."""
+    usage, limit = store.now.history, store.bounds.history_bytes
+    size = _stored_bytes(task, payload)
+    usage.total_bytes += size
+    usage.open_bytes += size
+    if usage.open_bytes * BLOCKS >= limit:
+        usage.blocks.append((task.end_seq, usage.open_bytes))
+        usage.open_bytes = 0
+    if usage.total_bytes > limit:
+        trim_history(usage, limit)
+
+
+def trim_history(usage: HistoryUsage, limit_bytes: int) -> None:
+    """Expire the oldest blocks of tasks until the rest fits in the limit."""
+    while usage.total_bytes > limit_bytes and usage.blocks:
+        usage.floor, size = usage.blocks.pop(0)
+        usage.total_bytes -= size
+
+
+def expired_end_seq(store: Store) -> int:
+    """Return the highest completion sequence number that the limits on rows and bytes have expired, or 0."""
+    return max(store.now.history.floor, store.now.end_seq - store.bounds.history_rows)

@@ -1,0 +1,50 @@
+"""Prometheus metrics for the memory and disk space that a peer's byte limits control."""
+
+from collections.abc import Iterator
+
+from prometheus_client.core import GaugeMetricFamily, Metric
+from prometheus_client.registry import Collector
+
+from quorate.consensus.peer import Peer
+from quorate.node.history import SqliteHistory
+from quorate.node.system.heap import resident_bytes
+
+
+class UsageMetrics(Collector):
+    def __init__(self, peer: Peer, history: SqliteHistory) -> None:
+        self._peer = peer
+        self._history = history
+
+    def collect(self) -> Iterator[Metric]:
+        peer, machine, limits = self._peer, self._peer.machine, self._peer.machine.limits
+        used = GaugeMetricFamily(
+            "quorate_state_bytes",
+            "Bytes that count towards each cluster-wide limit: live, tombstones, kv, checkpoints and history",
+            labels=["kind"],
+        )
+        allowed = GaugeMetricFamily(
+            "quorate_state_limit_bytes", "The limit for each kind of `quorate_state_bytes`", labels=["kind"]
+        )
+        for kind, size, limit in (
+            ("live", machine.live_bytes, limits.live_bytes),
+            ("tombstones", machine.tombstone_bytes, limits.tombstone_bytes),
+            ("kv", machine.kv_bytes, limits.kv_total_bytes),
+            ("checkpoints", machine.checkpoint_bytes, limits.checkpoint_total_bytes),
+            ("history", machine.history_bytes, limits.history_bytes),
+        ):
+            used.add_metric([kind], size)
+            allowed.add_metric([kind], limit)
+        yield from (used, allowed)
+        for name, description, size in (
+            ("resident_memory", "Resident memory of the peer process, without its workers", resident_bytes()),
+            ("event_buffer", "Large payloads in the buffer of recent events", peer.replica.reactor.buffered_bytes),
+            ("history_backlog", "Finished tasks that are not yet written to disk", self._history.backlog_bytes()),
+            ("history_disk", "Size of the history database and its write-ahead log", self._history.disk_bytes()),
+            ("snapshot", "Size of the newest Raft snapshot", peer.raft.newest_snapshot[2]),
+            ("disk_free", "Free space on the data disk", peer.ports.disk.free_bytes()),
+        ):
+            yield GaugeMetricFamily(f"quorate_{name}_bytes", description, value=size)
+
+    def describe(self) -> list[Metric]:
+        """Return an empty list. Without this method, the Prometheus client would call `collect` on registration."""
+        return []

@@ -1,0 +1,100 @@
+"""Tests for the byte limits on finished tasks and for what counts towards `Limits.live_bytes`."""
+
+from typing import Any
+
+import pytest
+
+from quorate.consensus.fsm.tasks.tombstones import MIN_TOMBSTONE_MS, TOMBSTONE_MS
+from quorate.consensus.protocol.commands import FinishedDependency, Limits, SetLimits, Submit
+from quorate.scheduling.model.options import Constraint, TaskOptions
+from quorate.scheduling.model.task import State
+from tests.consensus.fsm.harness import LogHarness, check_invariants, copy_of, id_of, new
+
+MIB = 1024 * 1024
+LARGE = b'"' + b"x" * 250_000 + b'"'
+EARLY_MS = MIN_TOMBSTONE_MS + 1_000
+
+
+def run_tasks(log: LogHarness, numbers: range, result: bytes = LARGE) -> None:
+    for number in numbers:
+        log.submit(new(number, key=f"k{number}"))
+        log.claim(number)
+        log.succeed(number, result)
+
+
+@pytest.fixture
+def log() -> LogHarness:
+    log = LogHarness()
+    log.open()
+    return log
+
+
+def test_oldest_tombstones_expire_early_above_the_byte_limit(log: LogHarness) -> None:
+    run_tasks(log, range(1, 101))
+    assert len(log.machine.tombstones) == 100
+    assert log.machine.due(log.elapsed + EARLY_MS, 0)
+    log.wait(EARLY_MS)
+    assert sorted(log.machine.tombstones) == [id_of(number) for number in range(34, 101)]
+    assert log.machine.tombstone_bytes <= 16 * MIB
+    check_invariants(log.machine)
+
+
+def test_small_tombstones_stay_for_the_full_time(log: LogHarness) -> None:
+    run_tasks(log, range(1, 101), b"1")
+    log.wait(TOMBSTONE_MS - 1_000)
+    assert len(log.machine.tombstones) == 100
+
+
+def test_lookup_that_predates_an_early_expiry_is_rejected(log: LogHarness) -> None:
+    log.done(SetLimits(Limits(tombstone_bytes=1_000)))
+    looked_up_at = log.machine.index
+    run_tasks(log, range(1, 2))
+    log.wait(EARLY_MS)
+    log.rejected(Submit((new(2, key="k1"),), looked_up_at), "stale_lookup")
+    found = (FinishedDependency(id_of(1), State.SUCCEEDED, LARGE),)
+    log.done(Submit((new(3, after=(1,)),), log.machine.index, found))
+    assert log.machine.results_for(log.task(3)) == {id_of(1): LARGE}
+
+
+def test_result_with_a_dependent_survives_early_expiry_and_is_freed_with_it(log: LogHarness) -> None:
+    log.done(SetLimits(Limits(tombstone_bytes=1_000)))
+    log.submit(new(1), new(2, after=(1,), held=True))
+    log.claim(1)
+    log.succeed(1, LARGE)
+    log.wait(EARLY_MS)
+    assert log.machine.results_for(log.task(2)) == {id_of(1): LARGE}
+    restored = copy_of(log.machine)
+    log.cancel(2)
+    restored.apply(log.machine.index, log.machine.term, log.entries[-1])
+    assert id_of(1) not in log.machine.tombstones
+    assert restored.dump() == log.machine.dump()
+
+
+def test_history_cutoff_follows_the_byte_limit(log: LogHarness) -> None:
+    log.done(SetLimits(Limits(history_bytes=MIB)))
+    run_tasks(log, range(1, 5))
+    assert log.machine.history_floor()[0] == 0
+    run_tasks(log, range(5, 11))
+    assert log.machine.history_floor()[0] == copy_of(log.machine).history_floor()[0] == 6
+    log.done(SetLimits(Limits(history_bytes=MIB // 2)))
+    assert log.machine.history_floor()[0] == 8
+    log.done(SetLimits(Limits()))
+    assert log.machine.history_floor()[0] == 8, "deleted rows must not reappear"
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        {"labels": {f"label{number}": "x" * 200 for number in range(50)}},
+        {"options": TaskOptions(where=(Constraint("region", "in", tuple(f"{n:0200}" for n in range(50))),))},
+    ],
+    ids=["labels", "constraints"],
+)
+def test_labels_and_constraints_count_towards_live_bytes(log: LogHarness, fields: dict[str, Any]) -> None:
+    log.done(SetLimits(Limits(live_bytes=15_000)))
+    log.submit(new(1, **fields))
+    log.rejected(Submit((new(2, **fields),)), "too_many_bytes")
+    check_invariants(log.machine)
+    log.cancel(1)
+    log.wait(2 * TOMBSTONE_MS)
+    assert log.machine.live_bytes == 0

@@ -1,0 +1,54 @@
+"""Scenarios in which finished tasks exceed their byte limits."""
+
+from msgspec.structs import replace
+
+from quorate.consensus.protocol.commands import Limits
+from quorate.scheduling.model.task import TaskId
+from tests.mutation.scenarios.harness import ScenarioCluster, require
+
+LARGE_ARGS = b"{" + b" " * 10_000 + b"}"
+
+
+def _run_large_task(cluster: ScenarioCluster) -> TaskId:
+    leader = cluster.leader()
+    task = replace(cluster.new_task(leader), args=LARGE_ARGS)
+    cluster.abandon([cluster.submit(leader, [task])])  # The task may expire before the final checks.
+    cluster.run_until(lambda: cluster.ended_everywhere(task.id), 20.0, "the task ends")
+    return task.id
+
+
+def large_tasks_exceed_byte_limits() -> None:
+    """Exceed both byte limits while a follower is down. All peers must then retain the same, newest tasks."""
+    limits = Limits(history_bytes=100_000, tombstone_bytes=30_000)
+    cluster = ScenarioCluster(95, limits=limits, snapshot_entries=20, keep_entries=5)
+    follower = cluster.others(cluster.leader())[0]
+    cluster.world.kill(follower)
+    cluster.run(7.0)
+    tasks = [_run_large_task(cluster) for _ in range(20)]
+    cluster.run(6.0)
+    cluster.finish()
+    retained = [[task for task in tasks if cluster.find(peer, task) is not None] for peer in cluster.ids]
+    require(retained == [tasks[-8:]] * 3, "retention_bounded", f"the peers retain {list(map(len, retained))} tasks")
+
+
+def power_loss_while_history_is_unwritten() -> None:
+    """Stall all history writes, as a full disk does, until a tombstone has expired early. Then cut the power.
+
+    The log must still contain the task, because nothing else does.
+    """
+    cluster = ScenarioCluster(96, limits=Limits(tombstone_bytes=1_000), keep_entries=1)
+    for peer in cluster.ids:
+        cluster.host(peer).history.flush_s = 600.0
+    cluster.run(1.0)
+    task = _run_large_task(cluster)
+    cluster.run_until(
+        lambda: not any(task in cluster.peer(peer).machine.tombstones for peer in cluster.ids), 5.0, "it expires"
+    )
+    for peer in cluster.ids:
+        cluster.peer(peer).raft.snapshot_now()
+    cluster.run(2.0)
+    for peer in cluster.ids:
+        cluster.world.kill(peer)
+        cluster.host(peer).history.flush_s = 0.02
+    cluster.finish()
+    require(cluster.ended_everywhere(task), "durability", "the result of the task was lost")

@@ -1,0 +1,95 @@
+"""Tests for the byte limits of the history's files, transactions and queries."""
+
+import tracemalloc
+from typing import Any
+
+import pytest
+
+from quorate.consensus.fsm import SeqRange, TaskFilter
+from quorate.consensus.protocol.commands import Limits, SetLimits
+from quorate.node.history.store import BATCH_BYTES
+from quorate.node.history.writer import HistoryBatch, HistoryWriter
+from tests.consensus.fsm.harness import LogHarness, new
+from tests.node.history.harness import NO_FLOOR, HistoryHarness, end_seqs, wait_until, wait_until_durable
+from tests.node.history.rows import row
+
+MIB = 1024 * 1024
+LARGE = bytes(250_000)
+LIMIT_BYTES = 2 * MIB
+
+
+def size_on_disk(harness: HistoryHarness) -> int:
+    return sum(file.stat().st_size for file in harness.directory.iterdir())
+
+
+@pytest.mark.parametrize(
+    ("count", "fields"),
+    [
+        (6_000, {}),
+        (5_000, {"key": "k" * 30}),
+        (1_200, {"args": bytes(1_900)}),
+        (600, {"args": bytes(4_200)}),
+        (30, {"args": LARGE}),
+        (200, {"labels": {f"label{number}": "x" * 200 for number in range(30)}}),
+    ],
+    ids=["small", "keys", "half-page", "page", "large", "labels"],
+)
+async def test_files_stay_near_the_byte_limit(harness: HistoryHarness, count: int, fields: dict[str, Any]) -> None:
+    history, log = harness.open(), LogHarness()
+    log.done(SetLimits(Limits(history_bytes=LIMIT_BYTES)))
+    for number in range(1, count + 1):
+        log.submit(new(number, **fields | ({"key": f"{fields['key']}{number}"} if "key" in fields else {})))
+        log.cancel(number)
+        history.append(log.machine.index, log.changes[-1].ended)
+    floor = log.machine.history_floor()
+    assert floor[0] > 0
+    history.shrink(floor)
+    await wait_until_durable(history)
+    await wait_until(lambda: size_on_disk(harness) < 1.15 * LIMIT_BYTES)
+    await wait_until(lambda: history.rows_between(0, count, 1)[0].end_seq == floor[0] + 1)
+    assert size_on_disk(harness) > 0.6 * LIMIT_BYTES
+    assert end_seqs(history.rows_between(0, count, 10 * MIB)) == list(range(floor[0] + 1, count + 1))
+
+
+async def test_expired_rows_are_deleted_while_writes_never_pause(harness: HistoryHarness) -> None:
+    history = harness.open()
+    for end in range(1, 121):
+        history.append(end, [row(end, result=LARGE)])
+        history.prune((end - 8, 0))
+        await wait_until(lambda: history.backlog_bytes() < 2 * BATCH_BYTES)
+    history.close()
+    assert harness.file.stat().st_size < 8 * MIB
+
+
+async def test_large_log_entry_is_written_in_bounded_transactions(
+    harness: HistoryHarness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    execute, counts = HistoryWriter.execute, []
+
+    def count_rows(writer: HistoryWriter, batch: HistoryBatch) -> None:
+        counts.append(len(batch.rows))
+        execute(writer, batch)
+
+    monkeypatch.setattr(HistoryWriter, "execute", count_rows)
+    history = harness.open()
+    history.append(7, [row(end, result=LARGE) for end in range(1, 41)])
+    history.advance(7)
+    assert history.backlog_bytes() >= 40 * len(LARGE)
+    await wait_until(lambda: history.readable_index() == 7)
+    assert (sum(counts), history.backlog_bytes(), (await harness.reopen()).last_end()) == (40, 0, 40)
+    assert max(counts) * len(LARGE) <= 2 * BATCH_BYTES
+
+
+@pytest.mark.parametrize("is_durable", [False, True])
+async def test_queries_read_only_about_one_page_of_large_rows(harness: HistoryHarness, is_durable: bool) -> None:
+    history = harness.open()
+    history.append(1, [row(end, result=LARGE) for end in range(1, 61)])
+    if is_durable:
+        await wait_until_durable(history)
+    tracemalloc.start()
+    try:
+        assert end_seqs(history.rows_between(0, 60, MIB)) == [1, 2, 3, 4, 5]
+        assert len(history.list_ended(TaskFilter(), SeqRange(), 1_000, NO_FLOOR)) == 17
+        assert not is_durable or tracemalloc.get_traced_memory()[1] < 6 * MIB
+    finally:
+        tracemalloc.stop()
