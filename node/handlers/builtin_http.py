@@ -3,16 +3,19 @@
 Invariants:
 - A URL must be under an allowed prefix. URLs are compared after parsing, by whole path segments. Redirects are
   returned, never followed.
+- One call sends one request. A task cannot set the headers that frame or route it, and the connection is not reused.
 - The request ends with the attempt: the timeout covers the whole exchange, and cancellation closes the connection.
 """
 
 import http.client
+import re
 import socket
 import ssl
+import unicodedata
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Any, NamedTuple
-from urllib.parse import SplitResult, unquote, urlsplit
+from urllib.parse import SplitResult, unquote_to_bytes, urlsplit
 
 import msgspec
 
@@ -25,6 +28,24 @@ MAX_SOCKET_TIMEOUT_S = 300.0
 """Socket timeout that applies even if the attempt has no timeout."""
 METHODS = frozenset({"GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS"})
 PORTS = {"http": 80, "https": 443}
+MAX_DECODING_PASSES = 4
+"""Number of times that a chain of proxies and servers is assumed to percent-decode a path, at most."""
+
+_HEADER_NAME = re.compile(r"[A-Za-z0-9!#$%&'*+.^_`|~-]+")
+_HEADER_VALUE = re.compile(r"[\t\x20-\x7e\xa0-\xff]*")
+_RESERVED_HEADER = re.compile(
+    # Message framing and connection management (RFC 9110, section 7.6.1).
+    r"content-length|transfer-encoding|connection|keep-alive|te|trailer|upgrade|expect|http2-settings|proxy(-.*)?"
+    # Headers from which proxies and web frameworks take the host, path, method or client address.
+    r"|host|forwarded|x-(forwarded|original|rewrite|envoy|middleware|proxy)(-.*)?|x-(host|real-ip|script-name)"
+    r"|x-(http-)?(method|host|url|path)-override|x-override-url|x-http-method|script-name|path-info"
+)
+_AMBIGUOUS_BYTES = re.compile(
+    # Control characters, overlong UTF-8, and the nonstandard escape %uXXXX.
+    rb"[\x00-\x1f\x7f]|[\xc0\xc1]|\xe0[\x80-\x9f]|\xf0[\x80-\x8f]|[\xf8-\xfd][\x80-\x87]|%[uU][0-9a-fA-F]{4}"
+)
+# Some servers remove path parameters or spaces, or parse the decoded path again, before they resolve dot segments.
+_DOT_SEGMENT = re.compile(r"[/\\][ +]*\.[. +]*(?:[/\\;?#]|$)")
 
 
 class UrlNotAllowedError(Exception):
@@ -67,12 +88,14 @@ class HttpCaller:
             url: Target URL.
             method: HTTP method.
             headers: Request headers. `Idempotency-Key` defaults to the task ID, because attempts may be repeated.
+                Headers that frame or route the request, such as `Content-Length` and `Host`, are not allowed.
             body: A string is sent unchanged. Any other value is encoded as JSON.
 
         Returns:
             A dict with `status`, `headers` and `body`. A JSON body is decoded.
 
         Raises:
+            ValueError: The URL, the method or a header is invalid or not allowed.
             UrlNotAllowedError: The URL is not on the allow-list.
             HttpError: The response status is 400 or higher.
             ResponseTooLargeError: The response body exceeds the size limit.
@@ -82,10 +105,12 @@ class HttpCaller:
         if method not in METHODS:
             raise ValueError(f"method: got {method!r}, expected one of {sorted(METHODS)}")
         context = current()
-        request_headers = {"Idempotency-Key": context.task, "User-Agent": "quorate", **(headers or {})}
+        # Without `Connection: close`, a server that ignores the body would parse it as another request.
+        defaults = {"Connection": "close", "Idempotency-Key": context.task, "User-Agent": "quorate"}
         payload = body.encode() if isinstance(body, str) else None if body is None else msgspec.json.encode(body)
         if body is not None and not isinstance(body, str):
-            request_headers = {"Content-Type": "application/json", **request_headers}
+            defaults["Content-Type"] = "application/json"
+        request_headers = _merge_headers(defaults, headers or {})
         query = urlsplit(url).query
         path = f"{target.path}?{query}" if query else target.path
         return _send_request(context, target, (method, path, payload, request_headers))
@@ -96,6 +121,20 @@ class HttpCaller:
             if target[:3] == prefix[:3] and _is_under(target.path, prefix.path):
                 return target
         raise UrlNotAllowedError(f"URL {url!r} is not allowed; add its prefix to `http_allow` in the cluster file")
+
+
+def _merge_headers(defaults: Mapping[str, str], headers: Mapping[str, str]) -> dict[str, str]:
+    """Validate a task's headers and add the defaults that it does not set."""
+    for name, value in headers.items():
+        if not _HEADER_NAME.fullmatch(name):
+            raise ValueError(f"headers: {name!r} is not a valid header name")
+        # CGI and WSGI servers do not distinguish `-` from other punctuation.
+        if _RESERVED_HEADER.fullmatch(re.sub(r"[^a-z0-9]", "-", name.lower())):
+            raise ValueError(f"headers: {name!r} is not allowed, because it frames or routes the request; remove it")
+        if not _HEADER_VALUE.fullmatch(value):
+            raise ValueError(f"headers: the value of {name!r} must be a Latin-1 string without control characters")
+    given = {name.lower() for name in headers}
+    return {**{name: value for name, value in defaults.items() if name.lower() not in given}, **headers}
 
 
 def _send_request(
@@ -164,11 +203,18 @@ def _parse_url(url: str) -> ParsedUrl:
 
 
 def _validate_path(parts: SplitResult) -> str:
-    path = parts.path or "/"
-    decoded = unquote(unquote(path))
-    if any(segment in {".", ".."} for segment in decoded.replace("\\", "/").split("/")):
-        raise ValueError(f"url: the path {path!r} must not contain `.` or `..` segments")
-    return path
+    """Return the path, or raise ValueError if a server could find a dot segment in it after decoding."""
+    path = decoded = parts.path or "/"
+    for _ in range(MAX_DECODING_PASSES + 1):
+        raw = unquote_to_bytes(decoded)
+        if _AMBIGUOUS_BYTES.search(raw):
+            raise ValueError(f"url: the path {path!r} must not encode control characters or use nonstandard escapes")
+        previous, decoded = decoded, unicodedata.normalize("NFKC", raw.decode("utf-8", "ignore"))
+        if _DOT_SEGMENT.search(decoded):
+            raise ValueError(f"url: the path {path!r} must not contain `.` or `..` segments, in any encoding")
+        if decoded == previous:
+            return path
+    raise ValueError(f"url: the path {path!r} is percent-encoded more than {MAX_DECODING_PASSES} times")
 
 
 def _is_under(path: str, prefix: str) -> bool:
