@@ -18,6 +18,7 @@ from quorate.node.disk.lock import DirectoryInUseError, DirectoryLock
 from quorate.node.handlers.registry import Definition
 from quorate.node.server import Node
 from quorate.node.system.logs import configure_embedded_logging
+from quorate.node.system.private_files import create_private_directory
 
 HOST_LOCK_DIRECTORY = "host"
 """Subdirectory of the data directory whose lock selects the process that hosts a shared peer."""
@@ -120,8 +121,7 @@ class Peer:
     async def _try_to_host(self) -> bool:
         """Start the peer unless another process hosts it, and return whether it was started."""
         data = self.config.peer(self.id).data
-        data.mkdir(mode=0o700, parents=True, exist_ok=True)
-        (data / HOST_LOCK_DIRECTORY).mkdir(exist_ok=True)
+        create_private_directory(data / HOST_LOCK_DIRECTORY)
         try:
             self._host_lock = DirectoryLock(data / HOST_LOCK_DIRECTORY)
         except DirectoryInUseError:

@@ -7,7 +7,6 @@ Invariants:
 """
 
 import http.client
-import os
 import secrets
 import socket
 import ssl
@@ -25,6 +24,7 @@ from quorate.node.admin.join_bundle import CERTIFICATES, TOKENS
 from quorate.node.config import Address
 from quorate.node.config.certificate import UntrustedCertificateError
 from quorate.node.security import certs
+from quorate.node.system.private_files import PUBLIC_MODE, write_file
 
 CLUSTER_FILE: Final = "cluster.yaml"
 JOIN_STATE_FILE: Final = "join.json"
@@ -134,8 +134,7 @@ def _prepare_state(options: JoinOptions) -> JoinState:
         raft, http = _free_port(host, RAFT_PORT), _free_port(host, HTTP_PORT)
         state = JoinState(secrets.token_urlsafe(32), str(Address(host, raft)), str(Address(host, http)))
     state = JoinState(state.secret, options.raft or state.raft, options.http or state.http, options.id or state.id)
-    options.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-    _write_atomically(path, msgspec.json.encode(state), 0o600)
+    write_file(path, msgspec.json.encode(state))
     return state
 
 
@@ -173,7 +172,7 @@ def _establish_trust(options: JoinOptions) -> ssl.SSLContext | None:
             f"the CA certificate of {options.endpoint} does not match the fingerprint in the join token",
             "Check that the address belongs to the cluster that issued the token. The token was not sent.",
         )
-    _write_atomically(options.directory / CERTIFICATES.ca, ca_pem, 0o644)
+    write_file(options.directory / CERTIFICATES.ca, ca_pem, PUBLIC_MODE)
     tls = ssl.create_default_context(cadata=ca_pem.decode("ascii"))
     tls.minimum_version = ssl.TLSVersion.TLSv1_3
     tls.check_hostname = False  # The certificate's peer role is checked instead.
@@ -185,7 +184,7 @@ def _create_signing_request(directory: Path, state: JoinState) -> str:
     if state.id and (directory / CERTIFICATES.for_peer(state.id).cert).exists():
         return ""
     key, request = certs.create_signing_request()
-    _write_atomically(directory / CERTIFICATES.ca.with_name("join.key"), key, 0o600)
+    write_file(directory / CERTIFICATES.ca.with_name("join.key"), key)
     return request.decode("ascii")
 
 
@@ -194,19 +193,18 @@ def _save_bundle(directory: Path, state: JoinState, joined: JoinInfo) -> None:
     if joined.bundle.certificate:
         paths = CERTIFICATES.for_peer(joined.id)
         (directory / CERTIFICATES.ca.with_name("join.key")).replace(directory / paths.key)
-        _write_atomically(directory / paths.cert, joined.bundle.certificate.encode(), 0o644)
+        write_file(directory / paths.cert, joined.bundle.certificate.encode(), PUBLIC_MODE)
     if joined.bundle.tokens:
         lines = "".join(f"{name}: '{digest}'\n" for digest, name in joined.bundle.tokens.items())
-        _write_atomically(directory / TOKENS.file, lines.encode(), 0o600)
-    _write_atomically(
+        write_file(directory / TOKENS.file, lines.encode())
+    write_file(
         directory / JOIN_STATE_FILE,
         msgspec.json.encode(JoinState(state.secret, state.raft, state.http, joined.id)),
-        0o600,
     )
-    _write_atomically(directory / CLUSTER_FILE, joined.bundle.file.encode(), 0o644)
+    write_file(directory / CLUSTER_FILE, joined.bundle.file.encode(), PUBLIC_MODE)
 
 
-# --- Network and file helpers ---
+# --- Network helpers ---
 
 
 def _call_peer(
@@ -279,15 +277,3 @@ def _free_port(host: str, first: int) -> int:
         f"cannot choose a port for the new peer: no port from {first} to {first + PORTS_TRIED - 1} is free",
         "Set the addresses with --raft and --http.",
     )
-
-
-def _write_atomically(path: Path, content: bytes, mode: int) -> None:
-    path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-    temporary = path.with_name(path.name + ".new")
-    temporary.unlink(missing_ok=True)
-    descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)
-    with os.fdopen(descriptor, "wb") as stream:
-        stream.write(content)
-        stream.flush()
-        os.fsync(descriptor)
-    temporary.replace(path)

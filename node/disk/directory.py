@@ -29,6 +29,7 @@ from quorate.consensus.protocol.ports import DiskOp, Rename, Sync, Write
 from quorate.node.disk.aio_fsync import AioFsync
 from quorate.node.disk.lock import LOCK_NAME, DirectoryLock
 from quorate.node.disk.writer import DirectoryWriter, DiskBatch, FileSystem, OsFileSystem
+from quorate.node.system.private_files import prepare_data_directory
 
 MAX_PENDING_BYTES = 256 * 1024 * 1024
 """Maximum bytes waiting to be flushed.
@@ -84,7 +85,7 @@ class DirectoryDisk:
         kernel: AsyncFlush | None,
     ) -> None:
         """Create and lock the directory. Raises DirectoryInUseError or OSError."""
-        directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+        prepare_data_directory(directory)
         self._lock = DirectoryLock(directory)
         self._directory = directory
         self._loop = loop

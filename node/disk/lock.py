@@ -9,6 +9,7 @@ import os
 from pathlib import Path
 
 from quorate.errors import QuorateError
+from quorate.node.system.private_files import open_private
 
 LOCK_NAME = "lock"
 
@@ -35,7 +36,7 @@ class DirectoryLock:
     def __init__(self, directory: Path) -> None:
         """Acquire the lock. Raises DirectoryInUseError if it is held, or OSError if the directory is not writable."""
         self._directory = directory
-        self._descriptor = os.open(directory / LOCK_NAME, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+        self._descriptor = open_private(directory / LOCK_NAME, os.O_RDWR)
         try:
             fcntl.flock(self._descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:

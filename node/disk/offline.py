@@ -11,6 +11,7 @@ from typing import assert_never
 
 from quorate.consensus.protocol.ports import Create, DiskOp, Remove, Rename, Sync, Write
 from quorate.node.disk.lock import LOCK_NAME, DirectoryLock
+from quorate.node.system.private_files import open_private, prepare_data_directory
 
 
 class OfflineDirectory:
@@ -53,11 +54,10 @@ class OfflineDirectory:
     def _execute_op(self, op: DiskOp) -> None:
         match op:
             case Create():
-                with (self._directory / op.name).open("wb") as file:
+                with open(self._directory / op.name, "wb", opener=open_private) as file:
                     file.truncate(op.size)
             case Write():
-                path = self._directory / op.name
-                with path.open("r+b" if path.exists() else "wb") as file:
+                with open(self._directory / op.name, "r+b", opener=open_private) as file:
                     file.seek(op.offset)
                     file.write(op.data)
             case Sync():
@@ -79,7 +79,7 @@ def open_offline(directory: Path) -> Iterator[OfflineDirectory]:
         DirectoryInUseError: A running peer holds the directory.
         OSError: The directory cannot be created or locked.
     """
-    directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+    prepare_data_directory(directory)
     lock = DirectoryLock(directory)
     try:
         yield OfflineDirectory(directory)

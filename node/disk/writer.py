@@ -15,6 +15,7 @@ from typing import Protocol
 import msgspec
 
 from quorate.consensus.protocol.ports import Create, DiskOp, Remove, Rename, Sync, Write
+from quorate.node.system.private_files import open_private
 
 MAX_OPEN_FILES = 16
 """Files that stay open between batches. They count towards `open_files.STORAGE_FILES`."""
@@ -40,7 +41,7 @@ class OsFileSystem:
     """The `FileSystem` implementation that calls `os`."""
 
     def open(self, path: str, flags: int, mode: int, /) -> int:
-        return os.open(path, flags, mode)
+        return open_private(path, flags) if flags & os.O_CREAT else os.open(path, flags, mode)
 
     def rename(self, old: str, new: str, /) -> None:
         os.rename(old, new)

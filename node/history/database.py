@@ -7,8 +7,11 @@ Invariants:
 """
 
 import contextlib
+import os
 import sqlite3
 from pathlib import Path
+
+from quorate.node.system.private_files import open_private, restrict_file
 
 FILE_NAME = "history.sqlite"
 FORMAT = 2
@@ -85,6 +88,7 @@ def open_for_writing(path: Path) -> sqlite3.Connection:
         raise HistoryError(
             f"SQLite {sqlite3.sqlite_version} is too old, Quorate needs 3.35 or newer: update Python's sqlite3"
         )
+    _make_private(path)
     connection = _connect(path)
     try:
         if _query_int(connection, "PRAGMA page_count") == 0:
@@ -123,6 +127,17 @@ def open_for_reading(path: Path) -> sqlite3.Connection:
     connection = _connect(path)
     connection.execute("PRAGMA query_only = ON")
     return connection
+
+
+def _make_private(path: Path) -> None:
+    """Create the database file before SQLite does. SQLite gives its new side files the same mode."""
+    try:
+        if not path.exists():
+            os.close(open_private(path, os.O_WRONLY))
+        for suffix in ("", "-wal", "-shm"):
+            restrict_file(path.with_name(path.name + suffix))
+    except OSError as error:
+        raise HistoryError(f"{path} cannot be opened: {error}; check the directory and its permissions") from error
 
 
 def _connect(path: Path) -> sqlite3.Connection:

@@ -32,6 +32,7 @@ from quorate.node.config.certificate import (
     uris_of,
 )
 from quorate.node.config.model import Address
+from quorate.node.system.private_files import PRIVATE_MODE, PUBLIC_MODE, write_file
 
 CA_DAYS = 3_650
 LEAF_DAYS = 365
@@ -78,15 +79,13 @@ def create(config: ClusterConfig, directory: Path) -> list[Path]:
     ca = _create_ca(config.cluster, ca_key)
     files = {directory / "ca.pem": _pem(ca), directory / "ca.key": _key_pem(ca_key)}
     files |= _issue_all(config, directory, ca, ca_key)
-    existing = [path.name for path in files if path.exists()]
+    existing = [path.name for path in files if os.path.lexists(path)]
     if existing:
         raise CertsError(
             f"{directory} already contains {', '.join(existing)}; use `quorate certs rotate` to renew the "
             "certificates, or choose a different directory"
         )
-    directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-    for path, content in files.items():
-        _write_new(path, content)
+    _write_files(files)
     return list(files)
 
 
@@ -106,11 +105,7 @@ def rotate(config: ClusterConfig, directory: Path) -> list[Path]:
             f"{config.cluster!r}; use the directory with this cluster's certificates"
         )
     files = _issue_all(config, directory, ca, ca_key)
-    for path, content in files.items():
-        temporary = path.with_name(path.name + ".new")
-        temporary.unlink(missing_ok=True)
-        _write_new(temporary, content)
-        temporary.replace(path)
+    _write_files(files)
     return list(files)
 
 
@@ -315,10 +310,6 @@ def _key_pem(key: ec.EllipticCurvePrivateKey) -> bytes:
     )
 
 
-def _write_new(path: Path, content: bytes) -> None:
-    mode = 0o600 if path.name.removesuffix(".new").endswith(".key") else 0o644
-    descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)
-    with os.fdopen(descriptor, "wb") as stream:
-        stream.write(content)
-        stream.flush()
-        os.fsync(descriptor)
+def _write_files(files: dict[Path, bytes]) -> None:
+    for path, content in files.items():
+        write_file(path, content, PUBLIC_MODE if path.suffix == ".pem" else PRIVATE_MODE)

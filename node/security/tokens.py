@@ -17,6 +17,7 @@ import structlog
 
 from quorate.node.config.errors import ConfigError
 from quorate.node.config.tokens_file import NAME_PATTERN, load
+from quorate.node.system.private_files import create_private_directory, open_private
 
 RELOAD_INTERVAL_S = 1.0
 PREFIX = "quorate_"
@@ -40,9 +41,9 @@ def create(file: Path, name: str) -> str:
         raise TokensError(f"invalid token name {name!r}, expected 1 to 31 lowercase letters, digits or `-`")
     # The temporary file also acts as a lock against concurrent writers.
     temporary = file.with_name(file.name + ".new")
-    file.parent.mkdir(parents=True, exist_ok=True)
+    create_private_directory(file.parent)
     try:
-        descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+        descriptor = open_private(temporary, os.O_WRONLY | os.O_EXCL)
     except FileExistsError:
         raise TokensError(f"another process is adding a token; if not, delete the stale file {temporary}") from None
     try:

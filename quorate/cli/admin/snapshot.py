@@ -1,6 +1,5 @@
 """The `quorate snapshot` commands."""
 
-import os
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -25,18 +24,14 @@ def save(connection: CliConnection, file: Path) -> None:
     """Write a backup of the whole cluster to FILE.
 
     The backup contains all acknowledged tasks, schedules, key-value entries, settings and history. FILE is created or
-    replaced only after the backup is complete and verified.
+    replaced only after the backup is complete and verified. Only its owner can read it (mode 0600).
     """
-    part = file.with_name(file.name + ".part")
-    try:
-        with connection.client() as client, part.open("wb") as written:
-            client.operations.backup(written.write)
-            written.flush()
-            os.fsync(written.fileno())
-        summary = _verify_backup(part)
-        part.replace(file)
-    finally:
-        part.unlink(missing_ok=True)
+    from quorate.node.system.private_files import replace_file
+
+    with connection.client() as client, replace_file(file) as written:
+        client.operations.backup(written.write)
+        written.flush()
+        summary = _verify_backup(Path(written.name))
     connection.output.record(summary)
 
 

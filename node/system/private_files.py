@@ -1,0 +1,96 @@
+"""Creates the files and directories that hold secrets, backups and peer data.
+
+Invariants:
+- A private file has mode 0600 before its first byte is written, and a private directory has mode 0700, whatever the
+  umask.
+- Nothing is written through a symbolic link in the place of a file.
+"""
+
+import os
+import stat
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import IO, Final
+
+PRIVATE_MODE: Final = 0o600
+PUBLIC_MODE: Final = 0o644
+"""Mode of the files that belong with secrets but contain none, such as certificates."""
+DIRECTORY_MODE: Final = 0o700
+
+
+def open_private(path: str | Path, flags: int) -> int:
+    """Open a file with mode 0600, creating it if necessary, and return its descriptor.
+
+    This function can be the `opener` of the built-in `open`.
+
+    Raises:
+        OSError: The file cannot be opened, or is a symbolic link.
+    """
+    descriptor = os.open(path, flags | os.O_CREAT | os.O_NOFOLLOW | os.O_CLOEXEC, PRIVATE_MODE)
+    try:
+        _set_mode(descriptor, PRIVATE_MODE)
+    except OSError:
+        os.close(descriptor)
+        raise
+    return descriptor
+
+
+def restrict_file(path: Path) -> None:
+    """Give a file mode 0600 if it exists. It is not opened, because closing it would release this process's locks."""
+    with suppress(FileNotFoundError):
+        _set_mode(path, PRIVATE_MODE)
+
+
+def create_private_directory(path: Path) -> None:
+    """Create a directory and its missing parents with mode 0700. Existing directories keep their mode."""
+    if path.is_dir():
+        return
+    create_private_directory(path.parent)
+    path.mkdir(mode=DIRECTORY_MODE, exist_ok=True)
+    _set_mode(path, DIRECTORY_MODE)
+
+
+def prepare_data_directory(path: Path) -> None:
+    """Create a peer's data directory, or restrict an existing one to mode 0700 unless it is shared, like /tmp."""
+    create_private_directory(path)
+    if not path.stat().st_mode & stat.S_ISVTX:
+        _set_mode(path, DIRECTORY_MODE)
+
+
+@contextmanager
+def replace_file(path: Path, mode: int = PRIVATE_MODE) -> Iterator[IO[bytes]]:
+    """Yield a new temporary file, which replaces `path` atomically and durably if the block succeeds.
+
+    An existing file or symbolic link is replaced and never written to, so its mode and its readers do not matter.
+    """
+    with tempfile.NamedTemporaryFile(dir=path.parent, prefix=f"{path.name}.", suffix=".part", delete=False) as stream:
+        try:
+            _set_mode(stream.fileno(), mode)
+            yield stream
+            stream.flush()
+            os.fsync(stream.fileno())
+            os.replace(stream.name, path)
+        finally:
+            Path(stream.name).unlink(missing_ok=True)
+    with suppress(PermissionError):  # A directory that is writable but not readable cannot be flushed.
+        directory = os.open(path.parent, os.O_RDONLY | os.O_DIRECTORY)
+        try:
+            os.fsync(directory)
+        finally:
+            os.close(directory)
+
+
+def write_file(path: Path, content: bytes, mode: int = PRIVATE_MODE) -> None:
+    """Create or replace a file atomically and durably. Missing parent directories are created with mode 0700."""
+    create_private_directory(path.parent)
+    with replace_file(path, mode) as stream:
+        stream.write(content)
+
+
+def _set_mode(target: int | Path, mode: int) -> None:
+    if stat.S_IMODE(os.stat(target).st_mode) != mode:
+        # A container's volume may belong to another user, and some file systems have no modes.
+        with suppress(PermissionError):
+            os.chmod(target, mode)
