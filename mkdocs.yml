@@ -65,6 +65,7 @@ nav:
           - guide/placement.md
           - guide/circuit-breakers.md
           - guide/task-configs.md
+          - guide/builtin-handlers.md
       - Web frameworks:
           - guide/django.md
           - guide/fastapi.md

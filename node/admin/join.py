@@ -57,6 +57,9 @@ class JoinOptions(msgspec.Struct, frozen=True):
     raft: str = ""
     http: str = ""
 
+    def __repr__(self) -> str:
+        return f"<join through {self.endpoint}>"  # The token is a secret.
+
 
 class JoinState(msgspec.Struct, frozen=True):
     """The identity that the joining peer reuses across retries. `id` is empty until it has been assigned."""
@@ -65,6 +68,9 @@ class JoinState(msgspec.Struct, frozen=True):
     raft: str
     http: str
     id: str = ""
+
+    def __repr__(self) -> str:
+        return f"<join state of peer {self.id!r}>"  # `secret` identifies the peer.
 
 
 class _RetryableError(Exception):
@@ -157,6 +163,11 @@ def _establish_trust(options: JoinOptions) -> ssl.SSLContext | None:
     Return a TLS context that trusts this CA, or None if the cluster does not use TLS.
     """
     fingerprint = options.token.rpartition(".")[2] if options.token.count(".") == 2 else ""
+    if not fingerprint and options.endpoint.lower().startswith("https:"):
+        raise JoinError(
+            f"{options.endpoint} uses TLS, but the join token has no CA fingerprint",
+            "Check that the token is complete and belongs to this cluster. The token was not sent.",
+        )
     if not fingerprint:
         return None
     unverified = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)

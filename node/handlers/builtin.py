@@ -14,6 +14,7 @@ from typing import Any
 
 from quorate.node.handlers.builtin_http import HttpCaller
 from quorate.node.handlers.context import current
+from quorate.node.system.environment import environment_without_tokens
 from quorate.scheduling.model.handler import Handler
 
 OUTPUT_MAX_BYTES = 64 * 1024
@@ -78,7 +79,12 @@ def run_command(command: str) -> dict[str, Any]:
     # Use files instead of pipes: excess output consumes no memory, and background children cannot block the read.
     with tempfile.TemporaryFile() as out, tempfile.TemporaryFile() as err:
         process = subprocess.Popen(
-            ["/bin/sh", "-c", command], stdin=subprocess.DEVNULL, stdout=out, stderr=err, start_new_session=True
+            ["/bin/sh", "-c", command],
+            stdin=subprocess.DEVNULL,
+            stdout=out,
+            stderr=err,
+            env=environment_without_tokens(),
+            start_new_session=True,
         )
         try:
             code = _wait(process)

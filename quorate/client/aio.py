@@ -155,6 +155,8 @@ class AsyncClient(
         ca: Path of the CA certificate (PEM). Defaults to `QUORATE_CA`.
         cert: Path of the client certificate. Defaults to `QUORATE_CERT`.
         key: Path of the client key. Defaults to `QUORATE_KEY`.
+        insecure_discovery: Send the token to discovered peers although the endpoints do not use TLS. Otherwise, a
+            client with a token and without TLS uses only `endpoints`. Defaults to `QUORATE_INSECURE_DISCOVERY`.
         timeout: Seconds allowed per request, including failover. Defaults to 30.
         connect_timeout: Seconds allowed when no peer is reachable. Defaults to 10.
         middleware: Functions decorated with `@quorate.submit_middleware`, which run around each task's submission. The
@@ -165,7 +167,7 @@ class AsyncClient(
         TypeError: An item of `middleware` is not a submit middleware.
     """
 
-    def __init__(
+    def __init__(  # noqa: PLR0913 - one keyword argument for each setting
         self,
         endpoints: str | Sequence[str] | None = None,
         *,
@@ -173,11 +175,14 @@ class AsyncClient(
         ca: str | None = None,
         cert: str | None = None,
         key: str | None = None,
+        insecure_discovery: bool | None = None,
         timeout: Duration = TIMEOUT_S,
         connect_timeout: Duration = CONNECT_TIMEOUT_S,
         middleware: Iterable[Hook] = (),
     ) -> None:
-        self._settings = resolve_settings(endpoints, token=token, ca=ca, cert=cert, key=key)
+        self._settings = resolve_settings(
+            endpoints, token=token, ca=ca, cert=cert, key=key, insecure_discovery=insecure_discovery
+        )
         AsyncResources.__init__(
             self,
             ClientCore(

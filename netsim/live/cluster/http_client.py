@@ -76,7 +76,7 @@ class PeerHttpClient:
         limit = aiohttp.ClientTimeout(total=timeout_s + GRACE_S)
         try:
             async with self._session.request(
-                method, self._urls[peer] + path, data=data, headers=headers, timeout=limit
+                method, self._urls[peer] + path, data=data, headers=headers, timeout=limit, allow_redirects=False
             ) as response:
                 decoded = _decode_body(await response.read())
                 return PeerResponse(

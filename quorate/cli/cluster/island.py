@@ -7,6 +7,7 @@ import msgspec
 
 from quorate.cli.cluster.outbox import outbox
 from quorate.cli.common.connection import CliConnection, with_connection
+from quorate.cli.common.errors import CommandError
 from quorate.cli.common.help import examples
 from quorate.cli.common.options import CONSISTENCY, LIMIT
 from quorate.cli.common.output import to_dict
@@ -65,8 +66,9 @@ def _report_pending_uploads(connection: CliConnection, peer: str, http: str) -> 
     try:
         with connection.client(http) as client:
             info = client.reconciliations.pending_upload()
-    except QuorateError as error:
-        click.echo(f"Cannot check peer {peer} for pending uploads: {error}", err=True)
+    except (QuorateError, CommandError) as error:
+        hint = f" {error.hint}" if isinstance(error, CommandError) else ""
+        click.echo(f"Cannot check peer {peer} for pending uploads: {error}{hint}", err=True)
         return
     if info.pending_uploads or info.upload_error:
         blocker = f" (blocked by {info.upload_error})" if info.upload_error else ""

@@ -1,5 +1,6 @@
 """The `quorate peer` command."""
 
+import os
 from pathlib import Path
 from typing import Literal
 
@@ -12,6 +13,7 @@ from quorate.cli.common.options import EXISTING_FILE
 DIRECTORY = click.Path(file_okay=False, path_type=Path)
 
 
+JOIN_TOKEN_VARIABLE = "QUORATE_JOIN_TOKEN"
 JOIN_TIMEOUT_S = 60.0
 """Seconds for which a new peer retries its join request."""
 
@@ -20,7 +22,13 @@ JOIN_TIMEOUT_S = 60.0
 @click.argument("file", envvar="QUORATE_FILE", type=EXISTING_FILE, required=False)
 @click.argument("peer_id", metavar="[ID]", envvar="QUORATE_PEER_ID", required=False)
 @click.option("--join", "address", metavar="HOST:PORT", help="Join the cluster through the peer at this HTTP address.")
-@click.option("--token", metavar="TOKEN", help="With --join: the token from `quorate member join-token create`.")
+@click.option(
+    "--token",
+    envvar=JOIN_TOKEN_VARIABLE,
+    metavar="TOKEN",
+    help=f"With --join: the token from `quorate member join-token create`. Prefer {JOIN_TOKEN_VARIABLE}, which "
+    "process lists do not show.",
+)
 @click.option(
     "--dir",
     "directory",
@@ -75,6 +83,7 @@ def peer(
     from quorate.node.process import StartupError, run
     from quorate.node.system.logs import LogSettings, configure_logging
 
+    os.environ.pop(JOIN_TOKEN_VARIABLE, None)  # Worker processes must not inherit it.
     logging = LogSettings(log_format, log_level)
     configure_logging(logging)
     if address is not None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import subprocess
 from urllib.parse import urlsplit
 
@@ -36,16 +35,19 @@ def restart(
     """Restart the peers one at a time, with the leader last.
 
     For each peer, this drains the peer, runs COMMAND on the local host, and waits until all peers are healthy and
-    caught up. COMMAND must restart the peer. It can contain the placeholders {peer} and {host}. The restart stops at
-    the first error.
+    caught up. COMMAND must restart the peer. It can contain the placeholders {peer} and {host}, and it does not
+    inherit QUORATE_TOKEN. The restart stops at the first error.
     """
     from quorate.client.rolling_restart import ClientAdapter, RestartTimeouts, RollingRestartError, rolling_restart
+    from quorate.node.system.environment import environment_without_tokens
 
     def restart_peer(peer: str, http: str) -> None:
         host = urlsplit(http).hostname or ""
         argv = [word.replace("{peer}", peer).replace("{host}", host) for word in command]
         try:
-            code = subprocess.run(argv, env={**os.environ, "QUORATE_PEER": peer}, check=False).returncode
+            code = subprocess.run(
+                argv, env={**environment_without_tokens(), "QUORATE_PEER": peer}, check=False
+            ).returncode
         except OSError as failure:
             raise RollingRestartError(f"`{' '.join(argv)}` cannot be run: {failure.strerror}", peer) from failure
         if code:

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import click
 from click.core import ParameterSource
 
+from quorate.cli.common.errors import CommandError, ExitCode
 from quorate.cli.common.options import EXISTING_FILE, OUTPUT
 from quorate.cli.common.output import TABLE, Output
 
@@ -47,6 +48,13 @@ _OPTIONS = (
     click.option("--cert", envvar="QUORATE_CERT", metavar="PEM", help="Client certificate."),
     click.option("--tls-key", envvar="QUORATE_KEY", metavar="PEM", help="Private key of the client certificate."),
     click.option(
+        "--insecure-discovery",
+        envvar="QUORATE_INSECURE_DISCOVERY",
+        is_flag=True,
+        default=None,
+        help="Without TLS, also send the token to peer addresses learned from the cluster.",
+    ),
+    click.option(
         "--timeout",
         envvar="QUORATE_TIMEOUT",
         type=click.FloatRange(min=0.1),
@@ -57,7 +65,7 @@ _OPTIONS = (
     click.option("--debug", is_flag=True, default=None, help="Print a traceback on errors."),
 )
 
-_NAMES = ("endpoints", "cluster", "token", "ca", "cert", "tls_key", "timeout", "output", "debug")
+_NAMES = ("endpoints", "cluster", "token", "ca", "cert", "tls_key", "insecure_discovery", "timeout", "output", "debug")
 
 
 def common_options(command: F) -> F:
@@ -90,16 +98,21 @@ class CliConnection:
         self.output = Output(self._options.get("output", TABLE))
 
     def client(self, only: str = "") -> Client:
-        """Create a client. If `only` is a peer address, the client contacts no other peer.
+        """Create a client. If `only` is the URL that a peer announces, the client contacts no other peer.
 
         Raises:
             ValueError: An option is invalid.
             ConfigError: The cluster file is invalid.
+            CommandError: The credentials must not be sent to `only`.
         """
+        from quorate.client.protocol.settings import resolve_settings
         from quorate.client.sync import Client
 
         arguments = self._resolve_arguments()
         if only:
+            if risk := resolve_settings(**arguments).learned_address_risk(only):
+                hint = "List the peer with --endpoints or --cluster. Without TLS, you can pass --insecure-discovery."
+                raise CommandError(f"Refusing to contact a peer: {risk}.", hint, ExitCode.REJECTED)
             arguments["endpoints"] = only
         timeout_s = self._options.get("timeout", TIMEOUT_S)
         client = Client(**arguments, timeout=timeout_s, connect_timeout=min(timeout_s, CONNECT_TIMEOUT_S))
@@ -122,7 +135,7 @@ def _command_line_options(context: click.Context) -> dict[str, Any]:
 
 def _client_arguments(options: dict[str, Any]) -> dict[str, Any]:
     """Convert option names to `Client` keyword arguments."""
-    names = {"endpoints": "endpoints", "token": "token", "ca": "ca", "cert": "cert", "tls_key": "key"}
+    names = {name: name for name in ("endpoints", "token", "ca", "cert", "insecure_discovery")} | {"tls_key": "key"}
     return {names[name]: value for name, value in options.items() if name in names}
 
 

@@ -26,6 +26,10 @@ class ClientRequest(NamedTuple):
     wait_s: float = 0.0
     peer_timeout_s: float = 0.0
 
+    def __repr__(self) -> str:
+        """Omit the headers and the body, because error trackers record local variables."""
+        return f"<ClientRequest {self.method} {self.path}>"
+
     @property
     def target(self) -> str:
         """The path and the query string, percent-encoded."""

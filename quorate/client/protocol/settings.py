@@ -1,9 +1,11 @@
 """Connection settings: endpoints, bearer token and TLS files.
 
-The token never appears in a `repr` or an error message.
+The token never appears in a `repr` or an error message. Without TLS, it is sent only to the configured endpoints,
+unless the caller opts in.
 """
 
 import os
+import re
 import ssl
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
@@ -22,6 +24,7 @@ class ConnectionSettings:
     ca: str = ""
     cert: str = ""
     key: str = ""
+    insecure_discovery: bool = False
 
     def __post_init__(self) -> None:
         if not self.endpoints:
@@ -32,6 +35,20 @@ class ConnectionSettings:
             raise ValueError(
                 "cert and key: only one was given; pass both the client certificate and its private key, or neither"
             )
+
+    def learned_address_risk(self, url: str) -> str:
+        """Return why the client must not contact an address that a peer announced, or "" if it may.
+
+        Without TLS, any process can listen on the port of a stopped peer, and a member list can be forged.
+        """
+        if url in self.endpoints:
+            return ""
+        uses_tls = [endpoint.startswith("https:") for endpoint in self.endpoints]
+        if any(uses_tls) and not url.startswith("https:"):
+            return f"{url} does not use TLS, but the configured endpoints do"
+        if self.token and not all(uses_tls) and not self.insecure_discovery:
+            return f"{url} is not a configured endpoint, and its identity cannot be verified without TLS"
+        return ""
 
     def ssl_context(self) -> ssl.SSLContext | None:
         """Build the TLS context, or return None if no endpoint uses HTTPS. Raise `ValueError` for an unusable file."""
@@ -56,6 +73,7 @@ def resolve_settings(
     ca: str | None = None,
     cert: str | None = None,
     key: str | None = None,
+    insecure_discovery: bool | None = None,
     environment: Mapping[str, str] = os.environ,
 ) -> ConnectionSettings:
     """Validate the arguments, taking omitted ones from the `QUORATE_*` environment variables."""
@@ -71,7 +89,15 @@ def resolve_settings(
         ca,
         environment.get("QUORATE_CERT", "") if cert is None else cert,
         environment.get("QUORATE_KEY", "") if key is None else key,
+        _read_flag(environment, "QUORATE_INSECURE_DISCOVERY") if insecure_discovery is None else insecure_discovery,
     )
+
+
+def _read_flag(environment: Mapping[str, str], name: str) -> bool:
+    text = environment.get(name, "").lower()
+    if text not in ("", "0", "false", "no", "off", "1", "true", "yes", "on"):
+        raise ValueError(f"{name}: got {text!r}, expected 1 or 0")
+    return text in ("1", "true", "yes", "on")
 
 
 def parse_endpoint(name: str, scheme: str) -> str:
@@ -83,6 +109,7 @@ def parse_endpoint(name: str, scheme: str) -> str:
     except ValueError:
         usable = False
         parts = urlsplit("")
-    if not usable or parts.username or parts.query or parts.fragment:
-        raise ValueError(f"endpoints: got {name!r}, expected host:port or a URL such as http://127.0.0.1:8101")
+    if not usable or "@" in parts.netloc or parts.query or parts.fragment:
+        shown = re.sub(r"(?<=[?#]).*", "***", re.sub(r"(://|^)[^/]*@", r"\1***@", name), flags=re.DOTALL)
+        raise ValueError(f"endpoints: got {shown!r}, expected host:port or a URL such as http://127.0.0.1:8101")
     return f"{parts.scheme}://{parts.netloc}{quote(parts.path.rstrip('/'), safe='/%:@+=~')}"

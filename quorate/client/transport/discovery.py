@@ -3,6 +3,7 @@
 Invariants:
 - The client accepts a member list only from a known peer that has quorum and belongs to the cluster it first saw. A TLS
   peer cannot refer the client to a plaintext address.
+- A client with a token contacts no new address without TLS, unless the caller opts in.
 - A new address is used only after the peer at that address has confirmed that it is the process named in the member
   list.
 - The client ignores a member list that it received through a proxy, so it never bypasses the proxy.
@@ -18,7 +19,7 @@ from quorate.api import cluster as cluster_api
 from quorate.api.cluster import PeerAddressInfo, PeerListInfo
 from quorate.client.protocol.endpoints import MAX_DISCOVERED, EndpointPool
 from quorate.client.protocol.messages import ClientRequest, ClientResponse, build_request
-from quorate.client.protocol.settings import parse_endpoint
+from quorate.client.protocol.settings import ConnectionSettings, parse_endpoint
 from quorate.client.transport.backend import Backend, BackgroundTask
 from quorate.errors import QuorateError
 
@@ -37,7 +38,8 @@ SendToPeer = Callable[[str, ClientRequest, float], Awaitable[ClientResponse]]
 class EndpointDiscovery:
     """Keeps the client's list of peer addresses up to date with the cluster's membership. Not thread-safe."""
 
-    def __init__(self, backend: Backend, pool: EndpointPool, send: SendToPeer) -> None:
+    def __init__(self, backend: Backend, settings: ConnectionSettings, pool: EndpointPool, send: SendToPeer) -> None:
+        self._settings = settings
         self._backend = backend
         self._pool = pool
         self._send = send
@@ -117,7 +119,7 @@ class EndpointDiscovery:
             return ""
         if endpoint in self._pool.endpoints:
             return endpoint
-        if scheme == "https" and not endpoint.startswith("https:"):
+        if self._settings.learned_address_risk(endpoint):
             return ""
         view = await self._fetch_members(endpoint)
         identity = None if view is None else (view.cluster, view.peer, view.incarnation)

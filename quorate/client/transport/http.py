@@ -55,8 +55,9 @@ class HttpTransport:
 
     def __init__(self, backend: Backend, settings: ConnectionSettings, timeout_s: float, connect_s: float) -> None:
         self.backend = backend
+        self._settings = settings
         self._pool = EndpointPool(settings.endpoints)
-        self._discovery = EndpointDiscovery(backend, self._pool, self._send_to)
+        self._discovery = EndpointDiscovery(backend, settings, self._pool, self._send_to)
         self._headers = {"Authorization": f"Bearer {settings.token}"} if settings.token else {}
         self.island: tuple[str, ...] = ()
         """The peers on the responding peer's side of a network partition, or empty if that peer had a quorum."""
@@ -73,7 +74,7 @@ class HttpTransport:
 
     def after_fork(self) -> None:
         self.backend.after_fork()
-        self._discovery = EndpointDiscovery(self.backend, self._pool, self._send_to)
+        self._discovery = EndpointDiscovery(self.backend, self._settings, self._pool, self._send_to)
 
     async def call(self, endpoint: Endpoint[T], parameter: str | int = "", **options: Unpack[RequestOptions]) -> T:
         """Call an endpoint with failover and return its decoded response, or raise a `QuorateError`."""

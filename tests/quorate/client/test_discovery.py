@@ -84,7 +84,9 @@ class FakeNetwork:
     async def discover(self) -> tuple[str, ...]:
         """Run discovery from peers a and b, and return the new endpoints."""
         pool = EndpointPool((A, B))
-        discovery = EndpointDiscovery(AsyncioBackend(resolve_settings()), pool, self.send)
+        discovery = EndpointDiscovery(
+            AsyncioBackend(resolve_settings()), resolve_settings(pool.endpoints), pool, self.send
+        )
         discovery.request_refresh()
         await eventually_async(self.has_refreshed, 10.0, "a discovery round")
         await discovery.close()
