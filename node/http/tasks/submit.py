@@ -19,7 +19,7 @@ from quorate.node.http.service import HttpService
 from quorate.node.http.task_info import render_task
 from quorate.node.http.tasks import outbox
 from quorate.node.http.tasks.ndjson import post_stream
-from quorate.node.http.tasks.validation import check_handlers, refresh_configs
+from quorate.node.http.tasks.validation import check_handlers, find_invalid_tasks, refresh_configs
 from quorate.scheduling.model.task import TaskId
 
 YIELD_EVERY: Final = 200
@@ -55,10 +55,25 @@ async def post_tasks(service: HttpService, request: HttpRequest) -> web.StreamRe
     wait_s = request.result_wait_s()
     key = request.idempotency_key()
     body = await request.json_body()
-    if is_local:
-        return await _post_locally(service, request, body, key, context)
-    if is_batch(body):
-        return await _post_batch(service, request, body, key, context, timeout_s, wait_s)
+    if not is_local or service.peer.isolated_s <= ISOLATED_S:
+        post = _post_batch if is_batch(body) else _post_single
+        try:
+            return await post(service, request, body, key, context, timeout_s, wait_s)
+        except ProblemError as problem:
+            if not is_local or problem.kind != "no_quorum":
+                raise
+    return await _post_to_outbox(service, request, body, key, context)
+
+
+async def _post_single(
+    service: HttpService,
+    request: HttpRequest,
+    body: bytes,
+    key: str,
+    context: SubmissionContext,
+    timeout_s: float,
+    wait_s: float,
+) -> web.StreamResponse:
     async with service.admission.admit_submission(1, len(body), timeout_s):
         task_request = decode(body, TaskRequest)
         await refresh_configs(service, (task_request.config,), timeout_s)
@@ -75,32 +90,24 @@ async def post_tasks(service: HttpService, request: HttpRequest) -> web.StreamRe
     return service.task_response(service.require_task(request, task_id), request, index, status=201, headers=headers)
 
 
-async def _post_locally(
+async def _post_to_outbox(
     service: HttpService, request: HttpRequest, body: bytes, key: str, context: SubmissionContext
 ) -> web.StreamResponse:
-    """Submit tasks to the cluster or, if this peer has no quorum, store them in its local outbox.
+    """Store tasks in the outbox of this peer, which has no quorum.
 
-    For stored tasks, checks that need the cluster's state, such as whether dependencies exist, happen when the outbox
-    delivers them.
+    Handlers and arguments are checked against the local replica, because the state machine does not check them. Other
+    checks that need the cluster's state, such as whether dependencies exist, happen when the outbox delivers the tasks.
     """
     async with service.admission.admit_submission(count_tasks(body), len(body), request.timeout_s()):
-        if is_batch(body):
-            tasks = await admit_batch(_decode_batch(service, body), key, context, service.peer.new_id)
+        if batch := is_batch(body):
+            task_requests = _decode_batch(service, body)
+            tasks = await admit_batch(task_requests, key, context, service.peer.new_id)
         else:
-            tasks = [admit_task(decode(body, TaskRequest), key, context, {}, service.peer.new_id)]
-        if service.peer.isolated_s > ISOLATED_S:
-            return await outbox.submit_to_outbox(service, request, tasks)
-        try:
-            ids, index = await service.gateway.submit(tasks, request.timeout_s())
-        except ProblemError as problem:
-            if problem.kind != "no_quorum":
-                raise
-            return await outbox.submit_to_outbox(service, request, tasks)
-    if not is_batch(body):
-        headers = {"Location": f"/v1/tasks/{ids[0]}"}
-        return service.task_response(service.require_task(request, ids[0]), request, index, status=201, headers=headers)
-    headers = {**service.responses.common_headers, "Content-Type": JSON, "Quorate-Index": str(index)}
-    return await _stream_tasks(service, request, ids, headers)
+            task_requests = [decode(body, TaskRequest)]
+            tasks = [admit_task(task_requests[0], key, context, {}, service.peer.new_id)]
+        for position, field, message in find_invalid_tasks(service, task_requests):
+            raise invalid_field(f"tasks[{position}].{field}" if batch else field, message)
+        return await outbox.submit_to_outbox(service, request, tasks)
 
 
 def _decode_batch(service: HttpService, body: bytes) -> list[TaskRequest]:

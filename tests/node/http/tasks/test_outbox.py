@@ -86,3 +86,37 @@ async def test_waiting_outbox_entry_can_be_deleted(site: Site) -> None:
 async def test_invalid_outbox_request_names_the_field(site: Site, path: str, status: int, field: str) -> None:
     actual_status, data = await (site.get(path) if "outbox" in path else site.post(path, TASK))
     assert (actual_status, data["field"]) == (status, field)
+
+
+@pytest.mark.parametrize(("quorum", "isolated_s"), [(True, 0.0), (False, 0.0), (False, 9.0)])
+@pytest.mark.parametrize(
+    ("body", "field"),
+    [
+        ({"handler": "shop.missing"}, "handler"),
+        ({"handler": "builtin.shell", "args": ["id"]}, "handler"),
+        ({"tasks": [TASK, {**TASK, "on_failure": {"handler": "shop.missing"}}]}, "tasks[1].on_failure.handler"),
+    ],
+)
+async def test_submission_with_outbox_fallback_rejects_unknown_handler(
+    site: Site, quorum: bool, isolated_s: float, body: object, field: str
+) -> None:
+    site.peer.quorum, site.peer.isolated_s = quorum, isolated_s
+    status, data = await site.post("/v1/tasks?accept=local", body, Quorate_Timeout="0.05")
+    assert (status, data.get("field")) == (400, field)
+    assert (await site.get("/v1/outbox"))[1]["entries"] == []
+
+
+async def test_outbox_stores_task_that_allows_an_unknown_handler(site: Site) -> None:
+    site.peer.quorum, site.peer.isolated_s = False, 9.0
+    status, _ = await site.post("/v1/tasks?accept=local", {"handler": "shop.missing", "allow_unknown_handler": True})
+    assert status == 202
+
+
+async def test_submission_with_outbox_fallback_supports_prefer_and_replay_when_peer_has_quorum(site: Site) -> None:
+    headers = {"Idempotency-Key": "k", "Prefer": "wait=0.01"}
+    await site.post("/v1/tasks?accept=local", TASK, Idempotency_Key="k")
+    async with site.http.post("/v1/tasks?accept=local", json=TASK, headers=headers) as response:
+        assert (response.headers["Idempotent-Replayed"], response.headers["Preference-Applied"]) == (
+            "true",
+            "wait=0.01",
+        )
