@@ -53,7 +53,7 @@ def create_private_directory(path: Path) -> None:
 
 
 def prepare_data_directory(path: Path) -> None:
-    """Create a peer's data directory, or restrict an existing one to mode 0700 unless it is shared, like /tmp."""
+    """Create a peer's data directory, or restrict an existing one to mode 0700 unless it is shared (sticky bit)."""
     create_private_directory(path)
     if not path.stat().st_mode & stat.S_ISVTX:
         _set_mode(path, DIRECTORY_MODE)
