@@ -13,6 +13,7 @@ import asyncio
 import sys
 from asyncio import FIRST_COMPLETED
 from collections.abc import Callable, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import msgspec
@@ -35,6 +36,7 @@ from quorate.node.disk.backend import resolve_storage
 from quorate.node.driver import EventLoopDriver
 from quorate.node.handlers.registry import Definition, HandlerRegistry, HandlerSources, find_reference
 from quorate.node.history import SqliteHistory
+from quorate.node.history.store import LIST_READERS
 from quorate.node.http import HttpServer, create_server
 from quorate.node.http.ports import RetentionFloor
 from quorate.node.security.tls import ReloadableTls, identify
@@ -134,6 +136,8 @@ class Node:
         self._loop = asyncio.get_running_loop()
         self._failure: asyncio.Future[BaseException] = self._loop.create_future()
         self._durable = asyncio.Event()
+        # Listings must not queue in the default executor, which the transport needs to resolve host names.
+        self._list_threads = ThreadPoolExecutor(LIST_READERS, "quorate-history-list")
         self._lag = LoopLag(LAG_WINDOW_S)
         self._cleanups: list[Callable[[], object]] = []
         self._stopping = False
@@ -241,7 +245,9 @@ class Node:
         async def history_list(
             task_filter: TaskFilter, window: SeqRange, limit: int, floor: RetentionFloor
         ) -> Sequence[Task]:
-            return await asyncio.to_thread(self.history.list_ended, task_filter, window, limit, floor)
+            return await self._loop.run_in_executor(
+                self._list_threads, self.history.list_ended, task_filter, window, limit, floor
+            )
 
         return create_server(
             self.peer,
@@ -348,8 +354,8 @@ class Node:
         def tick() -> None:
             if self._stopping:
                 return
+            self._loop.call_later(seconds, tick)  # An error in one call must not end the series.
             call()
-            self._loop.call_later(seconds, tick)
 
         self._loop.call_later(seconds, tick)
 
@@ -418,6 +424,7 @@ class Node:
         await self.http.stop(min(CLOSE_HTTP_S, shutdown_s / 10))
         self.driver.stop()
         await self.transport.close()
+        self._list_threads.shutdown(wait=False, cancel_futures=True)
         self.history.close()
         self.disk.close()
         log.info("stopped", peer=self.me.id)

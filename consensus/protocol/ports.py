@@ -88,6 +88,10 @@ class Remove(msgspec.Struct, frozen=True, tag=True):
 DiskOp = Create | Write | Sync | Rename | Remove
 
 
+class NoDescriptorError(OSError):
+    """A file cannot be opened, because the process has run out of file descriptors. A later attempt may succeed."""
+
+
 class Disk(Protocol):
     """A data directory without subdirectories."""
 
@@ -98,7 +102,10 @@ class Disk(Protocol):
         """Read a whole file, or raise `OSError`. Used at startup."""
 
     def read_at(self, name: str, offset: int, size: int) -> bytes:
-        """Read part of a completed file, or raise `OSError`. Used for snapshots."""
+        """Read part of a completed file, or raise `OSError`. Used for snapshots.
+
+        The caller must handle `NoDescriptorError` by trying again later.
+        """
 
     def submit(self, ticket: int, ops: Sequence[DiskOp]) -> None:
         """Execute `ops` in order and make them durable. The driver then calls `Peer.on_flushed(ticket)`.

@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator
 import msgspec
 
 from quorate.consensus.protocol.messages import SnapshotChunk, SnapshotReply
-from quorate.consensus.protocol.ports import PeerId, Remove, Rename, Sync, Write
+from quorate.consensus.protocol.ports import NoDescriptorError, PeerId, Remove, Rename, Sync, Write
 from quorate.consensus.raft.core.context import RaftContext
 from quorate.consensus.raft.follower import RaftFollower
 from quorate.consensus.storage.snapshot import (
@@ -166,7 +166,10 @@ class SnapshotReceiver:
         if incoming is None or incoming.chunks is None or incoming.header is None:
             return
         for _ in range(CHUNKS_PER_STEP):
-            chunk = next(incoming.chunks, None)
+            try:
+                chunk = next(incoming.chunks, None)
+            except NoDescriptorError:
+                return
             if chunk is None:
                 self._finish(incoming, incoming.header)
                 return

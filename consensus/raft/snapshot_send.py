@@ -10,7 +10,7 @@ from collections.abc import Callable
 
 from quorate.consensus.protocol.failpoints import Failpoints
 from quorate.consensus.protocol.messages import SnapshotChunk, SnapshotReply
-from quorate.consensus.protocol.ports import Disk, PeerId
+from quorate.consensus.protocol.ports import Disk, NoDescriptorError, PeerId
 from quorate.consensus.raft.core.settings import RaftSettings
 from quorate.consensus.raft.core.wire import RaftWire
 from quorate.consensus.raft.progress import FollowerProgress, SnapshotTransfer
@@ -55,7 +55,10 @@ class SnapshotSender:
         sent = False
         while transfer.sent < min(transfer.size, window):
             size = min(self._settings.chunk_bytes, transfer.size - transfer.sent)
-            data = self._disk.read_at(transfer.name, transfer.sent, size)
+            try:
+                data = self._disk.read_at(transfer.name, transfer.sent, size)
+            except NoDescriptorError:
+                break
             self._failpoints.hit("send.snapshot_chunk")
             self._wire.send(peer, self._chunk(transfer, data, term, progress.epoch, probe))
             transfer.sent += size

@@ -11,6 +11,7 @@ Invariants:
 
 import hashlib
 import struct
+from collections import deque
 from collections.abc import Iterator
 from zlib import crc32
 
@@ -144,13 +145,26 @@ class SnapshotParser:
 
 
 def read_snapshot(disk: Disk, name: str) -> Iterator[bytes]:
-    """Yield the chunks of a snapshot file. Raise `InvalidSnapshotError` if it is corrupt."""
+    """Iterate over the chunks of a snapshot file. Raise `InvalidSnapshotError` if it is corrupt.
+
+    Unlike a generator, the iterator can be advanced again after a read has failed.
+    """
     parser = SnapshotParser()
+    parsed: deque[bytes] = deque()
     offset = 0
-    while data := disk.read_at(name, offset, READ_BYTES):
-        offset += len(data)
-        yield from parser.feed(data)
-    parser.finish()
+
+    def next_chunk() -> bytes | None:
+        nonlocal offset
+        while not parsed:
+            data = disk.read_at(name, offset, READ_BYTES)
+            if not data:
+                parser.finish()
+                return None
+            offset += len(data)
+            parsed.extend(parser.feed(data))
+        return parsed.popleft()
+
+    return iter(next_chunk, None)
 
 
 def check_snapshot(disk: Disk, name: str) -> tuple[SnapshotHeader, int]:

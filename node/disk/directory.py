@@ -10,6 +10,7 @@ order, so a crash can keep a later write and lose an earlier one, as it can with
 Invariants:
 - Batches execute in submission order. A batch is reported as flushed only when it and all earlier ones are durable.
 - The first error is fatal. It is reported once, and nothing is executed afterwards.
+- Running out of file descriptors is not an error. It delays the flush until a descriptor is free.
 - A failed fsync is never retried. The kernel may have dropped the dirty pages, so a retry could falsely succeed.
 """
 
@@ -25,10 +26,11 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Protocol
 
-from quorate.consensus.protocol.ports import DiskOp, Rename, Sync, Write
+from quorate.consensus.protocol.ports import DiskOp, NoDescriptorError, Rename, Sync, Write
 from quorate.node.disk.aio_fsync import AioFsync
 from quorate.node.disk.lock import LOCK_NAME, DirectoryLock
 from quorate.node.disk.writer import DirectoryWriter, DiskBatch, FileSystem, OsFileSystem
+from quorate.node.system.open_files import EXHAUSTED_ERRNOS
 from quorate.node.system.private_files import prepare_data_directory
 
 MAX_PENDING_BYTES = 256 * 1024 * 1024
@@ -118,7 +120,12 @@ class DirectoryDisk:
         return (self._directory / _validate_name(name)).read_bytes()
 
     def read_at(self, name: str, offset: int, size: int) -> bytes:
-        descriptor = os.open(self._directory / _validate_name(name), os.O_RDONLY | os.O_CLOEXEC)
+        try:
+            descriptor = os.open(self._directory / _validate_name(name), os.O_RDONLY | os.O_CLOEXEC)
+        except OSError as error:
+            if error.errno in EXHAUSTED_ERRNOS:
+                raise NoDescriptorError(error.errno, error.strerror, error.filename) from None
+            raise
         try:
             return os.pread(descriptor, size, offset)
         finally:
@@ -163,6 +170,7 @@ class DirectoryDisk:
         if self._failure is None and self._pending:
             self._work.put(list(self._pending))
         self._work.put(None)
+        self._writer.stop_waiting()
         self._thread.join()
         self._writer.close()
         self._lock.release()

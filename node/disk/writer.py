@@ -6,6 +6,7 @@ writer must not be used again.
 
 import errno
 import os
+import threading
 from collections import OrderedDict
 from collections.abc import Sequence
 from itertools import pairwise
@@ -13,12 +14,17 @@ from pathlib import Path
 from typing import Protocol
 
 import msgspec
+import structlog
 
 from quorate.consensus.protocol.ports import Create, DiskOp, Remove, Rename, Sync, Write
+from quorate.node.system.open_files import EXHAUSTED_ERRNOS, open_file_limit
 from quorate.node.system.private_files import open_private
 
 MAX_OPEN_FILES = 16
 """Files that stay open between batches. They count towards `open_files.STORAGE_FILES`."""
+DESCRIPTOR_RETRY_S = 0.05
+
+log = structlog.get_logger(__name__)
 
 _ZEROS = bytes(1024 * 1024)
 _MAX_BUFFERS = 512  # Per pwritev() call. The kernel's limit is 1,024.
@@ -76,6 +82,7 @@ class DirectoryWriter:
         self._dirty: dict[str, None] = {}
         self._directory_dirty = False
         self._directory_descriptor = files.open(str(directory), os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC, 0)
+        self._stopping = threading.Event()
         self._dsync_flag = getattr(os, "RWF_DSYNC", 0)
 
     def execute(self, batches: Sequence[DiskBatch]) -> None:
@@ -92,6 +99,10 @@ class DirectoryWriter:
             self._sync_directory()
         while len(self._open) > MAX_OPEN_FILES:
             self._files.close(self._open.popitem(last=False)[1])
+
+    def stop_waiting(self) -> None:
+        """Make `execute` fail instead of waiting for a file descriptor. Any thread may call this."""
+        self._stopping.set()
 
     def close(self) -> None:
         for descriptor in (*self._open.values(), self._directory_descriptor):
@@ -229,24 +240,39 @@ class DirectoryWriter:
         return descriptor
 
     def _open_file(self, name: str, flags: int) -> int:
-        try:
-            descriptor = self._files.open(
-                str(self._directory / name), os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | flags, 0o600
-            )
-        except OSError as error:
-            if error.errno not in (errno.EMFILE, errno.ENFILE) or not self._open:
-                raise self._wrap_error(error, "opening", name) from error
-            # Something else in the process has used up the descriptors, so reuse the least recently used one.
-            oldest = next(iter(self._open))
-            if oldest in self._dirty:
-                self._sync(oldest)
-            self._close_file(oldest)
-            return self._open_file(name, flags)
-        self._open[name] = descriptor
+        descriptor = self._open[name] = self._wait_for_open(name, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | flags)
         if name not in self._known:
             self._known.add(name)
             self._directory_dirty = True
         return descriptor
+
+    def _wait_for_open(self, name: str, flags: int) -> int:
+        """Open a file. If the process has no descriptor left, reuse one of this writer's or wait for one."""
+        is_reported = False
+        while True:
+            try:
+                return self._files.open(str(self._directory / name), flags, 0o600)
+            except OSError as error:
+                if error.errno not in EXHAUSTED_ERRNOS:
+                    raise self._wrap_error(error, "opening", name) from error
+                if self._free_descriptor():
+                    continue
+                if not is_reported:
+                    is_reported = True
+                    log.warning("disk.waiting_for_descriptor", file=name, hint="raise the open-file limit")
+                if self._stopping.wait(DESCRIPTOR_RETRY_S):
+                    raise self._wrap_error(error, "opening", name) from error
+
+    def _free_descriptor(self) -> bool:
+        """Close the least recently used file whose descriptor could be reused. Return False if there is none."""
+        limit = open_file_limit()
+        oldest = next((name for name, descriptor in self._open.items() if descriptor < limit), None)
+        if oldest is None:
+            return False
+        if oldest in self._dirty:
+            self._sync(oldest)
+        self._close_file(oldest)
+        return True
 
     def _close_file(self, name: str) -> None:
         self._dirty.pop(name, None)

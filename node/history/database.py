@@ -125,7 +125,12 @@ def disk_bytes(path: Path) -> int:
 def open_for_reading(path: Path) -> sqlite3.Connection:
     """Open a read-only connection to an existing database. Only one thread may use it at a time."""
     connection = _connect(path)
-    connection.execute("PRAGMA query_only = ON")
+    try:
+        connection.execute("PRAGMA query_only = ON")
+        _query_int(connection, "PRAGMA schema_version")  # SQLite opens its write-ahead log on the first read.
+    except sqlite3.Error as error:
+        connection.close()
+        raise translate_error(path, error) from error
     return connection
 
 

@@ -38,6 +38,8 @@ from quorate.scheduling.model.task import Task, TaskId
 
 BATCH_ROWS = 2_000
 BATCH_BYTES = 2 * 1024 * 1024
+LIST_READERS = 2
+"""The number of listings that can run at once. They compete with the event loop for the interpreter lock."""
 BATCH_WAIT_S = 0.1
 MAX_BACKLOG_ROWS = 500_000
 """Having this many unwritten rows is treated as a disk failure. The peer applies backpressure much earlier."""
@@ -102,6 +104,9 @@ class SqliteHistory:
         self._loop_reader = HistoryReader(self._path)
         self._integrity_reader = HistoryReader(self._path)
         self._idle_readers: queue.SimpleQueue[HistoryReader] = queue.SimpleQueue()
+        # These are opened now, because the process may have no file descriptors left when it needs them.
+        for _ in range(LIST_READERS):
+            self._idle_readers.put(HistoryReader(self._path))
         self._threads = [
             threading.Thread(target=self._run_writer, name="quorate-history", daemon=True),
             threading.Thread(target=self._run_integrity_check, name="quorate-history-check", daemon=True),
@@ -242,8 +247,9 @@ class SqliteHistory:
         while checker.is_alive():
             self._integrity_reader.interrupt()  # Repeat in case the check had not started yet.
             checker.join(0.05)
-        while not self._idle_readers.empty():
-            self._idle_readers.get().close()
+        for reader in [self._idle_readers.get() for _ in range(LIST_READERS)]:  # This waits for running listings.
+            reader.close()
+            self._idle_readers.put(reader)  # A later listing then fails instead of waiting forever.
         for connection in (self._loop_reader, self._integrity_reader, self._writer):
             connection.close()
 
@@ -381,16 +387,11 @@ class SqliteHistory:
 
     @contextmanager
     def _borrow_reader(self) -> Iterator[HistoryReader]:
-        try:
-            reader = self._idle_readers.get_nowait()
-        except queue.Empty:
-            reader = HistoryReader(self._path)
+        reader = self._idle_readers.get()
         try:
             yield reader
-        except HistoryError:
-            reader.close()
-            raise
-        self._idle_readers.put(reader)
+        finally:
+            self._idle_readers.put(reader)
 
 
 def row_matches(row: Task, task_filter: TaskFilter, window: SeqRange, floor: RetentionFloor) -> bool:

@@ -12,7 +12,7 @@ from typing import Final
 import structlog
 
 from quorate.node.admission.errors import ProblemError
-from quorate.node.http.connection_limits import ConnectionLimiter, ConnectionSlot
+from quorate.node.http.connection_limits import TOO_MANY_FILES, ConnectionLimiter, ConnectionSlot
 from quorate.node.http.response import serialize_problem
 
 TLS_SHUTDOWN_TIMEOUT_S: Final = 1.0
@@ -44,6 +44,7 @@ class HttpListener:
         self._sockets: list[socket.socket] = []
         self._handshakes: set[asyncio.Task[None]] = set()
         self._pauses: dict[socket.socket, asyncio.TimerHandle] = {}
+        self._spare: int | None = None
 
     async def listen(self, host: str, port: int) -> int:
         """Start listening and return the bound port. Raise an `OSError` that names the address on failure."""
@@ -58,9 +59,11 @@ class HttpListener:
             raise OSError(
                 errno.EADDRNOTAVAIL, f"cannot listen at {host}:{port}: the address does not belong to this host"
             )
+        self._open_spare()
         return int(self._sockets[0].getsockname()[1])
 
     def close(self) -> None:
+        self._close_spare()
         while self._sockets:
             listening = self._sockets.pop()
             self._loop.remove_reader(listening)
@@ -83,10 +86,41 @@ class HttpListener:
             except OSError as failure:
                 if failure.errno not in RESOURCE_ERRNOS:
                     raise
+                if self._reject_with_spare(listening):
+                    return
                 log.warning("http.accept_paused", reason=failure.strerror, pause_s=PAUSE_S)
                 self._pause(listening)
                 return
             self._admit(connected, str(address[0]))
+
+    def _reject_with_spare(self, listening: socket.socket) -> bool:
+        """Use the spare descriptor to reject a waiting connection, which would otherwise hang in the backlog."""
+        self._close_spare()
+        try:
+            connected, _ = listening.accept()
+        except OSError as failure:
+            return failure.errno not in RESOURCE_ERRNOS
+        else:
+            self._limiter.rejected += 1
+            self._reject(connected, TOO_MANY_FILES)
+            return True
+        finally:
+            self._open_spare()
+
+    def _open_spare(self) -> None:
+        with contextlib.suppress(OSError):  # The next rejection tries again.
+            self._spare = os.open(os.devnull, os.O_RDONLY)
+
+    def _close_spare(self) -> None:
+        if self._spare is not None:
+            os.close(self._spare)
+            self._spare = None
+
+    def _reject(self, connected: socket.socket, problem: ProblemError) -> None:
+        if self._tls is None:
+            with contextlib.suppress(OSError):  # The response is best effort.
+                connected.send(serialize_problem(problem), socket.MSG_DONTWAIT)
+        connected.close()
 
     def _has_free_descriptor(self, listening: socket.socket) -> bool:
         """Return whether the next accepted socket would get a descriptor that it may keep."""
@@ -102,10 +136,7 @@ class HttpListener:
         try:
             slot = self._limiter.admit(address, self._loop.time(), connected.fileno())
         except ProblemError as problem:
-            if self._tls is None:
-                with contextlib.suppress(OSError):  # The response is best effort.
-                    connected.send(serialize_problem(problem))
-            connected.close()
+            self._reject(connected, problem)
             return
         task = self._loop.create_task(self._handshake(connected, slot))
         slot.close = lambda _problem: _cancel(task)

@@ -95,7 +95,7 @@ class ReloadableTls:
         self._client_certificate = ssl.CERT_OPTIONAL if _is_client_certificate_optional(config) else ssl.CERT_REQUIRED
         self._monotonic = monotonic
         self._checked_at = monotonic()
-        self._file_versions = _stat_files(self._files)
+        self._file_versions = self._failed_versions = _stat_files(self._files)
         self._validate_files()
         self._current = self._load()
         listeners = self._load()
@@ -142,13 +142,16 @@ class ReloadableTls:
         versions = _stat_files(self._files)
         if versions == self._file_versions:
             return
-        self._file_versions = versions
         try:
             self._validate_files()
             self._current = self._load()
         except (OSError, UntrustedCertificateError) as failure:  # Includes ssl.SSLError.
-            log.warning("tls.reload_failed", cert=str(self._files.cert), reason=str(failure))
+            # The next check tries again, because the cause may be temporary, such as a lack of file descriptors.
+            if versions != self._failed_versions:
+                log.warning("tls.reload_failed", cert=str(self._files.cert), reason=str(failure))
+            self._failed_versions = versions
         else:
+            self._file_versions = versions
             log.info("tls.reloaded", cert=str(self._files.cert))
 
     def _validate_files(self) -> None:

@@ -75,6 +75,7 @@ class ReloadableTokens(Mapping[str, str]):
         self._monotonic = monotonic
         self._checked_at = monotonic()
         self._file_version = _stat_file(file)
+        self._failed_version = self._file_version
         self._tokens = load(file)
 
     def __getitem__(self, digest: str) -> str:
@@ -97,12 +98,15 @@ class ReloadableTokens(Mapping[str, str]):
         version = _stat_file(self._file)
         if version == self._file_version:
             return
-        self._file_version = version
         try:
             self._tokens = load(self._file)
         except ConfigError as error:
-            log.warning("tokens.reload_failed", file=str(self._file), reason=str(error))
+            # The next check tries again, because the cause may be temporary, such as a lack of file descriptors.
+            if version != self._failed_version:
+                log.warning("tokens.reload_failed", file=str(self._file), reason=str(error))
+            self._failed_version = version
         else:
+            self._file_version = version
             log.info("tokens.reloaded", file=str(self._file), tokens=len(self._tokens))
 
 

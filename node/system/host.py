@@ -51,7 +51,10 @@ def detect_resources(root: Path = ROOT) -> HostResources:
 
 def measure_usage(host: HostResources, root: Path = ROOT) -> HostUsage:
     """Return the one-minute load average per CPU and the fraction of memory in use."""
-    busy = os.getloadavg()[0] / host.cpus
+    try:
+        busy = os.getloadavg()[0] / host.cpus
+    except OSError:  # Reading /proc/loadavg needs a file descriptor.
+        busy = 0.0
     used = _read_int(root / "sys/fs/cgroup/memory.current")
     if used is None or _read_int(root / "sys/fs/cgroup/memory.max") is None:
         meminfo = _meminfo(root)

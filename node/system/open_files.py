@@ -5,6 +5,7 @@ ceiling, the numbers above it therefore stay available for everything else. This
 still closing, and however many files an application that embeds the peer has opened.
 """
 
+import errno
 import resource
 from typing import Final
 
@@ -22,6 +23,7 @@ MAX_HANDSHAKES: Final = 320
 CLOSING_HANDSHAKES: Final = 24
 """Evicted connections on the Raft port that the event loop has not closed yet."""
 UNLIMITED: Final = 1 << 30
+EXHAUSTED_ERRNOS: Final = frozenset({errno.EMFILE, errno.ENFILE})
 
 
 def open_file_limit() -> int:

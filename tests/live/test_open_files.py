@@ -3,6 +3,7 @@
 import http.client
 import json
 import resource
+import signal
 import socket
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, suppress
@@ -122,3 +123,74 @@ def test_idle_connections_are_evicted_for_a_new_client(single: LiveCluster) -> N
         idle = flood(stack, single.http_port["a"], b"GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n")
         assert {connection.recv(12) for connection in idle} == {b"HTTP/1.1 200"}
         assert single.wait_for_task("a", single.submit("a", "builtin.noop"))["state"] == "succeeded"
+
+
+EXHAUST_ON_SIGNAL = """
+import os, signal, sys
+
+held = []
+
+def exhaust(*_):
+    try:
+        while True:
+            held.append(os.open(os.devnull, os.O_RDONLY))
+    except OSError:
+        os.write(2, b"descriptors exhausted\\n")
+
+def release(*_):
+    while held:
+        os.close(held.pop())
+
+signal.signal(signal.SIGRTMIN, exhaust)
+signal.signal(signal.SIGRTMIN + 1, release)
+"""
+"""Plays an application that embeds the peer and leaks descriptors."""
+LARGE_TASK = {"handler": "builtin.echo", "args": ["x" * 200_000]}
+
+
+def status_of(connection: http.client.HTTPConnection, path: str, body: object = None, timeout_s: float = 30) -> int:
+    headers = {"Content-Type": "application/json", "Quorate-Timeout": str(timeout_s)}
+    connection.request("GET" if body is None else "POST", path, None if body is None else json.dumps(body), headers)
+    response = connection.getresponse()
+    response.read()
+    return response.status
+
+
+def test_peer_keeps_serving_when_its_process_has_no_descriptors_left(tmp_path: Path) -> None:
+    cluster = LiveCluster(tmp_path, "a")
+    with ExitStack() as stack:
+        stack.callback(cluster.stop)
+        cluster.start_patched("a", EXHAUST_ON_SIGNAL)
+        cluster.wait_until_ready()
+        resource.prlimit(cluster.processes["a"].pid, resource.RLIMIT_NOFILE, (LIMIT, LIMIT))
+        producer = connect(stack, cluster)
+        post(producer, LARGE_TASK)
+        cluster.signal("a", signal.SIGRTMIN)
+        eventually(lambda: "descriptors exhausted" in cluster.log("a"), 30.0)
+        assert status_of(producer, "/v1/tasks?state=succeeded") == 200
+        for _ in range(50):  # This fills several WAL segments and triggers a snapshot.
+            post(producer, LARGE_TASK)
+        producer.request("GET", "/v1/events?queue=none")  # An idle connection would be evicted to make room.
+        producer.getresponse()
+        with socket.create_connection(("127.0.0.1", cluster.http_port["a"]), 20) as rejected:
+            assert rejected.recv(12) == b"HTTP/1.1 503"
+        eventually(lambda: list((tmp_path / "data/a").glob("snapshot-*")), 30.0)
+        cluster.signal("a", signal.SIGRTMIN + 1)
+        cluster.wait_until_ready()
+
+
+def test_peer_recovers_from_a_limit_at_which_it_can_open_no_file(single: LiveCluster) -> None:
+    pid = single.processes["a"].pid
+    with ExitStack() as stack:
+        producer = connect(stack, single)
+        post(producer, LARGE_TASK)
+        resource.prlimit(pid, resource.RLIMIT_NOFILE, (3, LIMIT))
+
+        def is_stalled() -> bool:
+            status_of(producer, "/v1/tasks", LARGE_TASK, timeout_s=1)
+            return "disk.waiting_for_descriptor" in single.log("a")
+
+        eventually(is_stalled, 60.0, "the WAL needs a new segment")
+        assert status_of(producer, "/livez") == 200
+        resource.prlimit(pid, resource.RLIMIT_NOFILE, (LIMIT, LIMIT))
+        assert json.loads(post(producer, LARGE_TASK))["state"] == "succeeded"

@@ -1,5 +1,6 @@
 """Tests for Raft elections, replication and ReadIndex on the leader."""
 
+import itertools
 import random
 
 import pytest
@@ -12,7 +13,7 @@ from quorate.consensus.protocol.messages import (
     SnapshotChunk,
     TimeoutNow,
 )
-from quorate.consensus.protocol.ports import Write
+from quorate.consensus.protocol.ports import Disk, NoDescriptorError, Write
 from quorate.consensus.raft import RaftSettings
 from quorate.consensus.raft.raft import MAX_ENTRY_BYTES
 from tests.consensus.raft.lab import SMALL, LabCluster
@@ -196,6 +197,30 @@ def test_lagging_follower_receives_snapshot_then_log() -> None:
         world.run(0.003)
     world.restart(lagging)
     world.until(lambda: len(world.nodes[lagging].toy.items) == 300, 10.0)
+    assert world.nodes[lagging].r.counters["snapshots_installed"] >= 1
+    world.check_all()
+
+
+def test_snapshot_is_sent_and_installed_despite_a_shortage_of_file_descriptors(monkeypatch: pytest.MonkeyPatch) -> None:
+    world = LabCluster(5).start()
+    leader = world.wait_for_leader()
+    lagging = next(peer for peer in world.voters if peer != leader.peer)
+    world.kill(lagging)
+    for number in range(300):
+        assert world.propose(b"%d" % number)
+        world.run(0.003)
+    world.restart(lagging)
+    disk_type = type(leader.r.disk)
+    read_at, fails = disk_type.read_at, itertools.cycle([True, False])
+
+    def read_sometimes(disk: Disk, name: str, offset: int, size: int) -> bytes:
+        if next(fails):
+            raise NoDescriptorError
+        return read_at(disk, name, offset, size)
+
+    monkeypatch.setattr(disk_type, "read_at", read_sometimes)
+    world.until(lambda: len(world.nodes[lagging].toy.items) == 300, 10.0)
+    monkeypatch.undo()
     assert world.nodes[lagging].r.counters["snapshots_installed"] >= 1
     world.check_all()
 

@@ -1,5 +1,6 @@
 """Creation, verification and reloading of bearer tokens."""
 
+import resource
 from pathlib import Path
 
 import pytest
@@ -122,3 +123,20 @@ def test_empty_or_deleted_token_file_leaves_no_valid_tokens(tmp_path: Path, cont
     token = create(file, "ci")
     clock.now += 1
     assert dict(tokens) == {hash_token(token): "ci"}
+
+
+def test_change_that_could_not_be_read_is_loaded_later(tmp_path: Path) -> None:
+    file = tmp_path / "tokens.yaml"
+    token = create(file, "ci")
+    clock = ManualClock()
+    tokens = ReloadableTokens(file, clock)
+    file.write_text("")
+    clock.now += 1
+    limits = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (0, limits[1]))
+    try:
+        assert tokens.get(hash_token(token)) == "ci"
+    finally:
+        resource.setrlimit(resource.RLIMIT_NOFILE, limits)
+    clock.now += 1
+    assert tokens.get(hash_token(token)) is None
