@@ -113,6 +113,7 @@ nav:
       - operations/leadership.md
       - operations/snapshots.md
       - operations/restarts.md
+      - operations/overload.md
       - operations/partitions.md
       - operations/recovery.md
   - Reference:

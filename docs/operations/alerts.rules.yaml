@@ -57,6 +57,13 @@ groups:
         annotations:
           summary: "The clock of {{ $labels.instance }} is off by more than 1 s"
           runbook: leadership.md
+      - alert: QuorateOverloaded
+        expr: sum by (cause) (rate(quorate_overload_rejections_total[5m])) > 0
+        for: 15m
+        labels: {severity: ticket}
+        annotations:
+          summary: "Peers have been rejecting requests for 15 minutes (cause: {{ $labels.cause }})"
+          runbook: overload.md
       - alert: QuorateTasksUnschedulable
         expr: max by (reason) (quorate_waiting_tasks{reason="no_suitable_peer"}) > 0
         for: 10m

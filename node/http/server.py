@@ -23,14 +23,16 @@ from quorate.api.cluster import LIVEZ, METRICS, OPENAPI, READYZ
 from quorate.api.endpoint import Endpoint
 from quorate.consensus.peer import Peer
 from quorate.consensus.protocol.commands import Refused
+from quorate.consensus.protocol.ports import NoDescriptorError
 from quorate.consensus.status import ReadinessCheck
 from quorate.node.admission.errors import ProblemError, forbidden, problem_from_outcome
 from quorate.node.http import audit
 from quorate.node.http.authentication import ANONYMOUS, Authenticator
+from quorate.node.http.cluster.event_frames import EventFrames
 from quorate.node.http.cluster.metrics import PeerCollector, RequestMetrics
 from quorate.node.http.cluster.task_metrics import OccurrenceMetrics, TaskMetrics
 from quorate.node.http.connection import HttpConnection
-from quorate.node.http.connection_limits import ConnectionLimiter, ConnectionSlot
+from quorate.node.http.connection_limits import TOO_MANY_FILES, ConnectionLimiter, ConnectionSlot
 from quorate.node.http.gateway import GroupWaiters, PeerGateway, ShutdownSignal, WaiterPool
 from quorate.node.http.listener import HttpListener
 from quorate.node.http.overload import AdmissionControl
@@ -93,6 +95,7 @@ def create_server(
         extra_checks=extra_checks,
         shutdown=shutdown,
         admission=AdmissionControl(settings.limits, loop, peer.now),
+        event_frames=EventFrames(),
     )
     return HttpServer(service, Authenticator(settings, identify_certificate, lambda: peer.raft.config), loop)
 
@@ -174,6 +177,8 @@ class HttpServer:
             response = await self._dispatch(route, raw, path_param, query, started)
         except ProblemError as problem:
             response = connection.problem_response(raw, problem)
+        except NoDescriptorError:
+            response = connection.problem_response(raw, TOO_MANY_FILES)
         except (asyncio.CancelledError, ConnectionError):
             raise
         except Exception:  # A bug in one handler must not stop the peer.

@@ -22,7 +22,6 @@ from quorate.consensus.fsm import TaskFilter
 from quorate.consensus.protocol.events import BarrierEvent, Event, LockEvent, TaskEvent, ValueEvent
 from quorate.consensus.replica.reactor import IndexedEvent
 from quorate.node.admission.errors import ProblemError, invalid_field
-from quorate.node.http.cluster.event_info import encode_event
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route
 from quorate.node.http.serialization import encode
@@ -167,6 +166,7 @@ class _EventStream:
         self._filter = task_filter
         self._target = target
         self._unfiltered = task_filter == TaskFilter() and target is None
+        self._selection = repr((task_filter, target))
         self._limit = service.settings.limits.event_buffer_bytes
         self._buffer: list[bytes] = []
         self._size = 0
@@ -211,6 +211,7 @@ class _EventStream:
 
     async def _flush(self) -> None:
         while self._buffer:
+            await self._service.admission.background.enter()
             frames: list[bytes] = []
             size = 0
             while size < WRITE_BYTES and len(frames) < len(self._buffer):
@@ -231,9 +232,8 @@ class _EventStream:
                     self._last_id, "some events after this ID are missing because this peer caught up from a snapshot"
                 )
             )
-        for index, n, event in events:
-            if self._unfiltered or self._matches(event):
-                self._add(self._format.frame(b"%d.%d" % (index, n), *encode_event(event)))
+        for chunk in self._service.event_frames.encode(events, self._selection, self._matches, self._format.frame):
+            self._add(chunk)
         if events:
             self._last_id = events[-1][:2]
         if self._size > self._limit:
@@ -253,6 +253,8 @@ class _EventStream:
         self._buffer.append(text)
 
     def _matches(self, event: Event) -> bool:
+        if self._unfiltered:
+            return True
         task_filter = self._filter
         if self._target is not None:
             return (

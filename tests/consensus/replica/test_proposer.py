@@ -1,7 +1,8 @@
 """Tests that the caller of every proposal learns that it was applied, was rejected, or has an unknown outcome."""
 
-from quorate.consensus.protocol.commands import Cancel, Done, Outcome, Refused, Unknown
+from quorate.consensus.protocol.commands import AddItems, Cancel, Done, Outcome, Refused, Unknown
 from quorate.consensus.protocol.levels import NEWEST
+from quorate.consensus.replica.batch import ENTRY_WORK
 from quorate.consensus.replica.proposer import MAX_OP_BYTES, RESEND_S, PendingOp, Proposer
 from quorate.scheduling.model.task import TaskId
 
@@ -144,3 +145,28 @@ def test_delay_between_resends_of_unanswered_operation_grows() -> None:
             proposer.mark_sent(pending, tenths / 10)
             sends += 1
     assert 2 <= sends <= 9
+
+
+def propose_bulk_and_send(proposer: Proposer, sends: int) -> Outcomes:
+    outcomes = Outcomes()
+    proposer.propose(AddItems(TaskId("g"), (b"0",) * ENTRY_WORK), 10.0, outcomes)
+    for term in range(sends):
+        proposer.set_leader("b", term)
+        proposer.mark_sent(proposer.unsent(0.0)[0], 0.0)
+    return outcomes
+
+
+def test_bulk_operation_is_rejected_at_once_when_the_leaders_queue_is_full() -> None:
+    proposer = Proposer("a", 1, 10, lambda: NEWEST)
+    outcomes = propose_bulk_and_send(proposer, 1)
+    proposer.on_rejected([1], "full", 0.0)
+    assert [isinstance(outcome, Refused) and outcome.reason for outcome in outcomes.seen] == ["overloaded"]
+    assert proposer.unsent(1.0) == []
+
+
+def test_bulk_operation_is_not_rejected_if_an_earlier_send_may_have_reached_a_log() -> None:
+    proposer = Proposer("a", 1, 10, lambda: NEWEST)
+    outcomes = propose_bulk_and_send(proposer, 2)
+    proposer.on_rejected([1], "full", 0.0)
+    assert outcomes.seen == []
+    assert len(proposer.unsent(1.0)) == 1
