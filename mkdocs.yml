@@ -116,6 +116,7 @@ nav:
       - operations/overload.md
       - operations/partitions.md
       - operations/recovery.md
+      - operations/revocation.md
   - Reference:
       - reference/python.md
       - reference/types.md

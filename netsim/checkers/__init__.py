@@ -25,6 +25,7 @@ from quorate.netsim.checkers.raft.alarms import NoFalseAlarm
 from quorate.netsim.checkers.raft.elections import LeaderCompleteness, OneLeader
 from quorate.netsim.checkers.raft.log_consistency import LogMatching
 from quorate.netsim.checkers.raft.reads import ReadsSeeAcknowledged
+from quorate.netsim.checkers.raft.revocations import RevocationsHold
 from quorate.netsim.checkers.raft.states import EqualStates, FullStates
 from quorate.netsim.checkers.raft.timestamps import BoundedTimestamps
 from quorate.netsim.checkers.raft.voters import DiskTracker, VotersCaughtUp, VotersOverlap
@@ -95,6 +96,7 @@ def all_checkers(world: World, record: ClientRecord) -> list[Checker]:
         WaitersWoken(progress, event_log),
         ClaimedInTime(world),
         NoFalseAlarm(),
+        RevocationsHold(world),
         ReplicasConverge(world),
         TasksFinish(world),
         GroupsFinish(world),

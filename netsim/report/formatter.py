@@ -62,6 +62,8 @@ FAULT_TEXT = {
     "kill_twice": "{on} is killed, and killed again during recovery",
     "version": "another version is installed on {on}",
     "transfer": "a leadership transfer starts",
+    "revoke": "{on} requests the revocation of a token",
+    "impostor": "removed and unknown peers send forged messages to {on}",
     "member": "the role of {on} changes to {amount}",
     "overload": "a burst of submissions to {on}",
     "wipe": "the disk of {on} is lost",

@@ -29,6 +29,8 @@ INSTANT_FAULTS = (
     "kill_twice",
     "transfer",
     "member",
+    "revoke",
+    "impostor",
     "overload",
     "kill_at",
     "power_at",

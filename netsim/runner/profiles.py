@@ -227,6 +227,16 @@ PROFILES = {
             conditions=Conditions(spares=2),
         ),
         Profile(
+            name="revocations",
+            faults={"member": 3.0, "revoke": 2.0, "impostor": 3.0, "kill": 0.7, "power": 0.5, "partition": 0.7},
+            always=("member", "revoke", "impostor"),
+            seconds=10.0,
+            peers=(4, 5),
+            fault_interval_s=(0.1, 0.3),
+            snapshot_entries=(60, 400),
+            conditions=Conditions(spares=1),
+        ),
+        Profile(
             name="versions",
             faults={"version": 6.0, "kill": 0.5, "partition": 0.7, "drop": 0.5, "transfer": 0.7, "freeze": 0.3},
             always=("version",),

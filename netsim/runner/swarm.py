@@ -85,6 +85,8 @@ FAULT_RANGES: dict[str, FaultRanges] = {
     "version": FaultRanges((0.05, 1.0), lambda rng: float(NEWEST - rng.with_probability(0.35))),
     "transfer": FaultRanges(None, is_cluster_wide=True),
     "member": FaultRanges(None, lambda rng: ("voter", "voter", "nonvoter", "out")[rng.below(4)]),
+    "revoke": FaultRanges(None),
+    "impostor": FaultRanges(None),
     "overload": FaultRanges(None, lambda rng: float(20 + rng.below(180))),
     "wipe": FaultRanges((0.0, 1.0)),
     "bit_rot": FaultRanges((0.0, 1.0), lambda rng: float(1 + rng.below(8))),

@@ -129,9 +129,8 @@ class SimNetwork:
     def send(self, source: PeerId, target: PeerId, frame: bytes) -> bool:
         if len(frame) > MAX_FRAME_BYTES:
             raise ValueError(f"cannot send a network frame of {len(frame)} bytes; the limit is {MAX_FRAME_BYTES} bytes")
-        link = self.links[source, target]
-        connection = link.connection
-        if connection is None:
+        link = self.links.get((source, target))
+        if link is None or (connection := link.connection) is None:
             return False
         if self._world.trace.messages:
             self._world.trace_message(source, target, frame)

@@ -78,6 +78,10 @@ class World(ProcessLifecycle, FaultInjector):
         """Work queue items that a handler reported as processed."""
         self.acknowledged_items: list[ProcessedItem] = []
         """Work queue items whose completion the cluster acknowledged."""
+        self.acknowledged_revocations: list[tuple[str, int, str]] = []
+        """The bootstrap ID, log index and ID of each revocation that the cluster acknowledged."""
+        self.intrusions: list[str] = []
+        """A description of each successful attack by the `impostor` fault."""
         self.reached: Counter[str] = Counter()
         """The number of hits, by failpoint."""
         self.injected: Counter[str] = Counter()

@@ -7,14 +7,16 @@ import shutil
 import socket
 import ssl
 from collections.abc import Iterator
-from contextlib import closing, redirect_stderr, redirect_stdout, suppress
-from io import StringIO
+from contextlib import closing, suppress
 from pathlib import Path
 
 import pytest
+from click.testing import CliRunner
+from msgspec.structs import replace
 
-from quorate.cli import main
+from quorate.cli.app import quorate
 from quorate.consensus.protocol import codec
+from quorate.consensus.protocol.levels import NEWEST, OLDEST
 from quorate.consensus.protocol.messages import AppendEntries, Hello
 from quorate.consensus.raft.core.identity import read_identity
 from quorate.node.config import load
@@ -44,10 +46,9 @@ def cluster(tmp_path: Path) -> Iterator[TlsCluster]:
 
 
 def cli(cluster: TlsCluster, *args: str) -> tuple[str, str]:
-    with redirect_stdout(StringIO()) as output, redirect_stderr(StringIO()) as errors:
-        code = main(["--cluster", str(cluster.file), *args])
-    assert code == 0, errors.getvalue()
-    return output.getvalue(), errors.getvalue()
+    result = CliRunner().invoke(quorate, ["--cluster", str(cluster.file), *args], catch_exceptions=False)
+    assert result.exit_code == 0, result.stderr
+    return result.stdout, result.stderr
 
 
 def leaked_context(cluster: TlsCluster, holder: str | None) -> ssl.SSLContext:
@@ -154,10 +155,11 @@ def test_removed_peers_key_is_rejected_on_both_ports_even_after_its_id_is_reused
     with open_offline(cluster.directory / "data" / "c") as directory:
         old = read_identity(directory, "live", "c")
     assert old is not None
-    hello = Hello(1, "live", old.bootstrap_id, "c", old.disk, old.incarnation + 1, old.disks, 0, 10**9, member=True)
+    hello = Hello(1, "live", old.bootstrap_id, "c", old.disk, old.incarnation + 1, old.disks, 0)
+    hello = replace(hello, config=10**9, member=True, levels=(OLDEST, NEWEST))
     assert "'c' was removed from this cluster" in forge_leader(cluster, hello, "c")
     assert forge_leader(cluster, hello, "admin")
-    assert forge_leader(cluster, Hello(1, "live", old.bootstrap_id, "b", "disk", 1, old.disks, 0), "c")
+    assert forge_leader(cluster, replace(hello, peer="b"), "c")
     assert status(cluster, "a", "c") == 401
 
     certs.rotate(load(cluster.file), cluster.directory / "certs")

@@ -34,6 +34,8 @@ FAULT_KINDS: dict[str, type[FaultKind]] = {
     "transfer": processes.TransferFault,
     "overload": processes.Overload,
     "member": members.MembershipFault,
+    "revoke": members.Revoke,
+    "impostor": members.Impostor,
     "wipe": disks.Wipe,
     "bit_rot": disks.BitRot,
     "disk_slow": disks.DiskSlow,

@@ -4,7 +4,9 @@ from quorate.consensus.admin.membership import VoterReplacer
 from quorate.consensus.fsm.tasks import transitions
 from quorate.consensus.protocol.members import RaftMember
 from quorate.consensus.protocol.ports import PeerId
+from quorate.consensus.raft import Raft, confchange
 from quorate.consensus.raft.confchange import ConfChanger
+from quorate.consensus.raft.core import contacts
 from quorate.consensus.raft.core.pysyncobj_adapter import Engine
 from quorate.consensus.raft.replication import Replication
 from tests.mutation.mutants.replication import always
@@ -71,6 +73,26 @@ def swap_two_voters_in_one_change(patch: Patcher) -> None:
             return
 
     patch.setattr(VoterReplacer, "_replace", swap)
+
+
+def trust_claimed_configuration(patch: Patcher) -> None:
+    """Admit any peer that claims to have a newer configuration, even while the cluster has a leader."""
+    patch.setattr(contacts.Contacts, "_is_leaderless", always(True))
+
+
+def accept_revoked_certificates(patch: Patcher) -> None:
+    """Accept the old certificate of a removed peer once its ID has been added again."""
+    patch.setattr(contacts, "is_certificate_revoked", always(False))
+
+
+def handle_frames_from_any_sender(patch: Patcher) -> None:
+    """Check the sender only in the handshake, and not for each frame."""
+    patch.setattr(Raft, "accepts", always(True))
+
+
+def forget_earlier_revocations(patch: Patcher) -> None:
+    """Replace the revocation list with each change instead of extending it."""
+    patch.setattr(confchange, "with_change", lambda _before, change: {entry.id: entry for entry in change.add})
 
 
 def skip_recovery_tracking(patch: Patcher) -> None:

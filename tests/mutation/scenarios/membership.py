@@ -3,6 +3,8 @@
 from quorate.consensus.protocol.members import ConfChange
 from quorate.consensus.protocol.messages import AppendEntries, Message
 from quorate.consensus.protocol.ports import PeerId
+from quorate.netsim.scenario.scenario import Fault
+from quorate.netsim.world.faults.registry import inject_fault
 from tests.mutation.scenarios.harness import ScenarioCluster, require
 from tests.mutation.scenarios.interceptor import MessageInterceptor, pass_through
 
@@ -70,6 +72,20 @@ def even_split_after_adding_fourth_voter() -> None:
     with cluster.partition(leader, follower):
         cluster.write_without_waiting(leader, 3, deadline_s=1.0)
         cluster.run(2.0)
+    cluster.finish()
+
+
+def impostor_after_removal() -> None:
+    """Attack all peers with a removed peer's key, before and after its ID is added again."""
+    cluster = ScenarioCluster(74)
+    leader = cluster.leader()
+    cluster.run(0.5)
+    require(_try_remove(cluster, leader, cluster.others(leader)[0]), "directed", "the follower could not be removed")
+    cluster.run(3.0)
+    inject_fault(cluster.world, Fault(at=cluster.world.now, do="impostor"), 0)
+    _restore_all_voters(cluster)
+    cluster.run(0.5)
+    inject_fault(cluster.world, Fault(at=cluster.world.now, do="impostor"), 1)
     cluster.finish()
 
 

@@ -381,6 +381,7 @@ INJECTED_BUGS = [
 
 DIRECTED = {
     "withdrawn_never_started": "start_without_confirmation",
+    "revocations_hold": "trust_claimed_configuration",
     "voters_overlap": "change_membership_before_first_commit",
     "offline_results_accounted": "skip_offline_result_dedup",
     "conflict_resolution": "merge_without_version_check",
