@@ -89,6 +89,7 @@ class Peer:
         """
         attempts = self.execution.attempts
         self.replica.forwarder.send_to_local_leader = self.leadership.leader.accept_local
+        self.replica.proposer.wait_for_level = self.admin.upgrades.wait_for_level
         self.replica.on_snapshot_installed = attempts.resync
         self.execution.proctor.on_lease_lost = attempts.on_lease_lost
         attempts.island = self.islands.island

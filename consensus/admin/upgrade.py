@@ -6,7 +6,12 @@ Invariants:
   that does not support the level is not promoted to voter.
 - A peer that does not support the cluster's level is rejected at the handshake. If a peer applies a log entry that
   raises the level beyond what it supports, it applies no further entries.
+- A command that needs a higher level waits if the level is about to rise or is not known yet, as in a new cluster or
+  after a restart. Otherwise it is rejected.
 """
+
+from collections.abc import Callable
+from typing import NamedTuple
 
 from msgspec import structs
 
@@ -21,6 +26,16 @@ from quorate.consensus.replica.replica import Replica
 CHECK_INTERVAL_S = 0.1
 """The interval at which the leader checks whether the cluster's feature level can be raised."""
 RAISE_TIMEOUT_S = 5.0
+NEW_CLUSTER_MS = 3_000
+"""For this long after bootstrap, a voter that has not connected yet is assumed to support the newest level."""
+MAX_WAITING = 256
+
+
+class _WaitingCommand(NamedTuple):
+    level: int
+    deadline: float
+    retry: Callable[[], None]
+    reply: Reply
 
 
 class UpgradeManager:
@@ -33,6 +48,7 @@ class UpgradeManager:
         self._newest = settings.levels[1]
         self._raise_at = float("-inf")
         self._seen = OLDEST
+        self._waiting: list[_WaitingCommand] = []
 
     @property
     def supports_cluster_level(self) -> bool:
@@ -70,14 +86,51 @@ class UpgradeManager:
         """Return the cluster's feature level, or 0 if no log entry has been applied yet."""
         return self._replica.machine.level if self._replica.machine.index else 0
 
+    # --- commands that need a higher level
+
+    def wait_for_level(self, level: int, deadline: float, retry: Callable[[], None], reply: Reply) -> bool:
+        """Call `retry` once the cluster has reached `level`. Return False if that is not expected to happen soon."""
+        if not self._expects_level(level):
+            return False
+        if len(self._waiting) >= MAX_WAITING:
+            reply(Refused("overloaded", "too many requests are waiting for the cluster to start; retry later"), 0)
+        else:
+            self._waiting.append(_WaitingCommand(level, deadline, retry, reply))
+            self._replica.ticker.request_tick()
+        return True
+
+    def _expects_level(self, level: int) -> bool:
+        replica = self._replica
+        if any(self.peer_levels[peer][1] < level for peer in self._relevant_peers() if peer in self.peer_levels):
+            return False
+        if not self._proctor.had_session:
+            return True  # This peer has not caught up with the log yet.
+        is_new = replica.machine.elapsed < NEW_CLUSTER_MS
+        return replica.settings.auto_raise_level and (is_new or self.highest_common_level() >= level)
+
+    def _resume_waiting(self, now: float) -> None:
+        waiting, self._waiting = self._waiting, []
+        for command in waiting:
+            if now < command.deadline:
+                if command.level > self._replica.machine.level and self._expects_level(command.level):
+                    self._waiting.append(command)
+                else:
+                    command.retry()
+            else:
+                detail = f"the cluster did not reach feature level {command.level} before the timeout; retry later"
+                command.reply(Refused("no_quorum", detail), 0)
+
     # --- raising the level
 
     def wake_at(self) -> float:
-        """Request no wake-up, because Raft heartbeats already wake the leader often enough to check for upgrades."""
-        return float("inf")
+        """Return the next deadline of a waiting command. Raft heartbeats wake the leader often enough for upgrades."""
+        return min([command.deadline for command in self._waiting]) if self._waiting else float("inf")
 
     def step(self, now: float) -> None:
         replica = self._replica
+        if self._waiting:
+            self._resume_waiting(now)
+            replica.ticker.request_tick()
         if replica.machine.level != self._seen:
             self._seen = replica.machine.level
             self._proctor.resend_descriptor()

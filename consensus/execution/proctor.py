@@ -43,7 +43,8 @@ class Proctor:
         self.on_lease_changed: Callable[[float], None] = lambda _valid_until: None
         """Called with the monotonic time until which the lease can be relied on, so that workers can watch it too."""
         self._incarnation = IncarnationAdvancer(replica)
-        self._had_session = False
+        self.had_session = False
+        """Whether this process has opened a session, which shows that it has caught up with the log."""
         self._open = False
         self._in_flight = False
         self._closing = False
@@ -139,11 +140,11 @@ class Proctor:
             lease_s = self._settings.session_ttl_s * (1.0 - self._settings.clock_rate_bound)
             self._trusted_until = max(self._trusted_until, sent_at + lease_s)
             self.on_lease_changed(self._trusted_until)
-            self._was_trusted = self._had_session = True
+            self._was_trusted = self.had_session = True
         else:
             self._open = False
             self._next_at = sent_at + RETRY_S
-            if isinstance(outcome, Refused) and outcome.reason == "superseded" and not self._had_session:
+            if isinstance(outcome, Refused) and outcome.reason == "superseded" and not self.had_session:
                 self._incarnation.advance()
         self._replica.ticker.request_tick_at(self.wake_at())
 

@@ -21,7 +21,8 @@ Role = Literal["voter", "learner", "nonvoter"]
 """A `learner` is promoted to voter once it has caught up. A `nonvoter` replicates and runs tasks but never votes."""
 
 MAX_MEMBERS = 64
-MAX_VOTERS = 9
+MAX_VOTERS = 15
+"""The maximum number of voters, and therefore of peers in a cluster file, which all vote after bootstrap."""
 """The maximum number of voters. More would slow down commits for little gain in availability."""
 
 

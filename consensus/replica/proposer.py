@@ -13,6 +13,7 @@ Invariants:
 import heapq
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import partial
 
 import msgspec
 
@@ -25,6 +26,9 @@ from quorate.consensus.replica.batch import ENTRY_BYTES, ENTRY_WORK, count_work
 
 Reply = Callable[[Outcome, int], None]
 """A callback that receives a proposal's outcome and the log index at which it was observed (0 if there is none)."""
+
+LevelWait = Callable[[int, float, Callable[[], None], Reply], bool]
+"""A callback that receives a feature level, a deadline, a function that proposes the command again, and its reply."""
 
 RESEND_S = 1.0
 """The time after which an unanswered operation is resent, because a dropped connection can lose it silently."""
@@ -86,6 +90,8 @@ class Proposer:
         self.incarnation = incarnation
         self._limit = limit
         self._level = level
+        self.wait_for_level: LevelWait = lambda _level, _deadline, _retry, _reply: False
+        """Offered each command that needs a higher feature level. If it returns False, the command is rejected."""
         self._next = 1
         self.pending: dict[int, PendingOp] = {}
         """Unanswered operations in numeric order.
@@ -143,7 +149,9 @@ class Proposer:
         try:
             data = codec.encode_op(self.me, self.incarnation, number, floor, command, self._level())
         except FeatureLevelError as error:
-            reply(Refused("feature_level", _feature_level_message(error.level)), 0)
+            retry = partial(self.propose_reserved if reserved else self.propose, command, deadline, reply)
+            if not self.wait_for_level(error.level, deadline, retry, reply):
+                reply(Refused("feature_level", _feature_level_message(error.level)), 0)
             return
         if len(data) > MAX_OP_BYTES:
             detail = f"the request and its dependency results take {len(data):,} bytes; the limit is {MAX_OP_BYTES:,}"

@@ -8,12 +8,12 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 from quorate.consensus.protocol.commands.sessions import MAX_LABELS
+from quorate.consensus.protocol.members import MAX_VOTERS
 from quorate.node.config.errors import ConfigProblem
 from quorate.node.config.model import Address, ClusterConfig
 from quorate.scheduling.model.islands import InvalidIslandRuleError, check_queue_rule
 from quorate.scheduling.placement.resources import MAX_RESOURCES, InvalidAmountError, parse_amount
 
-MAX_PEERS = 15
 """Maximum cluster size. Every member receives every log entry, so more peers would slow writes for little benefit."""
 
 ConfigCheck = Callable[[ClusterConfig], Iterator[ConfigProblem]]
@@ -27,8 +27,8 @@ def check_config(config: ClusterConfig) -> tuple[list[ConfigProblem], list[Confi
 
 
 def _check_peer_count(config: ClusterConfig) -> Iterator[ConfigProblem]:
-    if not 1 <= len(config.peers) <= MAX_PEERS:
-        message = f"got {len(config.peers)} peers, expected 1 to {MAX_PEERS}"
+    if not 1 <= len(config.peers) <= MAX_VOTERS:
+        message = f"got {len(config.peers)} peers, expected 1 to {MAX_VOTERS}"
         yield config.source.problem("peers", message, "list three or five peers")
 
 

@@ -3,6 +3,7 @@
 from quorate.consensus.protocol.commands import Cancel, Command, Refused, RevokeJoinToken
 from quorate.consensus.protocol.levels import NEWEST
 from quorate.consensus.protocol.ports import PeerId
+from quorate.netsim.world.world import World
 from quorate.scheduling.model.task import TaskId
 from tests.mutation.scenarios.harness import ReplyRecorder, ScenarioCluster, require
 
@@ -53,6 +54,26 @@ def one_voter_runs_previous_version() -> None:
     )
     _install(cluster, older, NEWEST)
     cluster.finish()
+
+
+def new_command_reaches_starting_peers() -> None:
+    """Send a command of the newest feature level to peers that do not know the cluster's level yet.
+
+    This is the case while a new cluster bootstraps, and while a restarted peer replays its log.
+    """
+    world = World(76, 3)
+    for phase in ("a new cluster", "a restarted cluster"):
+        replies = [ReplyRecorder() for _ in world.ids]
+        for peer_id, reply in zip(world.ids, replies, strict=True):
+            world.start(peer_id)
+            peer = world.running(peer_id)
+            assert peer is not None
+            peer.propose(NEW_COMMAND, peer.now() + 15.0, reply)
+        world.run(15.0)
+        reasons = {_reason(reply) for reply in replies}
+        require(reasons == {"unknown_join_token"}, FEATURE_LEVEL_CHECK, f"{phase} answered with {sorted(reasons)}")
+        for peer_id in world.ids:
+            world.kill(peer_id)
 
 
 def _install(cluster: ScenarioCluster, peer: PeerId, newest_level: int) -> None:
