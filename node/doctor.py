@@ -1,10 +1,11 @@
 """The checks behind `quorate doctor`: configuration, host, disk and connectivity.
 
-A condition that prevents startup is a problem. One that may cause trouble later is a warning. Each diagnostic gives the
-measured value, the threshold and a fix. The checks leave no files behind.
+A check fails if its condition prevents startup or correct operation, and warns if it may cause trouble later. Each
+diagnostic gives the measured value, the threshold and a fix. The checks leave no files behind.
+
+Invariant: a check that could not be run is reported as skipped, with the reason. It is never omitted or reported as ok.
 """
 
-import importlib.util
 import os
 import resource
 import shutil
@@ -19,8 +20,10 @@ import msgspec
 from quorate.consensus.raft.core import pysyncobj_adapter
 from quorate.node import reachability
 from quorate.node.config import ClusterConfig, ConfigError, ConfigProblem, PeerConfig, files, load
+from quorate.node.config.data_directory import is_superseded
 from quorate.node.disk.backend import resolve_storage
 from quorate.node.disk.probe import measure_flush_latency
+from quorate.node.handlers.import_probe import probe_imports
 from quorate.node.settings import file_budget, resolve_placement, resolve_policy, resolve_recoveries
 from quorate.node.system import plugins
 
@@ -28,7 +31,7 @@ SLOW_FLUSH_MS = 5.0
 """Warning threshold for median fsync latency. Every write waits for an fsync, and a good disk is ten times faster."""
 MIN_PYTHON = (3, 11)
 
-Severity = Literal["ok", "warning", "problem"]
+Severity = Literal["ok", "warning", "failed", "skipped"]
 
 
 class Diagnostic(msgspec.Struct, frozen=True):
@@ -45,31 +48,32 @@ def diagnose(path: Path | str, peer_id: str | None = None) -> list[Diagnostic]:
     try:
         config = load(path)
     except ConfigError as error:
-        return [_from_problem("problem", problem) for problem in error.problems]
+        skipped = Diagnostic("skipped", "all other checks", "the cluster file is invalid", "fix the cluster file")
+        return [*(_from_problem("failed", problem) for problem in error.problems), skipped]
     summary = f"{len(config.peers)} peers, cluster {config.cluster!r}"
     return [Diagnostic("ok", "cluster file", summary), *check(config, peer_id)]
 
 
 def check(config: ClusterConfig, peer_id: str | None = None) -> list[Diagnostic]:
-    """Run all checks for one peer or, by default, for all peers with loopback addresses."""
+    """Run all checks for one peer or, by default, for all peers whose address belongs to this host."""
     diagnostics = [_from_problem("warning", warning) for warning in config.warnings]
     diagnostics += [_check_python(), _check_pysyncobj(), _check_open_files(config)]
-    diagnostics += [_check_module(config, name) for name in config.modules]
+    diagnostics += _check_modules(config)
     diagnostics += _check_plugins(config)
     if peer_id is not None and peer_id not in {peer.id for peer in config.peers}:
         problems, _ = files.check_files(config, peer_id)
-        return [*diagnostics, *(_from_problem("problem", problem) for problem in problems)]
-    for peer in _local_peers(config, peer_id):
-        diagnostics += _check_files(config, peer)
-        diagnostics += _check_disk(config, peer)
+        skipped = Diagnostic("skipped", "files, disk and other peers", "the peer is unknown", "correct --peer")
+        return [*diagnostics, *(_from_problem("failed", problem) for problem in problems), skipped]
+    for peer in config.peers if peer_id is None else [config.peer(peer_id)]:
+        if peer_id is None and not reachability.is_local(peer.raft):
+            reason = f"{peer.raft.host} is not an address of this host"
+            fix = f"run this command with `--peer {peer.id}` on the host of that peer"
+            diagnostics.append(Diagnostic("skipped", f"files and disk of peer {peer.id}", reason, fix))
+        else:
+            diagnostics += _check_files(config, peer)
+            diagnostics += _check_disk(config, peer)
     diagnostics += _check_other_peers(config, peer_id)
     return diagnostics
-
-
-def _local_peers(config: ClusterConfig, peer_id: str | None) -> list[PeerConfig]:
-    if peer_id is not None:
-        return [config.peer(peer_id)]
-    return [peer for peer in config.peers if peer.raft.is_loopback]
 
 
 def _from_problem(level: Severity, problem: ConfigProblem) -> Diagnostic:
@@ -80,7 +84,7 @@ def _from_problem(level: Severity, problem: ConfigProblem) -> Diagnostic:
 def _check_python() -> Diagnostic:
     version = ".".join(str(part) for part in sys.version_info[:3])
     if sys.version_info < MIN_PYTHON:
-        return Diagnostic("problem", "Python", f"{version}, expected 3.11 or newer", "install a newer Python")
+        return Diagnostic("failed", "Python", f"{version}, expected 3.11 or newer", "install a newer Python")
     return Diagnostic("ok", "Python", version)
 
 
@@ -89,7 +93,7 @@ def _check_pysyncobj() -> Diagnostic:
         pysyncobj_adapter.audited_code()
     except pysyncobj_adapter.UnauditedEngineError as error:
         detail, _, fix = str(error).partition("; ")
-        return Diagnostic("problem", "pysyncobj", detail, fix)
+        return Diagnostic("failed", "pysyncobj", detail, fix)
     return Diagnostic("ok", "pysyncobj", "0.3.17, checksum matches the audited release")
 
 
@@ -104,24 +108,25 @@ def _check_open_files(config: ClusterConfig) -> Diagnostic:
     return Diagnostic("ok", "open-file limit", detail)
 
 
-def _check_module(config: ClusterConfig, name: str) -> Diagnostic:
-    """Check that a handler module's top-level package exists.
-
-    Submodules are not checked, because locating one imports its package and so runs user code.
-    """
-    directory = str(Path(config.source.file).parent)
-    package = name.partition(".")[0]
-    sys.path.insert(0, directory)
-    try:
-        found = importlib.util.find_spec(package) is not None
-    except (ImportError, ValueError):
-        found = False
-    finally:
-        sys.path.remove(directory)
-    if found:
-        return Diagnostic("ok", f"module {name}", f"found {package}")
-    fix = f"install it, or put it into {directory}"
-    return Diagnostic("problem", f"module {name}", f"cannot find module {package!r}", fix)
+def _check_modules(config: ClusterConfig) -> Iterator[Diagnostic]:
+    if not config.modules:
+        return
+    directory = Path(config.source.file).parent
+    errors, exit_code = probe_imports(config.modules, directory)
+    for position, name in enumerate(config.modules):
+        subject = f"module {name}"
+        if position > len(errors):
+            earlier = config.modules[len(errors)]
+            yield Diagnostic("skipped", subject, f"the import of {earlier} did not finish", f"fix {earlier} first")
+        elif position == len(errors):
+            outcome = "timed out" if exit_code is None else f"ended the process with exit code {exit_code}"
+            yield Diagnostic("failed", subject, f"the import {outcome}", "check the code that runs on import")
+        elif errors[position]:
+            yield Diagnostic(
+                "failed", subject, errors[position], f"fix the module, install it or put it in {directory}"
+            )
+        else:
+            yield Diagnostic("ok", subject, "imported")
 
 
 def _check_plugins(config: ClusterConfig) -> Iterator[Diagnostic]:
@@ -129,7 +134,8 @@ def _check_plugins(config: ClusterConfig) -> Iterator[Diagnostic]:
     try:
         found = {kind.group: plugins.load(kind) for kind in plugins.KINDS}
     except plugins.PluginError as error:
-        yield Diagnostic("problem", "plugins", str(error), "fix or uninstall the plugin, which prevents startup")
+        yield Diagnostic("failed", "plugins", str(error), "fix or uninstall the plugin, which prevents startup")
+        yield Diagnostic("skipped", "configured plugins", "a plugin cannot be loaded", "fix that plugin first")
         return
     for group, installed in found.items():
         if installed:
@@ -144,16 +150,20 @@ def _check_plugins(config: ClusterConfig) -> Iterator[Diagnostic]:
         try:
             resolve(config, found[kind.group])
         except ConfigError as error:
-            yield from (_from_problem("problem", problem) for problem in error.problems)
+            yield from (_from_problem("failed", problem) for problem in error.problems)
 
 
 def _check_files(config: ClusterConfig, peer: PeerConfig) -> Iterator[Diagnostic]:
     problems, warnings = files.check_files(config, peer.id)
-    yield from (_from_problem("problem", problem) for problem in problems)
+    yield from (_from_problem("failed", problem) for problem in problems)
     yield from (_from_problem("warning", warning) for warning in warnings)
     if not problems:
-        detail = "certificate, key, tokens and data directory" if config.tls else "data directory"
-        yield Diagnostic("ok", f"files of peer {peer.id}", f"{detail} can be used")
+        checked = {"data directory": True, "certificate and key": config.tls, "token file": config.tokens}
+        detail = ", ".join(name for name, configured in checked.items() if configured)
+        yield Diagnostic("ok", f"files of peer {peer.id}", f"usable: {detail}")
+        if is_superseded(peer.data, config.cluster, peer.id):
+            fix = "move the directory aside, so that the peer joins the new cluster; see docs/operations/recovery.md"
+            yield Diagnostic("failed", f"cluster of peer {peer.id}", "superseded by a recovery or a restore", fix)
     mode = peer.data.stat().st_mode & 0o777 if os.path.isdir(peer.data) else 0
     if mode & 0o022:
         fix = f"chmod 700 {peer.data}"
@@ -162,17 +172,25 @@ def _check_files(config: ClusterConfig, peer: PeerConfig) -> Iterator[Diagnostic
 
 def _check_disk(config: ClusterConfig, peer: PeerConfig) -> Iterator[Diagnostic]:
     directory = _nearest_existing(peer.data)
-    free = shutil.disk_usage(directory).free
+    yield _check_free_space(config, peer, directory)
+    yield _check_flush_latency(peer, directory)
+
+
+def _check_free_space(config: ClusterConfig, peer: PeerConfig, directory: Path) -> Diagnostic:
     minimum = config.limits.free_disk_bytes
     subject = f"free space for {peer.data}"
+    try:
+        free = shutil.disk_usage(directory).free
+    except OSError as failure:
+        return Diagnostic(
+            "skipped", subject, f"cannot examine {directory}: {failure.strerror}", "check its permissions"
+        )
     detail = f"{_format_size(free)} free; new tasks are rejected below {_format_size(minimum)}"
     if free < minimum:
-        yield Diagnostic("problem", subject, detail, "free up disk space, or lower `limits.free_disk_bytes`")
-    elif free < 10 * minimum:
-        yield Diagnostic("warning", subject, detail, "free up disk space")
-    else:
-        yield Diagnostic("ok", subject, detail)
-    yield _check_flush_latency(peer, directory)
+        return Diagnostic("failed", subject, detail, "free up disk space, or lower `limits.free_disk_bytes`")
+    if free < 10 * minimum:
+        return Diagnostic("warning", subject, detail, "free up disk space")
+    return Diagnostic("ok", subject, detail)
 
 
 def _check_flush_latency(peer: PeerConfig, directory: Path) -> Diagnostic:
@@ -181,7 +199,7 @@ def _check_flush_latency(peer: PeerConfig, directory: Path) -> Diagnostic:
         latency = measure_flush_latency(directory)
     except OSError as failure:
         return Diagnostic(
-            "problem",
+            "failed",
             subject,
             f"cannot write in {directory}: {failure.strerror}",
             "make the directory writable for this user",
@@ -196,41 +214,65 @@ def _check_flush_latency(peer: PeerConfig, directory: Path) -> Diagnostic:
 def _check_other_peers(config: ClusterConfig, peer_id: str | None) -> Iterator[Diagnostic]:
     others = [peer for peer in config.peers if peer.id != peer_id]
     credentials = reachability.load_credentials(config, peer_id)
-    probes = [(probe, peer) for peer in others for probe in (_check_raft_port, _check_http_port)]
-    if not probes:
-        return
-    with ThreadPoolExecutor(max_workers=8) as pool:
-        yield from pool.map(lambda job: job[0](config, job[1], credentials), probes)
+
+    def check_peer(peer: PeerConfig) -> list[Diagnostic]:
+        return [_check_raft_port(config, peer, credentials), *_check_http_port(config, peer, credentials)]
+
+    with ThreadPoolExecutor(max_workers=len(config.peers)) as pool:
+        for diagnostics in pool.map(check_peer, others):
+            yield from diagnostics
+
+
+def _from_probe_error(subject: str, error: reachability.ProbeError) -> Diagnostic:
+    level: Severity = "skipped" if isinstance(error, reachability.ProbeSkippedError) else "failed"
+    return Diagnostic(level, subject, str(error), error.fix)
 
 
 def _check_raft_port(config: ClusterConfig, peer: PeerConfig, credentials: reachability.ProbeCredentials) -> Diagnostic:
     subject = f"peer {peer.id}, Raft at {peer.raft}"
     try:
-        detail = reachability.probe_raft(config, peer, credentials)
-    except reachability.ProbeError as failure:
-        return Diagnostic("warning", subject, str(failure), failure.fix)
-    return Diagnostic("ok", subject, detail)
+        return Diagnostic("ok", subject, reachability.probe_raft(config, peer, credentials))
+    except reachability.ProbeError as error:
+        return _from_probe_error(subject, error)
 
 
-def _check_http_port(config: ClusterConfig, peer: PeerConfig, credentials: reachability.ProbeCredentials) -> Diagnostic:
-    subject = f"peer {peer.id}, HTTP at {peer.http}"
+def _check_http_port(
+    config: ClusterConfig, peer: PeerConfig, credentials: reachability.ProbeCredentials
+) -> tuple[Diagnostic, Diagnostic]:
+    """Check the peer's readiness and its clock."""
+    subject, clock_subject = f"peer {peer.id}, HTTP at {peer.http}", f"peer {peer.id}, clock"
+    no_clock = Diagnostic("skipped", clock_subject, "the peer did not respond", "fix the peer's HTTP check first")
     try:
-        clock = reachability.probe_clock(config, peer, credentials)
-    except reachability.ProbeError as failure:
-        return Diagnostic("warning", subject, str(failure), failure.fix)
+        response = reachability.probe_http(config, peer, credentials)
+    except reachability.ProbeError as error:
+        return _from_probe_error(subject, error), no_clock
+    clock = _check_clock(config, clock_subject, response.clock) if response.peer == peer.id else no_clock
+    return _check_readiness(peer, subject, response), clock
+
+
+def _check_readiness(peer: PeerConfig, subject: str, response: reachability.HttpProbe) -> Diagnostic:
+    if response.status in (401, 403, 429):
+        detail = f"the server refused to answer /readyz (status {response.status})"
+        return Diagnostic("skipped", subject, detail, "allow this host to request /readyz, or retry later")
+    if response.peer != peer.id:
+        server = f"peer {response.peer!r}" if response.peer else "not a Quorate peer"
+        return Diagnostic("failed", subject, f"the server at this address is {server}", "correct the `http` address")
+    if response.status == 200:
+        return Diagnostic("ok", subject, "ready")
+    reasons = "; ".join(response.failed_checks) or f"status {response.status}"
+    level: Severity = "failed" if response.is_superseded else "warning"
+    return Diagnostic(level, subject, f"not ready: {reasons}", "see that peer's log")
+
+
+def _check_clock(config: ClusterConfig, subject: str, clock: reachability.ClockOffset | None) -> Diagnostic:
     if clock is None:
-        return Diagnostic(
-            "warning",
-            subject,
-            "the peer's clock cannot be checked, because the response has no timestamp",
-            "check that the address belongs to a peer of this cluster",
-        )
+        return Diagnostic("skipped", subject, "the response has no Date header", "compare the clocks by other means")
     max_skew_ms = config.timeouts.max_skew_s * 1000
     min_skew_ms = max(0.0, abs(clock.ahead_ms) - clock.uncertainty_ms)
-    detail = f"reachable; clock offset {clock.ahead_ms:+.0f} ms (+/- {clock.uncertainty_ms:.0f} ms)"
+    detail = f"clock offset {clock.ahead_ms:+.0f} ms (+/- {clock.uncertainty_ms:.0f} ms)"
     if min_skew_ms > max_skew_ms:
         fix = "synchronize both clocks with NTP"
-        return Diagnostic("problem", subject, f"{detail}; expected at most {max_skew_ms:g} ms", fix)
+        return Diagnostic("failed", subject, f"{detail}; expected at most {max_skew_ms:g} ms", fix)
     if min_skew_ms > max_skew_ms / 2:
         return Diagnostic(
             "warning",
@@ -238,6 +280,9 @@ def _check_http_port(config: ClusterConfig, peer: PeerConfig, credentials: reach
             f"{detail}; a peer cannot be the leader if its clock is off by more than {max_skew_ms:g} ms",
             "synchronize both clocks with NTP",
         )
+    if abs(clock.ahead_ms) + clock.uncertainty_ms > max_skew_ms:
+        detail = f"{detail}; the measurement is too imprecise to confirm the limit of {max_skew_ms:g} ms"
+        return Diagnostic("skipped", subject, detail, "compare the clocks by other means")
     return Diagnostic("ok", subject, detail)
 
 

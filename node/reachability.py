@@ -1,11 +1,10 @@
-"""Probe another peer's reachability, identity and clock for `quorate doctor`.
+"""Probe another peer's reachability, identity and clock for `quorate doctor` and `quorate recover`.
 
 Invariant: each probe uses one connection with a timeout and a response size limit. With TLS, the remote side is
 untrusted until its certificate is verified.
 """
 
 import http.client
-import json
 import socket
 import ssl
 import time
@@ -22,11 +21,22 @@ TIMEOUT_S = 2.0
 
 
 class ProbeError(Exception):
-    """A probe failed. `fix` suggests what to do."""
+    """A probe found a fault. `fix` suggests what to do."""
 
     def __init__(self, message: str, fix: str) -> None:
         super().__init__(message)
         self.fix = fix
+
+
+class ProbeSkippedError(ProbeError):
+    """A probe could not examine the peer, which may or may not be healthy."""
+
+
+class UnreachableError(ProbeSkippedError):
+    """The peer did not accept a connection or did not respond in time."""
+
+    def __init__(self, message: str) -> None:
+        super().__init__(message, "start the peer, or check its address and firewall")
 
 
 class ProbeCredentials(msgspec.Struct, frozen=True):
@@ -41,6 +51,32 @@ class ClockOffset(msgspec.Struct, frozen=True):
     ahead_ms: float
     """The remote wall clock minus the local one."""
     uncertainty_ms: float
+
+
+class HttpProbe(msgspec.Struct, frozen=True):
+    """A response to `GET /readyz`, which needs no token."""
+
+    status: int
+    peer: str
+    """The ID with which the server identified itself, or "" if it is not a peer."""
+    failed_checks: tuple[str, ...]
+    clock: ClockOffset | None
+    """None if the response has no timestamp."""
+
+    @property
+    def is_superseded(self) -> bool:
+        return any(check.startswith("member") and "superseded" in check for check in self.failed_checks)
+
+
+def is_local(address: Address) -> bool:
+    """Return whether an address belongs to this host."""
+    try:
+        family, kind, _, _, resolved = socket.getaddrinfo(address.host, 0, type=socket.SOCK_STREAM)[0]
+        with socket.socket(family, kind) as probe:
+            probe.bind(resolved)
+    except OSError:
+        return address.is_loopback
+    return True
 
 
 def load_credentials(config: ClusterConfig, peer_id: str | None) -> ProbeCredentials:
@@ -62,15 +98,17 @@ def probe_raft(config: ClusterConfig, peer: PeerConfig, credentials: ProbeCreden
     """Connect to a peer's Raft port and describe the result. Raises ProbeError."""
     with _connect(peer.raft) as connection:
         if config.tls is None:
-            return "reachable"
+            return "accepts TCP connections"
         if credentials.raft is None:
-            raise ProbeError(
+            raise ProbeSkippedError(
                 f"the peer is reachable, but its certificate was not checked: {credentials.error}",
                 "run `quorate certs create FILE`",
             )
         try:
             with credentials.raft.wrap_socket(connection) as secured:
                 identity = verify_peer(secured, config.cluster)
+        except TimeoutError as failure:
+            raise UnreachableError(f"no TLS handshake within {TIMEOUT_S:g} s") from failure
         except (OSError, UntrustedCertificateError) as failure:
             raise ProbeError(
                 f"the TLS handshake failed: {failure}", "use certificates from the same CA on both peers"
@@ -81,35 +119,33 @@ def probe_raft(config: ClusterConfig, peer: PeerConfig, credentials: ProbeCreden
     return "reachable; certificate verified"
 
 
-def probe_clock(config: ClusterConfig, peer: PeerConfig, credentials: ProbeCredentials) -> ClockOffset | None:
-    """Estimate a peer's clock offset from `/v1/cluster` or the Date header. Return None if neither has a time.
-
-    Raises:
-        ProbeError: The peer is unreachable.
-    """
+def probe_http(config: ClusterConfig, peer: PeerConfig, credentials: ProbeCredentials) -> HttpProbe:
+    """Ask a peer whether it is ready, and estimate its clock offset from the response. Raises ProbeError."""
+    _connect(peer.http).close()
     if config.tls is not None and credentials.http is None:
-        raise ProbeError(
-            f"the peer's HTTP port was not checked: {credentials.error}", "run `quorate certs create FILE`"
+        raise ProbeSkippedError(
+            f"the peer is reachable, but no request was sent: {credentials.error}", "run `quorate certs create FILE`"
         )
     sent_at_ms = time.time() * 1000
     try:
-        response = send_request(peer.http, credentials.http, "GET", "/v1/cluster", timeout_s=TIMEOUT_S)
+        response = send_request(peer.http, credentials.http, "GET", "/readyz", timeout_s=TIMEOUT_S)
+    except TimeoutError as failure:
+        raise UnreachableError(f"no response within {TIMEOUT_S:g} s") from failure
     except (OSError, http.client.HTTPException, UntrustedCertificateError) as failure:
         raise ProbeError(
-            f"the HTTP request failed: {failure}", "start the peer, or check its address and firewall"
+            f"the HTTP request failed: {failure}", "check the peer's `http` address and the TLS settings of both peers"
         ) from failure
     half_rtt_ms = (time.time() * 1000 - sent_at_ms) / 2
-    return _parse_offset(response, sent_at_ms + half_rtt_ms, half_rtt_ms)
+    lines = response.body.decode(errors="replace").splitlines()
+    return HttpProbe(
+        response.status,
+        response.headers.get("Quorate-Peer", ""),
+        tuple(line.removeprefix("[-]") for line in lines if line.startswith("[-]")),
+        _parse_offset(response, sent_at_ms + half_rtt_ms, half_rtt_ms),
+    )
 
 
 def _parse_offset(response: HttpReply, local_ms: float, half_rtt_ms: float) -> ClockOffset | None:
-    try:
-        status = json.loads(response.body)
-        remote_ms = float(status["wall_ms"])
-    except (ValueError, TypeError, KeyError):
-        pass
-    else:
-        return ClockOffset(remote_ms - local_ms, half_rtt_ms)
     try:
         remote = parsedate_to_datetime(response.headers["Date"] or "")
     except (ValueError, TypeError):
@@ -122,5 +158,4 @@ def _connect(address: Address) -> socket.socket:
     try:
         return socket.create_connection((address.host, address.port), timeout=TIMEOUT_S)
     except OSError as failure:
-        message = f"cannot connect: {failure.strerror or failure}"
-        raise ProbeError(message, "start the peer, or check its address and firewall") from failure
+        raise UnreachableError(f"cannot connect: {failure.strerror or failure}") from failure

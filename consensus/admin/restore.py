@@ -41,13 +41,24 @@ def _voter_disks(members: dict[PeerId, RaftMember]) -> dict[PeerId, str]:
     return {peer: member.disk if member.role == "voter" else "" for peer, member in members.items()}
 
 
-def last_entry(disk: Disk, identity: DiskIdentity) -> tuple[int, int]:
-    """Return the (term, index) of the last log entry on disk.
+def last_entry(disk: Disk, identity: DiskIdentity) -> tuple[int, int, tuple[PeerId, ...]]:
+    """Return the term and index of the last log entry on disk, and the voters at that point.
 
-    After the quorum is lost, the surviving peer with the highest value has the most complete log.
+    After the quorum is lost, the surviving peer with the highest (term, index) has the most complete log.
     """
-    log = read_data_dir(disk, identity, fresh=False).log
-    return (log.entries[-1][2], log.entries[-1][1]) if log.entries else (log.base_term, log.base_index)
+    state = RaftState()
+    log, _ = _open_log(disk, identity, state)
+    return log.last_term, state.last_index, tuple(log.config.voters)
+
+
+def _open_log(disk: Disk, identity: DiskIdentity, state: RaftState) -> tuple[RaftLog, WriteAheadLog]:
+    contents = read_data_dir(disk, identity, fresh=False)
+    recovered = contents.log
+    wal = WriteAheadLog(identity.cluster, identity.disk, SEGMENT_BYTES, recovered.tail)
+    if contents.reset and contents.snapshot is not None:
+        wal.reset(contents.snapshot.index, contents.snapshot.term)
+    base = recovered.base_index, recovered.base_term
+    return RaftLog(wal, state, RaftCounters(), base, recovered.entries, contents.config), wal
 
 
 def force_new_cluster(disk: Disk, identity: DiskIdentity, nonce: str, wall_ms: int) -> Iterator[list[DiskOp]]:
@@ -56,16 +67,9 @@ def force_new_cluster(disk: Disk, identity: DiskIdentity, nonce: str, wall_ms: i
     Each batch must be durable before the next one starts. `nonce` is 128 random bits in hex, and `wall_ms` is
     the current Unix time.
     """
-    contents = read_data_dir(disk, identity, fresh=False)
-    me, recovered = identity.peer, contents.log
-    wal = WriteAheadLog(identity.cluster, identity.disk, SEGMENT_BYTES, recovered.tail)
-    if contents.reset and contents.snapshot is not None:
-        wal.reset(contents.snapshot.index, contents.snapshot.term)
     state = RaftState()
-    log = RaftLog(
-        wal, state, RaftCounters(), (recovered.base_index, recovered.base_term), recovered.entries, contents.config
-    )
-    known = log.config.members
+    log, wal = _open_log(disk, identity, state)
+    me, known = identity.peer, log.config.members
     members = _single_voter_members(me, identity.disk, known, known)
     bootstrap_id = f"{RECOVERED}-{nonce}"
     disks, lineage = _voter_disks(members), identity.lineage.descendant(wall_ms, me, identity.disk)

@@ -36,6 +36,8 @@ class LastLogEntry(msgspec.Struct, frozen=True):
 
     term: int
     index: int
+    voters: tuple[str, ...]
+    """The voters at that position."""
 
 
 def read_last_entry(config: ClusterConfig, peer_id: str) -> LastLogEntry:

@@ -35,3 +35,9 @@ def check_ownership(directory: Path, cluster: str, peer_id: str) -> str:
     except (OSError, msgspec.DecodeError) as error:
         return f"cannot read the identity file ({error}); restore the data directory, or empty it and restart the peer"
     return ""
+
+
+def is_superseded(directory: Path, cluster: str, peer_id: str) -> bool:
+    """Return whether the peer has recorded that its cluster was replaced. The directory must pass `check_ownership`."""
+    identity = read_identity(cast(Disk, ReadOnlyDirectory(directory)), cluster, peer_id) if directory.is_dir() else None
+    return identity is not None and identity.lineage.superseded_by is not None

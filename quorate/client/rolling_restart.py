@@ -110,6 +110,8 @@ def _check_health(cluster: RestartableCluster) -> str:
         if not member.http:
             return f"{member.id} is offline"
         view = cluster.view_of(member.http)
+        if view.peer != member.id:
+            return f"{member.id} cannot be checked, because peer {view.peer} answers at {member.http}"
         if not view.ready:
             return f"{member.id} is not ready"
         views.append(view)

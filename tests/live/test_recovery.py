@@ -61,6 +61,7 @@ def _restore(cluster: LiveCluster, backup: Path) -> None:
 
 
 def test_old_peers_stop_serving_after_recovery_and_can_rejoin_with_their_outbox(cluster: LiveCluster) -> None:
+    assert main(["doctor", str(cluster.file)]) == 0
     old = _tokens(cluster, "a")
     cluster.kill("a", "c")
     eventually(lambda: not cluster.is_ready("b"), 30.0, "b loses its quorum")
@@ -77,6 +78,7 @@ def test_old_peers_stop_serving_after_recovery_and_can_rejoin_with_their_outbox(
     assert max(old) + 2**40 < min(new) <= max(new) < 2**53
 
     cluster.kill("a", "b", "c")
+    assert main(["doctor", str(cluster.file), "--peer", "b"]) == 1
     with quorate.Peer(cluster.file, "b"):
         _assert_rejects_data_requests(cluster, "b")
 

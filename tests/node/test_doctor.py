@@ -1,16 +1,14 @@
 """The diagnostics of `quorate doctor`."""
 
-import json
 import resource
 import shutil
 import socket
 import ssl
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from email.utils import formatdate
-from functools import partial
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from importlib.metadata import EntryPoint
 from pathlib import Path
@@ -19,7 +17,7 @@ import pytest
 from msgspec import structs
 
 from quorate.consensus.raft.core import pysyncobj_adapter
-from quorate.node import doctor
+from quorate.node import doctor, reachability
 from quorate.node.config import Address, ClusterConfig
 from quorate.node.config.failures import FailuresConfig, RecoveryConfig
 from quorate.node.config.model import PlacementConfig
@@ -52,38 +50,28 @@ def with_address(config: ClusterConfig, number: int, **addresses: Address) -> Cl
     return structs.replace(config, peers=tuple(peers))
 
 
-class StubPeerHandler(BaseHTTPRequestHandler):
-    """An HTTP handler that responds with a configurable body and Date header."""
-
-    @staticmethod
-    def date() -> str:
-        return ""
-
-    @staticmethod
-    def body() -> bytes:
-        return b""
-
-    def do_GET(self) -> None:
-        body, date = self.body(), self.date()
-        self.send_response_only(200)
-        if date:
-            self.send_header("Date", date)
-        self.send_header("Content-Length", str(len(body)))
-        self.end_headers()
-        self.wfile.write(body)
-
-    def log_message(self, *_: object) -> None:
-        """Suppress request logging."""
-
-
 @contextmanager
 def stub_http_server(
-    body: bytes | Callable[[], bytes], date: Callable[[], str] = str, context: ssl.SSLContext | None = None
+    status: int = 200,
+    peer: str = "b",
+    body: bytes = b"ok",
+    ahead_s: float | None = 0,
+    context: ssl.SSLContext | None = None,
 ) -> Iterator[Address]:
-    """Serve HTTP. `body` and `date` are evaluated per request so that their timestamps are current."""
-    get_body = body if callable(body) else lambda: body
-    attributes = {"body": staticmethod(get_body), "date": staticmethod(date)}
-    server = ThreadingHTTPServer(("127.0.0.1", 0), type("ConfiguredHandler", (StubPeerHandler,), attributes))
+    """Answer every request like the given peer. With `ahead_s=None`, the response has no Date header."""
+
+    class Handler(BaseHTTPRequestHandler):
+        def do_GET(self) -> None:
+            self.send_response_only(status)
+            if ahead_s is not None:
+                self.send_header("Date", formatdate(time.time() + ahead_s, usegmt=True))
+            if peer:
+                self.send_header("Quorate-Peer", peer)
+            self.send_header("Content-Length", str(len(body)))
+            self.end_headers()
+            self.wfile.write(body)
+
+    server = ThreadingHTTPServer(("127.0.0.1", 0), Handler)
     if context is not None:
         server.socket = context.wrap_socket(server.socket, server_side=True)
     thread = threading.Thread(target=server.serve_forever, kwargs={"poll_interval": 0.01})
@@ -100,7 +88,7 @@ def test_example_config_has_no_problems(tmp_path: Path) -> None:
     path = tmp_path / "cluster.yaml"
     path.write_text(EXAMPLE.read_text())
     findings = doctor.diagnose(path)
-    assert [finding for finding in findings if finding.level == "problem"] == []
+    assert [finding for finding in findings if finding.level == "failed"] == []
     for subject in ("cluster file", "Python", "pysyncobj", "open-file limit", "files of peer b", "flush latency of"):
         assert any(finding.subject.startswith(subject) for finding in findings), subject
     assert sorted(item.name for item in tmp_path.iterdir()) == ["cluster.yaml"], (
@@ -112,7 +100,7 @@ def test_plugins_are_listed_and_validated(tmp_path: Path, monkeypatch: pytest.Mo
     points = {plugins.STRATEGIES.group: [EntryPoint("mine", f"{__name__}:found", plugins.STRATEGIES.group)]}
     monkeypatch.setattr(plugins, "entry_points", lambda group: points.get(group, []))
     diagnostic = found(doctor.check(plaintext_config(tmp_path)), "plugins")
-    assert (diagnostic.level, "cannot be called with 3 arguments" in diagnostic.detail) == ("problem", True)
+    assert (diagnostic.level, "cannot be called with 3 arguments" in diagnostic.detail) == ("failed", True)
     points[plugins.STRATEGIES.group] = [EntryPoint("mine", "quorate.scheduling.placement.strategies:load", "")]
     assert found(doctor.check(plaintext_config(tmp_path)), "plugins quorate.strategies").detail == "mine"
 
@@ -131,14 +119,14 @@ def test_doctor_reports_configured_plugin_that_is_not_installed(
 ) -> None:
     findings = doctor.check(structs.replace(plaintext_config(tmp_path), **named))
     (finding,) = [finding for finding in findings if key in finding.subject]
-    assert (finding.level, "'nowhere'" in finding.detail) == ("problem", True)
+    assert (finding.level, "'nowhere'" in finding.detail) == ("failed", True)
 
 
 def test_config_errors_become_diagnostics(tmp_path: Path) -> None:
     path = tmp_path / "cluster.yaml"
     path.write_text("cluster: shop\npeeers: []\n")
     findings = doctor.diagnose(path)
-    assert [finding.level for finding in findings] == ["problem", "problem"]
+    assert [finding.level for finding in findings] == ["failed", "failed", "skipped"]
     assert findings[1].subject == f"{path}:2 peeers"
     assert "did you mean `peers`?" in findings[1].fix
 
@@ -156,7 +144,7 @@ def test_doctor_reports_unknown_peer_id(tmp_path: Path) -> None:
 
 def test_doctor_reports_missing_certificates(tmp_path: Path) -> None:
     findings = doctor.check(cluster(tmp_path), "a")
-    problems = [finding for finding in findings if finding.level == "problem"]
+    problems = [finding for finding in findings if finding.level == "failed"]
     assert [finding.subject for finding in problems] == [
         "configuration tls.ca",
         "configuration tls.cert",
@@ -164,20 +152,38 @@ def test_doctor_reports_missing_certificates(tmp_path: Path) -> None:
     ]
 
 
-def test_doctor_reports_missing_handler_module(tmp_path: Path) -> None:
-    (tmp_path / "shop_handlers.py").write_text("raise SystemExit('the doctor runs no user code')\n")
-    config = structs.replace(plaintext_config(tmp_path), modules=("no_such_module.x", "shop_handlers"))
+def test_handler_modules_are_imported_in_another_process(tmp_path: Path) -> None:
+    handler = "import quorate\n@quorate.task('shop.charge')\ndef charge() -> None: ...\n"
+    sources = {"good": handler, "broken": "import no_such_library", "fatal": "import os; os._exit(3)", "last": handler}
+    for name, source in sources.items():
+        (tmp_path / f"shop_{name}.py").write_text(source)
+    modules = ("json.no_such_submodule", *(f"shop_{name}" for name in sources))
+    config = structs.replace(plaintext_config(tmp_path), modules=modules)
     config = structs.replace(config, source=structs.replace(config.source, file=str(tmp_path / "cluster.yaml")))
     findings = doctor.check(config, "a")
-    assert found(findings, "module no_such_module.x").level == "problem"
-    assert found(findings, "module shop_handlers").level == "ok"
+    levels = [found(findings, f"module {name}").level for name in modules]
+    assert levels == ["failed", "ok", "failed", "failed", "skipped"]
+    assert "no_such_library" in found(findings, "module shop_broken").detail
+
+
+def test_files_of_peer_on_another_host_are_skipped(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(reachability, "TIMEOUT_S", 0.05)
+    findings = doctor.check(with_address(plaintext_config(tmp_path), 1, raft=Address("192.0.2.1", 1)))
+    assert found(findings, "files of peer a").level == "ok"
+    assert "--peer b" in found(findings, "files and disk of peer b").fix
+    assert found(findings, "files and disk of peer b").level == "skipped"
+
+
+def test_peer_on_this_host_is_detected_without_a_loopback_name(tmp_path: Path) -> None:
+    findings = doctor.check(with_address(cluster(tmp_path), 0, raft=Address("127.1", 1)))
+    assert any("a.key" in finding.detail for finding in findings if finding.level == "failed")
 
 
 def test_doctor_reports_modified_pysyncobj_library(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pysyncobj_adapter, "AUDITED_SHA256", "0" * 64)
     pysyncobj_adapter.audited_code.cache_clear()
     finding = found(doctor.check(plaintext_config(tmp_path), "a"), "pysyncobj")
-    assert finding.level == "problem"
+    assert finding.level == "failed"
     assert "reinstall pysyncobj==0.3.17" in finding.fix
 
 
@@ -189,7 +195,7 @@ def test_low_open_file_limit_is_a_warning(tmp_path: Path, monkeypatch: pytest.Mo
     assert f"ulimit -n {needed} (up to 4,096 allowed here)" in finding.fix
 
 
-@pytest.mark.parametrize(("free", "level"), [(1 << 40, "ok"), (100 << 20, "warning"), (1 << 20, "problem")])
+@pytest.mark.parametrize(("free", "level"), [(1 << 40, "ok"), (100 << 20, "warning"), (1 << 20, "failed")])
 def test_low_disk_space_is_reported(tmp_path: Path, free: int, level: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(shutil, "disk_usage", lambda _: shutil._ntuple_diskusage(1 << 41, 0, free))
     assert found(doctor.check(plaintext_config(tmp_path), "a"), "free space").level == level
@@ -219,40 +225,57 @@ def test_world_writable_data_directory_is_a_warning(tmp_path: Path) -> None:
     assert finding.fix == f"chmod 700 {directory}"
 
 
-def test_unreachable_peer_is_a_warning(tmp_path: Path) -> None:
+def test_checks_of_unreachable_peers_are_skipped(tmp_path: Path) -> None:
     findings = doctor.check(plaintext_config(tmp_path), "a")
-    assert {item.subject[:12] for item in findings if item.subject.startswith("peer ")} == {
-        "peer b, Raft",
-        "peer b, HTTP",
-        "peer c, Raft",
-        "peer c, HTTP",
-    }
-    assert found(findings, "peer b, Raft").level == found(findings, "peer b, HTTP").level == "warning"
+    assert [item.level for item in findings if item.subject.startswith("peer ")] == ["skipped"] * 6
     assert "Connection refused" in found(findings, "peer b, Raft").detail
 
 
-@pytest.mark.parametrize(("ahead_s", "level"), [(0, "ok"), (1.5, "warning"), (-1.5, "warning"), (60, "problem")])
-def test_clock_skew_is_reported(tmp_path: Path, ahead_s: float, level: str) -> None:
-    with stub_http_server(lambda: json.dumps({"wall_ms": (time.time() + ahead_s) * 1000}).encode()) as address:
+def test_checks_of_reachable_peer_are_skipped_without_a_certificate(tmp_path: Path) -> None:
+    with stub_http_server() as address:
+        findings = doctor.check(with_address(cluster(tmp_path), 1, raft=address, http=address), "a")
+    assert [item.level for item in findings if item.subject.startswith("peer b")] == ["skipped"] * 3
+
+
+@pytest.mark.parametrize(
+    ("status", "peer", "body", "level"),
+    [
+        (200, "b", b"ok", "ok"),
+        (401, "b", b"", "skipped"),
+        (403, "", b"", "skipped"),
+        (200, "", b"a web server", "failed"),
+        (200, "c", b"ok", "failed"),
+        (500, "b", b"\xff", "warning"),
+        (503, "b", b"[-]quorum failed: leader unknown", "warning"),
+        (503, "b", b"[-]member failed: this cluster was superseded", "failed"),
+    ],
+)
+def test_http_check_passes_only_if_the_expected_peer_is_ready(
+    tmp_path: Path, status: int, peer: str, body: bytes, level: str
+) -> None:
+    with stub_http_server(status, peer, body) as address:
         findings = doctor.check(with_address(plaintext_config(tmp_path), 1, http=address), "a")
-    finding = found(findings, "peer b, HTTP")
-    assert finding.level == level
-    assert "clock offset" in finding.detail
+    assert found(findings, "peer b, HTTP").level == level
+    assert peer == "b" or found(findings, "peer b, clock").level == "skipped"
 
 
-@pytest.mark.parametrize("body", [b"", b"{}", b"[]", b'{"wall_ms": "x"}', b'{"wall_ms": null}', b"\xff" * 100])
-def test_clock_probe_falls_back_to_date_header(tmp_path: Path, body: bytes) -> None:
-    for ahead_s, level in ((0, "ok"), (3600, "problem")):
-        date = partial(_date_in, ahead_s)
-        with stub_http_server(body, date) as address:
-            findings = doctor.check(with_address(plaintext_config(tmp_path), 1, http=address), "a")
-        assert found(findings, "peer b, HTTP").level == level
-
-
-def test_clock_check_warns_if_peer_response_has_no_timestamp(tmp_path: Path) -> None:
-    with stub_http_server(b"{}", lambda: "not a date") as address:
-        findings = doctor.check(with_address(plaintext_config(tmp_path), 1, http=address), "a")
-    assert found(findings, "peer b, HTTP").level == "warning"
+@pytest.mark.parametrize(
+    ("ahead_s", "max_skew_s", "level"),
+    [
+        (0, 60, "ok"),
+        (45, 60, "warning"),
+        (-45, 60, "warning"),
+        (99, 60, "failed"),
+        (None, 60, "skipped"),
+        (0, 0.4, "skipped"),
+    ],
+)
+def test_clock_skew_is_reported(tmp_path: Path, ahead_s: float | None, max_skew_s: float, level: str) -> None:
+    config = plaintext_config(tmp_path)
+    config = structs.replace(config, timeouts=structs.replace(config.timeouts, max_skew_s=max_skew_s))
+    with stub_http_server(ahead_s=ahead_s) as address:
+        findings = doctor.check(with_address(config, 1, http=address), "a")
+    assert found(findings, "peer b, clock").level == level
 
 
 @contextmanager
@@ -277,19 +300,11 @@ def raft_port(context: ssl.SSLContext) -> Iterator[Address]:
         thread.join()
 
 
-def _date_in(ahead_s: float) -> str:
-    return formatdate(time.time() + ahead_s, usegmt=True)
-
-
-def _wall_ms_now() -> bytes:
-    return json.dumps({"wall_ms": time.time() * 1000}).encode()
-
-
 def test_tls_probe_accepts_expected_peer(tmp_path: Path) -> None:
     config = cluster(tmp_path)
     certs.create(config, tmp_path)
     tls = ReloadableTls(config, "b")
-    with raft_port(tls.raft_server) as raft, stub_http_server(_wall_ms_now, context=tls.http_server) as http:
+    with raft_port(tls.raft_server) as raft, stub_http_server(context=tls.http_server) as http:
         findings = doctor.check(with_address(config, 1, raft=raft, http=http), "a")
     assert found(findings, "peer b, Raft").detail == "reachable; certificate verified"
     assert found(findings, "peer b, HTTP").level == "ok"

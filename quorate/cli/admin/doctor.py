@@ -1,5 +1,6 @@
 """The `quorate doctor` command."""
 
+from collections import Counter
 from pathlib import Path
 
 import click
@@ -9,7 +10,7 @@ from quorate.cli.common.help import examples
 from quorate.cli.common.options import EXISTING_FILE, OUTPUT, resolve_output
 from quorate.cli.common.output import JSON, Output
 
-COLORS = {"ok": "green", "warning": "yellow", "problem": "red"}
+COLORS = {"ok": "green", "warning": "yellow", "failed": "red", "skipped": "cyan"}
 
 
 @click.command(epilog=examples("doctor cluster.yaml --peer a"))
@@ -18,17 +19,20 @@ COLORS = {"ok": "green", "warning": "yellow", "problem": "red"}
     "--peer",
     "peer_id",
     metavar="ID",
-    help="ID of the peer that will run on this host (default: all peers with loopback addresses).",
+    help="ID of the peer that will run on this host (default: all peers whose address belongs to this host).",
 )
 @OUTPUT
 def doctor(file: Path, peer_id: str | None, output: str | None) -> None:
-    """Check a cluster file and this host for problems.
+    """Check a cluster file, this host and the connections to the other peers.
 
-    FILE defaults to cluster.yaml. Exits with code 1 if a problem must be fixed.
+    FILE defaults to cluster.yaml. Each check is ok, warning, failed or skipped. The exit code is 1 if a check failed, 6
+    if none failed but some were skipped, and otherwise 0. The handler modules are imported in a separate process.
     """
     from quorate.node.doctor import diagnose
 
     findings = diagnose(file, peer_id)
+    counts: Counter[str] = Counter(finding.level for finding in findings)
+    summary = ", ".join(f"{counts[level]} {level}" for level in COLORS)
     if resolve_output(output).is_json:
         Output(JSON).document(findings)
     else:
@@ -37,11 +41,16 @@ def doctor(file: Path, peer_id: str | None, output: str | None) -> None:
             click.echo(f"{level} {finding.subject}: {finding.detail}")
             if finding.fix:
                 click.echo(f"{'':<8} {finding.fix}")
-    problems = sum(finding.level == "problem" for finding in findings)
-    if problems:
-        noun = "problem" if problems == 1 else "problems"
+        click.echo(f"Summary: {summary}.")
+    if counts["failed"]:
         raise CommandError(
-            f"{problems} {noun} in {file}.",
-            "Fix the items marked `problem`, then run this command again.",
+            f"{counts['failed']} of {len(findings)} checks failed for {file} ({summary}).",
+            "Fix the items marked `failed`, then run this command again.",
             ExitCode.REJECTED,
+        )
+    if counts["skipped"]:
+        raise CommandError(
+            f"{counts['skipped']} of {len(findings)} checks could not be run for {file} ({summary}).",
+            "No check failed. The items marked `skipped` explain how to run the remaining ones.",
+            ExitCode.UNKNOWN,
         )

@@ -9,16 +9,12 @@ from typing import TYPE_CHECKING
 
 import click
 
-from quorate.cli.common.connection import client_arguments_from_file
 from quorate.cli.common.errors import CommandError, ExitCode
 from quorate.cli.common.help import examples
 from quorate.cli.common.options import EXISTING_FILE
 
 if TYPE_CHECKING:
     from quorate.node.config import ClusterConfig
-
-PROBE_TIMEOUT_S = 3.0
-"""Seconds to wait for each of the other peers to respond."""
 
 
 @click.command(epilog=examples("recover cluster.yaml a --yes"))
@@ -37,9 +33,11 @@ def recover(file: Path, peer_id: str, yes: bool) -> None:
     from quorate.node.config import load
 
     config = load(file, peer_id)
-    _require_quorum_loss(file, config, peer_id)
+    _require_quorum_loss(config, peer_id)
     with translate_storage_errors():
         survivor = read_last_entry(config, peer_id)
+        for voter in sorted(set(survivor.voters) - {peer.id for peer in config.peers}):
+            click.echo(f"{voter} was not checked, because this voter is not in {file}. Make sure that it is stopped.")
         click.echo(f"{peer_id} holds the log up to entry {survivor.index} of term {survivor.term}.")
         click.echo("Writes acknowledged after that entry will be lost. If several peers survived, recover the one")
         click.echo("with the highest term, or with the highest entry if their terms are equal.")
@@ -50,23 +48,24 @@ def recover(file: Path, peer_id: str, yes: bool) -> None:
     click.echo(f"Recovered. Start {peer_id}, then start the other peers with empty data directories.")
 
 
-def _require_quorum_loss(file: Path, config: ClusterConfig, peer_id: str) -> None:
-    from quorate.client.sync import Client
-    from quorate.errors import InvalidResponseError, QuorateError, RequestRejectedError
+def _require_quorum_loss(config: ClusterConfig, peer_id: str) -> None:
+    from quorate.node import reachability
 
     reachable = []
-    access = client_arguments_from_file(file)
+    credentials = reachability.load_credentials(config, peer_id)
     for peer in config.peers:
         if peer.id == peer_id:
             continue
-        arguments = {**access, "endpoints": f"{config.http_scheme}://{peer.http}"}
         try:
-            with Client(**arguments, timeout=PROBE_TIMEOUT_S, connect_timeout=PROBE_TIMEOUT_S) as client:
-                client.cluster()
-        except (InvalidResponseError, RequestRejectedError):
-            pass  # The peer is alive, although it runs another version or rejects these credentials.
-        except QuorateError:
+            if reachability.probe_http(config, peer, credentials).is_superseded:
+                click.echo(f"{peer.id} is running, but its cluster was superseded.")
+                continue
+        except reachability.UnreachableError as error:
+            click.echo(f"{peer.id} is unreachable from this host ({error}). Make sure that it is stopped.")
             continue
+        except reachability.ProbeError as error:
+            # A certificate problem is no evidence that the peer is lost.
+            click.echo(f"{peer.id} counts as running, because it accepts connections ({error}).")
         reachable.append(peer.id)
     if len(reachable) + 1 > len(config.peers) // 2:
         survivors = f"{', '.join(reachable)} and {peer_id}"

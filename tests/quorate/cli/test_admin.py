@@ -1,10 +1,12 @@
 """Tests for `quorate certs`, `quorate tokens` and `quorate doctor`."""
 
+import json
 from pathlib import Path
 
 import pytest
 
 from quorate.cli import main
+from tests.live.processes import LiveCluster
 from tests.quorate.cli.test_up import write_cluster
 
 
@@ -53,4 +55,15 @@ def test_doctor_reports_missing_module(tmp_path: Path, capsys: pytest.CaptureFix
     assert main(["doctor", str(file)]) == 1
     out, error = capsys.readouterr()
     assert "no.such.module" in out
-    assert "1 problem in" in error
+    assert "1 failed" in error
+
+
+def test_doctor_does_not_report_success_while_checks_are_skipped(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    file = LiveCluster(tmp_path).file
+    assert main(["doctor", str(file), "--peer", "a"]) == 6
+    assert "0 failed, 6 skipped" in capsys.readouterr().out
+    assert main(["doctor", str(file), "--peer", "a", "-o", "json"]) == 6
+    assert sum(finding["level"] == "skipped" for finding in json.loads(capsys.readouterr().out)) == 6
+    assert main(["doctor", str(LiveCluster(tmp_path, "a").file), "--peer", "a"]) == 0
