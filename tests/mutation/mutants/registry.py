@@ -270,7 +270,7 @@ _ALL = (
     Mutant(recovery.renew_sessions_of_old_cluster, "", ("client_session_outlives_recovery",)),
     Mutant(recovery.forget_supersession_on_restart, "", ("old_majority_meets_recovered_peer",)),
     Mutant(recovery.keep_supersession_secret, "", ("old_majority_meets_recovered_peer",)),
-    Mutant(recovery.keep_lease_when_superseded, "", ("old_majority_meets_recovered_peer",)),
+    Mutant(recovery.keep_lease_when_superseded, "", ("attempt_runs_when_cluster_is_superseded",)),
     Mutant(recovery.enter_island_when_superseded, "", ("old_majority_meets_recovered_peer",)),
     Mutant(recovery.believe_recovery_by_removed_peer, "", ("removed_peer_recovers_its_data",)),
     Mutant(admin.acknowledge_transfer_early, "", ("manual_leadership_transfer",)),

@@ -2,6 +2,8 @@
 
 from io import BytesIO
 
+from msgspec.structs import replace
+
 from quorate.consensus.admin.backup import BackupStream, verify_backup
 from quorate.consensus.admin.restore import force_new_cluster, restore_from_backup
 from quorate.consensus.protocol.commands import Command, Done, OpenClientSession, RenewClientSessions
@@ -10,6 +12,7 @@ from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.raft.core.identity import DiskIdentity, read_identity
 from quorate.consensus.storage.backup_format import BackupState, read
 from quorate.netsim.checkers.raft.recoveries import FencesAcrossRecoveries, SupersededPeersIdle
+from quorate.scheduling.model.options import IslandOptions, TaskOptions
 from tests.mutation.scenarios.harness import SETUP, ReplyRecorder, ScenarioCluster, require
 
 OLD_CLUSTER_CHECK = "old_cluster_isolation"
@@ -169,6 +172,25 @@ def old_majority_meets_recovered_peer() -> None:
     cluster.world.start("c")
     _require_superseded(cluster, "c")
     cluster.run(30.0)  # Long enough to enter island mode.
+
+
+def attempt_runs_when_cluster_is_superseded() -> None:
+    """An attempt that may continue during a partition must still lose its lease and stop."""
+    cluster = DivergingCluster(144)
+    cluster.isolate("a")
+    _start_new_cluster(cluster, "a")
+    workers = [cluster.workers(peer) for peer in "bc"]
+    for each in workers:
+        each.run_s = (200.0, 200.0)
+    options = TaskOptions(island=IslandOptions(on_partition="continue"))
+    cluster.submit("b", [replace(cluster.new_task("b"), options=options)])
+    cluster.run_until(lambda: any(each.running for each in workers), 15.0, "the attempt starts")
+    losses = [each.lease_losses for each in workers]
+    cluster.world.unblock_links([("a", "b"), ("a", "c")])
+    _require_superseded(cluster, "b", "c")
+    for each, before in zip(workers, losses, strict=True):
+        require(each.lease_losses > before, SUPERSEDED_CHECK, "the handlers were not notified that the lease is lost")
+        require(not each.running, SUPERSEDED_CHECK, "an attempt is still running")
 
 
 def repeated_recoveries_and_restores() -> None:

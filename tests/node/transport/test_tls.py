@@ -4,7 +4,9 @@ import asyncio
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
+from quorate.consensus.protocol.lineage import ClusterRecovery, Lineage
 from quorate.netsim.live.network.ports import free_ports
 from quorate.node.config import ClusterConfig
 from quorate.node.security.tls import ReloadableTls
@@ -65,3 +67,16 @@ async def test_plaintext_and_idle_connections_do_not_block_peers(tmp_path: Path,
             )
         for _, writer in [(reader, plain), *silent]:
             writer.close()
+
+
+@pytest.mark.parametrize(("certificate", "is_believed"), [("b", True), ("c", False)])
+async def test_lineage_in_rejection_counts_only_with_certificate_of_dialled_peer(
+    tmp_path: Path, ports: dict[str, int], certificate: str, is_believed: bool
+) -> None:
+    config, lineage = with_certificates(tmp_path), Lineage("root", (ClusterRecovery(1, "b", ""),))
+    a = TransportHarness("a", ports, peer_tls(config, "a"))
+    b = TransportHarness("b", ports, peer_tls(config, certificate))
+    b.hello, b.reject_with = replace(b.hello, lineage=lineage), "another cluster"
+    async with running(a, b):
+        await wait_until(lambda: "another cluster" in a.transport.rejection_reason)
+        assert a.lineages == ({"b": lineage} if is_believed else {})

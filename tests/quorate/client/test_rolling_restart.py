@@ -76,6 +76,14 @@ def test_restart_does_not_begin_while_a_peer_is_offline() -> None:
     assert (raised.value.drained, site.done) == ("", [])
 
 
+def test_restart_does_not_begin_if_another_peer_answers_for_a_member() -> None:
+    site = FakeRestartCluster()
+    site.members["c"]["http"] = site.members["b"]["http"]
+    with pytest.raises(RollingRestartError, match="c cannot be checked"):
+        list(rolling_restart(site, ["a"], site.restart, SHORT))
+    assert site.done == []
+
+
 def test_only_named_peers_restart_and_unknown_names_are_rejected() -> None:
     site = FakeRestartCluster()
     list(rolling_restart(site, ["c"], site.restart, SHORT))
