@@ -221,7 +221,7 @@ class HttpServer:
         connection = cast(HttpConnection, raw.protocol)
         self._authenticator.check_origin(raw.headers)
         caller = _UNAUTHENTICATED
-        if self.revocation_sync.is_pending and not route.endpoint.public:
+        if self.revocation_sync.is_pending and not route.endpoint.public and not self._service.peer.superseded:
             self._authenticator.authenticate(raw.headers, connection)  # Invalid credentials need not wait.
             await self.revocation_sync.wait()
         if not route.endpoint.public or "verbose" in unquote(query):

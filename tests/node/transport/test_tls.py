@@ -11,6 +11,9 @@ from quorate.netsim.live.network.ports import free_ports
 from quorate.node.config import ClusterConfig
 from quorate.node.security.tls import ReloadableTls
 from quorate.node.transport import PeerTls
+from quorate.node.transport.frames import WireError
+from quorate.node.transport.outbound import OutboundConnection
+from quorate.node.transport.settings import TransportSettings
 from tests.node.security.certificates import with_certificates
 from tests.node.transport.harness import TransportHarness, running, wait_until
 
@@ -74,9 +77,13 @@ async def test_lineage_in_rejection_counts_only_with_certificate_of_dialled_peer
     tmp_path: Path, ports: dict[str, int], certificate: str, is_believed: bool
 ) -> None:
     config, lineage = with_certificates(tmp_path), Lineage("root", (ClusterRecovery(1, "b", ""),))
-    a = TransportHarness("a", ports, peer_tls(config, "a"))
+    a, tls, address = TransportHarness("a", ports), peer_tls(config, "a"), ("127.0.0.1", ports["b"])
     b = TransportHarness("b", ports, peer_tls(config, certificate))
+    b.transport.set_peers({})
     b.hello, b.reject_with = replace(b.hello, lineage=lineage), "another cluster"
-    async with running(a, b):
-        await wait_until(lambda: "another cluster" in a.transport.rejection_reason)
-        assert a.lineages == ({"b": lineage} if is_believed else {})
+    connection = OutboundConnection(TransportSettings("a", address), a.callbacks, "b", address, tls)
+    async with running(b):
+        await asyncio.get_running_loop().create_connection(lambda: connection, *address, ssl=tls.client())
+        with pytest.raises(WireError, match="another cluster"):
+            await connection.handshake_done
+    assert a.lineages == ({"b": lineage} if is_believed else {})
