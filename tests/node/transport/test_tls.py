@@ -1,10 +1,10 @@
 """Mutual TLS between peer transports."""
 
 import asyncio
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
-from msgspec.structs import replace
 
 from quorate.consensus.protocol.lineage import ClusterRecovery, Lineage
 from quorate.netsim.live.network.ports import free_ports
@@ -12,6 +12,7 @@ from quorate.node.config import ClusterConfig
 from quorate.node.security.tls import ReloadableTls
 from quorate.node.transport import PeerTls
 from quorate.node.transport.frames import WireError
+from quorate.node.transport.handshake import encode_rejection
 from quorate.node.transport.outbound import OutboundConnection
 from quorate.node.transport.settings import TransportSettings
 from tests.node.security.certificates import with_certificates
@@ -78,12 +79,16 @@ async def test_lineage_in_rejection_counts_only_with_certificate_of_dialled_peer
 ) -> None:
     config, lineage = with_certificates(tmp_path), Lineage("root", (ClusterRecovery(1, "b", ""),))
     a, tls, address = TransportHarness("a", ports), peer_tls(config, "a"), ("127.0.0.1", ports["b"])
-    b = TransportHarness("b", ports, peer_tls(config, certificate))
-    b.transport.set_peers({})
-    b.hello, b.reject_with = replace(b.hello, lineage=lineage), "another cluster"
+    accepted: asyncio.Future[asyncio.StreamWriter] = asyncio.Future()
     connection = OutboundConnection(TransportSettings("a", address), a.callbacks, "b", address, tls)
-    async with running(b):
+    context = peer_tls(config, certificate).server
+    async with await asyncio.start_server(lambda _, writer: accepted.set_result(writer), *address, ssl=context):
         await asyncio.get_running_loop().create_connection(lambda: connection, *address, ssl=tls.client())
+        writer = await accepted
+        writer.write(encode_rejection("another cluster", lineage))
         with pytest.raises(WireError, match="another cluster"):
             await connection.handshake_done
+        writer.close()
+        with suppress(OSError):
+            await writer.wait_closed()
     assert a.lineages == ({"b": lineage} if is_believed else {})
