@@ -1,0 +1,221 @@
+"""Every declared endpoint against every permission, in the caller's namespace and in a foreign one.
+
+The tests are generated from the declarations in `quorate.api`. A new cluster-wide endpoint is covered automatically. A
+new namespaced endpoint fails until `access_cases.py` shows how to call it for a real object.
+"""
+
+import dataclasses
+import importlib
+import json
+import pkgutil
+from collections.abc import Iterator
+from typing import Any, NamedTuple
+
+import pytest
+
+import quorate.api
+from quorate.api.endpoint import ANY_PERMISSION, Endpoint
+from quorate.node.http import HttpSettings, router
+from quorate.node.http.request import HttpRequest
+from quorate.node.http.route import ROUTES
+from quorate.node.security.authorization import PERMISSIONS, Permissions
+from quorate.node.security.tokens import hash_token
+from tests.node.http.access_cases import CALLER, CASES, FOREIGN, OTHER, OWN, SECRET, Call, Scene, outbox_entry
+from tests.node.http.conftest import JOIN_BUNDLE, OpenSite, Site
+
+PUBLIC = {"livez", "readyz", "authorities", "join"}
+"""The only operations that need no credentials. A join request carries its own token."""
+SHARED = {"openapi", "cluster", "configs", "config", "session_open", "namespaces", "outbox"}
+"""Namespaced operations whose request refers to no namespace. Their response must not mention a foreign one."""
+OWNED = {"session", "session_renew", "session_close", "session_acquire"}
+"""Operations on an object that belongs to a principal. No permission gives access to that of another principal."""
+
+SCOPED = frozenset([OWN])
+
+
+def declared_endpoints() -> Iterator[Endpoint[Any]]:
+    for module in pkgutil.iter_modules(quorate.api.__path__, "quorate.api."):
+        for value in vars(importlib.import_module(module.name)).values():
+            for candidate in value.values() if isinstance(value, dict) else [value]:
+                if isinstance(candidate, Endpoint):
+                    yield candidate
+
+
+ENDPOINTS = {endpoint.name: endpoint for endpoint in [*declared_endpoints(), *(route.endpoint for route in ROUTES)]}
+
+
+class Reply(NamedTuple):
+    status: int
+    text: str
+
+
+class Probe:
+    """Calls the endpoints of one server with varying permissions."""
+
+    def __init__(self, site: Site, principals: dict[str, Permissions]) -> None:
+        self.site = site
+        self._principals = principals
+
+    async def call(self, name: str, call: Call, permissions: Permissions | None, token: str = CALLER) -> Reply:
+        """Send a request while the caller has `permissions`, or is unlisted if they are None."""
+        endpoint = ENDPOINTS[name]
+        del self._principals[CALLER]
+        if permissions is not None:
+            self._principals[CALLER] = permissions
+        headers = {"Prefer": "wait=0", **({"Authorization": f"Bearer {token}"} if token else {})}
+        path = endpoint.format_path(call.parameter)
+        try:
+            async with self.site.http.request(
+                endpoint.method, path, params=call.query, json=call.body, headers=headers
+            ) as response:
+                is_endless = response.content_type == "text/event-stream"
+                return Reply(response.status, "" if is_endless else (await response.read()).decode(errors="replace"))
+        finally:
+            self._principals[CALLER] = Permissions()
+
+    async def expect_denial(self, name: str, call: Call, permissions: Permissions | None) -> None:
+        peer = self.site.peer
+        before = peer.machine.index, len(peer.outbox.entries), len(peer.membership.changes)
+        reply = await self.call(name, call, permissions)
+        assert reply.status == 403, (permissions, call, reply)
+        assert FOREIGN not in reply.text or FOREIGN in repr(call), "the denial reveals the namespace"
+        assert (peer.machine.index, len(peer.outbox.entries), len(peer.membership.changes)) == before
+
+    async def expect_access(self, name: str, call: Call, permissions: Permissions) -> Reply:
+        reply = await self.call(name, call, permissions)
+        if name in CASES:
+            assert reply.status in range(200, 300), (permissions, call, reply)
+        else:
+            assert reply.status not in (401, 403, 500), (permissions, reply)
+        assert "read" in permissions.granted or SECRET.decode() not in reply.text
+        return reply
+
+
+@pytest.fixture
+async def probe(open_site: OpenSite) -> Probe:
+    principals = {CALLER: Permissions(), OTHER: Permissions()}
+    tokens = {hash_token(name): name for name in principals}
+    settings = HttpSettings(requires_auth=True, tokens=tokens, principals=principals, join_issuer=JOIN_BUNDLE)
+    return Probe(await open_site(settings), principals)
+
+
+@pytest.mark.parametrize("name", sorted(ENDPOINTS))
+async def test_endpoint_needs_its_permission_in_the_namespace_of_the_object(probe: Probe, name: str) -> None:
+    endpoint = ENDPOINTS[name]
+    assert endpoint.public == (name in PUBLIC)
+    if endpoint.public:
+        assert (await probe.call(name, Call(), None, token="")).status not in (401, 403)
+        return
+    permission = endpoint.permission
+    assert permission is not None, "the endpoint has no access rule"
+    assert name in CASES or not endpoint.namespaced, "add a case for this endpoint to access_cases.py"
+    own = foreign = Call("1")
+    if name in CASES:
+        own, foreign = await CASES[name](Scene(probe.site, OWN)), await CASES[name](Scene(probe.site, FOREIGN))
+
+    assert (await probe.call(name, own, Permissions(), token="")).status == 401
+    await probe.expect_denial(name, own, None)
+    if permission == ANY_PERMISSION:
+        await probe.expect_access(name, own, Permissions(SCOPED, frozenset()))
+        return
+    required = frozenset([permission])
+    for granted in [*(frozenset([other]) for other in PERMISSIONS - required), PERMISSIONS - required]:
+        for namespaces, call in [(SCOPED, own), (SCOPED, foreign), (None, own)]:
+            await probe.expect_denial(name, call, Permissions(namespaces, granted))
+
+    if not endpoint.namespaced:
+        await probe.expect_denial(name, own, Permissions(SCOPED))
+        await probe.expect_access(name, own, Permissions(None, required))
+        return
+    if name not in SHARED:
+        await probe.expect_denial(name, foreign, Permissions(SCOPED, required))
+        await probe.expect_denial(name, foreign, Permissions(SCOPED))
+    if own.query.keys() == {"namespace"}:
+        await probe.expect_denial(name, own._replace(query={}), Permissions(SCOPED))
+    reply = await probe.expect_access(name, own, Permissions(SCOPED, required))
+    assert FOREIGN not in reply.text
+    if name in OWNED:
+        await probe.expect_denial(name, foreign, Permissions())
+    else:
+        await probe.expect_access(name, foreign, Permissions(None, required))
+
+
+def test_every_declared_endpoint_is_routed_and_every_case_is_used() -> None:
+    assert {endpoint.name for endpoint in declared_endpoints()} == {route.endpoint.name for route in ROUTES}
+    assert CASES.keys() | PUBLIC | SHARED | OWNED <= ENDPOINTS.keys()
+
+
+def test_only_administrators_can_change_the_cluster_or_copy_its_state() -> None:
+    for name, endpoint in ENDPOINTS.items():
+        changes_cluster = endpoint.path.startswith("/v1/cluster") and endpoint.method != "GET" and name != "join"
+        if changes_cluster or name in ("peer_drain", "snapshot", "join_tokens"):
+            assert (endpoint.permission, endpoint.namespaced) == ("admin", False), name
+
+
+def test_read_permission_allows_no_changes() -> None:
+    for name, endpoint in ENDPOINTS.items():
+        if endpoint.permission in ("read", ANY_PERMISSION):
+            assert endpoint.method in ("GET", "HEAD") or name == "wait", name
+
+
+def test_endpoint_without_a_rule_cannot_be_routed(monkeypatch: pytest.MonkeyPatch) -> None:
+    endpoint = dataclasses.replace(ENDPOINTS["get"], permission=None)
+    monkeypatch.setattr(router, "ROUTES", [ROUTES[0]._replace(endpoint=endpoint)])
+    with pytest.raises(ValueError, match="must either declare a permission or be public"):
+        router.Router()
+
+
+def skip_object_check(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(HttpRequest, "authorize_object", lambda *_: None)
+
+
+async def test_matrix_detects_a_handler_that_skips_its_check(probe: Probe, monkeypatch: pytest.MonkeyPatch) -> None:
+    skip_object_check(monkeypatch)
+    with pytest.raises(AssertionError, match="200"):
+        await test_endpoint_needs_its_permission_in_the_namespace_of_the_object(probe, "group")
+
+
+async def test_each_item_of_a_batch_acquisition_is_authorized(probe: Probe) -> None:
+    items = [{"kind": "lock", "name": "it", "key": name, "body": {}, "namespace": name} for name in (FOREIGN, OWN)]
+    call = Call(await Scene(probe.site, OWN).session(), body={"requests": items, "wait": 0})
+    denied, granted = (await probe.call("session_acquire", call, Permissions(SCOPED))).text.splitlines()
+    assert ('"status":403' in denied, '"status":200' in granted) == (True, True)
+
+
+async def test_outbox_shows_and_counts_only_entries_in_the_callers_namespaces(probe: Probe) -> None:
+    own = await outbox_entry(Scene(probe.site, OWN))
+    await outbox_entry(Scene(probe.site, FOREIGN))
+    reply = await probe.call("outbox", Call(), Permissions(SCOPED))
+    page = json.loads(reply.text)
+    assert ([entry["number"] for entry in page["entries"]], page["waiting"]) == ([int(own)], 1)
+
+
+async def test_withdrawing_the_submission_of_another_principal_needs_operate(probe: Probe) -> None:
+    scene = Scene(probe.site, OWN)
+    probe.site.peer.isolated_s = 60.0
+    call = Call(str((await scene.send("POST", "/v1/tasks?accept=local", scene.task_request, OTHER))["number"]))
+    await probe.expect_denial("outbox_delete", call, Permissions(None, frozenset(["submit"])))
+    await probe.expect_access("outbox_delete", call, Permissions(None, frozenset(["submit", "operate"])))
+
+
+async def test_outbox_rejects_a_foreign_dependency_and_keeps_the_scope_of_an_unknown_one(probe: Probe) -> None:
+    own, foreign = Scene(probe.site, OWN), Scene(probe.site, FOREIGN).task()
+    probe.site.peer.isolated_s = 60.0
+    call = Call(query={"accept": "local"}, body={**own.task_request, "after": [foreign]})
+    await probe.expect_denial("submit", call, Permissions(SCOPED))
+    call = call._replace(body={**own.task_request, "after": ["0" * 26]})
+    assert (await probe.call("submit", call, Permissions(SCOPED))).status == 202
+    assert [task.dependency_scope for task in probe.site.peer.outbox.waiting_tasks()] == [(OWN,)]
+
+
+async def test_no_command_is_proposed_for_a_session_that_another_principal_could_still_open(probe: Probe) -> None:
+    assert (await probe.call("session_close", Call("owner-0123"), Permissions(SCOPED))).status == 204
+    assert (await probe.call("session_renew", Call("owner-0123"), Permissions(SCOPED))).status == 404
+    assert probe.site.peer.called == []
+
+
+async def test_idempotency_keys_of_a_token_and_a_certificate_cannot_collide(open_site: OpenSite) -> None:
+    site = await open_site(HttpSettings(tokens={hash_token(name): name for name in ("client", "client/admin")}))
+    for principal, key in [("client/admin", "k"), ("client", "admin/k")]:
+        headers = {"Authorization": f"Bearer {principal}", "Idempotency_Key": key}
+        assert (await site.post("/v1/kv/n/increment", {"delta": 1}, **headers))[0] == 200
