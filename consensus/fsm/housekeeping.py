@@ -195,7 +195,7 @@ JOBS: tuple[HousekeepingJob, ...] = (
     HousekeepingJob("group_index.ended.head", _due_from(next_purge), purge_one_group),
     HousekeepingJob("breaker_index.timers.head", _due_from_tuple, advance_one_breaker),
     HousekeepingJob("lock_index.break_expiry.head", _due_from_tuple, expire_one_break),
-    HousekeepingJob("idempotency_expiry", _due_from(next_record_expiry), expire_one_record),
+    HousekeepingJob("idempotency_index.by_age", _due_from(next_record_expiry), expire_one_record),
     HousekeepingJob("limiter_expiry.head", _due_from(next_limiter_expiry), expire_one_limiter),
     HousekeepingJob("conflict_index.settled.head", _due_from(next_conflict_expiry), expire_one_conflict),
     HousekeepingJob("conflict_index.closed_episodes.head", _due_from(next_episode_expiry), expire_one_episode),

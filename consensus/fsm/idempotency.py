@@ -3,7 +3,8 @@
 A submission that returns an existing task because of its unique key creates no task, so its key is stored here.
 
 Invariant: while its record is retained, a command is applied once, no matter how often or through which peer it is
-sent. Only successful results are recorded. They are retained for `RETENTION_MS` unless the table is full.
+sent. Only successful results are recorded. They are retained for `RETENTION_MS` unless the table is full. A full
+table drops the oldest record of the principal that has the most, so one tenant cannot evict the records of the others.
 """
 
 from collections.abc import Callable
@@ -16,7 +17,7 @@ from quorate.consensus.fsm.codec import read_command
 from quorate.consensus.fsm.records.core import IdempotencyRecord
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.protocol.commands import Applied, Done, RetryTask, reject
-from quorate.consensus.protocol.commands.idempotency import IdempotentCommand
+from quorate.consensus.protocol.commands.idempotency import IdempotentCommand, principal_of
 from quorate.scheduling.model.task import NewTask, TaskId
 
 RETENTION_MS = 3_600_000
@@ -34,7 +35,7 @@ def apply_once(store: Store, command: IdempotentCommand, apply_command: Callable
         return reject("key_reused", field="Idempotency-Key")
     outcome = apply_command(command.command)
     if isinstance(outcome, Done) and command.key not in store.idempotency.records:
-        _store_result(store, command.key, digest, outcome)
+        _store_result(store, command.key, digest, outcome, principal_of(command.key))
     return outcome
 
 
@@ -49,7 +50,7 @@ def record_duplicate(store: Store, duplicate: NewTask, existing: TaskId) -> None
     """Record that a submission returned `existing`, so that its retry does the same even after that task has ended."""
     key = _submission_key(duplicate)
     if key not in store.idempotency.records:
-        _store_result(store, key, duplicate.digest, Done([existing]))
+        _store_result(store, key, duplicate.digest, Done([existing]), duplicate.principal)
 
 
 def find_duplicate(store: Store, task: NewTask) -> KeyUse | None:
@@ -74,11 +75,13 @@ def _without_lookup(data: bytes) -> bytes:
     return msgspec.msgpack.encode(RetryTask(command.task)) if isinstance(command, RetryTask) else data
 
 
-def _store_result(store: Store, key: str, digest: bytes, result: Done) -> None:
+def _store_result(store: Store, key: str, digest: bytes, result: Done, principal: str) -> None:
     if len(store.idempotency.records) >= MAX_RECORDS:
-        _drop_oldest(store)
+        store.idempotency.drop(store.idempotency_index.evict())
     store.now.idempotency_seq += 1
-    record = IdempotencyRecord(key, store.now.idempotency_seq, store.now.elapsed + RETENTION_MS, digest, result)
+    record = IdempotencyRecord(
+        key, store.now.idempotency_seq, store.now.elapsed + RETENTION_MS, digest, result, principal
+    )
     store.idempotency.put(key, record)
     store.attach_idempotency_record(record)
 
@@ -87,15 +90,10 @@ def expire_one(store: Store) -> bool:
     due = next_record_expiry(store)
     if due is None or due > store.now.elapsed:
         return False
-    _drop_oldest(store)
+    store.idempotency.drop(store.idempotency_index.pop_oldest())
     return True
 
 
 def next_record_expiry(store: Store) -> int | None:
     """Return the cluster monotonic time (ms) at which the oldest idempotency key expires, or None."""
-    return store.idempotency_expiry[0][1] if store.idempotency_expiry else None
-
-
-def _drop_oldest(store: Store) -> None:
-    _, _, key = store.idempotency_expiry.popleft()
-    store.idempotency.drop(key)
+    return store.idempotency_index.next_expiry()

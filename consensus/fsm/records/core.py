@@ -63,6 +63,8 @@ class StateCounters(msgspec.Struct, array_like=True, gc=False):
     """Number of peer failures recorded."""
     level: Count = 1
     """The cluster's feature level, a version number. The log contains no command that needs a higher level."""
+    id_key: bytes = b""
+    """The secret that makes derived IDs unpredictable. The first peer that opens a session sets it."""
     recovered_stamp: HlcTimestamp = 0
     """Client sessions opened before this timestamp belong to a cluster that was recovered or restored since."""
     history: HistoryUsage = msgspec.field(default_factory=HistoryUsage)
@@ -187,6 +189,8 @@ class IdempotencyRecord(msgspec.Struct, frozen=True, array_like=True, gc=False):
     digest: bytes
     """Hash of the command, used to detect reuse of the key for a different command."""
     result: Done
+    principal: str = ""
+    """The principal whose share of the table this record uses."""
 
 
 PURGED_BLOCK_SIZE = 4_096

@@ -26,6 +26,7 @@ from quorate.consensus.fsm.records.sorted_index import SortedIndex, UniqueSorted
 from quorate.consensus.fsm.records.votes import VoteIndex, VoteRecord
 from quorate.consensus.fsm.store.capacity import ResourceUsage
 from quorate.consensus.fsm.store.group_index import GroupIndex
+from quorate.consensus.fsm.store.idempotency_index import IdempotencyIndex
 from quorate.consensus.fsm.store.ready_queue import ReadyQueue
 from quorate.consensus.fsm.store.tables import Tables
 from quorate.consensus.fsm.store.throttles import ThrottleIndex, key_of
@@ -97,8 +98,7 @@ class Store(Tables):
         self.barrier_index = BarrierIndex()
         self.vote_index = VoteIndex()
         self.breaker_index = BreakerIndex()
-        self.idempotency_expiry: deque[tuple[int, int, str]] = deque()
-        """(number, expiry time, key) of each idempotency record, oldest first."""
+        self.idempotency_index = IdempotencyIndex()
         self.limiter_expiry: UniqueSortedIndex[tuple[int, tuple[str, str]]] = UniqueSortedIndex()
         """Rate limiters, ordered by the time at which they are fully refilled and can be deleted."""
         self.conflict_index = ConflictIndex()
@@ -357,10 +357,10 @@ class Store(Tables):
             del self.keys[tombstone.namespace, tombstone.key]
 
     def attach_idempotency_record(self, record: IdempotencyRecord) -> None:
-        self.idempotency_expiry.append((record.number, record.until, record.key))
+        self.idempotency_index.add(record)
 
     def sort_queues(self) -> None:
         """Sort the FIFO queues after a restore, which loads records in arbitrary order."""
-        self.idempotency_expiry = deque(sorted(self.idempotency_expiry))
+        self.idempotency_index.sort()
         self.tombstone_expiry = deque(sorted(self.tombstone_expiry, key=lambda waiting: waiting[2]))
         self.notify_queue = deque(sorted(self.notify_queue, key=lambda waiting: waiting[1]))

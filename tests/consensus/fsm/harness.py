@@ -204,7 +204,7 @@ def dump_index(index: object) -> dict[str, Any]:
 
 def dump_expiry_queues(machine: StateMachine) -> Any:
     """Return the expiry queues of idempotency records and rate limiters."""
-    return list(machine._store.idempotency_expiry), list(machine._store.limiter_expiry)
+    return dump_index(machine._store.idempotency_index), list(machine._store.limiter_expiry)
 
 
 def hash_of(table: AnyTable, record: msgspec.Struct) -> int:

@@ -1,9 +1,12 @@
 """Tests for commands with idempotency keys."""
 
 import msgspec
+import pytest
 
+from quorate.consensus.fsm import idempotency
 from quorate.consensus.fsm.idempotency import RETENTION_MS
 from quorate.consensus.protocol.commands import ChangeValue, IdempotentCommand, Refused, RetryTask
+from quorate.consensus.protocol.commands.idempotency import scope_key
 from quorate.scheduling.model.effects import PutValue
 from tests.consensus.fsm.harness import LogHarness, check_invariants, id_of, new
 
@@ -65,3 +68,17 @@ def test_repeating_retry_request_with_same_idempotency_key_does_not_retry_task_a
     assert log.done(retry(1)) == first
     assert log.state(1) == "failed"
     log.rejected(retry(2), "key_reused", "Idempotency-Key")
+
+
+def test_full_table_evicts_the_records_of_the_principal_that_has_the_most(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(idempotency, "MAX_RECORDS", 4)
+    log = LogHarness()
+    kept = log.done(put(scope_key("bank", "k"), b"1"))
+    flood = [log.done(put(scope_key("shop", str(n)), b"2")) for n in range(10)]
+    assert log.done(put(scope_key("bank", "k"), b"1")) == kept
+    assert log.done(put(scope_key("shop", "9"), b"2")) == flood[9]
+    assert log.done(put(scope_key("shop", "0"), b"2")) != flood[0]
+    check_invariants(log.machine)
+    log.wait(RETENTION_MS)
+    assert log.done(put(scope_key("bank", "k"), b"1")) != kept
+    check_invariants(log.machine)
