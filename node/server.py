@@ -53,7 +53,7 @@ from quorate.node.settings import (
 )
 from quorate.node.startup import POLL_INTERVAL_S, CatchUpProgress, StartupReporter
 from quorate.node.system import plugins
-from quorate.node.system.clock import BootClock, seeded_entropy
+from quorate.node.system.clock import BootClock, SecureEntropy
 from quorate.node.system.host import detect_resources, measure_usage
 from quorate.node.system.logs import DEFAULT_LOGGING, LogSettings
 from quorate.node.system.loop_lag import LoopLag
@@ -62,6 +62,7 @@ from quorate.node.transport import PeerTls, Transport, TransportCallbacks
 from quorate.node.usage_metrics import UsageMetrics
 from quorate.node.workers.ipc import LogFailure, WorkerSettings
 from quorate.node.workers.pool import OnDone, WorkerPool
+from quorate.scheduling.model import ulid
 from quorate.scheduling.model.declaration import Declaration
 from quorate.scheduling.model.handler import Handler, HandlerDefinition
 from quorate.scheduling.model.task import AttemptOutcome, Task, TaskError, TaskId
@@ -167,7 +168,7 @@ class Node:
         self._cleanups.append(self.disk.close)
         self.history = SqliteHistory(self.me.data, loop, self._on_disk_error)
         self._cleanups.append(self.history.close)
-        entropy = seeded_entropy()
+        entropy = SecureEntropy()
         self.transport = self._create_transport(entropy.random)
         ports = Ports(
             clock=BootClock(),
@@ -177,6 +178,7 @@ class Node:
             work=self.pool,
             history=self.history,
             zones=load_zone,
+            id_key=entropy.randbytes(ulid.KEY_BYTES),
         )
         self.peer = Peer(self.settings, ports, bootstrap=self._bootstrap)
         recovery = self.peer.open()

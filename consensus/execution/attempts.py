@@ -110,6 +110,7 @@ def build_attempt(machine: StateMachine, task: Task, fence: int, now: float) -> 
         rollouts=() if task.runtime is None else task.runtime.rollouts,
         isolated=task.runtime is not None and task.runtime.isolated,
         clock_offset_ms=clock_offset_ms(machine.stamp, now),
+        id_key=machine.id_key,
         producers=_find_producers(machine, task) if task.after and b'"$result' in task.current_args else {},
     )
 

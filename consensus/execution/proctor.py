@@ -123,7 +123,8 @@ class Proctor:
         if self._open:
             load = self._meter.load(now, self._replica.raft.leader)
             return RenewSession(me, self._replica.proposer.incarnation, self._slots, load)
-        return OpenSession(me, self._replica.proposer.incarnation, ttl_ms, self._info)
+        id_key = b"" if self._replica.machine.id_key else self._replica.ports.id_key
+        return OpenSession(me, self._replica.proposer.incarnation, ttl_ms, self._info, id_key)
 
     def _propose(self, command: Command, deadline: float, reply: Reply) -> None:
         self._replica.ports.failpoints.hit("session.renew")

@@ -201,6 +201,11 @@ class StateMachine:
         return self._store.now.lookup_floor
 
     @property
+    def id_key(self) -> bytes:
+        """The secret from which the IDs of child tasks, compensations and some sessions are derived."""
+        return self._store.now.id_key
+
+    @property
     def limits(self) -> Limits:
         return self._store.bounds
 

@@ -12,6 +12,7 @@ from typing import Protocol
 
 import msgspec
 
+from quorate.consensus.fsm import StateMachine
 from quorate.consensus.protocol.commands import FinishOp, SetError, SetResult, StageTasks
 from quorate.consensus.protocol.commands.reconciliation import ATTEMPTS_MAX, OfflineResult
 from quorate.consensus.protocol.ports import PeerId, Ports
@@ -67,6 +68,9 @@ class RunnerHost(Protocol):
 
     @property
     def ports(self) -> Ports: ...
+
+    @property
+    def machine(self) -> StateMachine: ...
 
     def now(self) -> float: ...
 
@@ -142,7 +146,9 @@ class OfflineRunner:
         job.started_stamp = job.started_stamp or self._island.stamp()
         number = job.attempt.attempt if job.attempts == 1 else job.attempt.attempt + 1
         offset_ms = clock_offset_ms(self._island.stamp(), self._island.ports.clock.monotonic())
-        job.attempt = msgspec.structs.replace(job.attempt, attempt=number, clock_offset_ms=offset_ms)
+        job.attempt = msgspec.structs.replace(
+            job.attempt, attempt=number, clock_offset_ms=offset_ms, id_key=self._island.machine.id_key
+        )
         self._island.ports.work.start(job.attempt)
 
     def on_work_done(self, task: TaskId, outcome: AttemptOutcome) -> None:

@@ -208,3 +208,5 @@ class Ports(msgspec.Struct, frozen=True):
     history: HistoryPort
     failpoints: Failpoints = NO_FAILPOINTS
     zones: Zones = only_utc
+    id_key: bytes = b""
+    """A random secret that this peer proposes as `StateCounters.id_key`. It is empty in the simulator."""

@@ -5,7 +5,8 @@ These side effects are staged: they are committed together with the handler's re
 Invariants:
 - Side effects are validated like HTTP requests and checked against the permissions of the task's principal. An invalid
   one immediately raises an error that names the field.
-- The ID of a staged task derives from the parent's ID and a sequence number, so a retry cannot create duplicates.
+- The ID of a staged task derives from the parent's ID, a sequence number and the cluster's secret, so a retry cannot
+  create duplicates.
 - A staged task inherits the parent's principal and, by default, its namespace.
 """
 
@@ -315,7 +316,7 @@ class EffectBuffer:
         return self._defaults_cache[request]
 
     def _next_id(self) -> TaskId:
-        return ulid.derive(self._attempt.task, next(self._sequence))
+        return ulid.derive(self._attempt.task, next(self._sequence), self._attempt.id_key)
 
 
 def encode_json(field: str, value: Any, max_bytes: int) -> bytes:

@@ -3,11 +3,14 @@
 Invariant: a peer gets time and randomness only from here. The layers below `node` never read them from the OS.
 """
 
+import os
 import random
 import time
 
 # Linux only. This clock advances during suspend, so a resumed host knows that its sessions have expired.
 _BOOT_CLOCK = time.CLOCK_BOOTTIME
+
+ENTROPY_BLOCK_BYTES = 4096
 
 
 class BootClock:
@@ -38,9 +41,21 @@ BOOT_CLOCK = BootClock()
 THREAD_CLOCK = ThreadClock()
 
 
-def seeded_entropy() -> random.Random:
-    """Return a new random generator seeded by the OS.
+class SecureEntropy(random.SystemRandom):
+    """A `ports.Entropy` that reads from the operating system's cryptographic generator.
 
-    It is used for election timeouts, jitter and IDs. It is not suitable for secrets.
+    IDs come from `getrandbits`, so its output must reveal nothing about later output. It reads in blocks, because a
+    large batch would otherwise need one system call per task. Use it from one thread only.
     """
-    return random.Random(random.SystemRandom().getrandbits(256))
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._block = b""
+        self._offset = 0
+
+    def getrandbits(self, k: int, /) -> int:
+        size = (k + 7) // 8
+        if self._offset + size > len(self._block):
+            self._block, self._offset = os.urandom(max(size, ENTROPY_BLOCK_BYTES)), 0
+        start, self._offset = self._offset, self._offset + size
+        return int.from_bytes(self._block[start : self._offset]) >> (size * 8 - k)

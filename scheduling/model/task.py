@@ -320,6 +320,8 @@ class Attempt(msgspec.Struct, frozen=True):
     """The cluster's Unix time minus the monotonic clock of the peer's host, or None if no peer started the attempt."""
     producers: dict[TaskId, tuple[str, str]] = {}
     """The name and version of the handler that returned each of the `results`, where known and used in `args`."""
+    id_key: bytes = b""
+    """The cluster's secret for deriving the IDs of the tasks that the handler submits."""
 
     @property
     def owner_id(self) -> str:

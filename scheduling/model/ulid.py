@@ -12,6 +12,7 @@ ALPHABET = "0123456789ABCDEFGHJKMNPQRSTVWXYZ"
 VALUES = {character: value for value, character in enumerate(ALPHABET)}
 ID_BITS = 128
 RANDOM_BITS = 80
+KEY_BYTES = 16
 PAIRS = tuple([high + low for high in ALPHABET for low in ALPHABET])
 """Lookup table from ten bits to two characters."""
 SHIFTS = tuple(range(120, -1, -10))
@@ -26,12 +27,13 @@ def make(wall_ms: int, randomness: int) -> TaskId:
     return TaskId("".join([PAIRS[number >> shift & 1023] for shift in SHIFTS]))
 
 
-def derive(parent: TaskId, nth: int) -> TaskId:
+def derive(parent: TaskId, nth: int, key: bytes = b"") -> TaskId:
     """Return the ID of the nth task that the handler of `parent` submits.
 
-    The ID is the same in every attempt of `parent`, so a retry creates no duplicates.
+    The ID is the same in every attempt of `parent`, so a retry creates no duplicates. It cannot be computed without
+    the secret `key`.
     """
-    digest = blake2b(f"{parent}/{nth}".encode(), digest_size=RANDOM_BITS // 8, person=b"staged").digest()
+    digest = blake2b(f"{parent}/{nth}".encode(), digest_size=RANDOM_BITS // 8, key=key, person=b"staged").digest()
     return make(wall_ms_of(parent), int.from_bytes(digest, "big"))
 
 

@@ -86,7 +86,8 @@ def _store_result(store: Store, result: bytes | None) -> TaskId:
 
 def _new_id(store: Store) -> TaskId:
     store.now.reconciled += 1
-    return ulid.make(store.wall_ms, ID_ENTROPY | store.now.reconciled)
+    numbered = ulid.make(store.wall_ms, ID_ENTROPY | store.now.reconciled)
+    return ulid.derive(numbered, 0, store.now.id_key) if store.now.id_key else numbered
 
 
 def _submit(store: Store, new: NewTask) -> None:

@@ -275,8 +275,8 @@ def _compensate_one(store: Store, group: GroupRecord) -> None:
     store.groups.touch(group.id)
     for dependency in spec.needs:
         _restore_result(store, dependency)
-    nth = group.last + 1
-    while (task := ulid.derive(group.id, nth)) in store.tasks.records or task in store.tombstones.records:
+    nth, key = group.last + 1, store.now.id_key
+    while (task := ulid.derive(group.id, nth, key)) in store.tasks.records or task in store.tombstones.records:
         nth += MEMBERS_MAX
     new = NewTask(
         task,

@@ -50,6 +50,7 @@ def open_session(store: Store, command: OpenSession) -> Applied:
         return reject("too_many_handlers", field="handlers", limit=MAX_HANDLERS)
     if (rejection := declared_schedules.check_capacity(store, command.info.schedules)) is not None:
         return rejection
+    store.now.id_key = store.now.id_key or command.id_key
     declared_schedules.declare(store, command.peer, command.info.schedules)
     for name in new_handlers:
         store.handlers.put(name, HandlerRecord(name))

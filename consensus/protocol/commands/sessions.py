@@ -9,6 +9,7 @@ from quorate.scheduling.model.declaration import Declaration
 from quorate.scheduling.model.options import Amount
 from quorate.scheduling.model.schedules import MAX_DECLARED
 from quorate.scheduling.model.task import Count, Ms
+from quorate.scheduling.model.ulid import KEY_BYTES
 from quorate.scheduling.placement.candidate import PeerLoad
 from quorate.scheduling.placement.resources import MAX_RESOURCES
 
@@ -60,7 +61,9 @@ class PeerDescriptor(msgspec.Struct, frozen=True, array_like=True, forbid_unknow
     """How many of the peer's slots are for async handlers only, or 0 if all handlers share the slots."""
 
 
-class OpenSession(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="open"):
+class OpenSession(
+    msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, forbid_unknown_fields=True, tag="open"
+):
     """Open a peer's session, or update the handlers and capacity that it advertises.
 
     If the peer has restarted, the tasks that it was running before the restart are requeued.
@@ -70,6 +73,8 @@ class OpenSession(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_f
     incarnation: Count
     ttl_ms: Ms
     info: PeerDescriptor
+    id_key: Annotated[bytes, msgspec.Meta(max_length=KEY_BYTES)] = b""
+    """The secret from which IDs are derived. It is ignored if the cluster already has one."""
 
 
 class RenewSession(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="renew"):

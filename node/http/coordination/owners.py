@@ -2,10 +2,11 @@
 
 Invariants:
 - Only the principal that opened a session can use it.
-- A request without a session gets an implicit one. Its ID is derived from the principal and the owner name, so every
-  peer computes the same ID.
+- A request without a session gets an implicit one. Its ID is derived from the principal, the owner name and the
+  cluster's secret, so every peer computes the same ID but no client can.
 """
 
+import asyncio
 from hashlib import blake2b
 from typing import Final, NamedTuple
 from urllib.parse import unquote_to_bytes
@@ -15,9 +16,11 @@ import msgspec
 from quorate.api.locks import OwnerRequest
 from quorate.api.types import PrimitiveName, SessionId
 from quorate.consensus.fsm.records.locks import Address
-from quorate.node.admission.errors import ProblemError, invalid_field
+from quorate.node.admission.errors import ProblemError, invalid_field, no_quorum
 from quorate.node.http.request import HttpRequest, parse_namespace
 from quorate.node.http.service import HttpService
+
+ID_KEY_POLL_S: Final = 0.02
 
 NO_KEY: Final = " "
 """Placeholder key for a lock request without an `Idempotency-Key` header. No valid header has this value."""
@@ -60,7 +63,7 @@ async def resolve_owner(service: HttpService, request: HttpRequest, body: OwnerR
             "owner",
             ("the request does not identify the holder of the lock or other primitive; set `session` or `owner`"),
         )
-    return ResolvedOwner(implicit_session_id(request.principal, body.owner), body.owner, True)
+    return ResolvedOwner(await derive_session_id(service, request, "owner", body.owner), body.owner, True)
 
 
 async def resolve_session(service: HttpService, request: HttpRequest, text: str) -> str:
@@ -92,14 +95,18 @@ def no_session(session: str) -> ProblemError:
     return ProblemError(404, "no_session", detail, field="session")
 
 
-def implicit_session_id(principal: str, owner: str) -> str:
-    return f"owner-{_digest(principal, owner)}"
+async def derive_session_id(service: HttpService, request: HttpRequest, kind: str, name: str) -> str:
+    """Derive the ID of the caller's session from an owner name or an idempotency key."""
+    key = service.peer.machine.id_key or await _wait_for_id_key(service, request.timeout_s())
+    digest = blake2b(f"{request.principal}\0{name}".encode(), digest_size=16, key=key, person=b"session")
+    return f"{kind}-{digest.hexdigest()}"
 
 
-def keyed_session_id(principal: str, key: str) -> str:
-    """Derive the ID of a session that is opened with an idempotency key."""
-    return f"key-{_digest(principal, key)}"
-
-
-def _digest(principal: str, name: str) -> str:
-    return blake2b(f"{principal}\0{name}".encode(), digest_size=16, person=b"session").hexdigest()
+async def _wait_for_id_key(service: HttpService, timeout_s: float) -> bytes:
+    """Wait for the secret that a new cluster commits just after its first election. The simulator uses none."""
+    deadline = service.peer.now() + timeout_s
+    while service.peer.ports.id_key and not service.peer.machine.id_key:
+        if service.peer.now() >= deadline:
+            raise no_quorum()
+        await asyncio.sleep(ID_KEY_POLL_S)
+    return service.peer.machine.id_key

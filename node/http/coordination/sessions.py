@@ -18,7 +18,7 @@ from quorate.consensus.protocol.commands import CloseClientSession, OpenClientSe
 from quorate.node.admission.decode import decode
 from quorate.node.admission.errors import ProblemError, problem_from_outcome
 from quorate.node.http.consistency import prepare_read
-from quorate.node.http.coordination.owners import keyed_session_id, no_session, resolve_session
+from quorate.node.http.coordination.owners import derive_session_id, no_session, resolve_session
 from quorate.node.http.request import HttpRequest, make_idempotent
 from quorate.node.http.route import route
 from quorate.node.http.serialization import encode
@@ -36,7 +36,7 @@ async def open_session(service: HttpService, request: HttpRequest) -> web.Stream
     """
     body = decode(await request.json_body(), SessionRequest)
     key = request.idempotency_key()
-    session = keyed_session_id(request.principal, key) if key else str(service.peer.new_id())
+    session = await derive_session_id(service, request, "key", key) if key else str(service.peer.new_id())
     command = OpenClientSession(session, round(body.ttl * 1000), body.label, request.principal)
     deadline = service.peer.now() + request.timeout_s()
     index = await service.gateway.propose(make_idempotent(request, command), request.timeout_s())

@@ -15,7 +15,7 @@ from quorate.cli.common.output import to_dict
 from quorate.cli.common.task_options import DELAY, PARTITION_OPTIONS, TASK_OPTIONS, UNIQUE_KEY, parse_handler_call
 from quorate.cli.tasks.placement import parse_amounts, parse_constraint_options
 from quorate.cli.tasks.wait import WAIT_TIMEOUT, print_results, wait_for_tasks
-from quorate.client.protocol.tasks import KeyGenerator
+from quorate.client.protocol.tasks import new_key
 from quorate.conversion.plain import decode_exact
 from quorate.errors import OutcomeUnknownError
 
@@ -138,7 +138,7 @@ def submit(
         return
     if not handler:
         raise click.UsageError("Specify HANDLER or --file.")
-    given["key"] = given.get("key") or KeyGenerator()()
+    given["key"] = given.get("key") or new_key()
     with connection.client() as client:
         try:
             handle = arguments.submit_with_args(

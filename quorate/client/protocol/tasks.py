@@ -3,9 +3,8 @@
 The client checks only that a request can be encoded as JSON. The cluster validates the fields.
 """
 
-import itertools
-import os
 import secrets
+import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import datetime
 from typing import Any, ParamSpec, Protocol, TypedDict, TypeVar
@@ -168,21 +167,9 @@ def _find_invalid_argument(args: object) -> str:
 _encode = msgspec.json.Encoder().encode
 
 
-class KeyGenerator:
-    """Generates unique idempotency keys from an 80-bit random prefix and a counter."""
-
-    def __init__(self) -> None:
-        self._reset()
-
-    def __call__(self) -> str:
-        if self._pid != os.getpid():
-            self._reset()  # a forked child must not repeat its parent's keys
-        return f"{self._prefix}-{next(self._counter)}"
-
-    def _reset(self) -> None:
-        self._pid = os.getpid()
-        self._prefix = f"auto-{secrets.token_hex(10)}"
-        self._counter = itertools.count(1)
+def new_key() -> str:
+    """Generate an idempotency key with 80 random bits. Keys begin with the time, which keeps their index compact."""
+    return f"auto-{time.time_ns() // 1_000_000:011x}{secrets.token_hex(10)}"
 
 
 RESULT_REF = "$result"
@@ -213,9 +200,6 @@ def _resolve_result_refs(value: Any, ids: Mapping[str, str]) -> Any:
     if isinstance(value, list | tuple):
         return [_resolve_result_refs(part, ids) for part in value]
     return value
-
-
-new_key = KeyGenerator()
 
 
 def ensure_key(request: Mapping[str, Any], make_key: Callable[[], str]) -> Mapping[str, Any]:

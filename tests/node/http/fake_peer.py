@@ -160,6 +160,7 @@ class FakePorts:
     clock = FakeClock()
     zones = staticmethod(load_zone)
     failpoints = NO_FAILPOINTS
+    id_key = b""
 
 
 class FakeMembership:

@@ -2,7 +2,7 @@
 
 import time
 
-from quorate.node.system.clock import BootClock, seeded_entropy
+from quorate.node.system.clock import BootClock, SecureEntropy
 
 
 def test_monotonic_clock_uses_clock_boottime() -> None:
@@ -17,4 +17,10 @@ def test_wall_clock_returns_unix_milliseconds() -> None:
 
 
 def test_each_random_number_generator_gets_a_different_seed() -> None:
-    assert seeded_entropy().getrandbits(128) != seeded_entropy().getrandbits(128)
+    assert SecureEntropy().getrandbits(128) != SecureEntropy().getrandbits(128)
+
+
+def test_entropy_stays_in_range_and_does_not_repeat_across_blocks() -> None:
+    entropy = SecureEntropy()
+    assert {entropy.getrandbits(3) for _ in range(1_000)} == set(range(8))
+    assert len({entropy.getrandbits(80) for _ in range(2_000)}) == 2_000
