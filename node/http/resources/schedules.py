@@ -132,7 +132,7 @@ async def list_schedules(service: HttpService, request: HttpRequest) -> web.Stre
 async def get_schedule(service: HttpService, request: HttpRequest) -> web.StreamResponse:
     namespace, name = _parse_address(request)
     index, headers = await prepare_read(service, request, request.query.get("consistency"))
-    return _respond(service, namespace, name, index, headers)
+    return _respond(service, request, namespace, name, index, headers)
 
 
 @route(api.NEXT)
@@ -189,7 +189,7 @@ async def put_schedule(service: HttpService, request: HttpRequest) -> web.Stream
     )
     is_new = service.peer.machine.schedules.get(namespace, name) is None
     index = await service.gateway.propose(SetSchedule(namespace, name, spec, first_ms), request.timeout_s())
-    return _respond(service, namespace, name, index, {}, status=201 if is_new else 200)
+    return _respond(service, request, namespace, name, index, {}, status=201 if is_new else 200)
 
 
 @route(api.DELETE)
@@ -242,7 +242,7 @@ async def _apply_and_respond(
     service: HttpService, request: HttpRequest, command: Command, namespace: str, name: str
 ) -> web.StreamResponse:
     index = await service.gateway.propose(command, request.timeout_s())
-    return _respond(service, namespace, name, index, {})
+    return _respond(service, request, namespace, name, index, {})
 
 
 def _build_template(service: HttpService, request: HttpRequest, body: ScheduleRequest, namespace: str) -> NewTask:
@@ -268,9 +268,19 @@ def _build_template(service: HttpService, request: HttpRequest, body: ScheduleRe
 
 
 def _respond(
-    service: HttpService, namespace: str, name: str, index: int, headers: dict[str, str], *, status: int = 200
+    service: HttpService,
+    request: HttpRequest,
+    namespace: str,
+    name: str,
+    index: int,
+    headers: dict[str, str],
+    *,
+    status: int = 200,
 ) -> web.Response:
-    info = render_schedule(_find(service, namespace, name), service.peer.machine.schedules)
+    schedule = _find(service, namespace, name)
+    info = render_schedule(schedule, service.peer.machine.schedules)
+    if not request.caller.allows("read", namespace) and schedule.spec.task.principal != request.principal:
+        info.args = None
     return service.responses.json(encode(info), status=status, index=index, headers=headers)
 
 

@@ -17,7 +17,8 @@ def test_peer_resends_its_metadata_if_feature_level_rises_while_its_session_is_o
     replica: Any = SimpleNamespace(
         ticker=Ticker(),
         settings=PeerSettings(me="a", voters=("a",), cluster="shop"),
-        ports=SimpleNamespace(failpoints=NO_FAILPOINTS),
+        ports=SimpleNamespace(failpoints=NO_FAILPOINTS, id_key=b""),
+        machine=SimpleNamespace(id_key=b""),
         raft=SimpleNamespace(leader="a"),
         proposer=SimpleNamespace(incarnation=1),
         propose_reserved=lambda command, _deadline, reply: proposed.append((command, reply)),

@@ -16,7 +16,7 @@ from quorate.consensus.protocol.handler_rpc import (
 )
 from quorate.context import InvalidEffectError, OperationFailedError, OperationTimeoutError, StaleFenceError
 from quorate.node.handlers.context import Context
-from quorate.node.handlers.effects import EVENTS_MAX, StagingSettings, verify_child_effects
+from quorate.node.handlers.effects import EVENTS_MAX, StagingSettings, verify_child_effects, verify_child_request
 from quorate.node.security.authorization import Permissions
 from quorate.scheduling.model.effects import CustomEvent, DeleteValue, PutValue, SavedCheckpoint, checksum_of
 from quorate.scheduling.model.handler import Handler
@@ -196,3 +196,24 @@ def test_child_process_cannot_write_to_forbidden_namespace_or_submit_as_another_
     assert "principal" in verify_child_effects(
         attempt, SETTINGS, (msgspec.structs.replace(task, principal="root"),), ()
     )
+
+
+def test_child_process_cannot_read_a_forbidden_namespace_or_widen_its_dependency_scope() -> None:
+    attempt = make_attempt("t.add")
+    assert verify_child_request(attempt, SETTINGS, GetValue("shop", "k")) == ""
+    assert "may not read in namespace 'other'" in verify_child_request(attempt, SETTINGS, GetValue("other", "k"))
+    context = Context(attempt, SETTINGS)
+    context.submit("t.add")
+    task = msgspec.structs.replace(context.staged[0], after=(attempt.task,))
+    assert "after" in verify_child_effects(attempt, SETTINGS, (task,), ())
+
+
+def test_task_of_an_unlisted_principal_has_no_access_unless_a_declared_schedule_created_it() -> None:
+    def context_of(principal: str) -> Context:
+        return Context(msgspec.structs.replace(make_attempt("t.add"), principal=principal), SETTINGS)
+
+    context_of("schedule").put("k", 1)
+    with pytest.raises(InvalidEffectError, match="may not submit in namespace 'open'"):
+        context_of("schedule").put("k", 1, namespace="open")
+    with pytest.raises(InvalidEffectError, match="permission denied"):
+        context_of("removed").put("k", 1)

@@ -20,7 +20,19 @@ from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import ROUTES
 from quorate.node.security.authorization import PERMISSIONS, Permissions
 from quorate.node.security.tokens import hash_token
-from tests.node.http.access_cases import CALLER, CASES, FOREIGN, OTHER, OWN, SECRET, Call, Scene, outbox_entry
+from quorate.scheduling.model.task import TaskId
+from tests.node.http.access_cases import (
+    CALLER,
+    CASES,
+    FOREIGN,
+    OTHER,
+    OWN,
+    SECRET,
+    Call,
+    Scene,
+    ended_task,
+    outbox_entry,
+)
 from tests.node.http.conftest import JOIN_BUNDLE, OpenSite, Site
 
 PUBLIC = {"livez", "readyz", "authorities", "join"}
@@ -219,3 +231,17 @@ async def test_idempotency_keys_of_a_token_and_a_certificate_cannot_collide(open
     for principal, key in [("client/admin", "k"), ("client", "admin/k")]:
         headers = {"Authorization": f"Bearer {principal}", "Idempotency_Key": key}
         assert (await site.post("/v1/kv/n/increment", {"delta": 1}, **headers))[0] == 200
+
+
+async def test_wait_stream_hides_a_foreign_task_that_appears_after_the_request_was_authorized(
+    probe: Probe, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    peer = probe.site.peer
+    task, find = await ended_task(Scene(probe.site, FOREIGN)), peer.find
+
+    def miss_once(_task: TaskId) -> None:
+        monkeypatch.setattr(peer, "find", find)
+
+    monkeypatch.setattr(peer, "find", miss_once)
+    reply = await probe.call("wait", Call(body={"ids": [task], "wait": 0}), Permissions(SCOPED))
+    assert json.loads(reply.text)["status"] == 404

@@ -273,6 +273,10 @@ def test_operate_permission_alone_reveals_no_task_data(tenants: Tenants) -> None
     held = tenants.create("root", "/v1/tasks", {"handler": "tenants.identity", "args": [SECRET], "held": True})
     reply = tenants.post("janitor", f"/v1/tasks/{held}/cancel", {})
     assert (reply.status, reply.json["state"], SECRET in reply.text) == (200, "cancelled", False)
+    schedule = {"rule": "0 0 1 1 *", "task": {"handler": "tenants.identity", "args": [SECRET]}}
+    assert tenants.request("root", "PUT", "/v1/schedules/yearly", schedule).status == 201
+    reply = tenants.post("janitor", "/v1/schedules/yearly/pause", {})
+    assert (reply.status, SECRET in reply.text) == (200, False)
     preview = {"action": "purge", "all": True, "dry_run": True}
     assert tenants.post("janitor", "/v1/tasks/bulk", preview).status == 403
     assert tenants.post("operator", "/v1/tasks/bulk", preview).status == 200
