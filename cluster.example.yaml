@@ -164,7 +164,8 @@ timeouts:
 #  file: tokens.yaml
 
 # Access control (docs/guide/access-control.md). A principal is a token name, `client/NAME` for a certificate, or
-# `anonymous`. Unlisted principals use the '*' entry, or have full access if there is none.
+# `anonymous`. Unlisted principals use the '*' entry, or get 403 if there is none. With no entries at all,
+# every caller has full access.
 principals:
   #shop:
   #  namespaces: [shop]           # Defaults to all namespaces.

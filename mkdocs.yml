@@ -98,6 +98,7 @@ nav:
           - guide/simulator.md
   - Concepts:
       - concepts/guarantees.md
+      - concepts/security.md
       - concepts/architecture.md
       - concepts/raft.md
       - concepts/simulation.md

@@ -36,6 +36,7 @@ def on_page_markdown(markdown: str, **_: object) -> str:
         "configuration": lambda: _configuration_sections(ClusterConfig, ""),
         "http": _http_sections,
         "metrics": _metric_sections,
+        "security": lambda: [(ROOT / "SECURITY.md").read_text("utf-8").replace("](docs/", "](../")],
         "types": _type_sections,
     }
     return re.sub(r"<!-- generate: (\w+) -->", lambda match: "\n\n".join(generators[match[1]]()), markdown)

@@ -51,7 +51,7 @@ def invalid_commands(text: str) -> Iterator[str]:
 
 def test_readme_repeats_guarantees_verbatim() -> None:
     guarantees = GUARANTEE.findall(read("docs/concepts/guarantees.md"))
-    assert [int(guarantee.partition(".")[0]) for guarantee in guarantees] == list(range(1, 11))
+    assert [int(guarantee.partition(".")[0]) for guarantee in guarantees] == list(range(1, 12))
     assert GUARANTEE.findall(read("README.md")) == guarantees
 
 
@@ -103,10 +103,11 @@ def test_documented_transitions_match_state_machine() -> None:
 
 
 def test_docs_list_a_test_and_an_injected_bug_for_every_guarantee() -> None:
-    rows = re.findall(r"^\| (\d)[^|]* \| (.*) \| (.*) \|$", read("docs/concepts/simulation.md"), re.MULTILINE)
-    sources = [*(ROOT / "tests/mutation").rglob("*.py"), ROOT / "tests/node/http/test_mutants.py"]
+    rows = re.findall(r"^\| (\d+)[^|]* \| (.*) \| (.*) \|$", read("docs/concepts/simulation.md"), re.MULTILINE)
+    node_tests = ("http/test_mutants.py", "http/test_access_matrix.py", "security/test_tenant_isolation.py")
+    sources = [*(ROOT / "tests/mutation").rglob("*.py"), *(ROOT / "tests/node" / name for name in node_tests)]
     existing = set().union(*map(definitions, sources))
-    assert {number for number, *_ in rows} == set("123456789")
+    assert {number for number, *_ in rows} == {str(number) for number in range(1, 12)}
     documented = set()
     for number, tests, cell in rows:
         mutants = set(re.findall(r"`(\w+)`", cell))

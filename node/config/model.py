@@ -379,7 +379,10 @@ class ClusterConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_
     drills: DrillsConfig = DrillsConfig()
     """Fault injection allowed on this cluster."""
     principals: dict[Principal, PrincipalConfig] = {}
-    """Access rules by principal. Unlisted principals use the `*` entry, or have full access without one."""
+    """Access rules by principal. Unlisted principals use the `*` entry, or have no access without one.
+
+    If there are no entries at all, every authenticated caller has full access.
+    """
     source: ConfigSource = ConfigSource()
     """The file and line numbers that this configuration came from. Set by the loader."""
     warnings: tuple[ConfigProblem, ...] = ()
