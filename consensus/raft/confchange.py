@@ -81,7 +81,7 @@ class ConfChanger:
         return self._roster.config.index <= commit_index and commit_index >= self._state.first_of_term
 
     def _has_caught_up(self, progress: FollowerProgress) -> bool:
-        return progress.connected and progress.confirmed and progress.match >= self._goal
+        return progress.confirmed and progress.match >= self._goal
 
     def _next_step(self, peer: PeerId) -> RaftMember | None:
         """Return a peer's membership record after the next configuration change needed to make it a voter.

@@ -42,7 +42,7 @@ class LeadershipTransfer:
     def step(self, now: float) -> None:
         if self._target is None:
             return
-        if not self._state.leading or now > self._deadline:
+        if now > self._deadline:
             self.cancel()
         elif self._replication.progress[self._target].match == self._state.last_index:
             self._failpoints.hit("transfer.send")

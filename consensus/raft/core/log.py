@@ -74,10 +74,6 @@ class RaftLog:
         return self._entries[0][1]
 
     @property
-    def base_term(self) -> int:
-        return self._entries[0][2]
-
-    @property
     def last_term(self) -> int:
         return self._entries[-1][2]
 
@@ -179,7 +175,7 @@ class RaftLog:
         self._flushing_index = max(self._flushing_index, index)
 
     def compact_to(self, index: int) -> None:
-        """Drop the entries up to `index` from memory, remembering only the index and term of the last one."""
+        """Drop the applied entries up to `index` from memory, remembering only the index and term of the last one."""
         obsolete = index - self._entries[0][1]
         if obsolete <= 0:
             return
@@ -187,7 +183,6 @@ class RaftLog:
         self._entries[: obsolete + 1] = [(NO_OP, base_index, base_term)]
         newest = self.config_at(index)
         self._configs = [newest, *(config for config in self._configs if config.index > max(index, newest.index))]
-        self.covered_to(index)
 
     def save_hard_state(self, term: int, vote: str | None) -> None:
         if (term, vote) != (self.term, self.vote):
