@@ -28,7 +28,9 @@ M = TypeVar("M", bound=RaftMessage)
 
 
 class SoloRaft:
-    def __init__(self, peers: int = 3, disk: LabDisk | None = None, settings: RaftSettings = SMALL) -> None:
+    def __init__(
+        self, peers: int = 3, disk: LabDisk | None = None, settings: RaftSettings = SMALL, *, settle: bool = True
+    ) -> None:
         self.voters = tuple("abcde"[:peers])
         self.now = 100.0
         self.disk = disk or LabDisk(random.Random(1))
@@ -65,7 +67,8 @@ class SoloRaft:
         self.recovery: StartupRecovery = self.raft.open()
         for chunk in self.recovery.snapshot_chunks:
             self.toy.load(chunk)
-        self.settle()
+        if settle:
+            self.settle()
 
     def monotonic(self) -> float:
         self.now += self.stalls.pop() if self.stalls else 1e-6
