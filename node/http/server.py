@@ -95,7 +95,7 @@ def create_server(
         extra_checks=extra_checks,
         shutdown=shutdown,
         admission=AdmissionControl(settings.limits, loop, peer.now),
-        event_frames=EventFrames(),
+        event_frames=EventFrames(loop),
     )
     return HttpServer(service, Authenticator(settings, identify_certificate, lambda: peer.raft.config), loop)
 

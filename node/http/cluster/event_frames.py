@@ -21,7 +21,8 @@ Framer = Callable[[bytes, bytes, bytes], bytes]
 class EventFrames:
     """Caches the encoding of the latest batch of events until the next iteration of the event loop."""
 
-    def __init__(self) -> None:
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self._loop = loop
         self._events: Sequence[IndexedEvent] | None = None
         self._frames: dict[Framer, dict[int, bytes]] = {}
         self._chunks: dict[tuple[Hashable, Framer], list[bytes]] = {}
@@ -33,7 +34,7 @@ class EventFrames:
         if events is not self._events:
             self._clear()
             self._events = events
-            asyncio.get_running_loop().call_soon(self._clear)
+            self._loop.call_soon(self._clear)
         chunks = self._chunks.get((selection, framer))
         if chunks is None:
             known = self._frames.setdefault(framer, {})
