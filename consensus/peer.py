@@ -13,6 +13,7 @@ from typing import Any, get_args
 from msgspec.structs import replace
 
 from quorate.consensus.admin.admin import Admin
+from quorate.consensus.admin.validation import MessageValidator
 from quorate.consensus.execution.drain import enforce_drain_deadline
 from quorate.consensus.execution.execution import Execution
 from quorate.consensus.fsm import StateMachine
@@ -76,6 +77,7 @@ class Peer:
         self.leadership = Leadership(replica, self.execution.annotator.priority_offsets)
         self.admin = Admin(replica, self.execution)
         self.islands = Islands(replica, self.execution, self.intake)
+        self._validator = MessageValidator(replica)
         self._connect_callbacks()
         self._register_ticks()
         self._handlers = self._message_handlers()
@@ -149,7 +151,7 @@ class Peer:
             messages.TransferLeaderReply: transfers.on_reply,
             messages.ConfChangeRequest: membership.on_request,
             messages.ConfChangeReply: lambda _, message: membership.on_reply(message),
-            messages.HashVerdict: lambda _, message: replica.divergence.on_verdict(message),
+            messages.HashVerdict: replica.divergence.on_verdict,
             messages.ClusterSuperseded: lambda sender, message: self.on_lineage(sender, message.lineage),
             messages.IslandHeartbeat: exchange.on_heartbeat,
             messages.AssignmentRequest: exchange.on_assignment_request,
@@ -174,6 +176,10 @@ class Peer:
         """Check another peer's handshake and, with TLS, its certificate. Return the reason to reject it, or None."""
         if rejection := self.raft.check_sender(hello, certificate):
             return rejection
+        try:
+            self._validator.check(hello.peer, hello)
+        except codec.MalformedMessageError as error:
+            return f"invalid handshake: {error}"
         self.replica.ticker.request_tick()  # The sender's address may have changed.
         admin = self.admin
         return (
@@ -204,11 +210,13 @@ class Peer:
             return
         try:
             message = codec.decode_message(frame)
-        except codec.MalformedMessageError:
-            self.replica.rejected_frames += 1
+            if not self.raft.accepts(peer, message):
+                return
+            self._validator.check(peer, message)
+        except codec.MalformedMessageError as error:
+            self.replica.reject_frame(peer, str(error))
             return
-        if self.raft.accepts(peer, message):
-            self._handlers[type(message)](peer, message)
+        self._handlers[type(message)](peer, message)
 
     def on_flushed(self, ticket: int) -> None:
         self.replica.disk.flushed()

@@ -181,6 +181,7 @@ class Node:
             id_key=entropy.randbytes(ulid.KEY_BYTES),
         )
         self.peer = Peer(self.settings, ports, bootstrap=self._bootstrap)
+        self.peer.replica.on_frame_rejected = self.transport.log_rejected_frame
         recovery = self.peer.open()
         self.startup = StartupReporter(recovery.kind, self.peer.status, self._catch_up_progress, self.peer.now)
         on_loaded()

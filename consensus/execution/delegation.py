@@ -15,6 +15,7 @@ Invariants:
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
+from quorate.consensus.protocol.bounds import MAX_ITEMS
 from quorate.consensus.protocol.commands import Done, Outcome, WithdrawClaim
 from quorate.consensus.protocol.messages import ConfirmClaims
 from quorate.consensus.protocol.ports import PeerId
@@ -95,7 +96,7 @@ class DelegatedClaims:
             claim = self.unconfirmed.pop(fence, None)
             if claim is not None:
                 self._start_if_current(claim.task, fence)
-            else:
+            elif len(self._early_confirmations) < MAX_ITEMS:
                 expiry = self._replica.now() + CONFIRM_HEARTBEATS * self._heartbeat_s
                 self._early_confirmations[fence] = expiry
                 self.due = min(self.due, expiry)

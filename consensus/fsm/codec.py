@@ -5,13 +5,18 @@ Invariant: decoding never raises. Invalid entries and operations are skipped, an
 
 from collections.abc import Callable
 from itertools import chain
+from typing import Annotated
 
 import msgspec
 
 from quorate.consensus.fsm.store.msgpack_depth import is_shallow
+from quorate.consensus.protocol.bounds import MAX_ITEMS
 from quorate.consensus.protocol.commands import Command, LogEntry, Op
 from quorate.consensus.protocol.commands.entry import RecoveryEntry
 from quorate.scheduling.model.task import HlcTimestamp, Ms
+
+MAX_SALVAGED_BYTES = 256 * 1024
+"""A larger entry with an invalid operation is ignored entirely, because searching it would block the peer."""
 
 
 class DecodedEntry(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
@@ -20,7 +25,7 @@ class DecodedEntry(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_
     elapsed: Ms
     stamp: HlcTimestamp
     first_of_term: bool
-    ops: list[Op]
+    ops: Annotated[list[Op], msgspec.Meta(max_length=MAX_ITEMS)]
 
 
 _decode_batch = msgspec.msgpack.Decoder(DecodedEntry).decode
@@ -55,7 +60,7 @@ def read_recovery_entry(entry: bytes) -> RecoveryEntry | None:
 
 
 def _read_valid_ops(entry: bytes) -> DecodedEntry | None:
-    if not is_shallow(entry):
+    if len(entry) > MAX_SALVAGED_BYTES or not is_shallow(entry):
         return None
     try:
         envelope = _decode_entry(entry)

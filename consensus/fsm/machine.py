@@ -41,7 +41,7 @@ from quorate.consensus.fsm.recovery import start_recovered_cluster
 from quorate.consensus.fsm.resources import breakers, join_tokens
 from quorate.consensus.fsm.resources.priority import expected_ms
 from quorate.consensus.fsm.resources.priority_recompute import recompute_priorities
-from quorate.consensus.fsm.snapshot import IncrementalSnapshot, StoreLoader
+from quorate.consensus.fsm.snapshot import LOAD_ERRORS, CorruptStateError, IncrementalSnapshot, StoreLoader
 from quorate.consensus.fsm.store import slots
 from quorate.consensus.fsm.store.purged import Span, is_purged, purged_spans
 from quorate.consensus.fsm.store.retention import expired_end_seq
@@ -190,6 +190,11 @@ class StateMachine:
     def last_seq(self) -> int:
         """Number of tasks that have been accepted."""
         return self._store.now.seq
+
+    def highest_counter(self, kind: object) -> int:
+        """Return the highest value among the global counters that are declared with the type `kind`."""
+        now = self._store.now
+        return int(max(getattr(now, field.name) for field in msgspec.structs.fields(now) if field.type == kind))
 
     @property
     def lookup_floor(self) -> int:
@@ -417,4 +422,7 @@ class SnapshotRestore:
 
     def finish(self) -> StateMachine:
         """Return the restored state machine. Raise CorruptStateError if the snapshot is incomplete or corrupt."""
-        return StateMachine(self._loader.finish())
+        try:
+            return StateMachine(self._loader.finish())
+        except LOAD_ERRORS as error:
+            raise CorruptStateError(f"the records of the snapshot contradict each other: {error!a}") from error

@@ -138,6 +138,17 @@ class IncrementalSnapshot:
 
 
 _decode = msgspec.msgpack.Decoder(StateChunk).decode
+LOAD_ERRORS = (
+    msgspec.MsgspecError,
+    ValueError,
+    RecursionError,
+    LookupError,
+    ArithmeticError,
+    AssertionError,
+    AttributeError,
+    TypeError,
+)
+"""The exceptions raised by decoding an invalid record, or by indexing records that contradict each other."""
 NEWER = "a newer version of Quorate wrote it, so upgrade this peer"
 
 
@@ -165,9 +176,9 @@ class StoreLoader:
                 if name not in self._tables:
                     raise CorruptStateError(f"the snapshot has an unknown table {name!a}; {NEWER}")
                 self._load(self._tables[name], [self._decoders[name].decode(image) for image in images])
-        except (msgspec.MsgspecError, ValueError, RecursionError, LookupError) as error:
+            self.store.rehash()
+        except LOAD_ERRORS as error:
             raise CorruptStateError(f"cannot decode a snapshot chunk of {len(data)} bytes: {error}") from error
-        self.store.rehash()
 
     def finish(self) -> Store:
         """Verify the record counts and hash, and return the store. Raise CorruptStateError on a mismatch."""

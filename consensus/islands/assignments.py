@@ -17,12 +17,10 @@ from typing import NamedTuple
 from quorate.consensus.execution.attempts import can_run_offline
 from quorate.consensus.islands.assigner import DUPLICATE
 from quorate.consensus.islands.view import HEARTBEAT_TIMEOUT_S, LastHeartbeat
-from quorate.consensus.protocol.messages import UnassignedTask
+from quorate.consensus.protocol.messages import MAX_UNASSIGNED, UnassignedTask
 from quorate.consensus.protocol.ports import PeerId
 from quorate.scheduling.model.task import NewTask, TaskId
 
-MAX_REQUESTED = 128
-"""The maximum number of tasks in one assignment request."""
 DUPLICATE_HOLD_S = 10.0
 """How long a duplicate task stays in the outbox after a network partition heals.
 
@@ -74,7 +72,7 @@ class OutboxAssignments:
         self,
         is_runnable: Callable[[NewTask], bool],
         rejecting_peers: Callable[[str, bytes], tuple[PeerId, ...]],
-        limit: int = MAX_REQUESTED,
+        limit: int = MAX_UNASSIGNED,
     ) -> tuple[UnassignedTask, ...]:
         """Return up to `limit` runnable tasks that are not assigned to a peer yet."""
         for task in [task for task in self._unassigned.values() if not is_runnable(task)]:

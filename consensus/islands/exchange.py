@@ -55,6 +55,9 @@ class ExchangeHost(Protocol):
     def waiting_task(self, task: TaskId) -> NewTask | None:
         """Return a task from this peer's outbox, unless it already has a result."""
 
+    def can_record_result(self) -> bool:
+        """Return whether the offline log has space for another result."""
+
     def record_result(self, result: OfflineResult, on_durable: Callable[[], None]) -> None: ...
 
 
@@ -159,7 +162,8 @@ class IslandExchange:
                 self._island.send(assignment.runner, AssignTask(assignment.task))
 
     def on_assign(self, owner: PeerId, message: AssignTask) -> None:
-        if self._island.active and message.task.id not in self._unacked:
+        # The owner reassigns a task that this peer's heartbeats do not list.
+        if self._island.active and message.task.id not in self._unacked and self._runner.free_slots:
             self._runner.enqueue(job_for(owner, message.task))
 
     # --- results
@@ -174,6 +178,8 @@ class IslandExchange:
         self._island.send(owner, IslandResult(task.id, result))
 
     def on_result(self, runner: PeerId, message: IslandResult) -> None:
+        if message.result is not None and not self._island.can_record_result():
+            return  # Without an acknowledgement, the runner stores the result itself.
         self._accept_result(message.task, message.result, lambda: self._acknowledge(runner, message.task))
 
     def _acknowledge(self, runner: PeerId, task: TaskId) -> None:

@@ -224,6 +224,9 @@ class Island:
     def enqueue(self, job: OfflineJob) -> None:
         self._runner.enqueue(job)
 
+    def can_record_result(self) -> bool:
+        return self.offline_log.capacity > 0
+
     def record_result(self, result: OfflineResult, on_durable: Callable[[], None]) -> None:
         hit = self._replica.ports.failpoints.hit
         hit("offline.write")

@@ -121,31 +121,16 @@ class Leader:
             self._replica.proposer.on_rejected(refused, "full", now)
 
     def on_forward(self, peer: PeerId, message: Forward) -> None:
-        ops = self._decode_ops(peer, message)
+        ops = [
+            QueuedOp(peer, codec.decode_op(raw).number, bytes(raw), max(1, work))
+            for raw, work in zip(message.ops, chain(message.work, repeat(1)), strict=False)
+        ]
         if self._clock is None:
             self._reject(ops, "not_leader")
             return
         self._hit("batch.accept")
         add = self._batch.add_reserved if message.reserved else self._batch.add
         self._reject([queued for queued in ops if not add(queued)], "full")
-
-    def _decode_ops(self, peer: PeerId, message: Forward) -> list[QueuedOp]:
-        """Decode forwarded operations.
-
-        Count and drop those that are malformed or name another peer as their origin.
-        """
-        ops: list[QueuedOp] = []
-        for raw, work in zip(message.ops, chain(message.work, repeat(1)), strict=False):
-            try:
-                op = codec.decode_op(raw)
-            except codec.MalformedMessageError:
-                self._replica.rejected_frames += 1
-                continue
-            if op.peer != peer:
-                self._replica.rejected_frames += 1
-                continue
-            ops.append(QueuedOp(peer, op.number, bytes(raw), max(1, work)))
-        return ops
 
     def _reject(self, ops: Iterable[QueuedOp], reason: str) -> None:
         numbers: dict[PeerId, list[int]] = {}

@@ -14,7 +14,7 @@ from quorate.consensus.protocol.messages import Message
 
 
 class MalformedMessageError(ValueError):
-    """The bytes are not a valid message or operation."""
+    """The bytes are not a valid message or operation, or its values are implausible."""
 
 
 GROUP = 0
@@ -23,7 +23,7 @@ GROUP = 0
 _encoder = msgspec.msgpack.Encoder()
 _frames: msgspec.msgpack.Decoder[tuple[int, Message]] = msgspec.msgpack.Decoder(tuple[int, Message])
 _ops = msgspec.msgpack.Decoder(Op)
-_DECODE_ERRORS = (msgspec.MsgspecError, ValueError, RecursionError)
+DECODE_ERRORS = (msgspec.MsgspecError, ValueError, RecursionError)
 """The exceptions that msgspec raises for invalid input. `ValueError` covers invalid UTF-8."""
 
 
@@ -34,7 +34,7 @@ def encode_message(message: Message) -> bytes:
 def decode_message(frame: bytes) -> Message:
     try:
         group, message = _frames.decode(frame)
-    except _DECODE_ERRORS as error:
+    except DECODE_ERRORS as error:
         raise MalformedMessageError(f"frame: {error}") from None
     if group != GROUP:
         raise MalformedMessageError(f"unexpected Raft group {group} in frame; expected {GROUP}")
@@ -49,7 +49,7 @@ def encode_op(peer: str, incarnation: int, number: int, floor: int, command: Com
 def decode_op(data: bytes | msgspec.Raw) -> Op:
     try:
         return _ops.decode(data)
-    except _DECODE_ERRORS as error:
+    except DECODE_ERRORS as error:
         raise MalformedMessageError(f"operation: {error}") from None
 
 

@@ -51,8 +51,8 @@ FAILPOINTS: Mapping[str, str] = MappingProxyType(
         "compaction.trim": "entries covered by a snapshot are about to be dropped",
         # installing snapshots
         "install.receive": "a chunk of the leader's snapshot is about to be written",
-        "install.rename": "the leader's snapshot is complete but not renamed",
-        "install.begin": "the leader's snapshot is durable but not restored",
+        "install.rename": "the leader's snapshot is restored but not renamed",
+        "install.begin": "the leader's snapshot is written but not restored",
         "install.feed": "the new state is partly restored",
         "install.finish": "the new state is restored but not in use",
         "install.done": "the new state is in use, but the log reset is not flushed",

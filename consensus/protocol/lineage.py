@@ -9,12 +9,11 @@ from typing import Annotated
 
 import msgspec
 
+from quorate.consensus.protocol.bounds import Identifier
 from quorate.scheduling.model.types import Ms
 
 MAX_RECOVERIES = 8
 """The number of recoveries that a lineage remembers. It is small because a lineage must fit into a handshake."""
-
-Identifier = Annotated[str, msgspec.Meta(max_length=64)]
 
 
 class ClusterRecovery(msgspec.Struct, frozen=True, array_like=True, order=True):

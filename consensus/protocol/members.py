@@ -10,36 +10,39 @@ Invariants:
 
 import functools
 from collections.abc import Iterable, Mapping
-from typing import Literal
+from typing import Annotated, Literal
 
 import msgspec
 
+from quorate.consensus.protocol.bounds import MAX_MEMBERS, Address, Explanation, Identifier, Index, Name, PeerName
 from quorate.consensus.protocol.ports import PeerId
-from quorate.consensus.protocol.revocations import Revocation
+from quorate.consensus.protocol.revocations import MAX_REVOCATIONS, Revocation
 
 Role = Literal["voter", "learner", "nonvoter"]
 """A `learner` is promoted to voter once it has caught up. A `nonvoter` replicates and runs tasks but never votes."""
 
-MAX_MEMBERS = 64
 MAX_VOTERS = 15
 """The maximum number of voters, and therefore of peers in a cluster file, which all vote after bootstrap."""
 """The maximum number of voters. More would slow down commits for little gain in availability."""
 
 
 class RaftMember(msgspec.Struct, frozen=True, array_like=True):
-    disk: str
+    disk: Identifier
     """The ID of the data directory with which the peer is allowed to vote, or "" if it has never been a voter."""
     role: Role = "voter"
-    address: str = ""
+    address: Address = ""
     """The Raft address as `host:port`, or "" to use the cluster file."""
+
+
+Members = Annotated[dict[PeerName, RaftMember], msgspec.Meta(max_length=MAX_MEMBERS)]
 
 
 class RaftConfig(msgspec.Struct, frozen=True, array_like=True, dict=True):
     """The members and revocations as of log entry `index`. Index 0 is the bootstrap configuration."""
 
-    index: int
-    members: dict[PeerId, RaftMember]
-    revocations: dict[str, Revocation] = {}
+    index: Index
+    members: Members
+    revocations: Annotated[dict[Name, Revocation], msgspec.Meta(max_length=MAX_REVOCATIONS)] = {}
 
     @functools.cached_property
     def voters(self) -> dict[PeerId, str]:
@@ -66,16 +69,16 @@ def majority_of(voters: Iterable[PeerId]) -> int:
 class ConfChange(msgspec.Struct, frozen=True, array_like=True, tag="member"):
     """The desired role of a peer, or None to remove it. An empty `address` keeps the current one."""
 
-    peer: PeerId
+    peer: PeerName
     role: Role | None
-    address: str = ""
+    address: Address = ""
 
 
 class ConfChangeRejection(msgspec.Struct, frozen=True, array_like=True):
     """A rejected membership change, with a machine-readable `reason` and a human-readable `detail`."""
 
-    reason: str
-    detail: str
+    reason: Identifier
+    detail: Explanation
 
 
 def apply_change(

@@ -1,40 +1,76 @@
 """The messages that peers exchange.
 
-Invariant: after the `Hello`, a connection carries only msgpack frames of the form `[group, message]`, each at most
-`MAX_FRAME_BYTES` long. Unknown messages are counted and dropped.
+Invariants:
+
+- After the `Hello`, a connection carries only msgpack frames of the form `[group, message]`, each at most
+  `MAX_FRAME_BYTES` long. Unknown and invalid messages are counted and dropped.
+- Every number, string and collection has a declared bound (see `bounds.py`). Rules that relate several fields or
+  depend on the receiver are in `consensus/admin/validation.py`.
 """
 
-import msgspec
+from typing import Annotated
 
+import msgspec
+from msgspec import Meta
+
+from quorate.consensus.protocol.bounds import (
+    MAX_APPEND_ENTRIES,
+    MAX_ENTRY_BYTES,
+    MAX_ITEMS,
+    MAX_MEMBERS,
+    Address,
+    Explanation,
+    Identifier,
+    Index,
+    Level,
+    MonotonicTime,
+    Name,
+    PeerName,
+    RequestId,
+    StateHash,
+    Term,
+)
 from quorate.consensus.protocol.commands.reconciliation import OfflineResult
 from quorate.consensus.protocol.lineage import Lineage
 from quorate.consensus.protocol.members import ConfChange, ConfChangeRejection
 from quorate.consensus.protocol.revocations import RevocationChange
-from quorate.scheduling.model.task import NewTask, TaskId
+from quorate.scheduling.model.task import Count, Ms, NewTask, TaskId
+from quorate.scheduling.model.types import FencingToken
+
+MAX_CHUNK_BYTES = 4 * 1024 * 1024
+MAX_UNASSIGNED = 128
+"""The maximum number of tasks in one assignment request."""
+
+BoundedTaskId = Annotated[TaskId, Meta(max_length=64)]
+Disks = Annotated[dict[PeerName, Identifier], Meta(max_length=MAX_MEMBERS)]
+Peers = Annotated[tuple[Name, ...], Meta(max_length=4 * MAX_MEMBERS)]
+"""Peer IDs, which can include peers that have left the cluster."""
+Entry = tuple[Annotated[bytes, Meta(min_length=1, max_length=MAX_ENTRY_BYTES + 1)], Index, Term]
+"""A (command, index, term) tuple, in PySyncObj's format. The command's first byte gives its type."""
 
 
 class Hello(msgspec.Struct, frozen=True, array_like=True, tag="hello"):
-    """The handshake that both sides send first. It must arrive within 5 seconds and fit in 4 KiB."""
+    """The handshake that both sides send first. It must arrive within 5 seconds and fit in 16 KiB."""
 
-    version: int
-    cluster: str
-    bootstrap_id: str
+    version: Count
+    cluster: Name
+    bootstrap_id: Identifier
     """The ID assigned when the cluster was bootstrapped, or "" if the sender has not joined one."""
-    peer: str
-    disk: str
-    incarnation: int
-    disks: dict[str, str]
+    peer: PeerName
+    disk: Identifier
+    incarnation: Count
+    disks: Disks
     """The disk ID of each initial voter or, before bootstrap, of each peer discovered so far."""
-    wall_ms: int
-    config: int = 0
+    wall_ms: Ms
+    config: Index = 0
     """The index of the latest configuration in the sender's log."""
     member: bool = False
     """Whether the latest configuration in the sender's log includes the sender."""
-    address: str = ""
+    address: Address = ""
     """The sender's Raft address, as `host:port`."""
-    levels: tuple[int, int] = (1, 1)
+    levels: tuple[Level, Level] = (1, 1)
     """The lowest and highest feature level that the sender supports."""
-    level: int = 0
+    level: Level = 0
     """The cluster's feature level, or 0 if the sender does not know it yet."""
     lineage: Lineage = Lineage()
 
@@ -47,10 +83,10 @@ class ClusterSuperseded(msgspec.Struct, frozen=True, array_like=True, tag="sup")
 
 # --- Raft
 class PreVote(msgspec.Struct, frozen=True, array_like=True, tag="pv"):
-    term: int
-    last_index: int
-    last_term: int
-    disk: str = ""
+    term: Term
+    last_index: Index
+    last_term: Term
+    disk: Identifier = ""
     """The ID of the data directory with which the candidate's configuration lists the recipient as a voter.
 
     If the ID is its own, the recipient may vote even before it receives the log entry that made it a voter.
@@ -58,21 +94,21 @@ class PreVote(msgspec.Struct, frozen=True, array_like=True, tag="pv"):
 
 
 class PreVoteReply(msgspec.Struct, frozen=True, array_like=True, tag="pvr"):
-    proposed_term: int
+    proposed_term: Term
     granted: bool
-    term: int
+    term: Term
 
 
 class RequestVote(msgspec.Struct, frozen=True, array_like=True, tag="rv"):
-    term: int
-    last_index: int
-    last_term: int
-    disk: str = ""
+    term: Term
+    last_index: Index
+    last_term: Term
+    disk: Identifier = ""
     """The recipient's disk ID in the candidate's configuration, as in `PreVote.disk`."""
 
 
 class RequestVoteReply(msgspec.Struct, frozen=True, array_like=True, tag="v"):
-    term: int
+    term: Term
     granted: bool
 
 
@@ -83,52 +119,52 @@ class AppendEntries(msgspec.Struct, frozen=True, array_like=True, tag="a"):
     `probe`, by which it confirms its leadership for linearizable reads.
     """
 
-    term: int
-    prev_index: int
-    prev_term: int
-    commit: int
-    epoch: int
-    probe: int
-    entries: list[tuple[bytes, int, int]]
-    """Consecutive (command, index, term) tuples, in PySyncObj's format."""
+    term: Term
+    prev_index: Index
+    prev_term: Term
+    commit: Index
+    epoch: Count
+    probe: Count
+    entries: Annotated[list[Entry], Meta(max_length=MAX_APPEND_ENTRIES)]
+    """Consecutive entries, whose terms do not decrease."""
 
 
 class AppendEntriesReply(msgspec.Struct, frozen=True, array_like=True, tag="ar"):
-    term: int
+    term: Term
     ok: bool
-    match: int
+    match: Index
     """If `ok`, the last index that matches the leader and is flushed. Otherwise, the index after which to resume."""
     voter: bool
     """Whether the follower is a voter in the latest configuration in its log."""
-    epoch: int
-    probe: int
-    applied: int
-    hash_index: int
+    epoch: Count
+    probe: Count
+    applied: Index
+    hash_index: Index
     """The log index at which `state_hash` was computed, or 0 if there is none yet."""
-    state_hash: bytes
+    state_hash: StateHash
 
 
 class SnapshotChunk(msgspec.Struct, frozen=True, array_like=True, tag="sc"):
     """A byte range of the leader's snapshot file. It carries no commit index."""
 
-    term: int
-    index: int
-    index_term: int
-    offset: int
-    total: int
-    data: bytes
-    epoch: int
-    probe: int
+    term: Term
+    index: Index
+    index_term: Term
+    offset: Count
+    total: Count
+    data: Annotated[bytes, Meta(max_length=MAX_CHUNK_BYTES)]
+    epoch: Count
+    probe: Count
 
 
 class SnapshotReply(msgspec.Struct, frozen=True, array_like=True, tag="sr"):
-    term: int
-    index: int
-    received: int
+    term: Term
+    index: Index
+    received: Annotated[int, Meta(ge=-1, le=1 << 48)]
     """The next byte of the snapshot file that the follower needs, or -1 if it needs no more of this snapshot."""
     voter: bool
-    epoch: int
-    probe: int
+    epoch: Count
+    probe: Count
 
 
 class BootstrapStatus(msgspec.Struct, frozen=True, array_like=True, tag="h"):
@@ -137,24 +173,24 @@ class BootstrapStatus(msgspec.Struct, frozen=True, array_like=True, tag="h"):
     Peers must agree on these to bootstrap.
     """
 
-    bootstrap_id: str
+    bootstrap_id: Identifier
     """The bootstrap ID, or "" before the sender has bootstrapped."""
-    disk: str
-    disks: dict[str, str]
+    disk: Identifier
+    disks: Disks
     lineage: Lineage = Lineage()
 
 
 class TimeoutNow(msgspec.Struct, frozen=True, array_like=True, tag="tn"):
-    term: int
+    term: Term
 
 
 class ReadIndexRequest(msgspec.Struct, frozen=True, array_like=True, tag="ri"):
-    request: int
+    request: RequestId
 
 
 class ReadIndexReply(msgspec.Struct, frozen=True, array_like=True, tag="rir"):
-    request: int
-    index: int
+    request: RequestId
+    index: Index
     """The confirmed read index, or 0 if the request must be retried."""
 
 
@@ -166,21 +202,21 @@ class Forward(msgspec.Struct, frozen=True, array_like=True, tag="f"):
     queue. `work` holds the cost of applying each operation (see `replica/batch.py`). A missing value counts as 1.
     """
 
-    ops: list[msgspec.Raw]
+    ops: Annotated[list[msgspec.Raw], Meta(max_length=MAX_ITEMS)]
     reserved: bool
-    work: tuple[int, ...] = ()
+    work: Annotated[tuple[Count, ...], Meta(max_length=MAX_ITEMS)] = ()
 
 
 class ForwardRejected(msgspec.Struct, frozen=True, array_like=True, tag="nt"):
     """The recipient did not queue these forwarded operations. `reason` is `not_leader` or `full`."""
 
-    numbers: list[int]
-    reason: str
+    numbers: Annotated[list[Count], Meta(max_length=MAX_ITEMS)]
+    reason: Explanation
 
 
 class HistoryRequest(msgspec.Struct, frozen=True, array_like=True, tag="ah"):
-    after_end: int
-    upto_end: int
+    after_end: Count
+    upto_end: Count
 
 
 class HistoryReply(msgspec.Struct, frozen=True, array_like=True, tag="hr"):
@@ -191,40 +227,40 @@ class HistoryReply(msgspec.Struct, frozen=True, array_like=True, tag="hr"):
     incomplete, `upto_end` is 0.
     """
 
-    rows: list[bytes]
-    upto_end: int
+    rows: Annotated[list[bytes], Meta(max_length=MAX_ITEMS)]
+    upto_end: Count
 
 
 class StatusReport(msgspec.Struct, frozen=True, array_like=True, tag="b"):
     """A peer's wall clock, disk latency and event-loop lag, sent to the leader once per second."""
 
-    wall_ms: int
-    flush_ms: int = 0
-    loop_lag_ms: int = 0
-    sent_at: float = 0.0
+    wall_ms: Ms
+    flush_ms: Ms = 0
+    loop_lag_ms: Ms = 0
+    sent_at: MonotonicTime = 0.0
     """The sender's monotonic time. The reply repeats it, so that the sender can measure the round trip."""
 
 
 class StatusReportReply(msgspec.Struct, frozen=True, array_like=True, tag="br"):
     """The leader's reply. `median_skew_ms` is the recipient's wall clock minus the median of the voters' clocks."""
 
-    median_skew_ms: int
-    replication_lag: dict[str, int] = {}
+    median_skew_ms: Annotated[int, Meta(ge=-(1 << 48), le=1 << 48)]
+    replication_lag: Annotated[dict[PeerName, Count], Meta(max_length=MAX_MEMBERS)] = {}
     """The number of entries by which each member trails the leader."""
-    report_sent_at: float = 0.0
+    report_sent_at: MonotonicTime = 0.0
 
 
 class ConfirmClaims(msgspec.Struct, frozen=True, array_like=True, tag="cc"):
     """The leader's permission to start the attempts that were claimed on the recipient's behalf."""
 
-    fences: tuple[int, ...]
+    fences: Annotated[tuple[FencingToken, ...], Meta(max_length=MAX_ITEMS)]
 
 
 class TransferLeader(msgspec.Struct, frozen=True, array_like=True, tag="ho"):
     """Ask the leader to transfer leadership to the peer `to`, or to the best candidate if `to` is empty."""
 
-    number: int
-    to: str
+    number: RequestId
+    to: Name
 
 
 class TransferLeaderReply(msgspec.Struct, frozen=True, array_like=True, tag="hor"):
@@ -233,33 +269,33 @@ class TransferLeaderReply(msgspec.Struct, frozen=True, array_like=True, tag="hor
     If the sender is the leader, an empty `reason` means that the transfer has begun.
     """
 
-    number: int
+    number: RequestId
     is_leader: bool
-    reason: str
+    reason: Explanation
 
 
 class ConfChangeRequest(msgspec.Struct, frozen=True, array_like=True, tag="ac"):
     """Ask the leader for a membership change or a revocation. The reply repeats `number`."""
 
-    number: int
+    number: RequestId
     change: ConfChange | RevocationChange
 
 
 class ConfChangeReply(msgspec.Struct, frozen=True, array_like=True, tag="cs"):
     """The index at which a membership change was committed, or the reason why it was rejected."""
 
-    number: int
-    index: int
+    number: RequestId
+    index: Index
     rejection: ConfChangeRejection | None
-    pending: tuple[str, ...] = ()
+    pending: Peers = ()
     """After a revocation or removal, the members that have not stored it yet."""
 
 
 class HashVerdict(msgspec.Struct, frozen=True, array_like=True, tag="hv"):
     """The majority's state hash at `index`. An empty hash means that no majority agrees and writes must stop."""
 
-    index: int
-    state_hash: bytes
+    index: Index
+    state_hash: StateHash
 
 
 # --- islands (minority partitions)
@@ -270,38 +306,38 @@ class IslandHeartbeat(msgspec.Struct, frozen=True, array_like=True, tag="il"):
     done.
     """
 
-    incarnation: int
+    incarnation: Count
     without_quorum: bool
     """Whether the sender has no quorum. If it has one again, the heartbeat only reports its unfinished tasks."""
-    sees: tuple[str, ...]
-    free_slots: int
+    sees: Peers
+    free_slots: Count
     """The number of additional tasks that the sender can accept."""
-    handlers: tuple[str, ...]
-    holds: tuple[TaskId, ...]
+    handlers: Annotated[tuple[Name, ...], Meta(max_length=MAX_ITEMS)]
+    holds: Annotated[tuple[BoundedTaskId, ...], Meta(max_length=MAX_ITEMS)]
     """Tasks from the recipient's outbox that the sender is running or whose results are unacknowledged."""
 
 
 class UnassignedTask(msgspec.Struct, frozen=True, array_like=True):
     """An outbox task that needs a peer to run it."""
 
-    task: TaskId
-    namespace: str
-    key: str
-    handler: str
-    excluded: tuple[str, ...] = ()
+    task: BoundedTaskId
+    namespace: Name
+    key: Name
+    handler: Name
+    excluded: Peers = ()
     """The peers whose handler did not accept the task's arguments when the partition began."""
 
 
 class AssignmentRequest(msgspec.Struct, frozen=True, array_like=True, tag="iap"):
     """Ask the leader of a minority partition to choose peers for tasks that were submitted without a quorum."""
 
-    tasks: tuple[UnassignedTask, ...]
+    tasks: Annotated[tuple[UnassignedTask, ...], Meta(max_length=MAX_UNASSIGNED)]
 
 
 class AssignmentReply(msgspec.Struct, frozen=True, array_like=True, tag="ipl"):
     """The peer chosen to run each task, or "" if a task with that idempotency key has already been assigned."""
 
-    runners: dict[TaskId, str]
+    runners: Annotated[dict[BoundedTaskId, Identifier], Meta(max_length=MAX_UNASSIGNED)]
 
 
 class AssignTask(msgspec.Struct, frozen=True, array_like=True, tag="iln"):
@@ -313,14 +349,14 @@ class AssignTask(msgspec.Struct, frozen=True, array_like=True, tag="iln"):
 class IslandResult(msgspec.Struct, frozen=True, array_like=True, tag="irn"):
     """Return a task's result to the peer that accepted the task. `result` is None if the task was not completed."""
 
-    task: TaskId
+    task: BoundedTaskId
     result: OfflineResult | None
 
 
 class IslandResultAck(msgspec.Struct, frozen=True, array_like=True, tag="ith"):
     """Confirm that a task result from a minority partition is on the disk of the peer that accepted the task."""
 
-    task: TaskId
+    task: BoundedTaskId
 
 
 IslandMessage = IslandHeartbeat | AssignmentRequest | AssignmentReply | AssignTask | IslandResult | IslandResultAck

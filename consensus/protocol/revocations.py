@@ -15,10 +15,13 @@ from typing import Annotated, Literal
 
 import msgspec
 
+from quorate.consensus.protocol.bounds import Name
+
 MAX_CREDENTIALS = 1024
 """The maximum number of revoked tokens and certificates."""
 MAX_REMOVED_PEERS = 1024
 """The number of removed peers that are remembered. The earliest removal is forgotten first."""
+MAX_REVOCATIONS = MAX_CREDENTIALS + MAX_REMOVED_PEERS
 MAX_TIME_MS = 253_402_300_799_000
 """The last second of the year 9999."""
 
@@ -47,8 +50,8 @@ Revocations = Mapping[str, Revocation]
 class RevocationChange(msgspec.Struct, frozen=True, array_like=True, tag="revocation"):
     """Add revocations, and delete those with the IDs in `delete`."""
 
-    add: tuple[Revocation, ...] = ()
-    delete: tuple[str, ...] = ()
+    add: Annotated[tuple[Revocation, ...], msgspec.Meta(max_length=MAX_REVOCATIONS)] = ()
+    delete: Annotated[tuple[Name, ...], msgspec.Meta(max_length=MAX_REVOCATIONS)] = ()
 
 
 class Certificate(msgspec.Struct, frozen=True):

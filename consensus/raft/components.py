@@ -216,9 +216,7 @@ def _connect(
     replication = Replication(core, elections, snapshot_sender)
     compaction = Compaction(core, wal, arguments.begin_snapshot, replication.snapshots_in_transfer)
     transfer = LeadershipTransfer(core, replication)
-    sink = SnapshotSink(
-        arguments.snapshot_sink.begin, arguments.snapshot_sink.feed, _then(compaction.abandon, arguments.snapshot_sink)
-    )
+    sink = msgspec.structs.replace(arguments.snapshot_sink, finish=_then(compaction.abandon, arguments.snapshot_sink))
     return RaftComponents(
         core=core,
         bootstrap=Bootstrap(core, arguments.listed, force=arguments.force_bootstrap),

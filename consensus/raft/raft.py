@@ -8,11 +8,12 @@ Invariants:
 
 from collections.abc import Callable, Mapping, Sequence
 
+from quorate.consensus.protocol.bounds import MAX_ENTRY_BYTES
 from quorate.consensus.protocol.failpoints import NO_FAILPOINTS, Failpoints
 from quorate.consensus.protocol.lineage import ClusterRecovery, Lineage
 from quorate.consensus.protocol.members import ConfChange, ConfChangeRejection
 from quorate.consensus.protocol.messages import BootstrapStatus, Hello, Message, RaftMessage, RequestVote
-from quorate.consensus.protocol.ports import MAX_FRAME_BYTES, Clock, Disk, DiskOp, Entropy, PeerId
+from quorate.consensus.protocol.ports import Clock, Disk, DiskOp, Entropy, PeerId
 from quorate.consensus.protocol.revocations import Certificate, RevocationChange
 from quorate.consensus.raft.compaction import SnapshotSource
 from quorate.consensus.raft.components import MessageHandlers, RaftComponents, assemble, message_handlers
@@ -24,8 +25,6 @@ from quorate.consensus.raft.snapshot_install import SnapshotSink
 from quorate.consensus.raft.view import RaftView
 
 PROTOCOL = 1
-MAX_ENTRY_BYTES = MAX_FRAME_BYTES - 64 * 1024
-"""The maximum entry size, which leaves space for the enclosing frame."""
 NEVER = float("inf")
 MAX_SILENT_TIMEOUTS = 3
 """The number of maximum election timeouts without contact after which `defer_timeouts` has no effect."""
@@ -39,7 +38,7 @@ class Raft(RaftView):
 
     - `apply(index, term, entry)` receives each committed entry once, in order, while `can_apply()` is true.
     - `begin_snapshot()` returns a consistent view of the applied state.
-    - `install_begin`, `install_feed` and `install_finish` replace the state with a snapshot.
+    - `snapshot_sink` replaces the state with the leader's snapshot.
     - `state_hash()` returns the latest (index, hash), and `on_hashes` receives those of a majority.
     """
 
@@ -57,9 +56,7 @@ class Raft(RaftView):
         apply: Callable[[int, int, bytes], None],
         can_apply: Callable[[], bool],
         begin_snapshot: Callable[[], SnapshotSource],
-        install_begin: Callable[[], None],
-        install_feed: Callable[[bytes], None],
-        install_finish: Callable[[int, int], None],
+        snapshot_sink: SnapshotSink,
         state_hash: Callable[[], tuple[int, bytes]],
         on_hashes: Callable[[int, Mapping[PeerId, bytes]], None],
         force_bootstrap: bool,
@@ -79,7 +76,7 @@ class Raft(RaftView):
         self.disk = disk
         self.send = send
         self.begin_snapshot = begin_snapshot
-        self.snapshot_sink = SnapshotSink(install_begin, install_feed, install_finish)
+        self.snapshot_sink = snapshot_sink
         self.state_hash = state_hash
         self.on_hashes = on_hashes
         self.force_bootstrap = force_bootstrap

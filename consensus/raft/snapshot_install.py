@@ -4,7 +4,8 @@ Invariants:
 
 - A snapshot at or below the local commit index is ignored, so the state never goes backwards (unlike in PySyncObj; see
   defect S8 in `consensus/DESIGN.md`).
-- A snapshot is used only after its checksums, index and term are verified.
+- A snapshot gets its final file name only after its checksums, index and term are verified and its state has been
+  restored. A restart therefore never finds a snapshot that it cannot load.
 - It is acknowledged once it is durable and installed. Matching log entries after it are retained.
 """
 
@@ -30,11 +31,18 @@ CHUNKS_PER_STEP = 4
 
 
 class SnapshotSink(msgspec.Struct, frozen=True):
-    """The callbacks that restore the state machine: `begin`, `feed` for each chunk, and `finish(index, term)`."""
+    """The callbacks that restore the state machine.
+
+    `begin`, `feed` for each chunk and `verify` build the new state beside the current one. They raise
+    `InvalidSnapshotError` if it is unusable. `finish(index, term)` switches to the new state, and
+    `reject(sender, reason)` discards it.
+    """
 
     begin: Callable[[], None]
     feed: Callable[[bytes], None]
+    verify: Callable[[SnapshotHeader], None]
     finish: Callable[[int, int], None]
+    reject: Callable[[PeerId, str], None]
 
 
 class _Incoming:
@@ -47,6 +55,10 @@ class _Incoming:
         self.header: SnapshotHeader | None = None
         self.chunks: Iterator[bytes] | None = None
         self.last: SnapshotChunk | None = None
+        self.renamed = False
+
+    def on_renamed(self) -> None:
+        self.renamed = True
 
 
 class SnapshotReceiver:
@@ -77,8 +89,8 @@ class SnapshotReceiver:
 
     @property
     def ready(self) -> bool:
-        """Whether chunks can be passed to the state machine now."""
-        return self.incoming is not None and self.incoming.chunks is not None
+        """Whether `step` has work to do now."""
+        return self.incoming is not None and (self.incoming.chunks is not None or self.incoming.renamed)
 
     # --- receiving
 
@@ -105,6 +117,10 @@ class SnapshotReceiver:
         self._reply(sender, message, message.index, incoming.received)
 
     def _receive(self, incoming: _Incoming, message: SnapshotChunk) -> None:
+        if message.total - incoming.received > self._core.disk.free_bytes():
+            # A failed write would stop this peer. The transfer resumes once there is enough space.
+            self._sink.reject(incoming.sender, f"the snapshot of {message.total:,} bytes does not fit on the disk")
+            return
         try:
             incoming.parser.feed(message.data)
             self._failpoints.hit("install.receive")
@@ -112,12 +128,16 @@ class SnapshotReceiver:
             incoming.received += len(message.data)
             if incoming.received >= message.total:
                 incoming.header = self._verify(incoming)
-                self._commit_file(incoming)
-        except InvalidSnapshotError:
-            self._counters.transfers_broken += 1
-            incoming.header = None
-            self._abort()
-            incoming.received = 0
+                self._gate.when_durable(lambda: self._begin(incoming))
+        except InvalidSnapshotError as error:
+            self._discard(incoming, error)
+
+    def _discard(self, incoming: _Incoming, error: InvalidSnapshotError) -> None:
+        self._counters.transfers_broken += 1
+        self._sink.reject(incoming.sender, str(error))
+        incoming.header = None
+        self._abort()
+        incoming.received = 0
 
     def _verify(self, incoming: _Incoming) -> SnapshotHeader:
         header = incoming.parser.finish()
@@ -146,35 +166,43 @@ class SnapshotReceiver:
 
     # --- installing
 
-    def _commit_file(self, incoming: _Incoming) -> None:
-        assert incoming.header is not None
-        name = snapshot_name(incoming.header.index)
-        self._failpoints.hit("install.rename")
-        self._gate.write([Sync(incoming.name), Rename(incoming.name, name)])
-        self._gate.when_durable(lambda: self._begin(incoming))
-
     def _begin(self, incoming: _Incoming) -> None:
-        assert incoming.header is not None
         self._failpoints.hit("install.begin")
-        self._on_durable(incoming.header, incoming.received)
-        incoming.chunks = read_snapshot(self._core.disk, snapshot_name(incoming.header.index))
+        incoming.chunks = read_snapshot(self._core.disk, incoming.name)
         self._sink.begin()
 
     def step(self) -> None:
-        """Pass a few chunks to the state machine, and finish the install after the last one."""
+        """Pass a few chunks to the state machine, or switch to the restored state once its file is durable."""
         incoming = self.incoming
-        if incoming is None or incoming.chunks is None or incoming.header is None:
+        if incoming is None or incoming.header is None:
             return
+        if incoming.renamed:
+            self._on_durable(incoming.header, incoming.received)
+            self._finish(incoming, incoming.header)
+        elif incoming.chunks is not None:
+            try:
+                self._restore(incoming, incoming.header, incoming.chunks)
+            except InvalidSnapshotError as error:
+                self._discard(incoming, error)
+
+    def _restore(self, incoming: _Incoming, header: SnapshotHeader, chunks: Iterator[bytes]) -> None:
         for _ in range(CHUNKS_PER_STEP):
             try:
-                chunk = next(incoming.chunks, None)
+                chunk = next(chunks, None)
             except NoDescriptorError:
                 return
             if chunk is None:
-                self._finish(incoming, incoming.header)
+                self._sink.verify(header)
+                self._commit_file(incoming, header)
                 return
             self._failpoints.hit("install.feed")
             self._sink.feed(chunk)
+
+    def _commit_file(self, incoming: _Incoming, header: SnapshotHeader) -> None:
+        incoming.chunks = None
+        self._failpoints.hit("install.rename")
+        self._gate.write([Sync(incoming.name), Rename(incoming.name, snapshot_name(header.index))])
+        self._gate.when_durable(incoming.on_renamed)
 
     def _finish(self, incoming: _Incoming, header: SnapshotHeader) -> None:
         self.incoming = None

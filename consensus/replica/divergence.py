@@ -64,9 +64,14 @@ class DivergenceDetector:
         for peer in self._raft.config.members:
             if peer != self._settings.me:
                 self._send(peer, verdict)
-        self.on_verdict(verdict)
+        self._act_on(verdict)
 
-    def on_verdict(self, verdict: HashVerdict) -> None:
+    def on_verdict(self, sender: PeerId, verdict: HashVerdict) -> None:
+        """Handle the leader's verdict. It can only concern an index at which this peer has computed a hash."""
+        if sender == self._raft.leader and 0 < verdict.index <= self.latest[0]:
+            self._act_on(verdict)
+
+    def _act_on(self, verdict: HashVerdict) -> None:
         if not verdict.state_hash:
             self._quarantine(f"no majority agrees on the state at log index {verdict.index}; writes are disabled")
             return

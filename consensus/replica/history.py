@@ -209,10 +209,7 @@ class HistoryBackfill:
             return
         if message.upto_end <= self._complete_to:
             return
-        try:
-            rows = [_rows.decode(row) for row in message.rows]
-        except (msgspec.MsgspecError, ValueError):
-            return  # The request is retried with another peer.
+        rows = [_rows.decode(row) for row in message.rows]
         self._ports.failpoints.hit("backfill.write")
         rows = [row for row in rows if not self._machine().is_purged(row.end_seq)]
         self._ports.history.fill(rows)

@@ -7,11 +7,14 @@ entry is committed, `Peer.apply`.
 from collections.abc import Callable
 
 from quorate.consensus.fsm import SnapshotRestore, StateMachine
+from quorate.consensus.fsm.snapshot import CorruptStateError
 from quorate.consensus.protocol import codec
+from quorate.consensus.protocol.bounds import TOKEN_CEILING, counter_ceiling, time_ceiling_ms
 from quorate.consensus.protocol.commands import Command, Refused
 from quorate.consensus.protocol.messages import Message
-from quorate.consensus.protocol.ports import PeerId, Ports
+from quorate.consensus.protocol.ports import MAX_FRAME_BYTES, PeerId, Ports
 from quorate.consensus.raft import Raft, StartupRecovery
+from quorate.consensus.raft.snapshot_install import SnapshotSink
 from quorate.consensus.replica.divergence import DivergenceDetector
 from quorate.consensus.replica.health import TimedDisk
 from quorate.consensus.replica.history import HistoryBackfill, HistoryGatedSnapshot, find_task
@@ -21,8 +24,13 @@ from quorate.consensus.replica.reads import LinearizableReads, ReadReply
 from quorate.consensus.replica.settings import PeerSettings
 from quorate.consensus.replica.ticker import Ticker
 from quorate.consensus.replica.waiters import CoordinationWaiters
-from quorate.scheduling.model import ulid
+from quorate.consensus.storage.snapshot import InvalidSnapshotError, SnapshotHeader
+from quorate.scheduling.model import hlc, ulid
 from quorate.scheduling.model.task import TERMINAL_STATES, Task, TaskId
+from quorate.scheduling.model.types import Count, FencingToken
+
+MAX_REASON_LENGTH = 300
+"""The reason for rejecting a frame can quote its contents, so it is shortened."""
 
 
 class Replica:
@@ -57,11 +65,14 @@ class Replica:
         self.reactor = Reactor(settings.events_kept, settings.events_kept_bytes)
         self.waiters = CoordinationWaiters(lambda: self.machine, ports.failpoints.hit)
         self.rejected_frames = 0
+        self.on_frame_rejected: Callable[[PeerId, str], None] = lambda _sender, _reason: None
+        """Called with the sender and the reason whenever a frame is rejected. The driver sets it to write a log."""
         self.stopping = False
         self.superseded = ""
         """The explanation for clients if a recovery or a restore has replaced this cluster, and otherwise empty."""
         self.disk = TimedDisk(ports.disk, ports.clock)
         self._restore: SnapshotRestore | None = None
+        self._restored: StateMachine | None = None
         self._shrunk_bytes = 0
         """The size of the state below which the latest snapshot consists mostly of deleted data."""
         self.raft: Raft = Raft(
@@ -77,9 +88,13 @@ class Replica:
             apply=apply,
             can_apply=can_apply,
             begin_snapshot=self._begin_snapshot,
-            install_begin=self._begin_restore,
-            install_feed=self._feed_restore,
-            install_finish=self._finish_install,
+            snapshot_sink=SnapshotSink(
+                self._begin_restore,
+                self._feed_restore,
+                self._verify_restore,
+                self._finish_install,
+                self._reject_install,
+            ),
             state_hash=lambda: self.divergence.latest,
             on_hashes=lambda *hashes: self.divergence.compare(*hashes),  # noqa: PLW0108 - created below
             force_bootstrap=bootstrap,
@@ -94,10 +109,12 @@ class Replica:
         recovery = self.raft.open()
         if recovery.snapshot_index:
             ports.failpoints.hit("recover.restore")
-            self._begin_restore()
+            restore = SnapshotRestore()
             for chunk in recovery.snapshot_chunks:
-                self._feed_restore(chunk)
-            self._finish_restore(recovery.snapshot_index)
+                restore.feed(chunk)
+            self.machine = restore.finish()
+            self._record_snapshot_size()
+            self.reactor.restart(recovery.snapshot_index)
         self.proposer = Proposer(settings.me, recovery.incarnation, settings.pending_ops, lambda: self.machine.level)
         self.forwarder = Forwarder(self.proposer, self.send, ports.failpoints.hit)
         self.backfill = HistoryBackfill(
@@ -108,7 +125,16 @@ class Replica:
 
     def send(self, to: PeerId, message: Message) -> bool:
         """Send a message to another peer. Return False if it was dropped."""
-        return not self.superseded and self.ports.network.send(to, codec.encode_message(message))
+        if self.superseded:
+            return False
+        frame = codec.encode_message(message)
+        # A reply can repeat data from another peer, which must not be able to make the transport raise.
+        return len(frame) <= MAX_FRAME_BYTES and self.ports.network.send(to, frame)
+
+    def reject_frame(self, sender: PeerId, reason: str) -> None:
+        """Count and report a frame that was dropped because it is invalid."""
+        self.rejected_frames += 1
+        self.on_frame_rejected(sender, reason[:MAX_REASON_LENGTH])
 
     def new_id(self) -> TaskId:
         """Generate a task or group ID."""
@@ -211,21 +237,43 @@ class Replica:
 
     def _feed_restore(self, chunk: bytes) -> None:
         assert self._restore is not None
-        self._restore.feed(chunk)
+        try:
+            self._restore.feed(chunk)
+        except CorruptStateError as error:
+            raise InvalidSnapshotError(str(error)) from error
 
-    def _finish_restore(self, index: int) -> None:
+    def _verify_restore(self, header: SnapshotHeader) -> None:
+        """Check that the log can continue from the restored state."""
         assert self._restore is not None
-        self.machine = self._restore.finish()
+        try:
+            machine = self._restore.finish()
+        except CorruptStateError as error:
+            raise InvalidSnapshotError(str(error)) from error
+        if machine.index > header.index:
+            raise InvalidSnapshotError(f"the snapshot for index {header.index} has the state at index {machine.index}")
+        wall_ms = self.ports.clock.wall_ms()
+        latest_ms = max(machine.elapsed, hlc.wall_ms_of(machine.stamp))
+        if (
+            latest_ms > time_ceiling_ms(wall_ms)
+            or machine.highest_counter(Count) > counter_ceiling(wall_ms)
+            or machine.highest_counter(FencingToken) > TOKEN_CEILING
+        ):
+            raise InvalidSnapshotError(f"the snapshot for index {header.index} has an implausible clock or counter")
+        self._restore, self._restored = None, machine
+
+    def _reject_install(self, sender: PeerId, reason: str) -> None:
         self._restore = None
-        self._record_snapshot_size()
-        self.reactor.restart(index)
+        self.reject_frame(sender, reason)
 
     def _finish_install(self, index: int, _term: int) -> None:
         """Switch to the state from the leader's snapshot.
 
         A snapshot emits no events, so every waiting request is checked against the new state.
         """
-        self._finish_restore(index)
+        assert self._restored is not None
+        self.machine, self._restored = self._restored, None
+        self._record_snapshot_size()
+        self.reactor.restart(index)
         proposer = self.proposer
         for number in proposer.numbers():
             outcome = self.machine.recorded(proposer.me, proposer.incarnation, number)

@@ -17,6 +17,8 @@ from zlib import crc32
 
 import msgspec
 
+from quorate.consensus.protocol.bounds import Index, Term
+from quorate.consensus.protocol.codec import DECODE_ERRORS
 from quorate.consensus.protocol.members import RaftConfig
 from quorate.consensus.protocol.ports import Disk
 
@@ -37,8 +39,8 @@ class SnapshotHeader(msgspec.Struct, frozen=True, array_like=True):
     """The index and term of the last entry in a snapshot, and the configuration at that index."""
 
     cluster: str
-    index: int
-    term: int
+    index: Index
+    term: Term
     config: RaftConfig
 
 
@@ -84,6 +86,16 @@ def _frame(kind: int, payload: bytes) -> bytes:
     return _FRAME.pack(len(payload), crc32(payload, kind), kind) + payload
 
 
+def _decode_header(payload: bytes) -> SnapshotHeader:
+    try:
+        header = _decoder.decode(payload)
+    except DECODE_ERRORS as error:
+        raise InvalidSnapshotError(f"the snapshot has an invalid header: {error}") from None
+    if header.config.index > header.index or not header.config.voters:
+        raise InvalidSnapshotError(f"the snapshot at index {header.index} has an invalid configuration")
+    return header
+
+
 class SnapshotParser:
     """Parses a snapshot incrementally and raises `InvalidSnapshotError` at the first invalid frame."""
 
@@ -120,7 +132,7 @@ class SnapshotParser:
 
     def _frame(self, kind: int, payload: bytes, chunks: list[bytes]) -> None:
         if kind == _HEADER and self.header is None:
-            self.header = _decoder.decode(payload)
+            self.header = _decode_header(payload)
         elif kind == _CHUNK and self.header is not None:
             chunks.append(payload)
         elif kind == _END and self.header is not None and payload == self._digest.digest():

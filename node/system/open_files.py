@@ -11,7 +11,7 @@ from typing import Final
 
 import msgspec
 
-from quorate.consensus.protocol.members import MAX_MEMBERS
+from quorate.consensus.protocol.bounds import MAX_MEMBERS
 
 STARTUP_FILES: Final = 64
 """Descriptors that the process opens before it accepts connections, such as the event loop and the history database."""

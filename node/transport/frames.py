@@ -1,6 +1,10 @@
 """Frame encoding for peer connections: a 4-byte big-endian length, a compression flag and the payload.
 
-Invariant: an oversized frame is rejected from its header, and decompression stops at the same size limit.
+Invariants:
+
+- An oversized frame is rejected from its header, and decompression stops at the same size limit.
+- A payload expands by a factor of at most `MAX_EXPANSION`, which bounds the memory and time that one socket read can
+  cost. The sender pads a payload that compresses better with zero bytes.
 """
 
 import struct
@@ -9,6 +13,7 @@ import zlib
 from quorate.consensus.protocol.ports import MAX_FRAME_BYTES
 
 HEADER = struct.Struct("!IB")
+MAX_EXPANSION = 64
 
 _PLAIN = 0
 _DEFLATED = 1
@@ -89,18 +94,17 @@ def _compress(frame: bytes) -> bytes | None:
         sample = frame[_SAMPLE_BYTES : 2 * _SAMPLE_BYTES]
         if len(zlib.compress(sample, _LEVEL)) > _MAX_COMPRESSED_RATIO * len(sample):
             return None
-    deflated = zlib.compress(frame, _LEVEL)
+    deflated = zlib.compress(frame, _LEVEL).ljust(len(frame) // MAX_EXPANSION + 1, b"\0")
     return deflated if len(deflated) <= _MAX_COMPRESSED_RATIO * len(frame) else None
 
 
 def _decompress(payload: bytes) -> bytes:
     inflater = zlib.decompressobj()
+    limit = min(MAX_FRAME_BYTES, MAX_EXPANSION * len(payload))
     try:
-        frame = inflater.decompress(payload, MAX_FRAME_BYTES)
+        frame = inflater.decompress(payload, limit)
     except zlib.error as error:
         raise WireError("bad_frame", f"cannot decompress frame: {error}") from None
-    if not inflater.eof or inflater.unused_data:
-        raise WireError(
-            "bad_frame", f"the compressed frame is malformed or decompresses to more than {MAX_FRAME_BYTES} bytes"
-        )
+    if not inflater.eof or inflater.unused_data.strip(b"\0"):
+        raise WireError("bad_frame", f"the compressed frame is malformed or decompresses to more than {limit} bytes")
     return frame

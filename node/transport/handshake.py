@@ -1,6 +1,6 @@
 """The handshake that both sides send at the start of a peer connection.
 
-It consists of the magic bytes, a 2-byte big-endian length of at most 4 KiB, and a msgpack-encoded `Hello`.
+It consists of the magic bytes, a 2-byte big-endian length of at most 16 KiB, and a msgpack-encoded `Hello`.
 
 Invariant: a connection is rejected at the first byte that does not match the magic, and no frames are read until its
 handshake is accepted.
@@ -10,13 +10,14 @@ import struct
 
 import msgspec
 
+from quorate.consensus.protocol.codec import DECODE_ERRORS
 from quorate.consensus.protocol.lineage import Lineage
 from quorate.consensus.protocol.messages import Hello
 from quorate.consensus.protocol.ports import PeerId
 from quorate.node.transport.frames import WireError
 
 MAGIC = b"QUORATE\x01"
-MAX_HELLO_BYTES = 4096
+MAX_HELLO_BYTES = 16 * 1024
 MAX_REASON_LENGTH = 500
 
 _LENGTH = struct.Struct("!H")
@@ -80,7 +81,7 @@ class HandshakeReader:
             return None
         try:
             hello = _decode(self._buffer[_HEADER_BYTES:end])
-        except (msgspec.DecodeError, UnicodeDecodeError) as error:
+        except DECODE_ERRORS as error:
             raise WireError("bad_hello", f"cannot decode handshake: {error}") from None
         if isinstance(hello, HandshakeRejection):
             raise HandshakeRejectedError(hello)

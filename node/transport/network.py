@@ -97,8 +97,7 @@ class Transport:
                 self._dial(peer, addresses)
 
     def _addresses(self, peer: PeerId, last_known: str) -> list[Address]:
-        host, _, port = last_known.rpartition(":")
-        advertised = [(host.strip("[]"), int(port))] if host and port.isdecimal() else []
+        advertised = [] if (address := _parse_address(last_known)) is None else [address]
         return list(dict.fromkeys([*([self._configured[peer]] if peer in self._configured else []), *advertised]))
 
     def _dial(self, peer: PeerId, addresses: list[Address]) -> None:
@@ -107,9 +106,13 @@ class Transport:
             previous = self._running.get(peer)
             self._running[peer] = asyncio.create_task(_run_after(previous, link.run()), name=f"dial {peer}")
 
+    def log_rejected_frame(self, peer: PeerId, reason: str) -> None:
+        """Log a frame that the peer logic rejected, with the same rate limit as rejected connections."""
+        self._rejections.record(asyncio.get_running_loop().time(), peer, "invalid_message", reason)
+
     @property
     def rejections(self) -> Counter[str]:
-        """The number of rejected inbound connections, by reason."""
+        """The number of rejected inbound connections and frames, by reason."""
         return self._rejections.counts
 
     @property
@@ -145,6 +148,18 @@ class Transport:
     def _on_inbound_connection(self, peer: PeerId) -> None:
         if peer in self._links:
             self._links[peer].skip_backoff()
+
+
+def _parse_address(text: str) -> Address | None:
+    """Parse an advertised `host:port`. Return None for one that would make connecting raise anything but `OSError`."""
+    host, _, port = text.rpartition(":")
+    host = host.strip("[]")
+    try:
+        host.encode("idna")
+        is_valid = host.isprintable() and 0 < int(port) < 65_536
+    except ValueError:
+        return None
+    return (host, int(port)) if host and is_valid else None
 
 
 async def _run_after(previous: asyncio.Task[None] | None, run: Coroutine[None, None, None]) -> None:

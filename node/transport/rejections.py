@@ -1,4 +1,4 @@
-"""Count and log rejected peer connections.
+"""Count and log rejected peer connections and frames.
 
 Every rejection is counted. Each combination of address and reason is logged at most once per 15 minutes to prevent log
 flooding.

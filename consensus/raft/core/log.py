@@ -11,12 +11,14 @@ Invariants:
 """
 
 from collections.abc import Callable
+from typing import Annotated
 
 import msgspec
 
-from quorate.consensus.protocol.members import RaftConfig, RaftMember
+from quorate.consensus.protocol.bounds import MAX_APPEND_ENTRIES
+from quorate.consensus.protocol.members import Members, RaftConfig, RaftMember
 from quorate.consensus.protocol.ports import PeerId
-from quorate.consensus.protocol.revocations import Revocation, Revocations
+from quorate.consensus.protocol.revocations import MAX_REVOCATIONS, Revocation, Revocations
 from quorate.consensus.raft.core.state import RaftCounters, RaftState
 from quorate.consensus.storage.wal import WriteAheadLog
 
@@ -27,7 +29,9 @@ REGULAR, NO_OP, CONFIG = b"\x00", b"\x01", b"\x02"
 """The entry types, stored in the first byte of a command."""
 
 
-_configs = msgspec.msgpack.Decoder(tuple[dict[PeerId, RaftMember], list[Revocation]])
+_configs = msgspec.msgpack.Decoder(
+    tuple[Members, Annotated[list[Revocation], msgspec.Meta(max_length=MAX_REVOCATIONS)]]
+)
 
 
 def encode_config(members: dict[PeerId, RaftMember], revocations: Revocations) -> bytes:
@@ -59,7 +63,7 @@ class RaftLog:
         """Called whenever the active configuration changes."""
         for command, index, _ in entries:
             if index > config.index and command[:1] == CONFIG:
-                self._configs.append(_config(command, index))
+                self._configs.append(decode_config(command, index))
         state.config = self._configs[-1]
         state.flushed_to(base[0])
         self._flushing_index = base[0]
@@ -97,7 +101,7 @@ class RaftLog:
     def batch(self, first: int, limit_bytes: int) -> list[Entry]:
         """Return entries from `first` up to about `limit_bytes`, but at least one."""
         at = first - self._entries[0][1]
-        stop, size, end = at, 0, len(self._entries)
+        stop, size, end = at, 0, min(len(self._entries), at + MAX_APPEND_ENTRIES)
         while stop < end and size < limit_bytes:
             size += len(self._entries[stop][0])
             stop += 1
@@ -145,7 +149,7 @@ class RaftLog:
         self._state.last_index = index
         self._wal.append(index, term, command)
         if command[:1] == CONFIG:
-            self._configs.append(_config(command, index))
+            self._configs.append(decode_config(command, index))
             self._activate_config()
 
     def truncate_from(self, index: int) -> None:
@@ -226,7 +230,8 @@ class RaftLog:
         """Ignore PySyncObj's periodic timer, because `FlushGate` schedules all disk writes."""
 
 
-def _config(command: bytes, index: int) -> RaftConfig:
+def decode_config(command: bytes, index: int) -> RaftConfig:
+    """Decode a configuration entry. Raise one of `codec.DECODE_ERRORS` if it is malformed."""
     members, revocations = _configs.decode(command[1:])
     return RaftConfig(index, members, {entry.id: entry for entry in revocations})
 

@@ -142,6 +142,11 @@ class PeerCollector(Collector):
         yield GaugeMetricFamily(
             "quorate_stale_seconds", "Time since this peer last knew that its state was current", value=status.stale_s
         )
+        yield CounterMetricFamily(
+            "quorate_rejected_frames",
+            "Messages from other peers that were dropped because they are invalid",
+            value=self._peer.replica.rejected_frames,
+        )
         island = self._peer.islands.island
         yield GaugeMetricFamily(
             "quorate_island_peers",

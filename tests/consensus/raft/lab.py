@@ -12,6 +12,7 @@ from quorate.consensus.protocol.codec import decode_message, encode_message
 from quorate.consensus.protocol.messages import RaftMessage
 from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.raft import Raft, RaftSettings
+from quorate.consensus.raft.snapshot_install import SnapshotSink
 from tests.consensus.raft.lab_disk import LabDisk
 from tests.consensus.raft.toy import ToyMachine, ToySnapshot
 
@@ -83,9 +84,13 @@ class LabNode:
             apply=self._apply,
             can_apply=lambda: not self.hold_applying,
             begin_snapshot=lambda: ToySnapshot(self.toy.items),
-            install_begin=self._install_begin,
-            install_feed=self._install_feed,
-            install_finish=self._install_finish,
+            snapshot_sink=SnapshotSink(
+                begin=self._install_begin,
+                feed=self._install_feed,
+                verify=lambda _header: None,
+                finish=self._install_finish,
+                reject=lambda _sender, _reason: None,
+            ),
             state_hash=lambda: (len(self.toy.items) // 10 * 10, self.digest_at_ten()),
             on_hashes=lambda index, hashes: self.hashes.append((index, dict(hashes))),
             force_bootstrap=self.found,

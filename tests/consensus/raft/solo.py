@@ -19,6 +19,7 @@ from quorate.consensus.protocol.messages import (
 )
 from quorate.consensus.raft import Raft, RaftSettings, StartupRecovery
 from quorate.consensus.raft.core.log import REGULAR
+from quorate.consensus.raft.snapshot_install import SnapshotSink
 from quorate.consensus.storage.snapshot import SnapshotHeader, SnapshotWriter
 from tests.consensus.raft.lab import SMALL
 from tests.consensus.raft.lab_disk import LabDisk
@@ -57,9 +58,13 @@ class SoloRaft:
             apply=self._apply,
             can_apply=lambda: True,
             begin_snapshot=lambda: ToySnapshot(self.toy.items),
-            install_begin=self._begin,
-            install_feed=self._feed,
-            install_finish=self._finish,
+            snapshot_sink=SnapshotSink(
+                begin=self._begin,
+                feed=self._feed,
+                verify=lambda _header: None,
+                finish=self._finish,
+                reject=lambda _sender, _reason: None,
+            ),
             state_hash=lambda: (0, b""),
             on_hashes=lambda _index, _hashes: None,
             force_bootstrap=False,

@@ -5,6 +5,7 @@ import random
 
 import pytest
 
+from quorate.consensus.protocol.bounds import MAX_ENTRY_BYTES
 from quorate.consensus.protocol.messages import (
     AppendEntries,
     AppendEntriesReply,
@@ -15,7 +16,6 @@ from quorate.consensus.protocol.messages import (
 )
 from quorate.consensus.protocol.ports import Disk, NoDescriptorError, Write
 from quorate.consensus.raft import RaftSettings
-from quorate.consensus.raft.raft import MAX_ENTRY_BYTES
 from tests.consensus.raft.lab import SMALL, LabCluster
 from tests.consensus.raft.solo import SoloRaft
 

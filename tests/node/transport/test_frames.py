@@ -60,6 +60,19 @@ def test_malformed_frame_is_rejected(stream: bytes) -> None:
     assert raised.value.code == "bad_frame"
 
 
+def test_small_frame_cannot_expand_to_the_frame_limit() -> None:
+    """Otherwise, one socket read with many such frames would allocate hundreds of megabytes."""
+    bomb = zlib.compress(bytes(MAX_FRAME_BYTES))
+    with pytest.raises(WireError, match="more than"):
+        FrameReader().feed(HEADER.pack(len(bomb), 1) + bomb)
+
+
+def test_highly_compressible_frame_round_trips() -> None:
+    chunks: list[bytes] = []
+    assert append_frame(chunks, bytes(1_000_000), 4096) < 20_000
+    assert FrameReader().feed(b"".join(chunks)) == [bytes(1_000_000)]
+
+
 def test_decompression_bomb_is_rejected() -> None:
     bomb = zlib.compress(bytes(MAX_FRAME_BYTES + 1))
     with pytest.raises(WireError, match="more than"):

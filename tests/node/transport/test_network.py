@@ -161,6 +161,14 @@ async def test_invalid_connections_are_closed_and_counted(ports: dict[str, int],
             await wait_until(lambda: a.sends_to("b"))
 
 
+@pytest.mark.parametrize("address", ["127.0.0.1:99999", "a\0b:1", "a..b:1", "h:" + "9" * 5_000], ids=range(4))
+async def test_unusable_advertised_address_is_not_dialled(ports: dict[str, int], address: str) -> None:
+    a = TransportHarness("a", {"a": ports["a"]})
+    async with running(a):
+        a.transport.set_peers({"b": address})
+        assert a.transport.links() == []
+
+
 async def test_on_hello_callback_can_reject_peer(ports: dict[str, int]) -> None:
     a, b = TransportHarness("a", ports), TransportHarness("b", ports)
     b.reject_with = "another cluster ID"

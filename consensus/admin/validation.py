@@ -1,0 +1,161 @@
+"""Check every message from another peer once, after it is decoded and before it is dispatched.
+
+The decoder has enforced the bounds that the message types declare. This module has the rules that relate several
+fields, look inside encoded data or depend on the receiving peer.
+
+Invariants:
+
+- A rejected message changes nothing.
+- The leader checks a forwarded operation by the rules with which followers check it in a log entry. It therefore never
+  appends an entry that its followers reject.
+"""
+
+from collections.abc import Callable
+from typing import Any, get_args
+
+import msgspec
+
+from quorate.consensus.fsm.codec import read_command, read_entry
+from quorate.consensus.fsm.records.core import unpack_task
+from quorate.consensus.protocol import codec, messages
+from quorate.consensus.protocol.bounds import counter_ceiling, time_ceiling_ms
+from quorate.consensus.protocol.codec import MalformedMessageError
+from quorate.consensus.protocol.commands import IdempotentCommand, Op, OpenSession, RaiseLevel
+from quorate.consensus.protocol.ports import PeerId
+from quorate.consensus.raft.core.log import REGULAR
+from quorate.consensus.raft.validation import check_raft_message
+from quorate.consensus.replica.proposer import MAX_OP_BYTES
+from quorate.consensus.replica.replica import Replica
+from quorate.scheduling.model.hlc import wall_ms_of
+from quorate.scheduling.model.task import TERMINAL_STATES
+
+
+class _Tag(msgspec.Struct, frozen=True, array_like=True):
+    """The first item of an encoded command. Decoding it skips the other items without allocating them."""
+
+    tag: str
+
+
+_decode_tag = msgspec.msgpack.Decoder(_Tag).decode
+_CHECKED_TAGS = frozenset(kind.__struct_config__.tag for kind in (IdempotentCommand, OpenSession, RaiseLevel))
+
+
+class MessageValidator:
+    def __init__(self, replica: Replica) -> None:
+        self._replica = replica
+        self._wall_ms = replica.ports.clock.wall_ms
+        self._checks: dict[type, Callable[[PeerId, Any], None]] = {
+            **dict.fromkeys(get_args(messages.RaftMessage), self._check_raft),
+            messages.AppendEntries: self._check_append,
+            messages.BootstrapStatus: self._check_bootstrap,
+            messages.Hello: self._check_hello,
+            messages.Forward: self._check_forward,
+            messages.HistoryReply: self._check_history,
+            messages.IslandResult: self._check_island_result,
+            messages.AssignTask: self._check_assignment,
+        }
+
+    def check(self, sender: PeerId, message: messages.Message | messages.Hello) -> None:
+        """Raise `MalformedMessageError` if no correct peer could have sent the message."""
+        check = self._checks.get(type(message))
+        if check is not None:
+            try:
+                check(sender, message)
+            except MalformedMessageError as error:
+                raise MalformedMessageError(f"{type(message).__name__}.{error}") from None
+
+    def _check_time(self, field: str, time_ms: int) -> None:
+        if time_ms > time_ceiling_ms(self._wall_ms()):
+            raise MalformedMessageError(f"{field}: {time_ms} ms is implausibly far in the future")
+
+    def _check_incarnation(self, field: str, incarnation: int) -> None:
+        """Reject an incarnation that the next incarnation of the same peer could not exceed."""
+        if incarnation > counter_ceiling(self._wall_ms()):
+            raise MalformedMessageError(f"{field}: the incarnation {incarnation} is implausible")
+
+    # --- handshakes and Raft
+
+    def _check_hello(self, sender: PeerId, hello: messages.Hello) -> None:
+        self._check_incarnation("incarnation", hello.incarnation)
+        self._check_bootstrap(sender, hello)
+
+    def _check_bootstrap(self, _sender: PeerId, message: messages.Hello | messages.BootstrapStatus) -> None:
+        if message.bootstrap_id and not self._replica.raft.bootstrapped and not any(message.disks.values()):
+            raise MalformedMessageError("disks: the initial configuration has no voter")
+
+    def _check_raft(self, _sender: PeerId, message: messages.RaftMessage) -> None:
+        check_raft_message(message, self._wall_ms())
+
+    def _check_append(self, _sender: PeerId, message: messages.AppendEntries) -> None:
+        check_raft_message(message, self._wall_ms())
+        for command, _, _ in message.entries:
+            entry = read_entry(command[1:]) if command[:1] == REGULAR else None
+            if entry is None:
+                continue  # The state machine ignores an entry that it cannot decode.
+            self._check_time("entries", max(entry.elapsed, wall_ms_of(entry.stamp)))
+            self._check_ops("entries", entry.ops)
+
+    # --- operations
+
+    def _check_forward(self, sender: PeerId, message: messages.Forward) -> None:
+        if any(len(raw) > MAX_OP_BYTES for raw in message.ops):
+            raise MalformedMessageError(f"ops: an operation is larger than {MAX_OP_BYTES:,} bytes")
+        ops = [codec.decode_op(raw) for raw in message.ops]
+        if any(op.peer != sender for op in ops):
+            raise MalformedMessageError("ops: an operation names another peer as its origin")
+        self._check_ops("ops", ops)
+
+    def _check_ops(self, field: str, ops: list[Op]) -> None:
+        """Reject the operations that would permanently stop a peer. The state machine handles all other input."""
+        if ops:
+            self._check_incarnation(field, max([op.incarnation for op in ops]))
+        for op in ops:
+            try:
+                tag = _decode_tag(op.command).tag
+            except codec.DECODE_ERRORS:
+                continue
+            if tag in _CHECKED_TAGS:
+                self._check_command(field, op.command)
+
+    def _check_command(self, field: str, data: bytes) -> None:
+        command = read_command(data)
+        if isinstance(command, IdempotentCommand):
+            command = read_command(command.command)
+        if isinstance(command, OpenSession):
+            self._check_incarnation(field, command.incarnation)
+        elif isinstance(command, RaiseLevel):
+            raft, newest = self._replica.raft, self._replica.settings.levels[1]
+            # The level rises only if every voter supports it. A nonvoter is not asked, and stops applying instead.
+            if command.to > newest and (raft.leading or raft.is_voter(raft.me)):
+                raise MalformedMessageError(
+                    f"{field}: feature level {command.to} is above {newest}, the highest that this voter supports; "
+                    "install the version that the other peers run"
+                )
+
+    # --- task history and islands
+
+    def _check_history(self, _sender: PeerId, message: messages.HistoryReply) -> None:
+        if message.upto_end > self._replica.machine.end_seq and not self._replica.history_complete:
+            raise MalformedMessageError(f"upto_end: task number {message.upto_end} has not finished")
+        previous = 0
+        for data in message.rows:
+            try:
+                row = unpack_task(data)
+            except codec.DECODE_ERRORS as error:
+                raise MalformedMessageError(f"rows: the row after task number {previous} is invalid: {error}") from None
+            if row.state not in TERMINAL_STATES or not previous < row.end_seq <= message.upto_end:
+                raise MalformedMessageError(f"rows: the row after task number {previous} is unfinished or out of order")
+            previous = row.end_seq
+
+    def _check_assignment(self, _sender: PeerId, message: messages.AssignTask) -> None:
+        if len(msgspec.msgpack.encode(message.task)) > MAX_OP_BYTES:
+            raise MalformedMessageError(f"task: the task is larger than {MAX_OP_BYTES:,} bytes")
+
+    def _check_island_result(self, sender: PeerId, message: messages.IslandResult) -> None:
+        result = message.result
+        if result is None:
+            return
+        if result.peer != sender or result.new is None or not message.task == result.task == result.new.id:
+            raise MalformedMessageError("result: it is not the sender's result for this task")
+        self._check_time("result", wall_ms_of(max(result.started_stamp, result.ended_stamp)))
+        self._check_assignment(sender, messages.AssignTask(result.new))

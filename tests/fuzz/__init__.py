@@ -1,0 +1,1 @@
+"""Boundary-value tests and fuzz targets for peer frames and file formats."""
