@@ -1,10 +1,12 @@
 # Every target runs from .venv and creates it if necessary.
 SHELL := /bin/sh
 .DEFAULT_GOAL := help
-.PHONY: help venv upgrade check test test-slow docs docs-serve bench demo up soak mutants stock formats clean
+.PHONY: help venv upgrade check test test-slow docs docs-serve bench demo up soak fuzz mutants stock formats clean
 
 BIN := .venv/bin
 SOAK_S ?= 600
+FUZZ_S ?= 60
+FUZZ_TARGETS ?= frames commands wal snapshot backup
 # Use one more process than there are cores, because tests of real peers mostly wait.
 JOBS ?= $(shell expr $$(nproc 2>/dev/null || echo 2) + 1)
 TESTS = $(BIN)/python -m pytest -n $(JOBS) --dist loadgroup --no-loadscope-reorder
@@ -54,6 +56,10 @@ soak: venv ## simulate new seeds, then repeat all tests with random examples, fo
 	@$(BIN)/quorate netsim soak --seconds $(SOAK_S) --table docs/soak.json
 	@end=$$(( $$(date +%s) + $(SOAK_S) )); \
 	while [ "$$(date +%s)" -lt "$$end" ]; do $(TESTS) -x -q --hypothesis-profile=soak || exit 1; done
+
+fuzz: venv ## install atheris and run each of FUZZ_TARGETS for FUZZ_S seconds
+	@$(BIN)/python -m pip install --quiet --disable-pip-version-check --constraint .ci/constraints.txt atheris
+	@for target in $(FUZZ_TARGETS); do $(BIN)/python -m tests.fuzz $$target -max_total_time=$(FUZZ_S) || exit 1; done
 
 mutants: venv ## check that the simulator catches every deliberate bug (ARGS=--help lists the options)
 	@$(BIN)/python -m tests.mutation $(ARGS)

@@ -23,7 +23,6 @@ Role = Literal["voter", "learner", "nonvoter"]
 
 MAX_VOTERS = 15
 """The maximum number of voters, and therefore of peers in a cluster file, which all vote after bootstrap."""
-"""The maximum number of voters. More would slow down commits for little gain in availability."""
 
 
 class RaftMember(msgspec.Struct, frozen=True, array_like=True):

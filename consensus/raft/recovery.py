@@ -11,9 +11,11 @@ from collections.abc import Iterator
 
 import msgspec
 
+from quorate.consensus.protocol.codec import DECODE_ERRORS
 from quorate.consensus.protocol.members import RaftConfig, initial_config
 from quorate.consensus.protocol.ports import Disk, DiskOp, Remove
 from quorate.consensus.raft.core.identity import DiskIdentity
+from quorate.consensus.raft.core.log import CONFIG, decode_config
 from quorate.consensus.storage.snapshot import (
     INCOMING,
     InvalidSnapshotError,
@@ -74,6 +76,7 @@ def read_data_dir(disk: Disk, identity: DiskIdentity, *, fresh: bool) -> DataDir
             f"the log starts after entry {log.base_index}, but the newest valid snapshot covers "
             f"{(snapshot.index if snapshot else 'nothing')}{found}. {RECOVERY_ADVICE}"
         )
+    _check_configs(log)
     if snapshot is None:
         return DataDirContents(
             log, None, 0, initial_config(identity.disks), reset=False, cleanup=cleanup, warning=warning
@@ -84,6 +87,15 @@ def read_data_dir(disk: Disk, identity: DiskIdentity, *, fresh: bool) -> DataDir
         return DataDirContents(log, snapshot, size, snapshot.config, reset=False, cleanup=cleanup, warning=warning)
     log.base_index, log.base_term, log.entries = snapshot.index, snapshot.term, []
     return DataDirContents(log, snapshot, size, snapshot.config, reset=True, cleanup=cleanup, warning=warning)
+
+
+def _check_configs(log: RecoveredLog) -> None:
+    for command, index, _ in log.entries:
+        if command[:1] == CONFIG:
+            try:
+                decode_config(command, index)
+            except DECODE_ERRORS as error:
+                raise CorruptWalError("wal-*", 0, f"the configuration in entry {index} is invalid: {error}") from None
 
 
 def _newest_valid_snapshot(disk: Disk, names: list[str]) -> tuple[SnapshotHeader | None, int, str]:

@@ -18,6 +18,7 @@ from zlib import crc32
 
 import msgspec
 
+from quorate.consensus.protocol.codec import DECODE_ERRORS
 from quorate.consensus.protocol.lineage import Lineage
 from quorate.scheduling.model.task import Task
 
@@ -140,6 +141,6 @@ def _decode_part(kind: int, payload: bytes, offset: int) -> BackupPart:
             return BackupState(payload)
         if kind == _ROWS:
             return BackupRows(_rows.decode(payload))
-    except (msgspec.MsgspecError, ValueError) as error:
+    except DECODE_ERRORS as error:
         raise InvalidBackupError(f"the frame before offset {offset} cannot be read: {error}") from error
     raise InvalidBackupError(f"the frame before offset {offset} has an unknown type")

@@ -17,6 +17,10 @@ from zlib import crc32
 
 import msgspec
 
+from quorate.consensus.protocol.bounds import Index, Term
+from quorate.consensus.protocol.codec import DECODE_ERRORS
+from quorate.scheduling.model.types import Count
+
 SECTOR = 512
 MAGIC = b"QRTJRNL1"
 
@@ -153,18 +157,18 @@ class SegmentHeader(msgspec.Struct, frozen=True, array_like=True):
 
     cluster: str
     disk: str
-    segment: int
-    previous: int
+    segment: Count
+    previous: Count
     """The number of the previous segment, or 0."""
-    previous_end: int
+    previous_end: Count
     """The offset at which the records of the previous segment end."""
-    size: int
+    size: Count
     """The preallocated size of the file."""
     mark: Position
-    last_index: int
-    last_term: int
+    last_index: Index
+    last_term: Term
     """The term of the last entry before this segment."""
-    term: int
+    term: Term
     vote: str | None
 
 
@@ -195,4 +199,8 @@ def read_header(data: bytes, segment: int) -> SegmentHeader | MissingRecord | Co
     filled = sector[_HEADER_PREFIX.size :]
     if magic != MAGIC or number != segment or _file_check(length, segment, filled) != check:
         return CorruptRecord("the header of the file fails its checksum")
-    return _decoder.decode(filled[:length])
+    try:
+        header = _decoder.decode(filled[:length])
+    except DECODE_ERRORS as error:
+        return CorruptRecord(f"the header of the file is invalid: {error}")
+    return header if header.segment == segment else CorruptRecord("the header of the file names another segment")

@@ -7,6 +7,7 @@ Invariants:
 - A torn write was never acknowledged, so it is discarded along with everything after it.
 """
 
+import struct
 from collections.abc import Iterator
 
 import msgspec
@@ -20,6 +21,7 @@ from quorate.consensus.storage.wal_format import (
     RESET,
     SECTOR,
     TRUNCATE,
+    VOTE,
     CorruptRecord,
     Position,
     SegmentHeader,
@@ -221,7 +223,10 @@ class _WalReplay:
             found = read_record(file.data, file.number, offset)
             if isinstance(found, WalRecord):
                 self._proven = max(self._proven, found.mark)
-                self._apply_record(file, offset, found)
+                try:
+                    self._apply_record(file, offset, found)
+                except (struct.error, UnicodeDecodeError) as error:
+                    raise CorruptWalError(file.name, offset, f"a record cannot be decoded: {error}") from None
                 offset = found.end
                 continue
             if isinstance(found, CorruptRecord):
@@ -265,6 +270,8 @@ class _WalReplay:
         elif record.kind == RESET:
             self._base = INDEX_TERM.unpack_from(payload)
             self._entries.clear()
-        else:
+        elif record.kind == VOTE:
             (self._term,) = INDEX.unpack_from(payload)
             self._vote = payload[INDEX.size :].decode() or None
+        else:
+            raise CorruptWalError(file.name, offset, f"a record has the unknown type {record.kind}")
