@@ -6,8 +6,8 @@ fields, look inside encoded data or depend on the receiving peer.
 Invariants:
 
 - A rejected message changes nothing.
-- The leader checks a forwarded operation by the rules with which followers check it in a log entry. It therefore never
-  appends an entry that its followers reject.
+- The leader checks a forwarded operation by the rules with which followers check it in a log entry, so
+  a forwarded operation cannot stall replication.
 """
 
 from collections.abc import Callable

@@ -283,8 +283,9 @@ def test_snapshot_of_committed_entries_is_skipped_and_verifies_them() -> None:
 def test_installed_snapshot_counts_as_flushed_while_the_log_is_not(index_term: int) -> None:
     solo = follower()
     solo.deliver("c", snapshot(solo, 4, index_term, term=2))
-    solo.step()
-    solo.raft.flushed(solo.disk.finish_batch())
+    for _ in ("write the file", "restore the state and rename the file"):
+        solo.step()
+        solo.raft.flushed(solo.disk.finish_batch())
     solo.deliver("c", replace(HEARTBEAT, term=2, entries=[(REGULAR, index, 1) for index in range(2, 7)]))
     solo.step()
     assert (solo.installs, solo.raft.flushed_index, solo.raft.commit_index) == (1, 4, 4)
@@ -298,6 +299,7 @@ def test_flush_that_began_before_a_snapshot_was_installed_does_not_lower_the_com
     solo.append("b", 1, (1, 0), [b"2"])
     solo.step()
     solo.append("b", 1, (2, 1), [b"%d" % index for index in range(3, 31)])
-    solo.step()
-    solo.flush()
+    for _ in range(3):
+        solo.step()
+        solo.flush()
     assert (solo.installs, solo.raft.commit_index) == (1, 30)
