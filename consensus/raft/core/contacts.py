@@ -16,7 +16,8 @@ Invariants:
 
 from collections.abc import Callable
 
-from quorate.consensus.protocol.members import MAX_MEMBERS, RaftConfig
+from quorate.consensus.protocol.bounds import MAX_MEMBERS
+from quorate.consensus.protocol.members import RaftConfig
 from quorate.consensus.protocol.messages import (
     AppendEntries,
     AppendEntriesReply,
