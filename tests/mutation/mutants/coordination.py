@@ -136,7 +136,7 @@ def drop_session_timers_on_restore(patch: Patcher) -> None:
 
 def skip_idempotency_record(patch: Patcher) -> None:
     """Apply a command again when it is repeated with the same idempotency key."""
-    patch.setattr(idempotency, "_store_result", lambda _store, _key, _digest, _result: None)
+    patch.setattr(idempotency, "_store_result", lambda _store, _key, _digest, _result, _principal: None)
 
 
 def count_duplicate_barrier_arrivals(patch: Patcher) -> None:
