@@ -269,6 +269,7 @@ class FakePeer:
         self.http = "http://127.0.0.1:1"
         """The URL that the peer advertises to clients."""
         self.reads = 0
+        self.rejected_frames = 0
         self.woken = 0
         self._index = 0
         self._number = 0
