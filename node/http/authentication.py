@@ -43,9 +43,7 @@ class Authenticator:
 
     def check_origin(self, headers: CIMultiDictProxy[str]) -> None:
         """Reject unknown host names (DNS rebinding) and cross-origin requests."""
-        host = headers.get("Host", "")
-        if host not in self._verified_hosts:
-            self._check_host(host)
+        host = self.check_host(headers)
         origin = headers.get("Origin")
         if origin is not None and origin.partition("://")[2].lower() != host.lower():
             raise ProblemError(
@@ -62,7 +60,11 @@ class Authenticator:
                 field="Sec-Fetch-Site",
             )
 
-    def _check_host(self, host: str) -> None:
+    def check_host(self, headers: CIMultiDictProxy[str]) -> str:
+        """Return the `Host` header. Reject an unknown host name, which could come from DNS rebinding."""
+        host = headers.get("Host", "")
+        if host in self._verified_hosts:
+            return host
         name = parse_host(host)
         if name is None:
             raise ProblemError(
@@ -76,10 +78,10 @@ class Authenticator:
             raise ProblemError(421, "wrong_host", detail, field="Host")
         if len(self._verified_hosts) < _MAX_CACHED_HOSTS:
             self._verified_hosts.add(host)
+        return host
 
-    def authenticate(self, headers: CIMultiDictProxy[str], connection: CredentialHolder) -> str:
-        """Return the caller's principal, or raise `ProblemError` (401) if authentication fails."""
-        authorization = headers.get("Authorization")
+    def authenticate(self, authorization: str | None, connection: CredentialHolder) -> str:
+        """Return the caller's principal, given its `Authorization` header. Raise `ProblemError` (401) on failure."""
         if authorization is not None:
             return self._verify_token(authorization, connection)
         if connection.client_certificate is None and (presented := connection.certificate()):

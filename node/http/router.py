@@ -5,7 +5,6 @@ from typing import Final
 from quorate.node.http import openapi
 from quorate.node.http.cluster import (
     backup,
-    dashboard,
     events,
     health,
     join_tokens,
@@ -32,7 +31,6 @@ from quorate.node.http.tasks import actions, bulk, checkpoints, get, outbox, pla
 
 HANDLER_MODULES: Final = (
     backup,
-    dashboard,
     events,
     health,
     join_tokens,

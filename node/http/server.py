@@ -9,9 +9,10 @@ Invariants:
 """
 
 import asyncio
+import importlib
 import ssl
 from collections.abc import Callable, Mapping
-from typing import Any, Final, cast
+from typing import TYPE_CHECKING, Any, Final, cast
 from urllib.parse import unquote
 
 import structlog
@@ -46,11 +47,16 @@ from quorate.node.http.service import HttpService
 from quorate.node.http.settings import HttpSettings
 from quorate.node.security.authorization import UNLISTED, AccessDeniedError, Caller, identify
 
+if TYPE_CHECKING:
+    from quorate.node.http.dashboard import Dashboard
+
 SWEEP_INTERVAL_S: Final = 0.25
 MIN_SHUTDOWN_TIMEOUT_S: Final = 0.01
 """Lower bound for the shutdown timeout, because aiohttp treats a timeout of 0 as unlimited."""
 UNMATCHED_OPERATION: Final = "other"
 """Metric label for requests that match no endpoint."""
+DASHBOARD_OPERATION: Final = "ui"
+"""Metric label for all requests of the dashboard."""
 DIAGNOSTIC_OPERATIONS: Final = frozenset(endpoint.name for endpoint in (LIVEZ, READYZ, METRICS, OPENAPI))
 """The only operations that a peer serves after its cluster was superseded."""
 
@@ -112,6 +118,7 @@ class HttpServer:
         self._server = web.Server(self._handle, handler_cancellation=True)
         self._limiter = ConnectionLimiter(self._settings.limits)
         self._listener: HttpListener | None = None
+        self._dashboard: Dashboard | None = None
         self._sweeper: asyncio.TimerHandle | None = None
         service.registry.register(PeerCollector(service.peer, self._request_metrics, service, self._limiter))
         task_metrics = TaskMetrics(service.peer.id)
@@ -149,6 +156,8 @@ class HttpServer:
         self._service.shutdown.trigger()
         self._server.pre_shutdown()
         await self._server.shutdown(max(timeout_s, MIN_SHUTDOWN_TIMEOUT_S))
+        if self._dashboard is not None:
+            self._dashboard.close()
 
     def end_waiting_requests(self) -> None:
         """End all long polls and streams, so that their clients move to another peer."""
@@ -171,10 +180,14 @@ class HttpServer:
         name = UNMATCHED_OPERATION
         try:
             connection.check_head(raw.raw_headers)
-            routes, path_param, query = self._match_path(raw)
-            route = self._match_method(routes, raw.method)
-            name = route.endpoint.name
-            response = await self._dispatch(route, raw, path_param, query, started)
+            if raw.raw_path.startswith(("/ui/", "/ui?")) or raw.raw_path == "/ui":
+                name = DASHBOARD_OPERATION
+                response = await self._handle_dashboard(raw)
+            else:
+                routes, path_param, query = self._match_path(raw)
+                route = self._match_method(routes, raw.method)
+                name = route.endpoint.name
+                response = await self._dispatch(route, raw, path_param, query, started)
         except ProblemError as problem:
             response = connection.problem_response(raw, problem)
         except NoDescriptorError:
@@ -188,6 +201,22 @@ class HttpServer:
         connection.token_hash = None
         self._limiter.mark_idle(connection.slot)
         return response
+
+    async def _handle_dashboard(self, raw: BaseRequest) -> web.StreamResponse:
+        if self._dashboard is None:
+            # The import is slow enough to delay heartbeats on a small machine, and most peers never need it.
+            await asyncio.to_thread(importlib.import_module, "quorate.node.http.dashboard")
+            from quorate.node.http.dashboard import Dashboard
+
+            self._dashboard = self._dashboard or Dashboard(self._service, self._authenticator, self._call_api)
+        if not raw.can_read_body:
+            cast(HttpConnection, raw.protocol).mark_established()
+        return await self._dashboard.handle(raw)
+
+    async def _call_api(self, raw: BaseRequest) -> web.StreamResponse:
+        """Handle an API request that the dashboard makes for a visitor."""
+        routes, path_param, query = self._match_path(raw)
+        return await self._dispatch(self._match_method(routes, raw.method), raw, path_param, query, self._loop.time())
 
     def _match_path(self, raw: BaseRequest) -> tuple[dict[str, Route], str, str]:
         path, _, query = raw.raw_path.partition("?")
@@ -220,12 +249,13 @@ class HttpServer:
     ) -> web.StreamResponse:
         connection = cast(HttpConnection, raw.protocol)
         self._authenticator.check_origin(raw.headers)
+        authorization = raw.headers.get("Authorization")
         caller = _UNAUTHENTICATED
         if self.revocation_sync.is_pending and not route.endpoint.public and not self._service.peer.superseded:
-            self._authenticator.authenticate(raw.headers, connection)  # Invalid credentials need not wait.
+            self._authenticator.authenticate(authorization, connection)  # Invalid credentials need not wait.
             await self.revocation_sync.wait()
         if not route.endpoint.public or "verbose" in unquote(query):
-            caller = self._authorize(route.endpoint, self._authenticator.authenticate(raw.headers, connection))
+            caller = self._authorize(route.endpoint, self._authenticator.authenticate(authorization, connection))
         principal = caller.principal
         if self._service.peer.superseded and route.endpoint.name not in DIAGNOSTIC_OPERATIONS:
             raise problem_from_outcome(Refused("cluster_superseded", self._service.peer.superseded))

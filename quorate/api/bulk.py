@@ -13,7 +13,7 @@ from quorate.scheduling.model.task import State
 MAX_TASKS: Final = 1_000_000
 MAX_IDS: Final = 10_000
 
-BulkAction = Literal["cancel", "retry", "priority", "purge"]
+BulkAction = Literal["cancel", "retry", "release", "priority", "purge"]
 
 
 class TaskFilterRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
@@ -178,4 +178,5 @@ APPLY: Final = Endpoint(
     content_type=NDJSON,
     other_responses=(BulkTrailerInfo,),
     variants=(ResponseVariant(200, JSON, "A preview, with `dry_run`", (BulkPreviewInfo,)),),
+    namespaced=True,
 )

@@ -391,14 +391,3 @@ OPENAPI: Final = Endpoint(
     headers=(),
     namespaced=True,
 )
-DASHBOARD: Final = Endpoint(
-    "GET",
-    "/ui",
-    "ui",
-    "Show the dashboard",
-    bytes,
-    permission="read",
-    retry=RetrySafety.READ_ONLY,
-    content_type="text/html",
-    headers=(),
-)

@@ -27,7 +27,16 @@ from quorate.api.bulk import (
 )
 from quorate.api.endpoint import NDJSON
 from quorate.consensus.fsm import SeqRange, TaskFilter
-from quorate.consensus.protocol.commands import Cancel, Command, Done, PurgeTasks, Refused, SetPriority, Unknown
+from quorate.consensus.protocol.commands import (
+    Cancel,
+    Command,
+    Done,
+    MakeReady,
+    PurgeTasks,
+    Refused,
+    SetPriority,
+    Unknown,
+)
 from quorate.node.admission.decode import decode
 from quorate.node.admission.errors import ProblemError, invalid_field, problem_from_outcome
 from quorate.node.http.consistency import prepare_read
@@ -83,6 +92,7 @@ ACTIONS: Final[Mapping[str, BulkScope]] = {
     "retry": BulkScope(frozenset({State.FAILED}), "oldest"),
     "priority": BulkScope(ALL_STATES - TERMINAL_STATES, "newest"),
     "purge": BulkScope(frozenset(TERMINAL_STATES), "newest"),
+    "release": BulkScope(frozenset({State.HELD}), "newest"),
 }
 
 
@@ -96,6 +106,7 @@ class BulkExecutor:
         self._actions: Mapping[str, Callable[[Sequence[Task], int], Awaitable[Sequence[ActionResult]]]] = {
             "cancel": self._cancel,
             "retry": self._retry,
+            "release": self._release,
             "priority": self._set_priority,
             "purge": self._purge,
         }
@@ -110,6 +121,9 @@ class BulkExecutor:
     async def _cancel(self, tasks: Sequence[Task], _index: int) -> Sequence[ActionResult]:
         reason = self._body.reason
         return await asyncio.gather(*[self._propose(Cancel(task.id, reason)) for task in tasks])
+
+    async def _release(self, tasks: Sequence[Task], _index: int) -> Sequence[ActionResult]:
+        return await asyncio.gather(*[self._propose(MakeReady(task.id, None)) for task in tasks])
 
     async def _set_priority(self, tasks: Sequence[Task], _index: int) -> Sequence[ActionResult]:
         priority = self._body.priority or 0
@@ -194,6 +208,7 @@ async def post_bulk(service: HttpService, request: HttpRequest) -> web.StreamRes
     body = decode(await request.json_body(), BulkRequest)
     action = ACTIONS[body.action]
     task_filter = _validate_request(body, action)
+    request.authorize(task_filter.namespace, "filter.namespace")
     if body.dry_run:
         request.caller.check_permission("read", "dry_run")
     with service.reserve_task_stream():
@@ -238,7 +253,7 @@ async def _fetch_page(
         return sorted(matching, key=lambda task: task.seq, reverse=window.order == "newest")[:limit]
     if action.states <= TERMINAL_STATES:
         return await find_ended_tasks(service, action.narrow(task_filter), window, limit)
-    return await find_live_tasks(service, task_filter, window.below, limit)
+    return await find_live_tasks(service, action.narrow(task_filter), window.below, limit)
 
 
 async def _preview(

@@ -106,6 +106,11 @@ async def held_task(scene: Scene) -> str:
     return scene.task(held=True)
 
 
+async def cancel_in_bulk(scene: Scene) -> Call:
+    await held_task(scene)
+    return Call(body={"action": "cancel", "filter": scene.query})
+
+
 async def ended_task(scene: Scene) -> str:
     task = scene.task()
     scene.site.peer.succeed(task, SECRET)
@@ -226,7 +231,7 @@ CASES: dict[str, Case] = {
     "checkpoints": by_id(task_with_checkpoint),
     "restore": by_id(task_with_checkpoint, {"checkpoint": 1}),
     "wait": wait_for_task,
-    "bulk": by_id(held_task, {"action": "cancel", "all": True}),
+    "bulk": cancel_in_bulk,
     **dict.fromkeys(["outbox", "outbox_entry", "outbox_delete"], by_id(outbox_entry)),
     **dict.fromkeys(["group", "group_members", "group_graph", "group_cancel", "group_close"], by_id(Scene.group)),
     "groups": listing(Scene.group),
@@ -264,7 +269,7 @@ CASES: dict[str, Case] = {
     "namespace_set": plain(lambda scene: Call(scene.namespace, body={"weight": 2})),
     "pause": plain(lambda scene: Call(body={"kind": "queue", "name": f"{scene.namespace}/default"})),
     "resume": pause_namespace,
-    **dict.fromkeys(["namespaces", "cluster", "openapi", "metrics", "ui", "snapshot"], by_id(held_task)),
+    **dict.fromkeys(["namespaces", "cluster", "openapi", "metrics", "snapshot"], by_id(held_task)),
     **dict.fromkeys(["config", "configs", "config_delete"], by_id(config)),
     "config_put": by_id(config, {}),
     **dict.fromkeys(["rollout", "rollouts", "rollout_promote", "rollout_rollback", "rollout_delete"], by_id(rollout)),

@@ -1,0 +1,217 @@
+"""Serves the dashboard's pages and files, and handles login, cookies and protection against cross-site requests."""
+
+import asyncio
+import hashlib
+import secrets
+from collections.abc import Mapping
+from concurrent.futures import ThreadPoolExecutor
+from datetime import UTC, datetime
+from importlib.resources import files
+from typing import Final, cast
+from urllib.parse import parse_qsl, quote, unquote, urlencode
+
+from aiohttp import web
+from aiohttp.web_request import BaseRequest
+from multidict import MultiDict
+
+from quorate.api import cluster, namespaces
+from quorate.node.admission.errors import ProblemError, too_large
+from quorate.node.http.authentication import Authenticator
+from quorate.node.http.connection import HttpConnection
+from quorate.node.http.dashboard.api_client import ApiClient, Dispatch
+from quorate.node.http.dashboard.navigation import MENU
+from quorate.node.http.dashboard.page import HANDLERS, HOME, PageRequest, Redirect, View, safe_page_url
+from quorate.node.http.dashboard.rendering import render
+from quorate.node.http.dashboard.sessions import LoginSessions
+from quorate.node.http.service import HttpService
+from quorate.node.security.authorization import identify
+
+HEADERS: Final = {
+    "Cache-Control": "no-store",
+    "Content-Security-Policy": (
+        "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; "
+        "form-action 'self'; base-uri 'none'; frame-ancestors 'none'"
+    ),
+    "Cross-Origin-Opener-Policy": "same-origin",
+    "Referrer-Policy": "same-origin",
+}
+STATIC_TYPES: Final = {"css": "text/css", "js": "text/javascript", "svg": "image/svg+xml"}
+MAX_FORM_BYTES: Final = 512 * 1024
+MAX_ANONYMOUS_FORM_BYTES: Final = 16 * 1024
+MAX_FIELDS: Final = 256
+MAX_NOTICE_CHARS: Final = 300
+MAX_WAITING_PAGES: Final = 32
+"""The number of pages that may wait to be rendered. Further requests get 429."""
+MAX_LISTED_NAMESPACES: Final = 200
+CSRF_COOKIE: Final = "quorate_csrf"
+NOTICE_COOKIE: Final = "quorate_notice"
+THEME_COOKIE: Final = "quorate_theme"
+REFRESH_HEADER: Final = "Quorate-Refresh"
+"""Marks the requests with which an open page updates itself."""
+
+
+class Dashboard:
+    """Handles all requests for `/ui` and the paths below it."""
+
+    def __init__(self, service: HttpService, authenticator: Authenticator, dispatch: Dispatch) -> None:
+        self._service = service
+        self._authenticator = authenticator
+        self._dispatch = dispatch
+        self._sessions = LoginSessions()
+        # Browsers do not separate cookies by port, and several peers can share a host.
+        self._session_cookie = f"quorate_session_{service.peer.id}"
+        self._static = {file.name: file.read_bytes() for file in (files(__package__) / "static").iterdir()}
+        self._static_version = hashlib.blake2b(b"".join(self._static.values()), digest_size=6).hexdigest()
+        # Rendering in a thread lets the event loop send heartbeats while a large page is being rendered.
+        self._renderer = ThreadPoolExecutor(1, "quorate-dashboard")
+        self._waiting_pages = 0
+
+    def close(self) -> None:
+        self._renderer.shutdown(wait=False, cancel_futures=True)
+
+    async def handle(self, raw: BaseRequest) -> web.StreamResponse:
+        """Respond to a request. Raise `ProblemError` if it does not come from a page of the dashboard."""
+        if raw.method in ("GET", "HEAD"):
+            self._authenticator.check_host(raw.headers)  # Other sites may link to a page.
+        else:
+            self._authenticator.check_origin(raw.headers)
+        name = raw.rel_url.raw_path.removeprefix("/ui")
+        if name in ("", "/"):
+            return self._redirect(raw, Redirect(HOME if name else f"ui/{HOME}"))
+        name = name.removeprefix("/")
+        if name in self._static:
+            headers = {**HEADERS, "Cache-Control": "max-age=86400"}
+            content_type = STATIC_TYPES[name.rpartition(".")[2]] + "; charset=utf-8"
+            return self._service.responses.build(self._static[name], content_type, headers=headers)
+        if "/" in name:  # Relative URLs would not resolve from here.
+            return self._redirect(raw, Redirect("../" * name.count("/") + HOME))
+        frame: dict[str, object] = {"page": name, "request": None}
+        try:
+            result = await self._route(raw, name, frame)
+        except ProblemError as problem:
+            result = View("error.html", {"problem": problem.to_info()}, problem.status)
+        return self._redirect(raw, result) if isinstance(result, Redirect) else await self._render(raw, result, frame)
+
+    async def _route(self, raw: BaseRequest, name: str, frame: dict[str, object]) -> View | Redirect:
+        """Run the page's handler. Add the variables that all pages share to `frame` as they become known."""
+        method = "GET" if raw.method == "HEAD" else raw.method
+        query = {key: value for key, value in _parse_fields(raw.rel_url.raw_query_string).items() if value}
+        if name == "login":
+            return await self._log_in(raw, query)
+        here = f"{name}?{urlencode(query)}" if query else name
+        session_id = raw.cookies.get(self._session_cookie, "")
+        token = self._sessions.find_token(session_id, self._service.peer.now())
+        authorization = raw.headers.get("Authorization") if token is None else f"Bearer {token}"
+        try:
+            principal = self._authenticator.authenticate(authorization, cast(HttpConnection, raw.protocol))
+        except ProblemError:
+            self._sessions.close(session_id)
+            return Redirect("login?" + urlencode({"next": safe_page_url(here)}))
+        frame.update(here=here, logged_in=token is not None)
+        form = await self._read_form(raw, MAX_FORM_BYTES) if method == "POST" else MultiDict[str]()
+        if (method, name) == ("POST", "logout"):
+            self._sessions.close(session_id)
+            return Redirect("login")
+        api = ApiClient(self._dispatch, raw, authorization)
+        caller = identify(self._service.settings.principals, principal)
+        request = PageRequest(api, caller, await api.get(cluster.STATUS), query, form)
+        frame.update(request=request, namespaces=await _list_namespaces(request))
+        handler = HANDLERS.get((method, name))
+        if handler is None:
+            raise ProblemError(404, "not_found", f"the dashboard has no page {name[:100]!r}")
+        try:
+            return await handler(request)
+        except ProblemError as problem:
+            if method == "GET":
+                raise
+            return Redirect(request.back, f"{problem.to_info().title}: {problem.detail}", failed=True)
+
+    async def _log_in(self, raw: BaseRequest, query: Mapping[str, str]) -> View | Redirect:
+        destination = safe_page_url(query.get("next"))
+        if raw.method != "POST":
+            return View("login.html", {"next": destination})
+        token = (await self._read_form(raw, MAX_ANONYMOUS_FORM_BYTES)).get("token", "").strip()
+        try:
+            principal = self._authenticator.authenticate(f"Bearer {token}", cast(HttpConnection, raw.protocol))
+        except ProblemError:
+            notice = "This token is not valid for this cluster, or it has been revoked."
+            return Redirect("login?" + urlencode({"next": destination}), notice, failed=True)
+        self._sessions.close(raw.cookies.get(self._session_cookie, ""))
+        raw[self._session_cookie] = self._sessions.open(principal, token, self._service.peer.now())
+        return Redirect(destination)
+
+    async def _read_form(self, raw: BaseRequest, limit_bytes: int) -> MultiDict[str]:
+        """Read a form and verify that its CSRF token equals the one in the cookie."""
+        if raw.content_length is None or raw.content_length > limit_bytes:
+            raise too_large("Content-Length", f"a form must declare a length of at most {limit_bytes:,} bytes")
+        try:
+            async with asyncio.timeout(self._service.settings.limits.body_s):
+                form = _parse_fields((await raw.read()).decode("ascii", "replace"))
+        except TimeoutError:
+            raise ProblemError(408, "request_timeout", "timed out waiting for the form") from None
+        expected = raw.cookies.get(CSRF_COOKIE, "").encode(errors="replace")
+        if not expected or not secrets.compare_digest(expected, form.get("csrf", "").encode()):
+            raise ProblemError(403, "forbidden", "the form has expired or is not from this site; reload the page")
+        return form
+
+    def _redirect(self, raw: BaseRequest, redirect: Redirect) -> web.Response:
+        headers = {**HEADERS, "Location": redirect.location}
+        response = self._service.responses.build(b"", "text/plain", status=303, headers=headers)
+        if session_id := raw.get(self._session_cookie):
+            _set_cookie(raw, response, self._session_cookie, session_id)
+        if redirect.notice:
+            notice = ("!" if redirect.failed else "+") + redirect.notice[:MAX_NOTICE_CHARS]
+            _set_cookie(raw, response, NOTICE_COOKIE, quote(notice, safe="", errors="replace"))
+        return response
+
+    async def _render(self, raw: BaseRequest, view: View, frame: Mapping[str, object]) -> web.Response:
+        if self._waiting_pages >= MAX_WAITING_PAGES:
+            raise ProblemError(429, "too_many", "this peer is rendering too many dashboard pages; retry shortly")
+        csrf = raw.cookies.get(CSRF_COOKIE) or secrets.token_urlsafe(24)
+        notice = "" if REFRESH_HEADER in raw.headers else unquote(raw.cookies.get(NOTICE_COOKIE, ""))
+        theme = raw.cookies.get(THEME_COOKIE)
+        context = {
+            "logged_in": False,
+            **frame,
+            "csrf": csrf,
+            "menu": MENU,
+            "notice": notice[1:],
+            "notice_failed": notice.startswith("!"),
+            "now": datetime.fromtimestamp(self._service.peer.wall_ms() / 1000, UTC),
+            "static_version": self._static_version,
+            "theme": theme if theme in ("light", "dark") else "",
+            **view.context,
+        }
+        self._waiting_pages += 1
+        try:
+            body = await asyncio.get_running_loop().run_in_executor(self._renderer, render, view.template, context)
+        finally:
+            self._waiting_pages -= 1
+        response = self._service.responses.build(body, "text/html; charset=utf-8", status=view.status, headers=HEADERS)
+        if not raw.cookies.get(CSRF_COOKIE):
+            _set_cookie(raw, response, CSRF_COOKIE, csrf)
+        if notice:
+            _set_cookie(raw, response, NOTICE_COOKIE, "; Max-Age=0")
+        return response
+
+
+async def _list_namespaces(request: PageRequest) -> list[str]:
+    """Return the namespaces that the visitor can select."""
+    names = request.caller.permissions.namespaces
+    if names is None:
+        listing = await request.api.get(namespaces.LIST, limit=MAX_LISTED_NAMESPACES)
+        names = frozenset(["default", request.namespace or "default", *(item.name for item in listing.namespaces)])
+    return sorted(names)
+
+
+def _parse_fields(text: str) -> MultiDict[str]:
+    try:
+        return MultiDict(parse_qsl(text, keep_blank_values=True, errors="strict", max_num_fields=MAX_FIELDS))
+    except ValueError:
+        raise ProblemError(400, "bad_request", f"expected at most {MAX_FIELDS} UTF-8 parameters") from None
+
+
+def _set_cookie(raw: BaseRequest, response: web.Response, name: str, value: str) -> None:
+    """Set a cookie without a path. The browser then limits it to the dashboard's directory, whatever the prefix."""
+    secure = raw.secure or raw.headers.get("X-Forwarded-Proto") == "https"
+    response.headers.add("Set-Cookie", f"{name}={value}; HttpOnly; SameSite=Lax{'; Secure' if secure else ''}")

@@ -1,0 +1,26 @@
+"""The entries of the dashboard's main menu."""
+
+from typing import Any, Final, NamedTuple
+
+from quorate.api import cluster, tasks
+from quorate.api.endpoint import Endpoint
+
+
+class MenuEntry(NamedTuple):
+    """A link in the menu. It is shown to visitors who may call `endpoint`. `icon` is the data of a 16 x 16 SVG path."""
+
+    page: str
+    label: str
+    endpoint: Endpoint[Any]
+    icon: str
+
+
+MENU: Final = {
+    "Work": [
+        MenuEntry("overview", "Overview", cluster.STATUS, "M1.5 8.5h3l2-5.5 3 10 2-4.5h3"),
+        MenuEntry("tasks", "Tasks", tasks.LIST, "M5.5 4h9M5.5 8h9M5.5 12h9M2 4h.5M2 8h.5M2 12h.5"),
+    ],
+    "Coordination": [],
+    "Operations": [],
+}
+"""The entries by section, in display order."""

@@ -1,0 +1,112 @@
+"""The interface between the dashboard and its pages."""
+
+import re
+from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import dataclass, field
+from typing import Any, Final
+from urllib.parse import urlencode
+
+from multidict import MultiDict
+
+from quorate.api.cluster import ClusterInfo
+from quorate.api.endpoint import Endpoint
+from quorate.node.admission.errors import invalid_field
+from quorate.node.http.dashboard.api_client import ApiClient, QueryValue
+from quorate.node.security.authorization import AccessDeniedError, Caller
+
+HOME: Final = "overview"
+_PAGE_URL: Final = re.compile(r"[a-z-]+(\?[\x21-\x7e]*)?")
+
+
+@dataclass(frozen=True)
+class PageRequest:
+    """A request for a page or an action.
+
+    Attributes:
+        api: Calls the HTTP API as the visitor.
+        caller: The visitor. Use it only to hide controls, because the API enforces the permissions.
+        cluster: The cluster status as seen by this peer.
+        query: The query parameters, without empty ones.
+        form: The fields of a submitted form.
+    """
+
+    api: ApiClient
+    caller: Caller
+    cluster: ClusterInfo
+    query: Mapping[str, str]
+    form: MultiDict[str]
+
+    @property
+    def namespace(self) -> str | None:
+        """The selected namespace, or None for all. A visitor who is restricted to some always has one selected."""
+        return self.query.get("namespace") or min(self.caller.permissions.namespaces or (), default=None)
+
+    def require(self, name: str) -> str:
+        """Return a form field or query parameter. Raise `ProblemError` (422) if it is missing."""
+        value = self.form.get(name) or self.query.get(name)
+        if not value:
+            raise invalid_field(name, f"the parameter {name!r} is required")
+        return value
+
+    def may(self, endpoint: Endpoint[Any]) -> bool:
+        """Return whether the visitor may call an endpoint, at least in its own namespaces."""
+        try:
+            self.caller.check_endpoint(endpoint)
+        except AccessDeniedError:
+            return False
+        return True
+
+    def url(self, page: str, /, **query: QueryValue) -> str:
+        """Return the relative URL of a page or action. It keeps the selected namespace unless `query` has another."""
+        query = {"namespace": self.query.get("namespace"), **query}
+        parameters = urlencode({name: value for name, value in query.items() if value not in (None, "")})
+        return f"{page}?{parameters}" if parameters else page
+
+    @property
+    def back(self) -> str:
+        """The page from which a form was submitted."""
+        return safe_page_url(self.form.get("back"))
+
+
+@dataclass(frozen=True)
+class View:
+    """A page to render.
+
+    Attributes:
+        template: File name in `templates/`.
+        context: The template's variables. Rendering runs in another thread, so they must not refer to the peer's state.
+        status: HTTP status code.
+    """
+
+    template: str
+    context: Mapping[str, object] = field(default_factory=dict)
+    status: int = 200
+
+
+@dataclass(frozen=True)
+class Redirect:
+    """A redirect to a relative URL. The next page shows `notice` once, as an error if `failed` is set."""
+
+    location: str
+    notice: str = ""
+    failed: bool = False
+
+
+PageHandler = Callable[[PageRequest], Awaitable[View | Redirect]]
+HANDLERS: Final[dict[tuple[str, str], PageHandler]] = {}
+"""The handler for each HTTP method and name below `/ui/`. Importing `pages` fills it."""
+
+
+def page(name: str) -> Callable[[PageHandler], PageHandler]:
+    """Register a handler for `GET /ui/<name>`. It must not change anything."""
+    return lambda handler: HANDLERS.setdefault(("GET", name), handler)
+
+
+def action(name: str) -> Callable[[PageHandler], PageHandler]:
+    """Register a handler for `POST /ui/<name>`. If it raises `ProblemError`, the previous page shows the error."""
+    return lambda handler: HANDLERS.setdefault(("POST", name), handler)
+
+
+def safe_page_url(url: str | None) -> str:
+    """Return `url` if it refers to a page of the dashboard, and the home page otherwise."""
+    return url if url and _PAGE_URL.fullmatch(url) and ("GET", url.partition("?")[0]) in HANDLERS else HOME

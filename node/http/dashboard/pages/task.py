@@ -1,0 +1,82 @@
+"""The detail page of a task, and the actions on it."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from datetime import datetime
+from typing import Final
+
+from quorate.api import explain, tasks
+from quorate.api.tasks import TimelineEventInfo
+from quorate.node.admission.errors import invalid_field
+from quorate.node.http.dashboard.page import PageRequest, Redirect, View, action, page
+
+ACTIONS: Final = {
+    "retry": (tasks.RETRY, "The task will run again."),
+    "release": (tasks.READY, "The task was released."),
+    "cancel": (tasks.CANCEL, "The task was cancelled."),
+}
+_ATTEMPT_STARTS: Final = frozenset({"running", "reconciled"})
+_ATTEMPT_OUTCOMES: Final = {
+    "succeeded": "succeeded",
+    "failed": "failed",
+    "retrying": "failed",
+    "failing": "failed",
+    "parked": "failed",
+    "cancelled": "cancelled",
+    "snoozed": "snoozed",
+    "requeued": "lost",
+    "handed_back": "requeued",
+}
+"""The outcome of an attempt, by the timeline event that ends it."""
+
+
+@dataclass
+class Attempt:
+    """One attempt, as the task's timeline describes it."""
+
+    number: int
+    peer: str | None
+    started_at: datetime
+    ended_at: datetime | None = None
+    outcome: str = "running"
+    detail: str = ""
+
+
+@page("task")
+async def show_task(request: PageRequest) -> View:
+    task_id = request.require("id")
+    task = await request.api.get(tasks.GET, task_id)
+    timeline = await request.api.get(tasks.TIMELINE, task_id)
+    return View(
+        "task.html",
+        {
+            "page": "tasks",
+            "task": task,
+            "timeline": timeline,
+            "attempts": list_attempts(timeline.events),
+            "why": None if task.has_ended else await request.api.get(explain.WHY, task_id),
+            "may_act": request.may(tasks.RETRY),
+        },
+    )
+
+
+@action("change-task")
+async def change_task(request: PageRequest) -> Redirect:
+    name = request.require("action")
+    if name not in ACTIONS:
+        raise invalid_field("action", f"got {name[:20]!r}, expected one of {', '.join(ACTIONS)}")
+    endpoint, notice = ACTIONS[name]
+    await request.api.send(endpoint, request.require("id"))
+    return Redirect(request.back, notice)
+
+
+def list_attempts(events: Sequence[TimelineEventInfo]) -> list[Attempt]:
+    """Pair each start of an attempt with the event that ended it."""
+    attempts: list[Attempt] = []
+    for event in events:
+        if event.kind in _ATTEMPT_STARTS:
+            attempts.append(Attempt(event.attempt, event.peer, event.at))
+        elif event.kind in _ATTEMPT_OUTCOMES and attempts and attempts[-1].ended_at is None:
+            last = attempts[-1]
+            last.ended_at, last.outcome, last.detail = event.at, _ATTEMPT_OUTCOMES[event.kind], event.detail
+    return attempts

@@ -1,0 +1,114 @@
+"""The task list, and the actions on several tasks at once."""
+
+import re
+from collections.abc import Mapping
+from datetime import UTC, datetime
+from typing import Any, Final, NamedTuple
+
+from quorate.api import bulk, tasks
+from quorate.api.bulk import BulkPreviewInfo, BulkTrailerInfo
+from quorate.node.admission.errors import ProblemError, invalid_field
+from quorate.node.http.dashboard.page import PageRequest, Redirect, View, action, page
+from quorate.node.http.dashboard.rendering import format_count
+from quorate.node.http.tasks.filters import parse_labels
+from quorate.scheduling.model.task import State
+
+PAGE_SIZE: Final = 25
+MAX_BULK_TASKS: Final = 10_000
+"""The most tasks that one confirmation covers, so that the browser does not wait for long."""
+FILTERS: Final = tuple(name for name in tasks.TASK_FILTERS if name != "namespace")
+_TASK_ID: Final = re.compile(r"[0-7][0-9A-HJKMNP-TV-Z]{25}")
+
+
+class BulkAction(NamedTuple):
+    """How the page describes an action, and the states of the tasks to which it applies."""
+
+    label: str
+    past_tense: str
+    effect: str
+    states: frozenset[str]
+
+
+ACTIONS: Final = {
+    "retry": BulkAction("Retry", "Retried", "They run again with the same arguments.", frozenset({"failed"})),
+    "release": BulkAction("Release", "Released", "They leave the held state and can start.", frozenset({"held"})),
+    "cancel": BulkAction(
+        "Cancel",
+        "Cancelled",
+        "Running attempts are asked to stop, and dependent tasks fail. This cannot be undone.",
+        frozenset({"held", "scheduled", "blocked", "ready", "running"}),
+    ),
+}
+
+
+@page("tasks")
+async def list_tasks(request: PageRequest) -> View | Redirect:
+    search = request.query.get("search", "").strip()
+    if _TASK_ID.fullmatch(search.upper()):
+        return Redirect(request.url("task", id=search.upper()))
+    filters = _filters(request)
+    context = {"filters": filters, "states": list(State), "actions": ACTIONS, "may_act": request.may(bulk.APPLY)}
+    try:
+        listing = await request.api.get(
+            tasks.LIST, namespace=request.namespace, limit=PAGE_SIZE, cursor=request.query.get("cursor"), **filters
+        )
+    except ProblemError as problem:
+        if problem.status != 422:
+            raise
+        return View("tasks.html", {**context, "listing": None, "problem": problem.to_info()})
+    return View("tasks.html", {**context, "listing": listing, "problem": None})
+
+
+@action("confirm-tasks")
+async def confirm_bulk_action(request: PageRequest) -> View | Redirect:
+    """Count the tasks that an action would change, and ask the visitor to confirm that number."""
+    name, _, scope = request.require("action").partition(":")
+    ids = request.form.getall("id", []) if scope == "selected" else []
+    if scope == "selected" and not ids:
+        return Redirect(request.back, "Select at least one task.", failed=True)
+    as_of = datetime.now(UTC).isoformat()
+    body = _bulk_body(request, name, ids, as_of) | {"dry_run": True, "limit": MAX_BULK_TASKS}
+    preview = bulk.APPLY.decode_as(await request.api.call(bulk.APPLY, body=body), BulkPreviewInfo)
+    if not preview.matched:
+        states = ", ".join(sorted(ACTIONS[name].states))
+        return Redirect(request.back, f"No task to {name}. This action applies to: {states}.", failed=True)
+    context = {"name": name, "action": ACTIONS[name], "preview": preview, "ids": ids, "as_of": as_of}
+    return View("confirm_tasks.html", {**context, "filters": _filters(request), "here": request.back})
+
+
+@action("change-tasks")
+async def apply_bulk_action(request: PageRequest) -> Redirect:
+    name, count = request.require("action"), request.require("count")
+    if not (count.isascii() and count.isdigit() and len(count) < 10):
+        raise invalid_field("count", f"got {count[:20]!r}, expected the number of tasks")
+    body = _bulk_body(request, name, request.form.getall("id", []), request.require("as_of"))
+    last_line = await request.api.call(bulk.APPLY, body=body | {"limit": min(int(count), MAX_BULK_TASKS)})
+    summary = bulk.APPLY.decode_as(last_line, BulkTrailerInfo).summary
+    notice = f"{ACTIONS[name].past_tense} {format_count(summary.done, 'task')}."
+    if summary.refused:
+        notice += f" The cluster rejected the action for {summary.refused:,}."
+    if summary.unknown:
+        notice += f" The outcome is unknown for {summary.unknown:,}; it is safe to repeat the action."
+    interrupted = summary.stopped not in ("", "limit")
+    if interrupted:
+        notice += f" The action stopped early ({summary.stopped})."
+    return Redirect(request.back, notice, failed=bool(summary.refused or summary.unknown or interrupted))
+
+
+def _filters(request: PageRequest) -> dict[str, str]:
+    return {name: request.query[name].strip() for name in FILTERS if request.query.get(name, "").strip()}
+
+
+def _bulk_body(request: PageRequest, name: str, ids: list[str], as_of: str) -> dict[str, Any]:
+    """Build the request for an action on the listed tasks or, if there are none, on all that match the filters.
+
+    Tasks that start to match after the time `as_of` are left out, because the visitor has not confirmed them.
+    """
+    if name not in ACTIONS:
+        raise invalid_field("action", f"got {name[:20]!r}, expected one of {', '.join(ACTIONS)}")
+    selection: Mapping[str, object] = {"ids": ids}
+    if not ids:
+        filters = _filters(request)
+        labels = dict(parse_labels(filters.pop("label", None)))
+        selection = {"ended_before" if name == "retry" else "submitted_before": as_of, **filters, "labels": labels}
+    return {"action": name, "filter": {**selection, "namespace": request.namespace}}

@@ -1,0 +1,77 @@
+"""Renders the dashboard's templates, and formats values for them."""
+
+import json
+from collections.abc import Mapping
+from datetime import UTC, datetime
+from typing import Final
+
+from jinja2 import Environment, PackageLoader, StrictUndefined, pass_context
+from jinja2.runtime import Context
+from markupsafe import Markup
+
+MAX_JSON_CHARS: Final = 20_000
+"""The length at which arguments and results are cut off on a page."""
+_UNITS: Final = ((86_400, "d"), (3600, "h"), (60, "min"), (1, "s"))
+
+
+def format_duration(seconds: float) -> str:
+    """Format a duration with at most two units, such as `12 ms`, `4.2 s` or `3 h 5 min`."""
+    if seconds < 0.01:
+        return f"{max(seconds, 0) * 1000:.1f} ms".replace(".0", "")
+    if seconds < 0.9995:
+        return f"{seconds * 1000:.0f} ms"
+    if seconds < 10:
+        return f"{seconds:.1f} s".replace(".0", "")
+    parts, left = [], round(seconds)
+    for size, unit in _UNITS:
+        if parts or left >= size:
+            parts.append((left // size, unit))
+            left %= size
+    return " ".join(f"{count} {unit}" for count, unit in parts[:2] if count)
+
+
+def format_timestamp(at: datetime) -> str:
+    return at.astimezone(UTC).isoformat(" ", "milliseconds").replace("+00:00", " UTC")
+
+
+@pass_context
+def format_relative_time(context: Context, at: datetime | None) -> Markup:
+    """Format a time as `5 min ago` or `in 2 h`, with the exact time as a tooltip."""
+    if at is None:
+        return Markup('<span class="muted">&ndash;</span>')
+    seconds = (context["now"] - at).total_seconds()
+    span = " ".join(format_duration(round(abs(seconds))).split()[:2])
+    text = "just now" if abs(seconds) < 1 else f"{span} ago" if seconds > 0 else f"in {span}"
+    return Markup('<time datetime="{}" title="{}">{}</time>').format(at.isoformat(), format_timestamp(at), text)
+
+
+def format_json(value: object) -> str:
+    """Format a value as indented JSON of bounded length."""
+    text = ""
+    for part in json.JSONEncoder(indent=2, ensure_ascii=False, default=str).iterencode(value):
+        text += part
+        if len(text) > MAX_JSON_CHARS:
+            return text[:MAX_JSON_CHARS] + "\n... (shortened; use the CLI or the API to get the whole value)"
+    return text
+
+
+def format_count(count: int, noun: str = "") -> str:
+    """Format a number with separators, followed by the singular or plural of `noun` if one is given."""
+    return f"{count:,} {noun}{'' if count == 1 else 's'}" if noun else f"{count:,}"
+
+
+_environment = Environment(
+    loader=PackageLoader("quorate.node.http.dashboard"),
+    autoescape=True,
+    undefined=StrictUndefined,
+    auto_reload=False,
+    trim_blocks=True,
+    lstrip_blocks=True,
+)
+_environment.filters.update(
+    ago=format_relative_time, duration=format_duration, json=format_json, number=format_count, utc=format_timestamp
+)
+
+
+def render(template: str, context: Mapping[str, object]) -> bytes:
+    return _environment.get_template(template).render(context).encode(errors="replace")
