@@ -67,6 +67,8 @@ class Peer:
         self.raft = self.replica.raft
         self.on_superseded: Callable[[], None] = lambda: None
         """Called when this peer stops serving because a recovery or a restore has replaced its cluster."""
+        self.on_telemetry: Callable[[PeerId, messages.TelemetryMessage], None] = lambda _sender, _message: None
+        """Called with each message about task logs or progress, which are kept outside this layer."""
 
     def open(self) -> StartupRecovery:
         """Load the data directory and build the remaining components. See `Raft.open` for the exceptions."""
@@ -139,7 +141,11 @@ class Peer:
             self.execution.meter.record_round_trip(sender, self.now() - message.report_sent_at)
             leader.on_status_reply(message)
 
+        def on_telemetry(sender: PeerId, message: messages.TelemetryMessage) -> None:
+            self.on_telemetry(sender, message)
+
         return dict.fromkeys(get_args(messages.RaftMessage), self.raft.receive) | {
+            **dict.fromkeys(get_args(messages.TelemetryMessage), on_telemetry),
             messages.Forward: leader.on_forward,
             messages.ForwardRejected: on_forward_rejected,
             messages.HistoryRequest: replica.backfill.on_request,

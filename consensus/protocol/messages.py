@@ -34,6 +34,7 @@ from quorate.consensus.protocol.commands.reconciliation import OfflineResult
 from quorate.consensus.protocol.lineage import Lineage
 from quorate.consensus.protocol.members import ConfChange, ConfChangeRejection
 from quorate.consensus.protocol.revocations import RevocationChange
+from quorate.consensus.protocol.telemetry import MAX_PAGE_BYTES, MAX_PAGE_LINES, LogPage, Progress
 from quorate.scheduling.model.task import Count, Ms, NewTask, TaskId
 from quorate.scheduling.model.types import FencingToken
 
@@ -359,6 +360,47 @@ class IslandResultAck(msgspec.Struct, frozen=True, array_like=True, tag="ith"):
     task: BoundedTaskId
 
 
+# --- task logs and progress
+class TaskLogRequest(msgspec.Struct, frozen=True, array_like=True, tag="tl"):
+    """Ask the peer that ran an attempt for a page of its log. The reply repeats `number`."""
+
+    number: RequestId
+    task: BoundedTaskId
+    seq: Count
+    """The task's submission number, which tells it apart from a purged task with the same ID."""
+    attempt: Count
+    """The attempt number, or 0 for the attempts that started in a minority partition."""
+    after: Count
+    """Only lines with a higher number are returned."""
+    max_lines: Annotated[int, Meta(ge=0, le=MAX_PAGE_LINES)]
+    max_bytes: Annotated[int, Meta(ge=1, le=MAX_PAGE_BYTES)]
+    from_end: bool
+    """Whether to return the last matching lines instead of the first."""
+
+
+class TaskLogReply(msgspec.Struct, frozen=True, array_like=True, tag="tlr"):
+    """The reply to `TaskLogRequest`. `page` is None if the sender is too busy or cannot read its disk."""
+
+    number: RequestId
+    page: LogPage | None
+
+
+class ProgressRequest(msgspec.Struct, frozen=True, array_like=True, tag="tp"):
+    """Ask the peer that runs an attempt for its progress. The reply repeats `number`."""
+
+    number: RequestId
+    task: BoundedTaskId
+    fence: FencingToken
+
+
+class ProgressReply(msgspec.Struct, frozen=True, array_like=True, tag="tpr"):
+    """The reply to `ProgressRequest`. `progress` is None if the attempt has reported none or has ended."""
+
+    number: RequestId
+    progress: Progress | None
+
+
+TelemetryMessage = TaskLogRequest | TaskLogReply | ProgressRequest | ProgressReply
 IslandMessage = IslandHeartbeat | AssignmentRequest | AssignmentReply | AssignTask | IslandResult | IslandResultAck
 
 RaftMessage = (
@@ -391,4 +433,5 @@ Message = (
     | ConfChangeRequest
     | ConfChangeReply
     | IslandMessage
+    | TelemetryMessage
 )
