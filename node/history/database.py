@@ -14,7 +14,7 @@ from pathlib import Path
 from quorate.node.system.private_files import open_private, restrict_file
 
 FILE_NAME = "history.sqlite"
-FORMAT = 2
+FORMAT = 3
 BUSY_TIMEOUT_MS = 5_000
 WAL_BYTES = 20 * 1024 * 1024
 """The size to which SQLite's write-ahead log shrinks after a long read or a large transaction has made it grow."""
@@ -47,6 +47,10 @@ CREATE TABLE ended (
 CREATE UNIQUE INDEX ended_by_id ON ended (id);
 CREATE INDEX ended_by_key ON ended (namespace, key, seq) WHERE key <> '';
 CREATE INDEX ended_by_seq ON ended (seq, state, namespace, queue, handler);
+CREATE INDEX ended_by_state ON ended (state, seq, namespace, queue, handler) WHERE state <> 'succeeded';
+CREATE INDEX ended_by_handler ON ended (handler, seq, state, namespace, queue);
+CREATE INDEX ended_by_queue ON ended (queue, seq, state, namespace) WHERE queue <> 'default';
+CREATE INDEX ended_by_namespace ON ended (namespace, seq, state, queue) WHERE namespace <> 'default';
 CREATE INDEX ended_by_group ON ended ("group", seq) WHERE "group" <> '';
 CREATE INDEX ended_by_schedule ON ended (schedule, seq) WHERE schedule <> '';
 CREATE INDEX ended_by_error ON ended (error, seq) WHERE error <> '';

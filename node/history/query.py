@@ -1,28 +1,47 @@
 """Translate a task filter into an SQL query.
 
 Invariant: the SQL consists only of constants, and all user input is bound as parameters. Unused conditions are omitted
-so that SQLite can choose the best index.
+and the query names the index that is expected to match the fewest rows.
 """
 
 from collections.abc import Iterator
 
 from quorate.consensus.fsm import SeqRange, TaskFilter
+from quorate.scheduling.model.task import State
 
-SqlValue = str | int
+SqlValue = str | int | bytes
 _ORDERS = {"newest": "DESC", "oldest": "ASC"}
 
 
 def build_list_query(
-    task_filter: TaskFilter, window: SeqRange, limit: int, floor: tuple[int, int]
+    task_filter: TaskFilter, window: SeqRange, floor: tuple[int, int]
 ) -> tuple[str, tuple[SqlValue, ...]]:
-    """Return the SQL and parameters that select `(crc, record)` for the matching tasks."""
+    """Return the SQL and parameters that select `(crc, record)` for the matching tasks, in index order.
+
+    For a search, the query also selects tasks that have the text in other fields. The caller must filter them out.
+    """
     conditions = list(_conditions(task_filter, window, floor))
     where = " AND ".join([condition for condition, _ in conditions])
     values = [value for _, part in conditions for value in part]
     order = _ORDERS[window.order]
     # Only constants from this module are interpolated.
-    sql = f"SELECT crc, record FROM ended WHERE {where} ORDER BY seq {order} LIMIT ?"  # noqa: S608
-    return sql, (*values, limit)
+    sql = f"SELECT crc, record FROM ended INDEXED BY {_choose_index(task_filter)} WHERE {where} ORDER BY seq {order}"  # noqa: S608
+    return sql, tuple(values)
+
+
+def _choose_index(task_filter: TaskFilter) -> str:
+    """Choose an index. SQLite has no statistics here, and cannot know that failures are rarer than a handler."""
+    candidates = (
+        ("ended_by_group", task_filter.group is not None),
+        ("ended_by_schedule", task_filter.schedule is not None),
+        ("ended_by_error", task_filter.error is not None),
+        ("ended_by_state", task_filter.state not in (None, State.SUCCEEDED)),
+        ("ended_by_seq", bool(task_filter.labels)),
+        ("ended_by_handler", task_filter.handler is not None),
+        ("ended_by_queue", task_filter.queue not in (None, "default")),
+        ("ended_by_namespace", task_filter.namespace not in (None, "default")),
+    )
+    return next((index for index, usable in candidates if usable), "ended_by_seq")
 
 
 def _conditions(
@@ -30,23 +49,23 @@ def _conditions(
 ) -> Iterator[tuple[str, tuple[SqlValue, ...]]]:
     yield "seq > ? AND seq < ?", (window.above, window.below)
     yield "end_seq > ? AND ended_ms > ?", floor
-    for column, value in (
-        ("namespace", task_filter.namespace),
-        ("queue", task_filter.queue),
-        ("state", None if task_filter.state is None else task_filter.state.value),
-        ("handler", task_filter.handler),
-        ("reason", task_filter.reason),
+    for column, value, unindexed in (
+        ("namespace", task_filter.namespace, "default"),
+        ("queue", task_filter.queue, "default"),
+        ("state", None if task_filter.state is None else task_filter.state.value, "succeeded"),
+        ("handler", task_filter.handler, None),
+        ("reason", task_filter.reason, None),
+        ('"group"', task_filter.group, ""),
+        ("schedule", task_filter.schedule, ""),
+        ("error", task_filter.error, ""),
     ):
         if value is not None:
             yield f"{column} = ?", (value,)
-    # The redundant `<> ''` lets SQLite use the partial indexes.
-    for column, value in (
-        ('"group"', task_filter.group),
-        ("schedule", task_filter.schedule),
-        ("error", task_filter.error),
-    ):
-        if value is not None:
-            yield f"{column} = ? AND {column} <> ''", (value,)
+        # A partial index leaves out a column's most common value. SQLite uses it only if the query does so too.
+        if value is not None and unindexed not in (None, value):
+            yield f"{column} <> '{unindexed}'", ()
+    if task_filter.search is not None:
+        yield "instr(record, ?)", (task_filter.search.encode(),)
     for name, text in task_filter.labels:
         yield "seq IN (SELECT seq FROM label WHERE name = ? AND value = ?)", (name, text)
     for comparison, at_ms in (

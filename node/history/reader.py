@@ -8,6 +8,7 @@ import sqlite3
 import zlib
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import closing, contextmanager
+from itertools import islice
 from pathlib import Path
 
 import msgspec
@@ -72,8 +73,9 @@ class HistoryReader:
 
     def query(self, task_filter: TaskFilter, window: SeqRange, limit: int, floor: tuple[int, int]) -> list[Task]:
         """Return up to `limit` matching tasks that have not expired, in the sort order that `window` specifies."""
-        with self._cursor(*build_list_query(task_filter, window, limit, floor)) as cursor:
-            return take_bytes((self._decode_record(crc, record) for crc, record in cursor), LIST_BYTES)
+        with self._cursor(*build_list_query(task_filter, window, floor)) as cursor:
+            rows = (self._decode_record(crc, record) for crc, record in cursor)
+            return take_bytes(islice(filter(task_filter.matches, rows), limit), LIST_BYTES)
 
     def check_integrity(self) -> str | None:
         """Scan the whole database and return the first integrity error, or None."""

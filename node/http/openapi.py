@@ -26,6 +26,7 @@ from quorate.api.types import (
     PrimitiveName,
     ProblemInfo,
     ScheduleName,
+    SearchText,
     SessionId,
     UlidString,
 )
@@ -64,6 +65,10 @@ _QUERY: Final[dict[str, dict[str, Any]]] = {
         "description": "Match only tasks that are in their current state for this reason, such as `quota`.",
     },
     "error": {**msgspec.json.schema(ErrorName), "description": "Match only tasks whose latest error has this type."},
+    "search": {
+        **msgspec.json.schema(SearchText),
+        "description": "Case-sensitive text in the handler name, key, latest error or first 16 KiB of the arguments.",
+    },
     "submitted_before": {
         "type": "string",
         "format": "date-time",

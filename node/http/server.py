@@ -206,9 +206,10 @@ class HttpServer:
         if self._dashboard is None:
             # The import is slow enough to delay heartbeats on a small machine, and most peers never need it.
             await asyncio.to_thread(importlib.import_module, "quorate.node.http.dashboard")
+        if self._dashboard is None:  # Another request may have created it during the import.
             from quorate.node.http.dashboard import Dashboard
 
-            self._dashboard = self._dashboard or Dashboard(self._service, self._authenticator, self._call_api)
+            self._dashboard = Dashboard(self._service, self._authenticator, self._call_api)
         if not raw.can_read_body:
             cast(HttpConnection, raw.protocol).mark_established()
         return await self._dashboard.handle(raw)

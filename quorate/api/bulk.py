@@ -7,7 +7,16 @@ from msgspec import Meta
 
 from quorate.api.endpoint import JSON, NDJSON, Endpoint, ResponseVariant, RetrySafety
 from quorate.api.tasks import MAX_FILTER_LABELS
-from quorate.api.types import ErrorName, HandlerName, Identifier, LabelValue, ScheduleName, Timestamp, UlidString
+from quorate.api.types import (
+    ErrorName,
+    HandlerName,
+    Identifier,
+    LabelValue,
+    ScheduleName,
+    SearchText,
+    Timestamp,
+    UlidString,
+)
 from quorate.scheduling.model.task import State
 
 MAX_TASKS: Final = 1_000_000
@@ -29,6 +38,7 @@ class TaskFilterRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True,
         schedule: Schedule that created the task, as `namespace/name`.
         reason: Why the task is in its current state, such as `quota`.
         error: Type of the latest error.
+        search: Case-sensitive text in the handler name, idempotency key, latest error or first 16 KiB of arguments.
         submitted_before: Selects only tasks submitted before this time.
         submitted_after: Selects only tasks submitted after this time.
         ended_before: Selects only tasks that finished before this time.
@@ -45,6 +55,7 @@ class TaskFilterRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True,
     schedule: ScheduleName | None = None
     reason: Annotated[str, Meta(min_length=1, max_length=200)] | None = None
     error: ErrorName | None = None
+    search: SearchText | None = None
     submitted_before: Timestamp | None = None
     submitted_after: Timestamp | None = None
     ended_before: Timestamp | None = None

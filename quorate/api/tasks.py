@@ -44,6 +44,7 @@ TASK_FILTERS: Final = (
     *EVENT_FILTERS,
     "reason",
     "error",
+    "search",
     "submitted_before",
     "submitted_after",
     "ended_before",

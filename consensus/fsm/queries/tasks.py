@@ -17,6 +17,8 @@ from quorate.scheduling.model.task import TERMINAL_STATES, Ms, State, Task, Task
 
 LAST_SEQ = 1 << 62
 """An upper bound for every task sequence number."""
+SEARCHED_BYTES = 16 * 1024
+"""How much of a task's arguments a search covers. The limit keeps each step of a scan short."""
 
 
 class TaskFilter(msgspec.Struct, frozen=True):
@@ -42,6 +44,8 @@ class TaskFilter(msgspec.Struct, frozen=True):
     """
     ended_after_ms: Ms | None = None
     ids: frozenset[TaskId] | None = None
+    search: str | None = None
+    """Text that occurs in the handler name, idempotency key, last error or first `SEARCHED_BYTES` of the arguments."""
 
     def matches(self, task: Task) -> bool:
         """Return whether a task matches the filter, ignoring the `reason` criterion.
@@ -65,6 +69,7 @@ class TaskFilter(msgspec.Struct, frozen=True):
             or self.schedule is not None
             or self.error is not None
             or self.ids is not None
+            or self.search is not None
             or self.submitted_before_ms is not None
             or self.submitted_after_ms is not None
             or self.ended_before_ms is not None
@@ -84,7 +89,17 @@ class TaskFilter(msgspec.Struct, frozen=True):
             and (self.submitted_after_ms is None or submitted_ms > self.submitted_after_ms)
             and (self.ended_before_ms is None or 0 < ended_ms < self.ended_before_ms)
             and (self.ended_after_ms is None or ended_ms > self.ended_after_ms)
+            and (self.search is None or _contains_text(task, self.search))
         )
+
+
+def _contains_text(task: Task, text: str) -> bool:
+    return (
+        text in task.handler
+        or text in task.key
+        or (task.error is not None and (text in task.error.type or text in task.error.message))
+        or task.args.find(text.encode(), 0, SEARCHED_BYTES) >= 0
+    )
 
 
 class SeqRange(msgspec.Struct, frozen=True):

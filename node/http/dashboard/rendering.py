@@ -22,7 +22,8 @@ def format_duration(seconds: float) -> str:
         return f"{seconds * 1000:.0f} ms"
     if seconds < 10:
         return f"{seconds:.1f} s".replace(".0", "")
-    parts, left = [], round(seconds)
+    parts: list[tuple[int, str]] = []
+    left = round(seconds)
     for size, unit in _UNITS:
         if parts or left >= size:
             parts.append((left // size, unit))

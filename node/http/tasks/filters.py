@@ -8,7 +8,7 @@ import msgspec
 
 from quorate.api.bulk import TaskFilterRequest
 from quorate.api.tasks import MAX_FILTER_LABELS
-from quorate.api.types import ErrorName, HandlerName, Identifier, ScheduleName, Timestamp, UlidString
+from quorate.api.types import ErrorName, HandlerName, Identifier, ScheduleName, SearchText, Timestamp, UlidString
 from quorate.consensus.fsm import TaskFilter
 from quorate.node.admission.errors import invalid_field
 from quorate.node.admission.tasks import to_epoch_ms
@@ -21,6 +21,7 @@ _PARAMETER_TYPES: Final[Mapping[str, Any]] = {
     "group": UlidString,
     "schedule": ScheduleName,
     "error": ErrorName,
+    "search": SearchText,
 }
 
 
@@ -39,6 +40,7 @@ def parse_filter(query: Mapping[str, str]) -> TaskFilter:
         schedule=query.get("schedule"),
         reason=query.get("reason"),
         error=query.get("error"),
+        search=query.get("search"),
         submitted_before_ms=_parse_time("submitted_before", query),
         submitted_after_ms=_parse_time("submitted_after", query),
         ended_before_ms=_parse_time("ended_before", query),
@@ -109,6 +111,7 @@ def build_filter(body: TaskFilterRequest) -> TaskFilter:
         schedule=body.schedule,
         reason=body.reason,
         error=body.error,
+        search=body.search,
         ids=None if body.ids is None else frozenset(map(TaskId, body.ids)),
         **times,
     )

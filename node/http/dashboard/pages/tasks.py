@@ -5,9 +5,13 @@ from collections.abc import Mapping
 from datetime import UTC, datetime
 from typing import Any, Final, NamedTuple
 
+import msgspec
+
 from quorate.api import bulk, tasks
 from quorate.api.bulk import BulkPreviewInfo, BulkTrailerInfo
+from quorate.api.tasks import ErrorInfo
 from quorate.node.admission.errors import ProblemError, invalid_field
+from quorate.node.http.dashboard.api_client import QueryValue
 from quorate.node.http.dashboard.page import PageRequest, Redirect, View, action, page
 from quorate.node.http.dashboard.rendering import format_count
 from quorate.node.http.tasks.filters import parse_labels
@@ -18,6 +22,28 @@ MAX_BULK_TASKS: Final = 10_000
 """The most tasks that one confirmation covers, so that the browser does not wait for long."""
 FILTERS: Final = tuple(name for name in tasks.TASK_FILTERS if name != "namespace")
 _TASK_ID: Final = re.compile(r"[0-7][0-9A-HJKMNP-TV-Z]{25}")
+
+
+class _TaskRow(msgspec.Struct):
+    """The fields of `TaskInfo` that the list shows. Decoding skips the others, which can be large."""
+
+    id: str
+    state: State
+    reason: str | None
+    handler: str
+    namespace: str
+    queue: str
+    attempt: int
+    peer: str | None
+    error: ErrorInfo | None
+    submitted_at: datetime
+    started_at: datetime | None
+    ended_at: datetime | None
+
+
+class _TaskPage(msgspec.Struct):
+    tasks: list[_TaskRow]
+    cursor: str | None
 
 
 class BulkAction(NamedTuple):
@@ -49,14 +75,17 @@ async def list_tasks(request: PageRequest) -> View | Redirect:
     filters = _filters(request)
     context = {"filters": filters, "states": list(State), "actions": ACTIONS, "may_act": request.may(bulk.APPLY)}
     try:
-        listing = await request.api.get(
-            tasks.LIST, namespace=request.namespace, limit=PAGE_SIZE, cursor=request.query.get("cursor"), **filters
-        )
+        position: dict[str, QueryValue] = {
+            "limit": PAGE_SIZE,
+            "cursor": request.query.get("cursor"),
+            "consistency": "stale",
+        }
+        body = await request.api.call(tasks.LIST, query={"namespace": request.namespace, **position, **filters})
     except ProblemError as problem:
         if problem.status != 422:
             raise
         return View("tasks.html", {**context, "listing": None, "problem": problem.to_info()})
-    return View("tasks.html", {**context, "listing": listing, "problem": None})
+    return View("tasks.html", {**context, "listing": tasks.LIST.decode_as(body, _TaskPage), "problem": None})
 
 
 @action("confirm-tasks")
