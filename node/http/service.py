@@ -42,6 +42,8 @@ class HttpService:
     event_frames: EventFrames
     ndjson_streams: int = 0
     event_streams: int = 0
+    event_stream_bytes: int = 0
+    """The total size of the events that the streams have not sent yet."""
 
     @property
     def defaults(self) -> TaskDefaults:

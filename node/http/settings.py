@@ -32,6 +32,8 @@ class HttpLimits(msgspec.Struct, frozen=True, kw_only=True):
     event_streams: int = 128
     event_buffer_bytes: int = 4 * MIB
     """An event stream is disconnected when its unsent events exceed this size."""
+    event_buffers_total_bytes: int = 48 * MIB
+    """Above this total of unsent events, the stalled streams that hold more than an equal share are disconnected."""
     requests: int = 2_048
     """Maximum number of requests in progress."""
     connections: int = 2_000

@@ -4,12 +4,14 @@ Invariants:
 - An event's ID is its log position, `index.n`. It is the same on all peers and in both formats, so a client can resume
   on any peer.
 - A `gap` event reports missing events, whether they are no longer retained or were skipped by a snapshot install.
-- A client that falls behind by more than the buffer size is disconnected and can resume.
+- A client that falls behind by more than the buffer size, or that stalls with more than its share of the limit for all
+  streams, is disconnected and can resume.
 """
 
 import asyncio
 import re
 from collections.abc import Callable, Mapping, Sequence
+from math import inf
 from typing import Final, NamedTuple
 
 import msgspec
@@ -31,6 +33,8 @@ from quorate.node.http.tasks.filters import parse_filter
 RECONNECT_MS: Final = 1_000
 
 HEARTBEAT_S: Final = 15.0
+STALLED_S: Final = 1.0
+"""A stream counts as stalled if it has sent none of its buffered events for this long."""
 WRITE_BYTES: Final = 256 * 1024
 _EVENT_ID: Final = re.compile(r"(\d{1,19})\.(\d{1,9})", re.ASCII)
 
@@ -167,7 +171,11 @@ class _EventStream:
         self._target = target
         self._unfiltered = task_filter == TaskFilter() and target is None
         self._selection = repr((task_filter, target))
-        self._limit = service.settings.limits.event_buffer_bytes
+        self._limit: float = inf
+        self._is_aborted = False
+        self._now = asyncio.get_running_loop().time
+        self._progressed_at = 0.0
+        """When a write last completed, or when the buffer last stopped being empty."""
         self._buffer: list[bytes] = []
         self._size = 0
         self._format = negotiate_format(request)
@@ -184,6 +192,8 @@ class _EventStream:
     async def run(self, after: tuple[int, int] | None, first: bytes = b"") -> web.StreamResponse:
         self._last_id = after or self._last_id
         subscription = self._service.peer.subscribe(after, self._on_events)
+        # The replayed events may exceed the limit of one stream. Counting them would make every resumption fail.
+        self._limit = self._size + self._service.settings.limits.event_buffer_bytes
         try:
             await self._response.prepare(self._request.raw)
             preamble = self._format.preamble + first
@@ -200,6 +210,7 @@ class _EventStream:
             return self._response
         finally:
             subscription.close()
+            self._release(self._size)
 
     async def _wait(self) -> None:
         try:
@@ -219,13 +230,16 @@ class _EventStream:
                 frames.append(self._buffer[len(frames)])
             del self._buffer[: len(frames)]
             await self._response.write(b"".join(frames))
-            self._size -= size
+            self._release(size)
+            self._progressed_at = self._now()
 
     def _on_events(self, events: Sequence[IndexedEvent]) -> None:
         """Buffer events for the client without blocking the peer.
 
         Events are encoded immediately, because the state that they refer to may change before they are sent.
         """
+        if self._is_aborted:
+            return
         if not events:
             self._add(
                 self.encode_gap(
@@ -236,7 +250,9 @@ class _EventStream:
             self._add(chunk)
         if events:
             self._last_id = events[-1][:2]
-        if self._size > self._limit:
+        if self._is_too_far_behind():
+            self._is_aborted = True
+            self._release(sum(map(len, self._buffer)))
             self._buffer.clear()
             transport = self._request.raw.transport
             if transport is not None:
@@ -245,11 +261,24 @@ class _EventStream:
         if self._buffer:
             self._wakeup.set()
 
+    def _is_too_far_behind(self) -> bool:
+        service = self._service
+        total_limit = service.settings.limits.event_buffers_total_bytes
+        exceeds_share = service.event_stream_bytes > total_limit and self._size * service.event_streams > total_limit
+        return (exceeds_share and self._now() - self._progressed_at > STALLED_S) or self._size > self._limit
+
+    def _release(self, size: int) -> None:
+        self._size -= size
+        self._service.event_stream_bytes -= size
+
     def encode_gap(self, after: tuple[int, int], detail: str) -> bytes:
         return self._format.frame(b"", b"gap", encode(GapInfo(f"{after[0]}.{after[1]}", detail)))
 
     def _add(self, text: bytes) -> None:
+        if not self._size:
+            self._progressed_at = self._now()
         self._size += len(text)
+        self._service.event_stream_bytes += len(text)
         self._buffer.append(text)
 
     def _matches(self, event: Event) -> bool:

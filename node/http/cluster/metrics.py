@@ -100,6 +100,9 @@ class PeerCollector(Collector):
             value=self._service.waiters.waiting,
         )
         yield GaugeMetricFamily("quorate_http_event_streams", "Open event streams", value=self._service.event_streams)
+        yield GaugeMetricFamily(
+            "quorate_http_event_stream_bytes", "Unsent events of all streams", value=self._service.event_stream_bytes
+        )
 
     def _overload(self) -> Iterator[Metric]:
         admission = self._service.admission

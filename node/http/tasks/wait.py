@@ -24,6 +24,8 @@ from quorate.scheduling.model.task import Task, TaskId
 
 LINES_PER_BATCH = 200
 """Number of lines to process before yielding to the event loop."""
+BYTES_PER_BATCH = 256 * 1024
+"""A batch ends early at this size, because it stays in memory until the client has read it."""
 
 
 @route(api.WAIT)
@@ -107,9 +109,15 @@ class _TaskWaitStream:
             await self._write_tasks(ended)
 
     async def _write_tasks(self, ids: Sequence[TaskId]) -> None:
-        for start in range(0, len(ids), LINES_PER_BATCH):
-            await self._write([self._encode_line(task) for task in ids[start : start + LINES_PER_BATCH]])
-            await self._service.admission.background.yield_to_others()
+        lines: list[bytes] = []
+        size = 0
+        for count, task in enumerate(ids, start=1):
+            lines.append(self._encode_line(task))
+            size += len(lines[-1])
+            if len(lines) == LINES_PER_BATCH or size >= BYTES_PER_BATCH or count == len(ids):
+                await self._write(lines)
+                lines, size = [], 0
+                await self._service.admission.background.yield_to_others()
 
     def _encode_line(self, task: TaskId) -> bytes:
         found = self._service.peer.find(task)

@@ -8,6 +8,7 @@ from typing import Any
 
 import aiohttp
 import pytest
+from aiohttp import web
 
 from quorate.consensus.protocol.commands import PutConfig
 from quorate.node.http import HttpLimits, HttpSettings
@@ -267,8 +268,13 @@ async def test_event_stream_sends_only_events_that_match_filters(site: Site) -> 
 
 
 @pytest.mark.slow
-async def test_stalled_event_subscriber_is_disconnected(open_site: OpenSite) -> None:
-    site = await open_site(HttpSettings(limits=HttpLimits(event_buffer_bytes=100_000)))
+@pytest.mark.parametrize(
+    "limits",
+    [HttpLimits(event_buffer_bytes=100_000), HttpLimits(event_buffer_bytes=1 << 40, event_buffers_total_bytes=100_000)],
+    ids=["stream", "total"],
+)
+async def test_stalled_event_subscriber_is_disconnected(open_site: OpenSite, limits: HttpLimits) -> None:
+    site = await open_site(HttpSettings(limits=limits))
     with socket.socket() as reader:
         reader.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
         reader.setblocking(False)
@@ -283,7 +289,31 @@ async def test_stalled_event_subscriber_is_disconnected(open_site: OpenSite) -> 
             return site.server._service.event_streams == 0
 
         await eventually_async(dropped, 20.0)
+    assert site.server._service.event_stream_bytes == 0
     assert (await site.get("/v1/cluster"))[0] == 200
+
+
+async def test_stream_resumes_although_the_missed_events_exceed_its_buffer(open_site: OpenSite) -> None:
+    site = await open_site(HttpSettings(limits=HttpLimits(event_buffer_bytes=1_000)))
+    tasks = [site.peer.put() for _ in range(50)]
+    async with site.http.get("/v1/events?after=0.0") as response:
+        await response.content.readuntil(tasks[-1].encode())
+
+
+async def test_wait_stream_writes_large_results_in_bounded_batches(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    write, sizes = web.StreamResponse.write, []
+
+    async def record_size(response: web.StreamResponse, data: bytes) -> None:
+        sizes.append(len(data))
+        await write(response, data)
+
+    monkeypatch.setattr(web.StreamResponse, "write", record_size)
+    tasks = [site.peer.put() for _ in range(20)]
+    for task in tasks:
+        site.peer.succeed(task, b'"' + b"x" * 100_000 + b'"')
+    async with site.http.post("/v1/tasks/wait", json={"ids": tasks}) as response:
+        assert len((await response.read()).splitlines()) == 20
+    assert max(sizes) < 400_000
 
 
 async def test_event_stream_limit_returns_429(open_site: OpenSite) -> None:
