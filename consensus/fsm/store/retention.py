@@ -15,7 +15,7 @@ BLOCKS = 128
 PAGE_BYTES = 4_096
 ROW_BYTES = 200
 """The size of the fixed fields in a history row."""
-INDEX_BYTES = 90
+INDEX_BYTES = 130
 """The size of the fixed fields in the index entries of a history row."""
 LABEL_BYTES = 24
 ID_BYTES = 28
