@@ -110,10 +110,17 @@ def test_restore_stops_running_old_peers_but_not_from_a_test_machine(cluster: Li
     finally:
         copy.stop()
 
-    with urllib.request.urlopen(cluster.url("b") + "/v1/events", timeout=30.0) as stream:
+    with (
+        quorate.Client([cluster.url(peer) for peer in "bca"]) as client,
+        urllib.request.urlopen(cluster.url("b") + "/v1/events", timeout=30.0) as stream,
+    ):
+        grant = client.lock("gate").acquire()
         _restore(cluster, backup)
         _wait_until_superseded(cluster, "b", "c")
         stream.read()  # This times out unless the peer ends the stream.
+        eventually(lambda: grant.has_ended, 30.0, "the client loses the old cluster's lock")
+        with client.lock("gate") as again:
+            assert again.fence > grant.fence + 2**40
     _assert_rejects_data_requests(cluster, "c")
     first = _tokens(cluster, "a")
     cluster.kill("a")
