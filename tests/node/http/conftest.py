@@ -14,6 +14,7 @@ from quorate.node.admin.join_bundle import JoinBundleIssuer
 from quorate.node.config import Address, ClusterConfig, PeerConfig
 from quorate.node.http import HttpServer, HttpSettings, create_server
 from tests.node.http.fake_peer import FakePeer
+from tests.openapi_contract import openapi_contract  # noqa: F401 - automatic fixture
 
 
 @dataclass

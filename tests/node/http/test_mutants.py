@@ -161,8 +161,9 @@ MUTANTS = [
 
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda m: f"{m.guarantee}-{m.apply.__name__}")
 async def test_each_injected_http_bug_is_detected_by_an_existing_test(
-    mutant: Mutant, site: Site, monkeypatch: Patch
+    mutant: Mutant, site: Site, monkeypatch: Patch, openapi_contract: list[str]
 ) -> None:
     mutant.apply(monkeypatch)
     with pytest.raises(FAILED):
         await mutant.check(site)
+    openapi_contract.clear()  # A mutant may also violate the OpenAPI document.

@@ -5,6 +5,7 @@ import pkgutil
 from collections.abc import Iterator
 from typing import Any
 
+import jsonschema_rs
 import msgspec
 import pytest
 
@@ -198,3 +199,28 @@ async def test_openapi_describes_202_responses(site: Site, path: str, schema: st
     _, document = await site.get("/openapi.json")
     response = document["paths"][path]["post"]["responses"]["202"]
     assert list(_references(response["content"])) == [f"#/components/schemas/{schema}"]
+
+
+async def test_every_schema_is_valid_json_schema(site: Site) -> None:
+    """Python accepts patterns that other languages do not, such as those that end in a backslash and `Z`."""
+    _, document = await site.get("/openapi.json")
+    for name in document["components"]["schemas"]:
+        jsonschema_rs.Draft202012Validator(
+            {"$ref": f"#/components/schemas/{name}", "components": document["components"]}
+        )
+
+
+async def test_empty_response_has_no_media_type(site: Site) -> None:
+    _, document = await site.get("/openapi.json")
+    assert "content" not in document["paths"]["/v1/kv/{key}"]["delete"]["responses"]["204"]
+    async with site.http.delete("/v1/kv/x") as response:
+        assert (response.status, response.headers.get("Content-Type")) == (204, None)
+
+
+@pytest.mark.parametrize(
+    ("query", "expected"), [("", (200, False)), ("=false", (200, False)), ("=true", (200, True)), ("=3", (400, False))]
+)
+async def test_previous_parameter_is_a_boolean(site: Site, query: str, expected: tuple[int, bool]) -> None:
+    await site.http.put("/v1/kv/x", json=1)
+    status, data = await site.get("/v1/kv/x" + (query and f"?previous{query}"))
+    assert (status, "previous" in data) == expected
