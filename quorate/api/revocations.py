@@ -8,10 +8,14 @@ import msgspec
 from msgspec import Meta
 
 from quorate.api.endpoint import Endpoint, RetrySafety
+from quorate.api.types import PATTERN_END
 
 _Token = Annotated[
     str,
-    Meta(pattern=r"^([a-z0-9][a-z0-9-]{0,30}|[0-9a-f]{64})\Z", description="a token name or a SHA-256 hash in hex"),
+    Meta(
+        pattern="^([a-z0-9][a-z0-9-]{0,30}|[0-9a-f]{64})" + PATTERN_END,
+        description="a token name or a SHA-256 hash in hex",
+    ),
 ]
 _Certificate = Annotated[str, Meta(min_length=1, max_length=16_384, description="a PEM certificate or a serial number")]
 
