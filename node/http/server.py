@@ -28,11 +28,11 @@ from quorate.consensus.status import ReadinessCheck
 from quorate.node.admission.errors import ProblemError, forbidden, problem_from_outcome
 from quorate.node.http import audit
 from quorate.node.http.authentication import ANONYMOUS, Authenticator
-from quorate.node.http.cluster.event_frames import EventFrames
 from quorate.node.http.cluster.metrics import PeerCollector, RequestMetrics
 from quorate.node.http.cluster.task_metrics import OccurrenceMetrics, TaskMetrics
 from quorate.node.http.connection import HttpConnection
 from quorate.node.http.connection_limits import TOO_MANY_FILES, ConnectionLimiter, ConnectionSlot
+from quorate.node.http.event_frames import EventFrames
 from quorate.node.http.gateway import GroupWaiters, PeerGateway, ShutdownSignal, WaiterPool
 from quorate.node.http.listener import HttpListener
 from quorate.node.http.overload import AdmissionControl

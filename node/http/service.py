@@ -12,7 +12,7 @@ from quorate.consensus.peer import Peer
 from quorate.consensus.status import ReadinessCheck
 from quorate.node.admission.defaults import TaskDefaults
 from quorate.node.admission.errors import ProblemError, no_such_task
-from quorate.node.http.cluster.event_frames import EventFrames
+from quorate.node.http.event_frames import EventFrames
 from quorate.node.http.gateway import GroupWaiters, PeerGateway, ShutdownSignal, WaiterPool
 from quorate.node.http.overload import AdmissionControl
 from quorate.node.http.ports import HistoryList

@@ -10,7 +10,7 @@ from typing import Final
 
 from quorate.consensus.protocol.events import Event
 from quorate.consensus.replica.reactor import IndexedEvent
-from quorate.node.http.cluster.event_info import encode_event
+from quorate.node.http.event_info import encode_event
 
 FRAMES_PER_CHUNK: Final = 256
 
