@@ -169,7 +169,7 @@ timeouts:
 principals:
   #shop:
   #  namespaces: [shop]           # Defaults to all namespaces.
-  #  permissions: [submit, read]  # Any of submit, read, operate and admin. Defaults to all.
+  #  permissions: [submit, read]  # Any of submit, read, operate, admin and metrics. Defaults to all.
 
 # Allow non-loopback addresses without TLS. Any host that can reach a peer then has full access.
 #insecure: false

@@ -196,7 +196,7 @@ class Node:
         await self._wait_for_durable_incarnation()
         await self.transport.start()
         self._cleanups.append(self.transport.close)
-        self.metrics.register(UsageMetrics(self.peer, self.history))
+        self.metrics.register(UsageMetrics(self.peer, self.history, self.pool.supervisor, self._tls))
         self.http = self._create_http_server()
         self._cleanups.append(lambda: self.http.stop(0.0))
         self.peer.on_superseded = self._on_superseded

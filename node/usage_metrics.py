@@ -1,21 +1,46 @@
-"""Prometheus metrics for the memory and disk space that a peer's byte limits control."""
+"""Prometheus metrics for a peer's local resources: memory, disk space, worker processes and certificates."""
 
 from collections.abc import Iterator
 
-from prometheus_client.core import GaugeMetricFamily, Metric
+from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
 from quorate.consensus.peer import Peer
 from quorate.node.history import SqliteHistory
+from quorate.node.security.tls import ReloadableTls
 from quorate.node.system.heap import resident_bytes
+from quorate.node.workers.supervisor import WorkerSupervisor
 
 
 class UsageMetrics(Collector):
-    def __init__(self, peer: Peer, history: SqliteHistory) -> None:
+    def __init__(
+        self, peer: Peer, history: SqliteHistory, workers: WorkerSupervisor, tls: ReloadableTls | None
+    ) -> None:
         self._peer = peer
         self._history = history
+        self._workers = workers
+        self._tls = tls
 
     def collect(self) -> Iterator[Metric]:
+        yield from self._sizes()
+        restarts = CounterMetricFamily(
+            "quorate_worker_restarts",
+            "Worker processes that this peer replaced, by reason: crashed, killed, start_failed or recycled",
+            labels=["reason"],
+        )
+        for reason, count in self._workers.restarts.items():
+            restarts.add_metric([reason], count)
+        yield restarts
+        expiry = GaugeMetricFamily(
+            "quorate_certificate_expiry_timestamp_seconds",
+            "Unix time at which the `peer` certificate in use or its `ca` expires; absent without TLS",
+            labels=["certificate"],
+        )
+        for name, expires_at in self._tls.expiry_times().items() if self._tls else ():
+            expiry.add_metric([name], expires_at.timestamp())
+        yield expiry
+
+    def _sizes(self) -> Iterator[Metric]:
         peer, machine, limits = self._peer, self._peer.machine, self._peer.machine.limits
         used = GaugeMetricFamily(
             "quorate_state_bytes",

@@ -384,6 +384,10 @@ class StateMachine:
         """Count unfinished tasks by queue and state."""
         return tasks.counts(self._store)
 
+    def oldest_ready_ms(self) -> dict[str, int]:
+        """Return, for each queue, the Unix time since which its longest-waiting ready task has been ready."""
+        return tasks.oldest_ready_ms(self._store)
+
     def latest_incarnation(self, peer: str) -> int:
         """Return the highest incarnation (restart counter) among a peer's applied operations, or 0."""
         proposer = self._store.proposers.records.get(peer)

@@ -135,6 +135,15 @@ def validate_bundle(
     return problems
 
 
+def expiry_times(bundle: CertificateBundle) -> dict[str, datetime]:
+    """Return when the `peer` certificate of a valid bundle expires, and when its chain to a `ca` does."""
+    # While a CA is replaced, the file also contains one on which this certificate does not depend.
+    roots = [ca.not_valid_after_utc for ca in bundle.ca if any(_is_issuer(ca, issued) for issued in bundle.chain)]
+    last_root = max(roots or [ca.not_valid_after_utc for ca in bundle.ca])
+    intermediates = [issuer.not_valid_after_utc for issuer in bundle.chain[1:]]
+    return {"peer": bundle.chain[0].not_valid_after_utc, "ca": min([last_root, *intermediates])}
+
+
 def days_left(certificate: x509.Certificate, now: datetime) -> int:
     return (certificate.not_valid_after_utc - now).days
 

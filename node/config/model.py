@@ -55,7 +55,8 @@ Principal = Annotated[
     ),
 ]
 PermissionName = Annotated[
-    str, Meta(pattern=r"^(submit|read|operate|admin)\Z", description="one of submit, read, operate, admin")
+    str,
+    Meta(pattern=r"^(submit|read|operate|admin|metrics)\Z", description="one of submit, read, operate, admin, metrics"),
 ]
 Count = Annotated[int, Meta(ge=1, le=1_000_000_000, description="a whole number from 1 to 1,000,000,000")]
 Threads = Annotated[int, Meta(ge=1, le=1_024, description="a whole number from 1 to 1,024")]

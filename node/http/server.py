@@ -121,7 +121,7 @@ class HttpServer:
         self._dashboard: Dashboard | None = None
         self._sweeper: asyncio.TimerHandle | None = None
         service.registry.register(PeerCollector(service.peer, self._request_metrics, service, self._limiter))
-        task_metrics = TaskMetrics(service.peer.id)
+        task_metrics = TaskMetrics(service.peer.id, service.peer.wall_ms())
         service.registry.register(task_metrics)
         self._task_subscription = service.peer.subscribe(None, task_metrics.on_events)
         occurrence_metrics = OccurrenceMetrics()

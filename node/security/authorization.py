@@ -73,7 +73,8 @@ class Caller(msgspec.Struct, frozen=True):
 
     def check_permission(self, permission: Permission, field: str) -> None:
         """Check that the principal has a permission, regardless of the namespace."""
-        if permission not in self.permissions.granted:
+        granted = self.permissions.granted
+        if permission not in granted and not (permission == "metrics" and "read" in granted):
             raise self._deny(field, f"needs {permission!r} (granted: {_join(self.permissions.granted)})")
 
     def check_namespace(self, permission: Permission, namespace: str | None, field: str = "namespace") -> None:

@@ -10,6 +10,7 @@ Invariants:
 import ssl
 import time
 from collections.abc import Callable, Mapping
+from datetime import datetime
 from typing import Any, NamedTuple
 
 import structlog
@@ -20,7 +21,7 @@ from quorate.node.config.certificate import CertificateIdentity, UntrustedCertif
 from quorate.node.security.certs import BACKDATED, ca_common_name
 
 RELOAD_INTERVAL_S = 1.0
-"""Minimum interval between checks for changed files. Checks happen only when a connection is opened."""
+"""Minimum interval between checks for changed files. Only new connections and `expiry_times` cause a check."""
 
 log = structlog.get_logger(__name__)
 
@@ -96,7 +97,7 @@ class ReloadableTls:
         self._monotonic = monotonic
         self._checked_at = monotonic()
         self._file_versions = self._failed_versions = _stat_files(self._files)
-        self._validate_files()
+        self._expiry_times = certificate.expiry_times(self._read_valid_bundle())
         self._current = self._load()
         listeners = self._load()
         listeners.raft_server.sni_callback = self._use_current_raft_context
@@ -126,6 +127,11 @@ class ReloadableTls:
         self._reload_if_changed()
         return self._current.http_client
 
+    def expiry_times(self) -> Mapping[str, datetime]:
+        """Return when the `peer` certificate that is in use expires, and when its `ca` does."""
+        self._reload_if_changed()
+        return self._expiry_times
+
     def _use_current_raft_context(self, connection: ssl.SSLObject, _name: str | None, _context: ssl.SSLContext) -> None:
         self._reload_if_changed()
         connection.context = self._current.raft_server
@@ -143,7 +149,7 @@ class ReloadableTls:
         if versions == self._file_versions:
             return
         try:
-            self._validate_files()
+            expiry_times = certificate.expiry_times(self._read_valid_bundle())
             self._current = self._load()
         except (OSError, UntrustedCertificateError) as failure:  # Includes ssl.SSLError.
             # The next check tries again, because the cause may be temporary, such as a lack of file descriptors.
@@ -151,17 +157,18 @@ class ReloadableTls:
                 log.warning("tls.reload_failed", cert=str(self._files.cert), reason=str(failure))
             self._failed_versions = versions
         else:
-            self._file_versions = versions
+            self._file_versions, self._expiry_times = versions, expiry_times
             log.info("tls.reloaded", cert=str(self._files.cert))
 
-    def _validate_files(self) -> None:
+    def _read_valid_bundle(self) -> certificate.CertificateBundle:
         bundle = certificate.read_bundle(self._files.ca, self._files.cert, self._files.key)
         if isinstance(bundle, certificate.CertificateBundle):
             problems = certificate.validate_bundle(bundle, self._cluster, self._me, certificate.now_utc())
+            if not problems:
+                return bundle
         else:
             problems = bundle
-        if problems:
-            raise UntrustedCertificateError("; ".join(f"{problem.field}: {problem.message}" for problem in problems))
+        raise UntrustedCertificateError("; ".join(f"{problem.field}: {problem.message}" for problem in problems))
 
     def _load(self) -> _Contexts:
         raft_client = self._create_context(ssl.PROTOCOL_TLS_CLIENT)

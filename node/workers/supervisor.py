@@ -44,6 +44,11 @@ RESTART_DELAY_S = (0.25, 10.0)
 """The first and the longest delay before a failed start is retried."""
 MAX_ABANDONED_THREADS = 8
 """An in-process worker accepts no attempts while more handlers than this keep running after their timeout."""
+RESTART_REASONS = ("crashed", "killed", "start_failed", "recycled")
+"""A worker ended unexpectedly, was killed by the peer, did not become ready, or was replaced gracefully.
+
+Stopping an idle worker is not a restart.
+"""
 
 log = structlog.get_logger("quorate.workers")
 
@@ -73,6 +78,8 @@ class WorkerSupervisor:
         """Create a supervisor. With a `local_registry`, the shared worker runs in this process."""
         self.workers: list[Worker] = []
         self.manifest = HandlerManifest()
+        self.restarts = dict.fromkeys(RESTART_REASONS, 0)
+        """The number of workers that had to be replaced since the peer started, by reason."""
         self._sources = sources
         self._local_registry = local_registry
         self._settings = settings
@@ -259,10 +266,12 @@ class WorkerSupervisor:
     def _retire(self, worker: Worker, reason: str) -> None:
         if not worker.retired:
             worker.retired = True
+            self.restarts["recycled"] += 1
             log.info("worker_recycled", pid=worker.pid, reason=reason)
 
     def _kill(self, worker: Worker, reason: str) -> None:
         if not worker.kill_reason:
+            self.restarts["killed"] += 1
             log.warning("worker_killed", pid=worker.pid, reason=reason)
             worker.kill(reason)
 
@@ -314,6 +323,7 @@ class WorkerSupervisor:
             if not worker.ready or (not worker.assigned_count and self._restart_delay_s):
                 self._on_start_failed(f"the worker process {description} during startup")
             elif not worker.kill_reason:
+                self.restarts["crashed"] += 1
                 log.warning("worker_died", pid=worker.pid, reason=f"the worker process {description}")
                 # A second worker that dies before it has run anything counts as a failed start.
                 self._restart_delay_s = 0.0 if worker.assigned_count else RESTART_DELAY_S[0]
@@ -333,6 +343,7 @@ class WorkerSupervisor:
         self._restart_delay_s = min(longest_s, max(first_s, 2 * self._restart_delay_s))
         self._restart_at = time.monotonic() + self._restart_delay_s
         if self._started.is_set():
+            self.restarts["start_failed"] += 1
             log.error("worker_start_failed", problem=problem, retry_in_s=self._restart_delay_s)
         self._started.set()
 

@@ -374,7 +374,7 @@ METRICS: Final = Endpoint(
     "metrics",
     "Get Prometheus metrics",
     bytes,
-    permission="read",
+    permission="metrics",
     retry=RetrySafety.READ_ONLY,
     content_type="text/plain",
     variants=(ResponseVariant(200, "application/openmetrics-text", "OpenMetrics, if `Accept` requests it"),),

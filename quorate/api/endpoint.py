@@ -17,9 +17,10 @@ PROBLEM_TYPE_PREFIX: Final = "urn:quorate:problem:"
 TIMEOUT_HEADERS: Final = ("Quorate-Timeout",)
 WAIT_HEADERS: Final = (*TIMEOUT_HEADERS, "Prefer")
 
-Permission = Literal["submit", "read", "operate", "admin"]
+Permission = Literal["submit", "read", "operate", "admin", "metrics"]
 """`submit` creates tasks and writes keys, `read` inspects state, `operate` changes existing tasks and resources, and
-`admin` manages membership, leadership, credentials, namespaces and backups."""
+`admin` manages membership, leadership, credentials, namespaces and backups. `metrics` is the part of `read` that
+Prometheus needs."""
 
 ANY_PERMISSION: Final = "any"
 """The rule of an endpoint that every known principal may call, whatever its permissions and namespaces."""

@@ -3,10 +3,13 @@
 Invariants:
 - Recording a request only increments counters. Metric families are built during a scrape.
 - Labels never contain task IDs, which would make the number of series unbounded.
+- At most `MAX_QUEUES` queues have series of their own. The others are combined under the queue `other`.
 """
 
 from bisect import bisect_left
+from collections import Counter
 from collections.abc import Iterator
+from heapq import nlargest
 from typing import Final
 
 from aiohttp import web
@@ -16,6 +19,7 @@ from prometheus_client.registry import Collector
 
 from quorate.api import cluster as api
 from quorate.consensus.peer import Peer
+from quorate.node.http.cluster.task_metrics import OTHER
 from quorate.node.http.connection_limits import ConnectionLimiter
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route
@@ -23,6 +27,7 @@ from quorate.node.http.service import HttpService
 from quorate.scheduling.placement.resources import SCALE
 
 BUCKETS_S: Final = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
+MAX_QUEUES: Final = 100
 
 
 class RequestMetrics:
@@ -204,11 +209,36 @@ class PeerCollector(Collector):
         yield running
         yield slots
         yield from self._placement()
-        tasks = GaugeMetricFamily("quorate_tasks", "Unfinished tasks by queue and state", labels=["queue", "state"])
-        for queue, states in self._peer.machine.counts().items():
+        yield from self._queues()
+
+    def _queues(self) -> Iterator[Metric]:
+        counts = self._peer.machine.counts()
+        named = set(nlargest(MAX_QUEUES, counts, key=lambda queue: sum(counts[queue].values())))
+        totals: Counter[tuple[str, str]] = Counter()
+        for queue, states in counts.items():
             for state, count in states.items():
-                tasks.add_metric([queue, state], count)
+                totals[queue if queue in named else OTHER, state] += count
+        tasks = GaugeMetricFamily(
+            "quorate_tasks",
+            f"Unfinished tasks by queue and state; queues beyond the {MAX_QUEUES} largest are combined as `{OTHER}`",
+            labels=["queue", "state"],
+        )
+        for labels, count in totals.items():
+            tasks.add_metric(labels, count)
         yield tasks
+        now_ms = self._peer.wall_ms()
+        waits_ms = {queue: 0 for queue, _ in totals}
+        for queue, ready_ms in self._peer.machine.oldest_ready_ms().items():
+            label = queue if queue in named else OTHER
+            waits_ms[label] = max(waits_ms[label], now_ms - ready_ms)
+        oldest = GaugeMetricFamily(
+            "quorate_oldest_ready_task_seconds",
+            "Time for which the oldest ready task of each queue has waited to start; a lower bound in a large backlog",
+            labels=["queue"],
+        )
+        for queue, wait_ms in waits_ms.items():
+            oldest.add_metric([queue], wait_ms / 1000)
+        yield oldest
 
     def _coordination(self) -> Iterator[Metric]:
         coordination = self._peer.machine.coordination

@@ -13,6 +13,7 @@ from prometheus_client.registry import Collector
 
 from quorate.consensus.protocol.events import OccurrenceEvent, TaskEvent
 from quorate.consensus.replica.reactor import IndexedEvent
+from quorate.scheduling.model.task import TERMINAL_STATES
 
 OUTCOMES: Final = ("fired", "triggered", "skipped", "missed")
 
@@ -79,10 +80,17 @@ class Histogram:
 
 
 class TaskMetrics(Collector):
-    """Measures the attempts that this peer runs. Sum over all peers to get cluster totals."""
+    """Measures the attempts that this peer runs, and counts the finished tasks of the whole cluster.
 
-    def __init__(self, peer_id: str) -> None:
+    A task can finish without an attempt, or because its peer failed, so every peer counts all finished tasks.
+    """
+
+    def __init__(self, peer_id: str, since_ms: int = 0) -> None:
+        """Ignore events before the Unix time `since_ms`, which a restarted peer replays from the log."""
         self._peer_id = peer_id
+        self._since_stamp = since_ms << 16
+        # Prometheus does not see the increase with which a series first appears, so these series start at zero.
+        self._finished = dict.fromkeys(sorted(TERMINAL_STATES), 0)
         self._wait_times: dict[Series, Histogram] = {}
         self._run_times: dict[Series, Histogram] = {}
         self._failures: dict[str, int] = {}
@@ -90,10 +98,13 @@ class TaskMetrics(Collector):
         self._series: dict[Series, Series] = {}
 
     def on_events(self, events: Sequence[IndexedEvent]) -> None:
-        peer_id = self._peer_id
+        peer_id, since_stamp, finished = self._peer_id, self._since_stamp, self._finished
         for _, _, event in events:
-            if type(event) is TaskEvent and event.peer == peer_id:
-                self._observe(event)
+            if type(event) is TaskEvent and event.stamp >= since_stamp:
+                if event.kind in finished:
+                    finished[event.state] += 1
+                if event.peer == peer_id:
+                    self._observe(event)
 
     def _observe(self, event: TaskEvent) -> None:
         if event.kind == "running":
@@ -154,6 +165,12 @@ class TaskMetrics(Collector):
         for series, count in self._retries.items():
             retries.add_metric(series, count)
         yield retries
+        finished = CounterMetricFamily(
+            "quorate_tasks_finished", "Finished tasks by final state; every peer counts all of them", labels=["state"]
+        )
+        for state, count in self._finished.items():
+            finished.add_metric([state], count)
+        yield finished
 
     def describe(self) -> list[Metric]:
         """Return an empty list. Without this method, the Prometheus client would call `collect` on registration."""

@@ -131,7 +131,11 @@ async def test_endpoint_needs_its_permission_in_the_namespace_of_the_object(prob
         await probe.expect_access(name, own, Permissions(SCOPED, frozenset()))
         return
     required = frozenset([permission])
-    for granted in [*(frozenset([other]) for other in PERMISSIONS - required), PERMISSIONS - required]:
+    insufficient = PERMISSIONS - required
+    if permission == "metrics":
+        insufficient -= {"read"}
+        await probe.expect_access(name, own, Permissions(None, frozenset(["read"])))
+    for granted in [*(frozenset([other]) for other in insufficient), insufficient]:
         for namespaces, call in [(SCOPED, own), (SCOPED, foreign), (None, own)]:
             await probe.expect_denial(name, call, Permissions(namespaces, granted))
 
