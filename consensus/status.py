@@ -41,6 +41,8 @@ class MemberStatus(msgspec.Struct, frozen=True):
     """One of `serving`, `paused`, `draining`, `drained` or `offline`."""
     levels: tuple[int, int] | None = None
     """The range of feature levels that the member reported when it last connected."""
+    unreachable: tuple[str, ...] | None = None
+    """The peers to which the member has no connection, or None if it cannot report them."""
 
 
 class PeerStatus(msgspec.Struct, frozen=True):
@@ -89,6 +91,7 @@ def status_of(
     connected = set(raft.connected_peers())
     stale_s = max(0.0, replica.now() - raft.leader_contact)
     members = []
+    links = leadership.leader.known_links()
     config = raft.config.members
     for member in config or replica.settings.voters:
         session = machine.sessions.get(member)
@@ -109,6 +112,7 @@ def status_of(
                 replication_lag=leadership.leader.replication_lag.get(member),
                 state=peer_state(machine, member, raft.leader),
                 levels=admin.upgrades.peer_levels.get(member),
+                unreachable=links.get(member),
             )
         )
     lag = raft.commit_index - raft.applied_index

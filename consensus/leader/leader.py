@@ -53,6 +53,7 @@ class Leader:
         self._limits: Limits | None = None
         """The cluster-wide limits as they were when this leader last compared them with its configuration file."""
         self._replication_lag: dict[PeerId, int] = {}
+        self._unreachable: dict[PeerId, tuple[PeerId, ...]] = {}
         self.transfer_policy = TransferPolicy(replica, self._is_clock_in_sync)
 
     def on_leader_change(self, leader: PeerId | None, term: int) -> None:
@@ -228,12 +229,26 @@ class Leader:
             self._skew.record(peer, message.wall_ms, now)
         self.transfer_policy.record_health(peer, LeaderHealth(message.flush_ms, message.loop_lag_ms), now)
         skew_ms = message.wall_ms - own + self.skew_ms
-        self._replica.send(peer, StatusReportReply(skew_ms, self._replica.raft.replication_lag(), message.sent_at))
+        self._unreachable[peer] = message.unreachable
+        self._unreachable = self.known_links()
+        broken = {member: peers for member, peers in self._unreachable.items() if peers}
+        lag = self._replica.raft.replication_lag()
+        self._replica.send(peer, StatusReportReply(skew_ms, lag, message.sent_at, broken))
 
     def on_status_reply(self, message: StatusReportReply) -> None:
         if not self._replica.raft.leading:
             self.skew_ms = message.median_skew_ms
             self._replication_lag = message.replication_lag
+            self._unreachable = message.unreachable
+
+    def known_links(self) -> dict[PeerId, tuple[PeerId, ...]]:
+        """Return the members that each peer cannot reach, for this peer and those that can report to the leader."""
+        raft = self._replica.raft
+        reports = {**self._unreachable, raft.me: raft.unreachable_members()}
+        if raft.leader is None or not raft.is_reachable(raft.leader):
+            return {raft.me: reports[raft.me]}
+        silent = reports.get(raft.leader, ())
+        return {peer: reports.get(peer, ()) for peer in raft.config.members if peer == raft.me or peer not in silent}
 
     @property
     def replication_lag(self) -> Mapping[PeerId, int]:

@@ -1,4 +1,4 @@
-"""Report this peer's wall clock, disk latency and event-loop lag to the leader once per second."""
+"""Report this peer's wall clock, disk latency, event-loop lag and broken links to the leader once per second."""
 
 from quorate.consensus.leader.transfer import TransferPolicy
 from quorate.consensus.protocol.messages import StatusReport
@@ -33,9 +33,9 @@ class StatusReporter:
         health = LeaderHealth(self._disk.take_flush_ms(now), int(lag_s * 1000))
         if leader == self._replica.settings.me:
             self._transfer_policy.record_health(leader, health, now)
-        elif not self._replica.send(
-            leader, StatusReport(self._replica.ports.clock.wall_ms(), health.flush_ms, health.loop_lag_ms, now)
-        ):
+            return
+        wall_ms, unreachable = self._replica.ports.clock.wall_ms(), self._replica.raft.unreachable_members()
+        if not self._replica.send(leader, StatusReport(wall_ms, health.flush_ms, health.loop_lag_ms, now, unreachable)):
             self._next_at = now + self._replica.settings.heartbeat_s
 
     def wake_at(self) -> float:

@@ -232,7 +232,10 @@ class HistoryReply(msgspec.Struct, frozen=True, array_like=True, tag="hr"):
     upto_end: Count
 
 
-class StatusReport(msgspec.Struct, frozen=True, array_like=True, tag="b"):
+PeerNames = Annotated[tuple[PeerName, ...], Meta(max_length=MAX_MEMBERS)]
+
+
+class StatusReport(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, tag="b"):
     """A peer's wall clock, disk latency and event-loop lag, sent to the leader once per second."""
 
     wall_ms: Ms
@@ -240,15 +243,19 @@ class StatusReport(msgspec.Struct, frozen=True, array_like=True, tag="b"):
     loop_lag_ms: Ms = 0
     sent_at: MonotonicTime = 0.0
     """The sender's monotonic time. The reply repeats it, so that the sender can measure the round trip."""
+    unreachable: PeerNames = ()
+    """The members to which the sender has no connection."""
 
 
-class StatusReportReply(msgspec.Struct, frozen=True, array_like=True, tag="br"):
+class StatusReportReply(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, tag="br"):
     """The leader's reply. `median_skew_ms` is the recipient's wall clock minus the median of the voters' clocks."""
 
     median_skew_ms: Annotated[int, Meta(ge=-(1 << 48), le=1 << 48)]
     replication_lag: Annotated[dict[PeerName, Count], Meta(max_length=MAX_MEMBERS)] = {}
     """The number of entries by which each member trails the leader."""
     report_sent_at: MonotonicTime = 0.0
+    unreachable: Annotated[dict[PeerName, PeerNames], Meta(max_length=MAX_MEMBERS)] = {}
+    """The broken links of each peer that the leader can reach, if it has any."""
 
 
 class ConfirmClaims(msgspec.Struct, frozen=True, array_like=True, tag="cc"):

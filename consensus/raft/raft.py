@@ -201,6 +201,9 @@ class Raft(RaftView):
         """Return whether `peer` is this peer or is connected."""
         return peer == self.me or peer in self._core.wire.connected
 
+    def unreachable_members(self) -> tuple[PeerId, ...]:
+        return tuple([peer for peer in self.config.members if not self.is_reachable(peer)])
+
     def connected_peers(self) -> list[PeerId]:
         return sorted(self._components.core.wire.connected)
 

@@ -31,6 +31,7 @@ from quorate.node.http import audit
 from quorate.node.http.authentication import ANONYMOUS, Authenticator
 from quorate.node.http.cluster.metrics import PeerCollector, RequestMetrics
 from quorate.node.http.cluster.task_metrics import OccurrenceMetrics, TaskMetrics
+from quorate.node.http.cluster_timeline import ClusterTimeline
 from quorate.node.http.connection import HttpConnection
 from quorate.node.http.connection_limits import TOO_MANY_FILES, ConnectionLimiter, ConnectionSlot
 from quorate.node.http.event_frames import EventFrames
@@ -102,6 +103,7 @@ def create_server(
         shutdown=shutdown,
         admission=AdmissionControl(settings.limits, loop, peer.now),
         event_frames=EventFrames(loop),
+        timeline=ClusterTimeline(),
     )
     return HttpServer(service, Authenticator(settings, identify_certificate, lambda: peer.raft.config), loop)
 
@@ -127,6 +129,7 @@ class HttpServer:
         occurrence_metrics = OccurrenceMetrics()
         service.registry.register(occurrence_metrics)
         self._occurrence_subscription = service.peer.subscribe(None, occurrence_metrics.on_events)
+        self._timeline_subscription = service.peer.subscribe(None, service.timeline.on_events)
 
     async def start(self, host: str, port: int, tls: ssl.SSLContext | None) -> int:
         """Start listening and return the bound port. Port 0 selects a free one. Raise `OSError` on failure."""
@@ -153,6 +156,7 @@ class HttpServer:
         self.revocation_sync.stop()
         self._task_subscription.close()
         self._occurrence_subscription.close()
+        self._timeline_subscription.close()
         self._service.shutdown.trigger()
         self._server.pre_shutdown()
         await self._server.shutdown(max(timeout_s, MIN_SHUTDOWN_TIMEOUT_S))
@@ -166,6 +170,7 @@ class HttpServer:
     def _sweep(self) -> None:
         self._limiter.sweep(self._loop.time())
         self._close_revoked()
+        self._service.timeline.observe(self._service.peer.status(), self._service.peer.wall_ms())
         self._sweeper = self._loop.call_later(SWEEP_INTERVAL_S, self._sweep)
 
     def _close_revoked(self) -> None:

@@ -12,6 +12,7 @@ from quorate.consensus.peer import Peer
 from quorate.consensus.status import ReadinessCheck
 from quorate.node.admission.defaults import TaskDefaults
 from quorate.node.admission.errors import ProblemError, no_such_task
+from quorate.node.http.cluster_timeline import ClusterTimeline
 from quorate.node.http.event_frames import EventFrames
 from quorate.node.http.gateway import GroupWaiters, PeerGateway, ShutdownSignal, WaiterPool
 from quorate.node.http.overload import AdmissionControl
@@ -40,6 +41,7 @@ class HttpService:
     shutdown: ShutdownSignal
     admission: AdmissionControl
     event_frames: EventFrames
+    timeline: ClusterTimeline
     ndjson_streams: int = 0
     event_streams: int = 0
     event_stream_bytes: int = 0

@@ -1,6 +1,7 @@
 """Schemas and endpoints for cluster status, membership, maintenance, health checks and monitoring."""
 
 from collections.abc import Mapping, Sequence
+from datetime import datetime
 from typing import Annotated, Final, Literal
 
 import msgspec
@@ -175,6 +176,36 @@ class ClusterInfo(msgspec.Struct):
     regions: Sequence[RegionInfo]
 
 
+class ClusterEventInfo(msgspec.Struct):
+    """An election, restart or change of connectivity.
+
+    Attributes:
+        at: When it happened.
+        kind: `elected` or `leader_lost` for the leader. `started`, `restarted`, `stopped`, `failed` (its lease expired)
+            or `rejoined` for any peer. `connected` or `disconnected` for a link of the responding peer.
+        peer: The peer that it happened to.
+        term: The Raft term, if the event concerns the leader.
+    """
+
+    at: datetime
+    kind: str
+    peer: str
+    term: int | None
+
+
+class ClusterActivityInfo(msgspec.Struct):
+    """The broken links and the recent history of the cluster, as seen by the responding peer.
+
+    Attributes:
+        unreachable: For each peer, the members to which it has no connection. Other peers report through the leader, so
+            a peer is missing if the leader cannot reach it.
+        events: Up to 200 events, newest first.
+    """
+
+    unreachable: Mapping[str, Sequence[str]]
+    events: Sequence[ClusterEventInfo]
+
+
 class MemberChangeInfo(msgspec.Struct):
     """The role of a peer after a membership change. The role is null if the peer was removed.
 
@@ -268,6 +299,16 @@ STATUS: Final = Endpoint(
     headers=(),
     response_headers=("Quorate-Stale-Seconds",),
     namespaced=True,
+)
+ACTIVITY: Final = Endpoint(
+    "GET",
+    "/v1/cluster/activity",
+    "cluster_activity",
+    "Get the broken links, and the recent elections and restarts, as seen by this peer",
+    ClusterActivityInfo,
+    permission="read",
+    retry=RetrySafety.READ_ONLY,
+    headers=(),
 )
 PEERS: Final = Endpoint(
     "GET",

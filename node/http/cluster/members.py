@@ -18,7 +18,7 @@ from quorate.node.admission.decode import decode
 from quorate.node.admission.errors import ProblemError
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route
-from quorate.node.http.serialization import encode
+from quorate.node.http.serialization import encode, format_time
 from quorate.node.http.service import HttpService
 
 
@@ -66,3 +66,16 @@ def _role(service: HttpService, change: ConfChange) -> str:
     """Return the role of a newly added member. If this peer does not list it yet, return the role it starts with."""
     found = [member.role for member in service.peer.status().members if member.id == change.peer]
     return found[0] if found else "learner" if change.role == "voter" else "nonvoter"
+
+
+@route(api.ACTIVITY)
+async def get_activity(service: HttpService, _request: HttpRequest) -> web.StreamResponse:
+    members = service.peer.status().members
+    info = api.ClusterActivityInfo(
+        {member.id: member.unreachable for member in members if member.unreachable is not None},
+        [
+            api.ClusterEventInfo(format_time(event.at_ms), event.kind, event.peer, event.term)
+            for event in service.timeline.newest_first()
+        ],
+    )
+    return service.responses.json(encode(info))

@@ -48,6 +48,7 @@ NOTICE_COOKIE: Final = "quorate_notice"
 THEME_COOKIE: Final = "quorate_theme"
 REFRESH_HEADER: Final = "Quorate-Refresh"
 """Marks the requests with which an open page updates itself."""
+_NEW_SESSION: Final = web.RequestKey("new_session", str)
 
 
 class Dashboard:
@@ -114,7 +115,7 @@ class Dashboard:
             return Redirect("login")
         api = ApiClient(self._dispatch, raw, authorization)
         caller = identify(self._service.settings.principals, principal)
-        request = PageRequest(api, caller, await api.get(cluster.STATUS), query, form)
+        request = PageRequest(api, caller, await api.get(cluster.STATUS), query, form, self._now())
         frame.update(request=request, namespaces=await _list_namespaces(request))
         handler = HANDLERS.get((method, name))
         if handler is None:
@@ -137,7 +138,7 @@ class Dashboard:
             notice = "This token is not valid for this cluster, or it has been revoked."
             return Redirect("login?" + urlencode({"next": destination}), notice, failed=True)
         self._sessions.close(raw.cookies.get(self._session_cookie, ""))
-        raw[self._session_cookie] = self._sessions.open(principal, token, self._service.peer.now())
+        raw[_NEW_SESSION] = self._sessions.open(principal, token, self._service.peer.now())
         return Redirect(destination)
 
     async def _read_form(self, raw: BaseRequest, limit_bytes: int) -> MultiDict[str]:
@@ -154,10 +155,13 @@ class Dashboard:
             raise ProblemError(403, "forbidden", "the form has expired or is not from this site; reload the page")
         return form
 
+    def _now(self) -> datetime:
+        return datetime.fromtimestamp(self._service.peer.wall_ms() / 1000, UTC)
+
     def _redirect(self, raw: BaseRequest, redirect: Redirect) -> web.Response:
         headers = {**HEADERS, "Location": redirect.location}
         response = self._service.responses.build(b"", "text/plain", status=303, headers=headers)
-        if session_id := raw.get(self._session_cookie):
+        if session_id := raw.get(_NEW_SESSION):
             _set_cookie(raw, response, self._session_cookie, session_id)
         if redirect.notice:
             notice = ("!" if redirect.failed else "+") + redirect.notice[:MAX_NOTICE_CHARS]
@@ -177,7 +181,7 @@ class Dashboard:
             "menu": MENU,
             "notice": notice[1:],
             "notice_failed": notice.startswith("!"),
-            "now": datetime.fromtimestamp(self._service.peer.wall_ms() / 1000, UTC),
+            "now": self._now(),
             "static_version": self._static_version,
             "theme": theme if theme in ("light", "dark") else "",
             **view.context,

@@ -2,7 +2,7 @@
 
 from typing import Any, Final, NamedTuple
 
-from quorate.api import cluster, tasks
+from quorate.api import cluster, reconciliation, tasks
 from quorate.api.endpoint import Endpoint
 
 
@@ -21,6 +21,13 @@ MENU: Final = {
         MenuEntry("tasks", "Tasks", tasks.LIST, "M5.5 4h9M5.5 8h9M5.5 12h9M2 4h.5M2 8h.5M2 12h.5"),
     ],
     "Coordination": [],
-    "Operations": [],
+    "Operations": [
+        MenuEntry(
+            "cluster", "Cluster", cluster.ACTIVITY, "M2.5 2.5h11v4.5h-11zM2.5 9h11v4.5h-11zM5 4.75h.1M5 11.25h.1"
+        ),
+        MenuEntry(
+            "reconciliation", "Reconciliation", reconciliation.LIST_CONFLICTS, "M3 2v2l5 5v5M13 2v2L8 9M6 12l2 2 2-2"
+        ),
+    ],
 }
 """The entries by section, in display order."""

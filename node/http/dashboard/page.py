@@ -3,6 +3,7 @@
 import re
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
+from datetime import datetime
 from typing import Any, Final
 from urllib.parse import urlencode
 
@@ -28,6 +29,7 @@ class PageRequest:
         cluster: The cluster status as seen by this peer.
         query: The query parameters, without empty ones.
         form: The fields of a submitted form.
+        now: This peer's wall clock.
     """
 
     api: ApiClient
@@ -35,6 +37,7 @@ class PageRequest:
     cluster: ClusterInfo
     query: Mapping[str, str]
     form: MultiDict[str]
+    now: datetime
 
     @property
     def namespace(self) -> str | None:
@@ -42,7 +45,7 @@ class PageRequest:
         return self.query.get("namespace") or min(self.caller.permissions.namespaces or (), default=None)
 
     def require(self, name: str) -> str:
-        """Return a form field or query parameter. Raise `ProblemError` (422) if it is missing."""
+        """Return a form field or query parameter. Raise `ProblemError` (400) if it is missing."""
         value = self.form.get(name) or self.query.get(name)
         if not value:
             raise invalid_field(name, f"the parameter {name!r} is required")

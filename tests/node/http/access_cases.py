@@ -269,7 +269,7 @@ CASES: dict[str, Case] = {
     "namespace_set": plain(lambda scene: Call(scene.namespace, body={"weight": 2})),
     "pause": plain(lambda scene: Call(body={"kind": "queue", "name": f"{scene.namespace}/default"})),
     "resume": pause_namespace,
-    **dict.fromkeys(["namespaces", "cluster", "openapi", "metrics", "snapshot"], by_id(held_task)),
+    **dict.fromkeys(["namespaces", "cluster", "cluster_activity", "openapi", "metrics", "snapshot"], by_id(held_task)),
     **dict.fromkeys(["config", "configs", "config_delete"], by_id(config)),
     "config_put": by_id(config, {}),
     **dict.fromkeys(["rollout", "rollouts", "rollout_promote", "rollout_rollback", "rollout_delete"], by_id(rollout)),

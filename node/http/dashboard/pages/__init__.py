@@ -1,5 +1,5 @@
 """The pages of the dashboard and their actions. Importing this package registers them."""
 
-from quorate.node.http.dashboard.pages import overview, task, tasks
+from quorate.node.http.dashboard.pages import cluster, overview, reconciliation, task, tasks
 
-__all__ = ["overview", "task", "tasks"]
+__all__ = ["cluster", "overview", "reconciliation", "task", "tasks"]

@@ -2,7 +2,7 @@
 
 import re
 from collections.abc import Mapping
-from datetime import UTC, datetime
+from datetime import datetime, timedelta
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -82,7 +82,7 @@ async def list_tasks(request: PageRequest) -> View | Redirect:
         }
         body = await request.api.call(tasks.LIST, query={"namespace": request.namespace, **position, **filters})
     except ProblemError as problem:
-        if problem.status != 422:
+        if problem.kind != "bad_field":
             raise
         return View("tasks.html", {**context, "listing": None, "problem": problem.to_info()})
     return View("tasks.html", {**context, "listing": tasks.LIST.decode_as(body, _TaskPage), "problem": None})
@@ -95,7 +95,7 @@ async def confirm_bulk_action(request: PageRequest) -> View | Redirect:
     ids = request.form.getall("id", []) if scope == "selected" else []
     if scope == "selected" and not ids:
         return Redirect(request.back, "Select at least one task.", failed=True)
-    as_of = datetime.now(UTC).isoformat()
+    as_of = (request.now + timedelta(milliseconds=1)).isoformat()
     body = _bulk_body(request, name, ids, as_of) | {"dry_run": True, "limit": MAX_BULK_TASKS}
     preview = bulk.APPLY.decode_as(await request.api.call(bulk.APPLY, body=body), BulkPreviewInfo)
     if not preview.matched:

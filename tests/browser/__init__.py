@@ -1,0 +1,1 @@
+"""Tests of the dashboard in Chromium, against three real peers with TLS."""
