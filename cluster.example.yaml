@@ -133,6 +133,9 @@ limits:
   #history_rows: 1000000              # Finished tasks retained, with their idempotency keys.
   #history_bytes: 1073741824          # Disk space of finished tasks on each peer. The oldest are removed first.
   #history_days: 7                    # Retention period of finished tasks.
+  #task_log_line_bytes: 8192          # One line in a task's log. Longer lines are truncated.
+  #task_log_attempt_bytes: 524288     # The log of one attempt. The beginning and the end are kept.
+  #task_log_total_bytes: 134217728    # Disk space of task logs on each peer. The oldest are removed first.
   #connections: 2000                  # Open HTTP connections per peer.
   #connections_per_address: 100       # HTTP connections from one IP address that have not yet authenticated.
   #pre_auth_s: 5                      # Time for a new connection to authenticate.

@@ -14,6 +14,7 @@ import sys
 from asyncio import FIRST_COMPLETED
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 
 import msgspec
@@ -48,6 +49,7 @@ from quorate.node.settings import (
     resolve_placement,
     resolve_policy,
     resolve_recoveries,
+    task_log_settings,
     transport_settings,
     worker_settings,
 )
@@ -58,6 +60,8 @@ from quorate.node.system.host import detect_resources, measure_usage
 from quorate.node.system.logs import DEFAULT_LOGGING, LogSettings
 from quorate.node.system.loop_lag import LoopLag
 from quorate.node.system.zones import load_zone
+from quorate.node.task_logs.exchange import TelemetryExchange, is_obsolete
+from quorate.node.task_logs.store import TaskLogStore
 from quorate.node.transport import PeerTls, Transport, TransportCallbacks
 from quorate.node.usage_metrics import UsageMetrics
 from quorate.node.workers.ipc import LogFailure, WorkerSettings
@@ -189,6 +193,7 @@ class Node:
         self._cleanups.append(self.driver.stop)
         self.peer.execution.proctor.on_lease_changed = self.pool.supervisor.set_lease
         self.peer.execution.attempts.on_effects_rejected = self._on_effects_rejected
+        self._open_task_logs()
         self.pool.request_listener = self._on_handler_request
         self.pool.manifest_listener = self._advertise_handlers
         self._advertise_handlers()
@@ -223,6 +228,14 @@ class Node:
         )
         self._call_every(POLL_INTERVAL_S, self.startup.poll)
         return recovery
+
+    def _open_task_logs(self) -> None:
+        self._task_logs = TaskLogStore(task_log_settings(self.config, self.me.id))
+        self._cleanups.append(self._task_logs.close)
+        self._task_logs.open(partial(is_obsolete, self.peer))
+        self._telemetry = TelemetryExchange(self.peer, self._task_logs, self.pool.find_progress)
+        self.peer.on_telemetry = self._telemetry.on_message
+        self.pool.log_size_listener = self._task_logs.record_size
 
     def _create_transport(self, random: Callable[[], float]) -> Transport:
         tls = self._tls
@@ -260,6 +273,7 @@ class Node:
             registry=self.metrics,
             identify_certificate=lambda certificate: identify(certificate, config.cluster),
             extra_checks=self._readiness_checks,
+            telemetry=self._telemetry,
         )
 
     def _readiness_checks(self) -> Mapping[str, ReadinessCheck]:
@@ -428,6 +442,7 @@ class Node:
         self.driver.stop()
         await self.transport.close()
         self._list_threads.shutdown(wait=False, cancel_futures=True)
+        self._task_logs.close()
         self.history.close()
         self.disk.close()
         log.info("stopped", peer=self.me.id)

@@ -19,6 +19,7 @@ from quorate.node.system.host import HostResources, default_max_threads, detect_
 from quorate.node.system.logs import DEFAULT_LOGGING, LogSettings
 from quorate.node.system.open_files import FileBudget
 from quorate.node.system.version import VERSION
+from quorate.node.task_logs.files import DIRECTORY_NAME, TaskLogSettings
 from quorate.node.transport import TransportSettings
 from quorate.node.workers.ipc import WorkerSettings
 from quorate.scheduling.cron.declared import ClusterDefaults
@@ -202,6 +203,17 @@ def worker_settings(config: ClusterConfig, peer_id: str, host: HostResources, lo
         result_max_bytes=config.limits.result_bytes,
         staging=staging_settings(config),
         logging=logging,
+        task_logs=task_log_settings(config, peer_id),
+    )
+
+
+def task_log_settings(config: ClusterConfig, peer_id: str) -> TaskLogSettings:
+    limits = config.limits
+    return TaskLogSettings(
+        directory=str(config.peer(peer_id).data.absolute() / DIRECTORY_NAME),
+        line_bytes=limits.task_log_line_bytes,
+        attempt_bytes=min(limits.task_log_attempt_bytes, limits.task_log_total_bytes),
+        total_bytes=limits.task_log_total_bytes,
     )
 
 

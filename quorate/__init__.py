@@ -35,6 +35,7 @@ if TYPE_CHECKING:
     from quorate.api.groups import GroupInfo
     from quorate.api.kv import KeyValueInfo
     from quorate.api.locks import HolderInfo, PrimitiveInfo
+    from quorate.api.logs import AttemptLogInfo, LogLineInfo, ProgressInfo
     from quorate.api.namespaces import NamespaceInfo
     from quorate.api.pauses import PauseInfo
     from quorate.api.rollouts import RolloutInfo
@@ -62,6 +63,7 @@ __all__ = [
     "AsyncGroupHandle",
     "AsyncHandle",
     "AsyncLeadership",
+    "AttemptLogInfo",
     "BarrierInfo",
     "Breaker",
     "BreakerInfo",
@@ -87,6 +89,7 @@ __all__ = [
     "KeyValueInfo",
     "Leadership",
     "LeaseLostError",
+    "LogLineInfo",
     "NamespaceInfo",
     "NoQuorumError",
     "NotFoundError",
@@ -95,6 +98,7 @@ __all__ = [
     "PauseInfo",
     "Peer",
     "PrimitiveInfo",
+    "ProgressInfo",
     "QuorateError",
     "RequestRejectedError",
     "Retry",
@@ -131,6 +135,9 @@ _LAZY_EXPORTS = {
     "BarrierInfo": "quorate.api.barriers",
     "BreakerInfo": "quorate.api.breakers",
     "CheckpointInfo": "quorate.api.tasks",
+    "AttemptLogInfo": "quorate.api.logs",
+    "LogLineInfo": "quorate.api.logs",
+    "ProgressInfo": "quorate.api.logs",
     "Client": "quorate.client.sync",
     "ClusterInfo": "quorate.api.cluster",
     "Context": "quorate.context",

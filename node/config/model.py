@@ -254,6 +254,16 @@ class LimitsConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Maximum disk space of the finished tasks on each peer, in bytes. The oldest tasks are removed first."""
     history_days: Annotated[float, Meta(gt=0, le=3_650, description="days, more than 0 and at most 3,650")] = 7.0
     """Days for which finished tasks are retained."""
+    task_log_line_bytes: Annotated[int, Meta(ge=128, le=32 * KIB, description="bytes from 128 to 32,768")] = 8 * KIB
+    """Maximum size of one line in a task's log, in bytes. It is capped at a tenth of `task_log_attempt_bytes`."""
+    task_log_attempt_bytes: Annotated[
+        int, Meta(ge=16 * KIB, le=4 * MIB, description="bytes from 16,384 to 4,194,304")
+    ] = 512 * KIB
+    """Maximum disk space of one attempt's log, in bytes. The beginning and the end of a longer log are kept."""
+    task_log_total_bytes: Annotated[
+        int, Meta(ge=64 * KIB, le=4096 * MIB, description="bytes from 65,536 to 4,294,967,296")
+    ] = 128 * MIB
+    """Maximum disk space of all task logs on each peer, in bytes. The oldest logs are removed first."""
     connections: Annotated[int, Meta(ge=16, le=1_000_000, description="a whole number from 16 to 1,000,000")] = 2_000
     """Maximum number of open HTTP connections per peer."""
     connections_per_address: Count = 100

@@ -10,7 +10,8 @@ import asyncio
 from collections.abc import Callable, Iterator, Mapping
 from contextvars import ContextVar
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Any, NamedTuple, ParamSpec, Unpack, overload
+from numbers import Real
+from typing import TYPE_CHECKING, Any, NamedTuple, ParamSpec, Protocol, Unpack, overload
 
 import msgspec
 
@@ -18,6 +19,7 @@ from quorate.consensus.protocol.commands import RejectCheckpoint, SaveCheckpoint
 from quorate.consensus.protocol.handler_rpc import GetValue
 from quorate.consensus.protocol.ports import Clock
 from quorate.consensus.protocol.rejections import expand_message
+from quorate.consensus.protocol.telemetry import MAX_PROGRESS, MAX_PROGRESS_MESSAGE_CHARS, LineLevel, Progress
 from quorate.conversion.durations import Duration, to_seconds
 from quorate.errors import QuorateError
 from quorate.node.handlers.barriers import build_barrier_arrival, build_latch_arrival
@@ -68,6 +70,16 @@ class VersionedValue(NamedTuple):
     version: int
 
 
+class Recorder(Protocol):
+    """Keeps the log and the progress of one attempt."""
+
+    def record_text(self, at_ms: int, level: LineLevel, source: str, text: str) -> None:
+        """Append one or more lines to the log."""
+
+    def record_progress(self, progress: Progress) -> None:
+        """Replace the latest progress."""
+
+
 class Context:
     """Information about the running attempt, and its access to the cluster.
 
@@ -104,6 +116,7 @@ class Context:
         "hooks",
         "lost",
         "notifier",
+        "recorder",
         "started_at",
     )
 
@@ -125,6 +138,8 @@ class Context:
         self._saved_at: float | None = None
         self.channel: RpcChannel = NULL_CHANNEL
         """Internal RPC channel to the peer, set by the worker pool."""
+        self.recorder: Recorder | None = None
+        """Internal destination of log lines and progress, set by the worker pool."""
         self.definition: Handler | None = None
         """The handler's `@quorate.task` definition, set just before the handler is called."""
         self.find_handler: Callable[[str, str], Handler | None] | None = None
@@ -264,6 +279,25 @@ class Context:
                 task=self.task, attempt=self.attempt, fence=self.fence, handler=self.handler, namespace=self.namespace
             )
         return self._log
+
+    def progress(self, done: float, total: float | None = None, message: str = "") -> None:
+        """Report how far this attempt has come. Any peer can show the latest value while the attempt runs.
+
+        The call never blocks and is cheap enough for every iteration of a loop. The value is not stored or replicated.
+        Use `checkpoint` for state that a later attempt needs.
+
+        Args:
+            done: Amount of work that is complete, in any unit.
+            total: Total amount of work in the same unit, if it is known.
+            message: Description of the current step. Only the first 200 characters are kept.
+
+        Raises:
+            ValueError: `done` or `total` is not a number from 0 to 2**53.
+        """
+        amounts = _to_amount("done", done), None if total is None else _to_amount("total", total)
+        if self.recorder is not None:
+            text = str(message)[:MAX_PROGRESS_MESSAGE_CHARS].encode(errors="replace").decode()
+            self.recorder.record_progress(Progress(*amounts, text, self._now_ms()))
 
     @property
     def elapsed_ms(self) -> int:
@@ -608,6 +642,12 @@ class Context:
     def effects(self) -> tuple[Effect, ...]:
         """The side effects other than new tasks, such as key-value writes, that commit with the handler's result."""
         return () if self._buffer is None else tuple(self._buffer.effects)
+
+
+def _to_amount(name: str, value: object) -> float:
+    if not isinstance(value, Real) or not 0 <= (amount := float(value)) <= MAX_PROGRESS:
+        raise ValueError(f"invalid progress: got {name}={value!r:.40}, expected a number from 0 to 2**53")
+    return amount
 
 
 _CURRENT: ContextVar[Context] = ContextVar("quorate_context")

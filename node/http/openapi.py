@@ -13,6 +13,7 @@ from quorate.api import cluster as api
 from quorate.api import join_tokens
 from quorate.api.endpoint import ANY_PERMISSION, JSON, NDJSON, SSE, Endpoint, ResponseVariant, RetrySafety
 from quorate.api.events import GapInfo
+from quorate.api.logs import DEFAULT_PEER_TIMEOUT_S, MAX_NUMBER, MAX_TAIL, PEER_TIMEOUT_RANGE_S
 from quorate.api.outbox import OutboxEntryInfo
 from quorate.api.pauses import PauseScope
 from quorate.api.reconciliation import ReconciliationPhase
@@ -147,6 +148,26 @@ _QUERY: Final[dict[str, dict[str, Any]]] = {
     },
     "wait": {"type": "number", "minimum": 0, "maximum": MAX_WAIT_S, "description": "Seconds to wait for completion."},
     "after": {"type": "string", "pattern": _EVENT_ID, "description": "Resume after this event ID."},
+    "attempt": {"type": "integer", "minimum": 1, "maximum": MAX_NUMBER, "description": "Return only this attempt."},
+    "after_line": {
+        "type": "integer",
+        "minimum": 0,
+        "maximum": MAX_NUMBER,
+        "description": "Return only lines with a higher number. Requires `attempt`.",
+    },
+    "tail": {
+        "type": "integer",
+        "minimum": 0,
+        "maximum": MAX_TAIL,
+        "description": "Return at most this many lines from the end of each attempt, instead of its first lines.",
+    },
+    "peer_timeout": {
+        "type": "number",
+        "minimum": PEER_TIMEOUT_RANGE_S[0],
+        "maximum": PEER_TIMEOUT_RANGE_S[1],
+        "default": DEFAULT_PEER_TIMEOUT_S,
+        "description": "Seconds to wait for the peer that ran an attempt before reporting it as unreachable.",
+    },
     "verbose": {"type": "boolean", "default": False, "description": "List the result of every readiness check."},
     "exclude": {"type": "string", "description": "Name of a readiness check to ignore."},
 }

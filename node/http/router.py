@@ -27,7 +27,7 @@ from quorate.node.http.resources import (
     schedules,
 )
 from quorate.node.http.route import ROUTES, Route
-from quorate.node.http.tasks import actions, bulk, checkpoints, get, outbox, placement, search, submit, wait
+from quorate.node.http.tasks import actions, bulk, checkpoints, get, logs, outbox, placement, search, submit, wait
 
 HANDLER_MODULES: Final = (
     backup,
@@ -61,6 +61,7 @@ HANDLER_MODULES: Final = (
     bulk,
     checkpoints,
     get,
+    logs,
     placement,
     search,
     submit,

@@ -47,6 +47,7 @@ from quorate.node.http.router import Router
 from quorate.node.http.service import HttpService
 from quorate.node.http.settings import HttpSettings
 from quorate.node.security.authorization import UNLISTED, AccessDeniedError, Caller, identify
+from quorate.node.task_logs.exchange import TelemetryExchange
 
 if TYPE_CHECKING:
     from quorate.node.http.dashboard import Dashboard
@@ -76,6 +77,7 @@ def create_server(
     registry: CollectorRegistry,
     identify_certificate: IdentifyCertificate,
     extra_checks: Callable[[], Mapping[str, ReadinessCheck]],
+    telemetry: TelemetryExchange | None = None,
 ) -> "HttpServer":
     """Create the HTTP server of a peer. This requires a running event loop.
 
@@ -87,6 +89,7 @@ def create_server(
         registry: The peer's Prometheus registry, to which the server adds its collectors.
         identify_certificate: Parses a client certificate.
         extra_checks: Returns further readiness checks, such as disk space and event-loop lag.
+        telemetry: Fetches task logs and progress. Without it, the server reports that there are none.
     """
     loop = asyncio.get_running_loop()
     shutdown = ShutdownSignal()
@@ -104,6 +107,7 @@ def create_server(
         admission=AdmissionControl(settings.limits, loop, peer.now),
         event_frames=EventFrames(loop),
         timeline=ClusterTimeline(),
+        telemetry=telemetry,
     )
     return HttpServer(service, Authenticator(settings, identify_certificate, lambda: peer.raft.config), loop)
 

@@ -22,6 +22,7 @@ from quorate.node.http.response import ResponseBuilder
 from quorate.node.http.serialization import encode
 from quorate.node.http.settings import HttpSettings
 from quorate.node.http.task_info import render_task
+from quorate.node.task_logs.exchange import TelemetryExchange
 from quorate.scheduling.model.declaration import Declaration
 from quorate.scheduling.model.task import Retry, Task, TaskId
 
@@ -42,6 +43,8 @@ class HttpService:
     admission: AdmissionControl
     event_frames: EventFrames
     timeline: ClusterTimeline
+    telemetry: TelemetryExchange | None = None
+    """Fetches task logs and progress. A simulated peer has none."""
     ndjson_streams: int = 0
     event_streams: int = 0
     event_stream_bytes: int = 0

@@ -17,6 +17,7 @@ import functools
 import logging
 import os
 import sys
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Literal, TextIO, cast
 
 import msgspec
@@ -85,6 +86,11 @@ def _get_formatter(log_format: LogFormat) -> logging.Formatter:
 
 _worker_settings: LogSettings | None = None
 """The settings of this process if it is a worker, for configuring structlog on first use."""
+
+
+EventListener = Callable[[str, "EventDict"], None]
+structlog_listeners: list[EventListener] = []
+"""Functions that receive the level and the fields of each structlog event, unless the application configured it."""
 
 
 def configure_logging(settings: LogSettings) -> None:
@@ -173,7 +179,7 @@ def _configure_structlog(settings: LogSettings) -> None:
     import structlog
 
     structlog.configure(
-        processors=[*_shared_processors(), *_renderers(settings.format)],
+        processors=[*_shared_processors(), _notify_listeners, *_renderers(settings.format)],
         wrapper_class=structlog.make_filtering_bound_logger(_level(settings)),
         logger_factory=structlog.WriteLoggerFactory(cast("TextIO", _SafeStderr())),
         cache_logger_on_first_use=False,
@@ -188,6 +194,12 @@ def _shared_processors() -> list["Processor"]:
         structlog.stdlib.add_log_level,
         structlog.processors.TimeStamper(fmt="iso", utc=True),
     ]
+
+
+def _notify_listeners(_logger: object, _method: str, event: "EventDict") -> "EventDict":
+    for listener in structlog_listeners:
+        listener(event["level"], event)
+    return event
 
 
 def _tidy_extra_fields(_logger: object, _method: str, event: "EventDict") -> "EventDict":

@@ -33,7 +33,7 @@ from quorate.node.workers.ipc import (
     WorkerReady,
     encode_frame,
 )
-from quorate.node.workers.output import capture_printed_lines, install_record_factory
+from quorate.node.workers.output import capture_log_records, capture_printed_lines, install_record_factory
 from quorate.node.workers.reaper import PR_SET_PDEATHSIG, STOP_SIGNALS, prctl
 from quorate.node.workers.runner import AttemptRunner
 from quorate.node.workers.shared_state import SharedState
@@ -161,6 +161,7 @@ def main(socket_fd: int, memory_fd: int) -> None:
     registry, stop_signals = HandlerRegistry(), StopSignals()
     stop_signals.install()
     install_record_factory()
+    capture_log_records()
     try:
         registry.load_sources(init.sources)
         connection.reopen()

@@ -8,9 +8,11 @@ from typing import Generic, TypeVar
 import msgspec
 
 from quorate.consensus.protocol.handler_rpc import RpcRequest, RpcResponse
+from quorate.consensus.protocol.telemetry import Progress
 from quorate.node.handlers.effects import DEFAULT_STAGING, StagingSettings
 from quorate.node.handlers.registry import HandlerManifest, HandlerSources
 from quorate.node.system.logs import DEFAULT_LOGGING, LogSettings
+from quorate.node.task_logs.files import LogId, TaskLogSettings
 from quorate.scheduling.model.task import Attempt, AttemptOutcome, TaskError, TaskId
 
 FRAME_MAX_BYTES = 1024 * 1024 * 1024
@@ -33,6 +35,7 @@ class WorkerSettings(msgspec.Struct, frozen=True):
     result_max_bytes: int = 256 * 1024
     staging: StagingSettings = DEFAULT_STAGING
     logging: LogSettings = DEFAULT_LOGGING
+    task_logs: TaskLogSettings | None = None
 
     @property
     def max_workers(self) -> int:
@@ -135,8 +138,21 @@ class HandlerRequest(msgspec.Struct, frozen=True, array_like=True, tag=True):
     request: RpcRequest
 
 
+class LogGrown(msgspec.Struct, frozen=True, array_like=True, tag=True):
+    """The log of an attempt may now occupy up to `size_bytes` of disk space."""
+
+    log: LogId
+    size_bytes: int
+
+
+class ProgressUpdate(msgspec.Struct, frozen=True, array_like=True, tag=True):
+    task: TaskId
+    fence: int
+    progress: Progress
+
+
 ToWorker = RunAttempt | SetThreadLimit | SignalAttempt | HandlerResponse | LogFailure | StopWorker
-FromWorker = WorkerReady | WorkerFailed | RetireWorker | AttemptFinished | HandlerRequest
+FromWorker = WorkerReady | WorkerFailed | RetireWorker | AttemptFinished | HandlerRequest | LogGrown | ProgressUpdate
 
 _encode = msgspec.msgpack.Encoder().encode
 

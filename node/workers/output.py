@@ -1,20 +1,37 @@
-"""Attribute the log records and printed lines of a handler to its task.
+"""Attribute the log records and printed lines of a handler to its task, and copy them to the attempt's log.
 
-Invariant: each printed line is written immediately and whole, so it is neither lost in a crash nor mixed with the
-output of another attempt.
+Invariants:
+- Each printed line is written immediately and whole, so it is neither lost in a crash nor mixed with the output of
+  another attempt.
+- Copying a line never raises, and never changes what the application's own log handlers and streams receive.
 """
 
+import contextlib
+import functools
 import io
 import logging
 import os
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Mapping
+from contextvars import ContextVar
 from typing import Any, TextIO
 
+from quorate.consensus.protocol.telemetry import LineLevel
 from quorate.node.handlers.context import Context, current_or_none
+from quorate.node.system.logs import structlog_listeners
 
 LINE_MAX_CHARS = 64 * 1024
 """An unfinished line is written when it reaches this length."""
+_LEVELS: dict[int, LineLevel] = {
+    logging.CRITICAL: "critical",
+    logging.ERROR: "error",
+    logging.WARNING: "warning",
+    logging.INFO: "info",
+    logging.DEBUG: "debug",
+}
+_IMPLIED_FIELDS = frozenset({"event", "level", "timestamp", "task", "attempt", "fence", "handler", "namespace"})
+"""The fields of a structlog event that an attempt's log shows in another way."""
+_PLAIN_FORMATTER = logging.Formatter()
 
 
 class TaskRecordFactory:
@@ -37,6 +54,105 @@ def install_record_factory() -> None:
         logging.setLogRecordFactory(TaskRecordFactory(factory))
 
 
+_IN_LOG_HANDLER = ContextVar("quorate_in_log_handler", default=False)
+"""Whether log handlers are running. What they print is a record that is already being copied."""
+
+
+def _record_text(context: Context, level_number: int, source: str, text: str) -> None:
+    if context.recorder is not None and not _IN_LOG_HANDLER.get():
+        level = _LEVELS[max([number for number in _LEVELS if number <= level_number], default=logging.DEBUG)]
+        context.recorder.record_text(round(context.now().timestamp() * 1000), level, source, text)
+
+
+@functools.cache
+def capture_log_records() -> None:
+    """Copy the records of `logging` and structlog to the log of the current attempt.
+
+    A handler on the root logger would miss loggers that do not propagate, would be removed by `dictConfig` and would
+    disable `basicConfig`. Like error trackers, this function therefore wraps `Logger.callHandlers`. It copies a record
+    after the handlers, so that changes by the application's filters, such as redaction, apply.
+    """
+    call_handlers = logging.Logger.callHandlers
+
+    def call_handlers_and_copy(logger: logging.Logger, record: logging.LogRecord) -> None:
+        context = current_or_none()
+        if context is None or _IN_LOG_HANDLER.get():
+            call_handlers(logger, record)
+            return
+        token = _IN_LOG_HANDLER.set(True)
+        try:
+            call_handlers(logger, record)
+        finally:
+            _IN_LOG_HANDLER.reset(token)
+            with contextlib.suppress(Exception):  # Formatting runs user code.
+                _record_text(context, record.levelno, record.name, _PLAIN_FORMATTER.format(record))
+
+    logging.Logger.callHandlers = call_handlers_and_copy  # type: ignore[method-assign,assignment]
+    structlog_listeners.append(_copy_event)
+
+
+def _copy_event(level: str, event: Mapping[str, Any]) -> None:
+    if (context := current_or_none()) is None:
+        return
+    from structlog.processors import format_exc_info
+
+    with contextlib.suppress(Exception):  # Formatting runs user code.
+        fields = format_exc_info(None, level, dict(event))
+        traceback = fields.pop("exception", "")
+        pairs = [f"{name}={value!r}" for name, value in fields.items() if name not in _IMPLIED_FIELDS]
+        text = " ".join([str(fields.get("event", "")), *pairs]) + (f"\n{traceback}" if traceback else "")
+        _record_text(context, logging.getLevelNamesMapping().get(level.upper(), logging.ERROR), "context.log", text)
+
+
+class LineBuffer:
+    """Collects what each attempt writes to one stream, and passes on whole lines."""
+
+    def __init__(self, source: str, on_line: Callable[[str], None] = lambda _line: None) -> None:
+        self._source = source
+        self._on_line = on_line
+        self._unfinished: dict[Context, str] = {}
+
+    def write(self, context: Context, text: str) -> None:
+        *lines, rest = (self._unfinished.pop(context, "") + text).split("\n")
+        if len(rest) >= LINE_MAX_CHARS:
+            lines.append(rest)
+        elif rest:
+            self._unfinished[context] = rest
+        for line in lines:
+            self._emit(context, line)
+
+    def finish_line(self, context: Context) -> None:
+        if rest := self._unfinished.pop(context, ""):
+            self._emit(context, rest)
+
+    def clear(self) -> None:
+        self._unfinished.clear()
+
+    def _emit(self, context: Context, line: str) -> None:
+        _record_text(context, logging.INFO, self._source, line)
+        self._on_line(line)
+
+
+class CopyingStream:
+    """Wraps a standard stream of an embedding application. It passes everything on and copies what handlers write."""
+
+    def __init__(self, stream: TextIO, lines: LineBuffer) -> None:
+        self._stream = stream
+        self._lines = lines
+
+    def write(self, text: str, /) -> int:
+        if (context := current_or_none()) is not None and isinstance(text, str):
+            self._lines.write(context, text)
+        return self._stream.write(text)
+
+    def writelines(self, lines: Iterable[str], /) -> None:
+        for line in lines:
+            self.write(line)
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(object.__getattribute__(self, "_stream"), name)
+
+
 class TaskStream(io.TextIOWrapper):
     """Replaces `sys.stdout` or `sys.stderr`, and formats each line that a handler writes like a log record."""
 
@@ -45,39 +161,29 @@ class TaskStream(io.TextIOWrapper):
         super().__init__(raw, stream.encoding, "backslashreplace", line_buffering=True)
         self._logger = logger
         self._formatter = formatter
-        self._unfinished: dict[Context, str] = {}
+        self.lines = LineBuffer(logger, self._write_line)
         self._is_forked = False
 
     def write(self, text: str, /) -> int:
         context = current_or_none()
         if context is None or not isinstance(text, str):
             return super().write(text)
-        *lines, rest = (self._unfinished.pop(context, "") + text).split("\n")
-        if len(rest) >= LINE_MAX_CHARS:
-            lines.append(rest)
-        elif rest:
-            self._unfinished[context] = rest
-        for line in lines:
-            self._write_line(line)
+        self.lines.write(context, text)
         return len(text)
 
     def flush(self) -> None:
         # No attempt ends in a forked child, but `multiprocessing` flushes the stream before the child exits.
         if self._is_forked and (context := current_or_none()) is not None:
-            self.finish_line(context)
+            self.lines.finish_line(context)
         super().flush()
 
     def on_fork(self) -> None:
         self._is_forked = True
-        self._unfinished.clear()
+        self.lines.clear()
 
     def close(self) -> None:
         """Only flush the stream, because the other attempts of the worker still use it."""
         self.flush()
-
-    def finish_line(self, context: Context) -> None:
-        if rest := self._unfinished.pop(context, ""):
-            self._write_line(rest)
 
     def _write_line(self, line: str) -> None:
         record = logging.getLogRecordFactory()(self._logger, logging.INFO, "", 0, line, (), None)
@@ -89,12 +195,20 @@ class TaskStream(io.TextIOWrapper):
 
 
 _task_streams: list[TaskStream] = []
+_line_buffers: dict[str, LineBuffer] = {}
 
 
 def finish_printed_lines(context: Context) -> None:
     """Write any output of the attempt that does not end in a newline."""
-    for stream in _task_streams:
-        stream.finish_line(context)
+    for lines in _line_buffers.values():
+        lines.finish_line(context)
+
+
+def copy_printed_lines() -> None:
+    """Copy what handlers print in an embedding application to their logs."""
+    for name in ("stdout", "stderr"):
+        if (stream := getattr(sys, name)) is not None and not isinstance(stream, CopyingStream | TaskStream):
+            setattr(sys, name, CopyingStream(stream, _line_buffers.setdefault(name, LineBuffer(name))))
 
 
 def capture_printed_lines(formatter: logging.Formatter) -> None:
@@ -102,6 +216,7 @@ def capture_printed_lines(formatter: logging.Formatter) -> None:
         if (stream := getattr(sys, name)) is not None and stream is getattr(sys, f"__{name}__"):
             stream.flush()
             _task_streams.append(TaskStream(stream, name, formatter))
+            _line_buffers[name] = _task_streams[-1].lines
             setattr(sys, name, _task_streams[-1])
     os.register_at_fork(after_in_child=_reset_buffers)
 

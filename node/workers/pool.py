@@ -18,14 +18,18 @@ import structlog
 from quorate.consensus.protocol.commands import Acquire, Refused, Release, Unknown, Withdraw
 from quorate.consensus.protocol.handler_rpc import AwaitGrant, GetDefaults, GetValue, RpcRequest, RpcResponse
 from quorate.consensus.protocol.ports import ISOLATED_TASK
+from quorate.consensus.protocol.telemetry import Progress
 from quorate.node.handlers.effects import verify_child_effects, verify_child_request
 from quorate.node.handlers.registry import HandlerManifest, HandlerRegistry, HandlerSources, HandlerTraits
+from quorate.node.task_logs.files import LogId
 from quorate.node.workers.estimates import MAX_PREFETCH, HandlerEstimate, prefetch_count
 from quorate.node.workers.ipc import (
     AttemptFinished,
     HandlerRequest,
     HandlerResponse,
     LogFailure,
+    LogGrown,
+    ProgressUpdate,
     SignalAttempt,
     WorkerSettings,
 )
@@ -83,6 +87,8 @@ class WorkerPool:
         """Handles the RPC requests of running handlers."""
         self.manifest_listener: Callable[[], None] = lambda: None
         """Called when a new worker has different handlers, because the modules have changed on disk."""
+        self.log_size_listener: Callable[[LogId, int], None] = lambda _log, _size_bytes: None
+        """Called when a worker has created or extended the log of an attempt."""
         self.supervisor = WorkerSupervisor(sources, local_registry, settings, self)
         self._in_process = local_registry is not None
         self._on_done = on_done
@@ -144,6 +150,10 @@ class WorkerPool:
         job = self._jobs.get((task, fence))
         if job is not None:
             self._signal(job, cancelled="cancelled")
+
+    def find_progress(self, task: TaskId, fence: int) -> Progress | None:
+        job = self._jobs.get((task, fence))
+        return None if job is None else job.progress
 
     def notify_lease_lost(self) -> None:
         for job in self._jobs.values():
@@ -339,6 +349,12 @@ class WorkerPool:
             reply(Refused("forbidden", denial, "namespace"))
         else:
             self.request_listener(_bind_to_attempt(job.attempt, message.request), reply)
+
+    def on_telemetry(self, worker: Worker, message: LogGrown | ProgressUpdate) -> None:
+        if isinstance(message, LogGrown):
+            self.log_size_listener(message.log, message.size_bytes)
+        elif (job := self._jobs.get((message.task, message.fence))) is not None and job.worker is worker:
+            job.progress = message.progress
 
     def on_worker_lost(self, worker: Worker, description: str) -> None:
         reason = f"the worker process {description}"

@@ -23,9 +23,11 @@ import msgspec
 
 from quorate.consensus.protocol.commands import Refused, Unknown
 from quorate.consensus.protocol.handler_rpc import RPC_TIMEOUT_S, RpcRequest, RpcResponse
+from quorate.consensus.protocol.telemetry import LineLevel, Progress
 from quorate.node.handlers.context import Context, set_current
 from quorate.node.handlers.registry import HandlerModuleError, HandlerRegistry
 from quorate.node.handlers.signals import LeaseSignal
+from quorate.node.task_logs.files import OFFLINE, LogId, LogWriter
 from quorate.node.workers.event_loop import HandlerLoop
 from quorate.node.workers.invocation import invoke_async_handler, invoke_handler, log_failure
 from quorate.node.workers.ipc import (
@@ -34,6 +36,8 @@ from quorate.node.workers.ipc import (
     HandlerRequest,
     HandlerResponse,
     LogFailure,
+    LogGrown,
+    ProgressUpdate,
     RetireWorker,
     RunAttempt,
     SetThreadLimit,
@@ -46,7 +50,7 @@ from quorate.node.workers.shared_state import SharedState
 from quorate.node.workers.thread_pool import ThreadPool
 from quorate.scheduling.model.handler import Handler
 from quorate.scheduling.model.hooks import Hook
-from quorate.scheduling.model.task import Attempt, Failed, Returned, TaskError
+from quorate.scheduling.model.task import Attempt, Failed, Returned, TaskError, TaskId
 
 HEARTBEAT_S = 0.2
 RPC_GRACE_S = 2.0
@@ -66,7 +70,9 @@ class ActiveAttempt(NamedTuple):
 
 
 class AttemptChannel:
-    """The `RpcChannel` of one attempt."""
+    """The `RpcChannel` and the `Recorder` of one attempt."""
+
+    _writer: LogWriter | None = None
 
     def __init__(self, runner: "AttemptRunner", attempt: Attempt) -> None:
         self._runner = runner
@@ -74,6 +80,17 @@ class AttemptChannel:
 
     def call(self, request: RpcRequest) -> RpcResponse:
         return self._runner.call_peer(self._attempt, request)
+
+    def record_text(self, at_ms: int, level: LineLevel, source: str, text: str) -> None:
+        if self._runner.is_forked:
+            return  # A child would repeat the parent's line numbers, and could inherit the writer's lock.
+        if self._writer is None and (writer := self._runner.create_log_writer(self._attempt)) is not None:
+            vars(self).setdefault("_writer", writer)  # Two threads of a handler may log their first line at once.
+        if self._writer is not None:
+            self._writer.write(at_ms, level, source, text)
+
+    def record_progress(self, progress: Progress) -> None:
+        self._runner.set_progress(self._attempt, progress)
 
 
 class AttemptRunner:
@@ -105,6 +122,7 @@ class AttemptRunner:
         self._beat_pending = False
         self._requests: dict[int, Future[RpcResponse]] = {}
         self._request_numbers = itertools.count()
+        self._unsent_progress: dict[tuple[TaskId, int], Progress] = {}
         self._stopped = threading.Event()
 
     # --- Startup and shutdown ---
@@ -173,7 +191,7 @@ class AttemptRunner:
             self._send(AttemptFinished(slot, Returned(f"the worker has no handler {attempt.handler}")), True)
             return
         context = Context(attempt, self._settings.staging)
-        context.channel = AttemptChannel(self, attempt)
+        context.channel = context.recorder = AttemptChannel(self, attempt)
         context.hooks = self._registry.hooks
         context.find_handler = self._registry.get
         if attempt.fence:  # An attempt without a fencing token started without a lease.
@@ -227,7 +245,7 @@ class AttemptRunner:
 
     def call_peer(self, attempt: Attempt, request: RpcRequest) -> RpcResponse:
         """Send a handler's request to the peer and wait for the response."""
-        if os.getpid() != self._pid:
+        if self.is_forked:
             return Refused("forked", "the context cannot reach the cluster from a forked process; use it in the parent")
         number, response = next(self._request_numbers), Future[RpcResponse]()
         self._requests[number] = response
@@ -238,6 +256,31 @@ class AttemptRunner:
             self._requests.pop(number, None)
             return Unknown("the peer did not respond in time to the handler's request, which may still be applied")
 
+    # --- Logs and progress ---
+
+    @property
+    def is_forked(self) -> bool:
+        return os.getpid() != self._pid
+
+    def create_log_writer(self, attempt: Attempt) -> LogWriter | None:
+        if self._settings.task_logs is None:
+            return None
+        numbers = (attempt.seq, attempt.attempt) if attempt.fence else (OFFLINE, OFFLINE)
+        return LogWriter(self._settings.task_logs, LogId(attempt.task, *numbers), self._report_log_size)
+
+    def _report_log_size(self, log_id: LogId, size_bytes: int) -> None:
+        self._send(LogGrown(log_id, size_bytes), False)
+
+    def set_progress(self, attempt: Attempt, progress: Progress) -> None:
+        """Keep a value for the next heartbeat, which limits the rate of messages however often a handler reports."""
+        self._unsent_progress[attempt.task, attempt.fence] = progress
+
+    def _send_progress(self, *, has_lease: bool) -> None:
+        for key in list(self._unsent_progress):
+            progress = self._unsent_progress.pop(key)
+            if has_lease:  # Otherwise the peer may be frozen, and the messages would pile up.
+                self._send(ProgressUpdate(*key, progress), True)
+
     # --- Heartbeat and lease ---
 
     def _monitor(self) -> None:
@@ -247,6 +290,7 @@ class AttemptRunner:
                 # This thread watches the lease, so it must not wait for a frozen peer.
                 self._send(RetireWorker(retire_reason), True)
             remaining_s = self._state.lease_remaining_s()
+            self._send_progress(has_lease=remaining_s > 0)
             if remaining_s <= 0:
                 for active in list(self._active.values()):
                     if active.attempt.fence:

@@ -22,6 +22,8 @@ from quorate.node.workers.ipc import (
     FromWorker,
     HandlerRequest,
     InitWorker,
+    LogGrown,
+    ProgressUpdate,
     WorkerFailed,
     WorkerReady,
     WorkerSettings,
@@ -57,6 +59,8 @@ class SupervisorListener(Protocol):
     def on_finished(self, worker: Worker, message: AttemptFinished) -> None: ...
 
     def on_request(self, worker: Worker, message: HandlerRequest) -> None: ...
+
+    def on_telemetry(self, worker: Worker, message: LogGrown | ProgressUpdate) -> None: ...
 
     def on_worker_lost(self, worker: Worker, description: str) -> None:
         """Resolve the attempts of a worker that has exited."""
@@ -284,9 +288,12 @@ class WorkerSupervisor:
     # --- Events from workers ---
 
     def on_messages(self, worker: Worker, messages: list[FromWorker]) -> None:
-        if messages:
-            worker.silent_s = 0.0
         for message in messages:
+            if isinstance(message, (LogGrown, ProgressUpdate)):
+                # These are no sign of health, because a handler that blocks the event loop can keep logging.
+                self._listener.on_telemetry(worker, message)
+                continue
+            worker.silent_s = 0.0
             if isinstance(message, AttemptFinished):
                 self._listener.on_finished(worker, message)
             elif isinstance(message, HandlerRequest):

@@ -22,6 +22,7 @@ from typing import Protocol, cast
 import msgspec
 
 import quorate
+from quorate.consensus.protocol.telemetry import Progress
 from quorate.node.handlers.registry import HandlerModuleError, HandlerRegistry
 from quorate.node.system.host import process_cpu_s
 from quorate.node.workers import reaper
@@ -38,7 +39,7 @@ from quorate.node.workers.ipc import (
     WorkerSettings,
     encode_frame,
 )
-from quorate.node.workers.output import install_record_factory
+from quorate.node.workers.output import capture_log_records, copy_printed_lines, install_record_factory
 from quorate.node.workers.runner import AttemptRunner
 from quorate.node.workers.shared_state import SLOTS, SharedState, create_memory_file
 from quorate.scheduling.model.task import Attempt, TaskId
@@ -63,6 +64,7 @@ class WorkerJob:
         "isolated",
         "lost",
         "may_need_core",
+        "progress",
         "queued_at",
         "slot",
         "stopped_at",
@@ -81,6 +83,7 @@ class WorkerJob:
         self.slot = 0
         self.cancelled = ""
         self.lost = False
+        self.progress: Progress | None = None
         self.stopped_at = float("inf")
         """The monotonic time at which the attempt was asked to stop."""
 
@@ -330,6 +333,8 @@ class LocalWorker(Worker):
     def __init__(self, registry: HandlerRegistry, settings: WorkerSettings, listener: WorkerListener) -> None:
         super().__init__(SharedState(), listener, isolated=False)
         install_record_factory()
+        capture_log_records()
+        copy_printed_lines()
         self._registry = registry
         self._runner = AttemptRunner(registry, settings, self.state, self._send_to_peer, isolated=False)
         self._inbox: list[FromWorker] = []

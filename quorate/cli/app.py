@@ -16,6 +16,7 @@ SECTIONS = {
     "Tasks": (
         "tasks.submit",
         "tasks.task",
+        "tasks.logs",
         "tasks.group",
         "resources.schedule",
         "resources.config",

@@ -25,6 +25,7 @@ from quorate.api.groups import GroupInfo, GroupMemberInfo
 from quorate.api.join_tokens import JoinTokenInfo, NewJoinTokenInfo
 from quorate.api.kv import KeyValueInfo, PreviousVersionInfo
 from quorate.api.locks import PrimitiveInfo
+from quorate.api.logs import AttemptLogInfo, ProgressInfo
 from quorate.api.namespaces import NamespaceInfo
 from quorate.api.outbox import OutboxEntryInfo
 from quorate.api.pauses import PauseInfo, PauseScope
@@ -1290,6 +1291,41 @@ class Resources(BlockingWrapper[AsyncResources]):
             NotFoundError: The task does not exist or has expired from history.
         """
         return self._call(lambda target: target.timeline(task))
+
+    def logs(
+        self, task: str, *, attempt: int | None = None, follow: bool = False, consistency: Consistency = "linearizable"
+    ) -> Iterator[AttemptLogInfo]:
+        """Read the lines that a task's handler printed or logged, from the peers that ran its attempts.
+
+        Args:
+            task: Task ID.
+            attempt: Read only this attempt. Defaults to all attempts in the task's timeline.
+            follow: Keep waiting for new lines until the task ends or, with `attempt`, until that attempt ends.
+            consistency: "linearizable", or "stale" to look up the task's attempts without quorum.
+
+        Returns:
+            An iterator over parts of the logs. Each part has either further `lines` of one attempt, or a `status` that
+            explains why there are none, such as "unreachable" or "expired".
+
+        Raises:
+            NotFoundError: The task or the attempt does not exist. This is raised during iteration.
+        """
+        return self._iterate(lambda target: target.logs(task, attempt=attempt, follow=follow, consistency=consistency))
+
+    def progress(self, task: str, consistency: Consistency = "linearizable") -> ProgressInfo:
+        """Get the latest progress that a running task's handler reported with `context.progress()`.
+
+        Args:
+            task: Task ID.
+            consistency: "linearizable", or "stale" to look up the running attempt without quorum.
+
+        Returns:
+            The progress, or a `status` that explains why there is none.
+
+        Raises:
+            NotFoundError: The task does not exist or has expired from history.
+        """
+        return self._call(lambda target: target.progress(task, consistency))
 
     def why(self, task: str) -> ExplanationInfo:
         """Explain why a task is in its current state, for example why it has not started.

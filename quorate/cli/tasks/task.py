@@ -91,6 +91,16 @@ def retry(connection: CliConnection, task_id: str) -> None:
         connection.output.record(to_dict(client.retry(task_id)))
 
 
+@task.command(epilog=examples("task progress 01JD2X5Q8ZK4M7N9P3R6T1V0WB"))
+@click.argument("task_id", metavar="ID")
+@CONSISTENCY
+@with_connection
+def progress(connection: CliConnection, task_id: str, consistency: Any) -> None:
+    """Show the latest progress of a running task."""
+    with connection.client() as client:
+        connection.output.record(to_dict(client.progress(task_id, consistency)))
+
+
 @task.command(epilog=examples("task why 01JD2X5Q8ZK4M7N9P3R6T1V0WB"))
 @click.argument("task_id", metavar="ID")
 @with_connection

@@ -4,11 +4,14 @@ from datetime import datetime
 from typing import Unpack
 
 from quorate.api import explain as explain_api
+from quorate.api import logs as logs_api
 from quorate.api import tasks as tasks_api
 from quorate.api.explain import ExplanationInfo, PlacementInfo
+from quorate.api.logs import AttemptLogInfo, ProgressInfo, TaskLogsInfo
 from quorate.api.tasks import CancelRequest, CheckpointInfo, CheckpointRestoreRequest, TaskInfo, TimelineEventInfo
 from quorate.client.core import AsyncResource
 from quorate.client.protocol.filters import Consistency, StreamFilters, TaskFilters, build_query
+from quorate.client.protocol.logs import read_logs
 from quorate.client.protocol.sse import Event
 from quorate.client.transport.streams import AsyncStream
 
@@ -55,6 +58,46 @@ class AsyncTaskMethods(AsyncResource):
             NotFoundError: The task does not exist or has expired from history.
         """
         return (await self._transport.call(tasks_api.TIMELINE, task)).events
+
+    def logs(
+        self, task: str, *, attempt: int | None = None, follow: bool = False, consistency: Consistency = "linearizable"
+    ) -> AsyncStream[AttemptLogInfo]:
+        """Read the lines that a task's handler printed or logged, from the peers that ran its attempts.
+
+        Args:
+            task: Task ID.
+            attempt: Read only this attempt. Defaults to all attempts in the task's timeline.
+            follow: Keep waiting for new lines until the task ends or, with `attempt`, until that attempt ends.
+            consistency: "linearizable", or "stale" to look up the task's attempts without quorum.
+
+        Returns:
+            An iterator over parts of the logs. Each part has either further `lines` of one attempt, or a `status` that
+            explains why there are none, such as "unreachable" or "expired".
+
+        Raises:
+            NotFoundError: The task or the attempt does not exist. This is raised during iteration.
+        """
+
+        async def fetch(query: dict[str, int | None]) -> TaskLogsInfo:
+            given = {name: str(value) for name, value in query.items() if value is not None}
+            return await self._transport.call(logs_api.LOGS, task, query={**given, "consistency": consistency})
+
+        return AsyncStream(read_logs(fetch, self._backend.sleep, attempt, follow=follow))
+
+    async def progress(self, task: str, consistency: Consistency = "linearizable") -> ProgressInfo:
+        """Get the latest progress that a running task's handler reported with `context.progress()`.
+
+        Args:
+            task: Task ID.
+            consistency: "linearizable", or "stale" to look up the running attempt without quorum.
+
+        Returns:
+            The progress, or a `status` that explains why there is none.
+
+        Raises:
+            NotFoundError: The task does not exist or has expired from history.
+        """
+        return await self._transport.call(logs_api.PROGRESS, task, query={"consistency": consistency})
 
     async def why(self, task: str) -> ExplanationInfo:
         """Explain why a task is in its current state, for example why it has not started.

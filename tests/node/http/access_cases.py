@@ -223,7 +223,7 @@ def primitive_cases(kind: PrimitiveKind) -> dict[Endpoint[Any], Case]:
 
 CASES: dict[str, Case] = {
     **{endpoint.name: case for kind in locks.ACQUIRE for endpoint, case in primitive_cases(kind).items()},
-    **dict.fromkeys(["get", "exists", "timeline", "why", "placement"], by_id(ended_task)),
+    **dict.fromkeys(["get", "exists", "timeline", "logs", "progress", "why", "placement"], by_id(ended_task)),
     **dict.fromkeys(["list", "events"], listing(ended_task)),
     **dict.fromkeys(["ready", "cancel"], by_id(held_task)),
     "submit": plain(lambda scene: Call(body=scene.task_request)),

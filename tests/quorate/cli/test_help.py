@@ -33,7 +33,7 @@ def examples_in(context: click.Context) -> list[str]:
 def test_top_level_commands_are_few_and_listed_in_sections() -> None:
     root = CONTEXTS["quorate"]
     assert re.findall(r"^(\w.*):$", root.get_help(), re.MULTILINE) == ["Options", *SECTIONS]
-    assert len(quorate.list_commands(root)) <= 29
+    assert len(quorate.list_commands(root)) <= 30
 
 
 def test_command_summaries_are_not_truncated() -> None:

@@ -77,6 +77,8 @@ def submissions(cluster: Cluster) -> None:
     cluster.ready(handle.id)
     assert cluster.handle(handle.token).result() == cluster.task_handle(handle.id).future().result().result == 6
     assert len(cluster.timeline(handle.id)) >= 3
+    assert [part.status for part in cluster.logs(handle.id, follow=True)] == ["unavailable"]
+    assert cluster.progress(handle.id).status == "not_running"
     first, second = cluster.submit_stream([held(1), held(2)])
     assert first.cancel()
     assert cluster.cancel(second.id).state == cluster.task(first.id).state == "cancelled"

@@ -1,13 +1,15 @@
 """The detail page of a task, and the actions on it."""
 
+import asyncio
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from typing import Final
 
-from quorate.api import explain, tasks
+from quorate.api import explain, logs, tasks
+from quorate.api.logs import AttemptLogInfo
 from quorate.api.tasks import TimelineEventInfo
-from quorate.node.admission.errors import invalid_field
+from quorate.node.admission.errors import ProblemError, invalid_field
 from quorate.node.http.dashboard.page import PageRequest, Redirect, View, action, page
 
 ACTIONS: Final = {
@@ -15,6 +17,9 @@ ACTIONS: Final = {
     "release": (tasks.READY, "The task was released."),
     "cancel": (tasks.CANCEL, "The task was cancelled."),
 }
+LOG_LINES: Final = 200
+PEER_TIMEOUT: Final = "0.5"
+"""Seconds that the page waits for the peer that ran an attempt."""
 _ATTEMPT_STARTS: Final = frozenset({"running", "reconciled"})
 _ATTEMPT_OUTCOMES: Final = {
     "succeeded": "succeeded",
@@ -47,17 +52,46 @@ async def show_task(request: PageRequest) -> View:
     task_id = request.require("id")
     task = await request.api.get(tasks.GET, task_id)
     timeline = await request.api.get(tasks.TIMELINE, task_id)
+    attempts = list_attempts(timeline.events)
+    log, progress = await asyncio.gather(
+        _fetch_log(request, task_id, attempts), request.api.get(logs.PROGRESS, task_id, peer_timeout=PEER_TIMEOUT)
+    )
     return View(
         "task.html",
         {
             "page": "tasks",
             "task": task,
             "timeline": timeline,
-            "attempts": list_attempts(timeline.events),
+            "attempts": attempts,
+            "log": log,
+            "progress": progress,
             "why": None if task.has_ended else await request.api.get(explain.WHY, task_id),
             "may_act": request.may(tasks.RETRY),
         },
     )
+
+
+async def _fetch_log(request: PageRequest, task_id: str, attempts: Sequence[Attempt]) -> AttemptLogInfo | None:
+    """Fetch the end of the latest attempt's log, or the part that the visitor has selected."""
+    query = request.query
+    if not attempts and "attempt" not in query:
+        return None
+    try:
+        found = await request.api.get(
+            logs.LOGS,
+            task_id,
+            attempt=query.get("attempt") or attempts[-1].number,
+            after_line=query.get("after_line"),
+            tail=None if "after_line" in query else LOG_LINES,
+            peer_timeout=PEER_TIMEOUT,
+        )
+    except ProblemError as problem:
+        if problem.status != 404 or "attempt" in query:
+            raise
+        return None  # The latest attempt was withdrawn before it started.
+    log = found.attempts[0]
+    del log.lines[LOG_LINES:]
+    return log
 
 
 @action("change-task")

@@ -1,0 +1,162 @@
+"""Handlers that fetch the logs and the progress of a task from the peers that ran it."""
+
+import asyncio
+from typing import Final, NamedTuple
+
+from aiohttp import web
+
+from quorate.api import logs as api
+from quorate.api.logs import AttemptLogInfo, LogLineInfo, LogStatus, ProgressInfo, TaskLogsInfo
+from quorate.api.text import strip_control_characters
+from quorate.consensus.protocol.messages import ProgressReply, ProgressRequest, TaskLogReply, TaskLogRequest
+from quorate.consensus.protocol.telemetry import MAX_PAGE_BYTES, MAX_PAGE_LINES, LogPage
+from quorate.node.admission.errors import ProblemError, invalid_field
+from quorate.node.http.consistency import prepare_read
+from quorate.node.http.request import HttpRequest, parse_seconds
+from quorate.node.http.route import route
+from quorate.node.http.serialization import encode, format_time
+from quorate.node.http.service import HttpService
+from quorate.node.http.task_info import has_ended, read_timeline
+from quorate.node.http.tasks.get import check_task_id
+from quorate.node.task_logs.files import OFFLINE, end_offset
+from quorate.scheduling.model.hlc import wall_ms_of
+from quorate.scheduling.model.task import State, Task
+
+FULL_PAGES: Final = 2
+"""The attempts in a response share the size of this many full pages."""
+
+
+class AttemptRecord(NamedTuple):
+    """Where and when an attempt ran. `peer` is empty if that is no longer known."""
+
+    peer: str
+    started_ms: int
+    offline: bool = False
+
+
+@route(api.LOGS)
+async def get_logs(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    number = _parse_number(request, "attempt", 1, api.MAX_NUMBER)
+    after = _parse_number(request, "after_line", 0, api.MAX_NUMBER)
+    tail = _parse_number(request, "tail", 0, api.MAX_TAIL)
+    timeout_s = _parse_peer_timeout(request)
+    if after is not None and number is None:
+        raise invalid_field("after_line", "`after_line` requires `attempt`, because each attempt numbers its own lines")
+    check_task_id(request)
+    index, headers = await prepare_read(service, request, request.query.get("consistency"))
+    task = service.require_task(request)
+    records = find_attempts(task)
+    if number is not None:
+        if number > task.attempt:
+            detail = f"attempt {number} not found; task {task.id} has started {task.attempt} so far"
+            raise ProblemError(404, "not_found", detail, field="attempt")
+        records = {number: records.get(number, AttemptRecord("", 0))}
+    # The task's record changes in place while the logs are fetched.
+    ended, running = has_ended(task), task.attempt if task.state is State.RUNNING else 0
+    share = min(1.0, FULL_PAGES / max(1, len(records)))
+    max_lines = min(int(share * MAX_PAGE_LINES), MAX_PAGE_LINES if tail is None else tail)
+
+    async def fetch(attempt: int, record: AttemptRecord) -> AttemptLogInfo:
+        seq, log = (OFFLINE, OFFLINE) if record.offline else (task.seq, attempt)
+        message = TaskLogRequest(
+            0, task.id, seq, log, after or 0, max_lines, int(share * MAX_PAGE_BYTES), from_end=tail is not None
+        )
+        status, detail, page = await _fetch_page(service, record, message, timeout_s)
+        if status == "empty" and attempt == running:
+            detail = "The attempt has not logged anything yet."
+        lines = _render_lines(page)
+        return AttemptLogInfo(attempt, record.peer or None, attempt == running, status, detail, lines, page.last_number)
+
+    attempts = await asyncio.gather(*[fetch(attempt, record) for attempt, record in sorted(records.items())])
+    return service.responses.json(encode(TaskLogsInfo(task.id, ended, attempts)), index=index, headers=headers)
+
+
+@route(api.PROGRESS)
+async def get_progress(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    timeout_s = _parse_peer_timeout(request)
+    check_task_id(request)
+    index, headers = await prepare_read(service, request, request.query.get("consistency"))
+    info = await _fetch_progress(service, service.require_task(request), timeout_s)
+    return service.responses.json(encode(info), index=index, headers=headers)
+
+
+def find_attempts(task: Task) -> dict[int, AttemptRecord]:
+    """Return the attempts that the task's timeline records, by number."""
+    records: dict[int, AttemptRecord] = {}
+    for event in read_timeline(task):
+        if event.kind == "running" and event.attempt <= task.attempt:
+            records[event.attempt] = AttemptRecord(event.peer, wall_ms_of(event.stamp))
+        elif event.kind == "reconciled":
+            started = task.started_stamp if event.attempt == task.attempt else 0
+            records.setdefault(event.attempt, AttemptRecord(event.peer, wall_ms_of(started), offline=True))
+    return records
+
+
+async def _fetch_page(
+    service: HttpService, record: AttemptRecord, message: TaskLogRequest, timeout_s: float
+) -> tuple[LogStatus, str, LogPage]:
+    peer, telemetry = record.peer, service.telemetry
+    if telemetry is None:
+        return "unavailable", "This cluster does not keep task logs.", LogPage()
+    if not peer:
+        members = [member.id for member in service.peer.status().members]
+        replies = await asyncio.gather(*[telemetry.fetch(each, message, TaskLogReply, timeout_s) for each in members])
+        for found in replies:
+            if found is not None and found.page is not None and found.page.last_number:
+                return "available", "", found.page
+        detail = "The timeline no longer records which peer ran this attempt, and no reachable peer has a log for it."
+        return "unavailable", detail, LogPage()
+    reply = await telemetry.fetch(peer, message, TaskLogReply, timeout_s)
+    if reply is None:
+        return "unreachable", f"Peer {peer}, which keeps the log of this attempt, is unreachable.", LogPage()
+    if reply.page is None:
+        return "unavailable", f"Peer {peer} is too busy or cannot read its task logs. Try again.", LogPage()
+    if reply.page.last_number:
+        return "available", "", reply.page
+    if record.started_ms <= reply.page.expired_until_ms:
+        return "expired", f"Any log of this attempt has expired: peer {peer} has deleted logs of this age.", reply.page
+    return "empty", "The attempt logged nothing.", reply.page
+
+
+def _render_lines(page: LogPage) -> list[LogLineInfo]:
+    rendered = []
+    number, offset = page.previous
+    for line in page.lines:
+        dropped_lines, dropped_bytes = max(0, line.number - number - 1), max(0, line.offset - offset)
+        # The writer has cleaned the text, but a handler can also write to the files directly.
+        source, text = strip_control_characters(line.source), strip_control_characters(line.text)
+        at = format_time(line.at_ms)
+        rendered.append(
+            LogLineInfo(line.number, at, line.level, source, text, line.truncated_bytes, dropped_lines, dropped_bytes)
+        )
+        number, offset = line.number, end_offset(line)
+    return rendered
+
+
+async def _fetch_progress(service: HttpService, task: Task, timeout_s: float) -> ProgressInfo:
+    if task.state is not State.RUNNING:
+        return ProgressInfo(task.id, "not_running")
+    attempt, peer, request = task.attempt, task.peer, ProgressRequest(0, task.id, task.fence)
+    reply: ProgressReply | None = ProgressReply(0, None)
+    if service.telemetry is not None:
+        reply = await service.telemetry.fetch(peer, request, ProgressReply, timeout_s)
+    if reply is None or (progress := reply.progress) is None:
+        return ProgressInfo(task.id, "unreachable" if reply is None else "not_reported", attempt, peer)
+    message, at = strip_control_characters(progress.message), format_time(progress.at_ms)
+    return ProgressInfo(task.id, "reported", attempt, peer, progress.done, progress.total, message, at)
+
+
+def _parse_number(request: HttpRequest, name: str, minimum: int, maximum: int) -> int | None:
+    text = request.query.get(name)
+    if text is None:
+        return None
+    if not (text.isascii() and text.isdigit() and len(text) <= 20 and minimum <= int(text) <= maximum):
+        raise invalid_field(name, f"invalid number: got {text[:20]!r}, expected an integer from {minimum} to {maximum}")
+    return int(text)
+
+
+def _parse_peer_timeout(request: HttpRequest) -> float:
+    text = request.query.get("peer_timeout")
+    return (
+        api.DEFAULT_PEER_TIMEOUT_S if text is None else parse_seconds(text, "peer_timeout", *api.PEER_TIMEOUT_RANGE_S)
+    )

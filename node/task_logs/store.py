@@ -1,0 +1,165 @@
+"""The peer's side of the task logs, which reads them and limits their total size.
+
+Invariants:
+- After `open`, only the store's own thread touches the disk and the index.
+- A disk error loses logs but never stops the peer.
+- Before a log is deleted to make room, a marker records that logs of that age may be missing.
+"""
+
+import asyncio
+import contextlib
+import os
+import time
+from collections import OrderedDict
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Final
+
+import msgspec
+import structlog
+
+from quorate.consensus.protocol.messages import TaskLogRequest
+from quorate.consensus.protocol.telemetry import LogPage
+from quorate.node.system.private_files import create_private_directory, open_private
+from quorate.node.task_logs.files import (
+    BLOCK_BYTES,
+    SEGMENTS,
+    LogId,
+    TaskLogSettings,
+    parse_file_name,
+    read_first_time_ms,
+    read_page,
+)
+
+MARKER_NAME: Final = "expired"
+"""An empty file whose modification time is `LogPage.expired_until_ms`."""
+MAX_PENDING_READS: Final = 128
+UPDATE_DELAY_S: Final = 0.05
+"""Size reports are collected for this long before the index is updated."""
+SWEEP_INTERVAL_S: Final = 1.0
+SWEEP_BATCH: Final = 50
+
+logger = structlog.get_logger("quorate.task_logs")
+
+
+class TaskLogStore:
+    def __init__(self, settings: TaskLogSettings) -> None:
+        """Create the store on the event-loop thread, without touching the disk."""
+        self._directory = settings.directory
+        self._marker = Path(settings.directory, MARKER_NAME)
+        self._max_bytes = settings.total_bytes
+        self._loop = asyncio.get_running_loop()
+        self._thread = ThreadPoolExecutor(1, "quorate-task-logs")
+        self._reported: dict[LogId, int] = {}
+        self._pending_reads = 0
+        self._sweeper: asyncio.Task[None] | None = None
+        self._closed = False
+        self._sizes: OrderedDict[LogId, int] = OrderedDict()
+        """An upper bound of each log's disk space, starting with the log that grew least recently."""
+        self._total_bytes = 0
+        self._unswept: list[LogId] = []
+        self._expired_until_ms = 0
+
+    def open(self, is_obsolete: Callable[[LogId], bool]) -> None:
+        """Create the directory and index it in the background. Logs for which `is_obsolete` is true are deleted."""
+        try:
+            create_private_directory(self._marker.parent)
+            if not self._marker.exists():
+                # Logs from before this moment were lost with an earlier data directory, if there was one.
+                self._mark_expired(time.time_ns() // 1_000_000)
+            self._expired_until_ms = max(0, self._marker.stat().st_mtime_ns // 1_000_000)
+        except OSError as error:
+            logger.warning("task_logs_unavailable", directory=self._directory, error=str(error))
+        self._thread.submit(self._scan)
+        self._sweeper = self._loop.create_task(self._sweep(is_obsolete))
+
+    def close(self) -> None:
+        self._closed = True
+        if self._sweeper is not None:
+            self._sweeper.cancel()
+        self._thread.shutdown(wait=False, cancel_futures=True)
+
+    def record_size(self, log: LogId, size_bytes: int) -> None:
+        """Account for a log that a worker has created or extended."""
+        if not self._reported:
+            self._loop.call_later(UPDATE_DELAY_S, self._submit_reports)
+        self._reported[log] = size_bytes
+
+    def _submit_reports(self) -> None:
+        reported, self._reported = self._reported, {}
+        if not self._closed:
+            self._thread.submit(self._update, reported)
+
+    def read(self, request: TaskLogRequest, reply: Callable[[LogPage | None], None]) -> None:
+        """Call `reply` with a page, or with None if too many reads are waiting or the files are unreadable."""
+        if self._closed or self._pending_reads >= MAX_PENDING_READS:
+            reply(None)
+            return
+
+        def finish(future: asyncio.Future[LogPage | None]) -> None:
+            self._pending_reads -= 1
+            reply(None if future.cancelled() else future.result())
+
+        self._pending_reads += 1
+        self._loop.run_in_executor(self._thread, self._read, request).add_done_callback(finish)
+
+    async def _sweep(self, is_obsolete: Callable[[LogId], bool]) -> None:
+        """Delete the logs of tasks that were purged or have left the history, a few at a time."""
+        while True:
+            await asyncio.sleep(SWEEP_INTERVAL_S)
+            if self._total_bytes:
+                batch = await self._loop.run_in_executor(self._thread, self._next_sweep_batch)
+                for log in filter(is_obsolete, batch):
+                    self._thread.submit(self._delete, log)
+
+    # --- The store's thread ---
+
+    def _read(self, request: TaskLogRequest) -> LogPage | None:
+        log = LogId(request.task, request.seq, request.attempt)
+        try:
+            page = read_page(
+                self._directory, log, request.after, request.max_lines, request.max_bytes, from_end=request.from_end
+            )
+        except (OSError, ValueError):
+            return None
+        return msgspec.structs.replace(page, expired_until_ms=self._expired_until_ms)
+
+    def _scan(self) -> None:
+        found: dict[LogId, tuple[float, int]] = {}
+        with contextlib.suppress(OSError), os.scandir(self._directory) as entries:
+            for entry in entries:
+                if (log := parse_file_name(entry.name)) is not None:
+                    with contextlib.suppress(OSError):
+                        status, (modified, size) = entry.stat(), found.get(log, (0.0, 0))
+                        blocks = max(1, -(-status.st_size // BLOCK_BYTES))
+                        found[log] = max(modified, status.st_mtime), size + blocks * BLOCK_BYTES
+        self._update({log: found[log][1] for log in sorted(found, key=found.__getitem__)})
+
+    def _update(self, sizes: dict[LogId, int]) -> None:
+        for log, size_bytes in sizes.items():
+            self._total_bytes += size_bytes - self._sizes.pop(log, 0)
+            self._sizes[log] = size_bytes
+        while self._total_bytes > self._max_bytes:
+            oldest = next(iter(self._sizes))
+            with contextlib.suppress(OSError, ValueError):
+                self._mark_expired(max([read_first_time_ms(oldest.path(self._directory, each)) for each in SEGMENTS]))
+            self._delete(oldest)
+
+    def _mark_expired(self, until_ms: int) -> None:
+        if until_ms > self._expired_until_ms:
+            self._expired_until_ms = until_ms
+            os.close(open_private(self._marker, os.O_WRONLY))
+            os.utime(self._marker, ns=(until_ms * 1_000_000, until_ms * 1_000_000))
+
+    def _delete(self, log: LogId) -> None:
+        self._total_bytes -= self._sizes.pop(log, 0)
+        for segment in SEGMENTS:
+            with contextlib.suppress(OSError, ValueError):
+                os.unlink(log.path(self._directory, segment))
+
+    def _next_sweep_batch(self) -> list[LogId]:
+        self._unswept = self._unswept or list(self._sizes)
+        batch = self._unswept[-SWEEP_BATCH:]
+        del self._unswept[-SWEEP_BATCH:]
+        return batch

@@ -1,0 +1,67 @@
+"""Handlers that print, log and report progress."""
+
+import asyncio
+import logging
+import os
+import signal
+import sys
+import threading
+from pathlib import Path
+
+import quorate
+
+log = logging.getLogger("shop")
+
+
+def emit() -> None:
+    sys.stdout.write("\x1b[2J<b>printed</b>\n")
+    log.warning("logged %d", 1)
+    log.debug("hidden")
+    quorate.current().log.error("structured", order=7)
+    sys.stderr.write("unfinished")
+
+
+@quorate.task("logs.sync")
+def run_sync() -> None:
+    emit()
+
+
+@quorate.task("logs.async")
+async def run_async() -> None:
+    await asyncio.sleep(0)
+    emit()
+
+
+@quorate.task("logs.isolated", isolation="process")
+def run_isolated() -> None:
+    emit()
+
+
+@quorate.task("logs.crash", isolation="process")
+def crash() -> None:
+    log.warning("last words")
+    os.kill(os.getpid(), signal.SIGKILL)
+
+
+@quorate.task("logs.hang", isolation="process")
+def hang() -> None:
+    log.warning("last words")
+    threading.Event().wait()
+
+
+@quorate.task("logs.noisy")
+def noisy(lines: int) -> None:
+    for number in range(1, lines + 1):
+        sys.stdout.write(f"{number:0100}\n")
+
+
+@quorate.task("logs.gated")
+def gated(gate: str) -> None:
+    """Report progress, and run until the file `gate` exists."""
+    context = quorate.current()
+    log.info("begin %d", context.attempt)
+    for done in range(1, 401):
+        context.progress(done, 1_000, "\x1b[31mresizing")
+    while not Path(gate).exists() and context.sleep(0.02):
+        continue
+    log.info("end %d", context.attempt)
