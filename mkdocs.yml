@@ -114,6 +114,7 @@ nav:
       - operations/leadership.md
       - operations/snapshots.md
       - operations/restarts.md
+      - operations/stalled-tasks.md
       - operations/overload.md
       - operations/partitions.md
       - operations/recovery.md

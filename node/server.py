@@ -37,9 +37,10 @@ from quorate.node.disk.backend import resolve_storage
 from quorate.node.driver import EventLoopDriver
 from quorate.node.handlers.registry import Definition, HandlerRegistry, HandlerSources, find_reference
 from quorate.node.history import SqliteHistory
+from quorate.node.history.failures import FailureQuery, FailureSummary
 from quorate.node.history.store import LIST_READERS
 from quorate.node.http import HttpServer, create_server
-from quorate.node.http.ports import RetentionFloor
+from quorate.node.http.ports import HostStatus, RetentionFloor
 from quorate.node.security.tls import ReloadableTls, identify
 from quorate.node.security.tokens import ReloadableTokens
 from quorate.node.settings import (
@@ -265,6 +266,9 @@ class Node:
                 self._list_threads, self.history.list_ended, task_filter, window, limit, floor
             )
 
+        async def summarize_failures(query: FailureQuery) -> FailureSummary:
+            return await self._loop.run_in_executor(self._list_threads, self.history.summarize_failures, query)
+
         return create_server(
             self.peer,
             http_settings(config, self.settings, tokens, self._declarations),
@@ -274,7 +278,14 @@ class Node:
             identify_certificate=lambda certificate: identify(certificate, config.cluster),
             extra_checks=self._readiness_checks,
             telemetry=self._telemetry,
+            failures=summarize_failures,
+            host_status=self._host_status,
         )
+
+    def _host_status(self) -> HostStatus:
+        restarts = self.pool.supervisor.restarts
+        expires_at = min(self._tls.expiry_times().values()) if self._tls is not None else None
+        return HostStatus(sum(restarts.values()) - restarts["recycled"], expires_at)
 
     def _readiness_checks(self) -> Mapping[str, ReadinessCheck]:
         """Return the readiness checks that the consensus layer cannot perform, such as disk space and loop lag."""

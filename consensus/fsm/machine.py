@@ -308,6 +308,18 @@ class StateMachine:
         """Return the number of unfinished tasks in a namespace."""
         return self._store.live_in(namespace)
 
+    def ready_in(self, namespace: str) -> int:
+        return self._store.ready_in(namespace)
+
+    def parked_in(self, namespace: str) -> int:
+        """Return the number of tasks in a namespace that are quarantined or need intervention."""
+        return len(self._store.parked.get(namespace, ()))
+
+    def ready_classes(self) -> Iterator[tuple[Task, int]]:
+        """Yield the first task and the size of each set of interchangeable ready tasks, except throttled ones."""
+        by_seq = self._store.by_seq
+        return ((by_seq[seq], count) for seq, count in self._store.ready.class_heads())
+
     def running_in(self, namespace: str) -> int:
         return self._store.running_in(namespace)
 

@@ -14,7 +14,7 @@ from pathlib import Path
 from quorate.node.system.private_files import open_private, restrict_file
 
 FILE_NAME = "history.sqlite"
-FORMAT = 3
+FORMAT = 4
 BUSY_TIMEOUT_MS = 5_000
 WAL_BYTES = 20 * 1024 * 1024
 """The size to which SQLite's write-ahead log shrinks after a long read or a large transaction has made it grow."""
@@ -54,6 +54,8 @@ CREATE INDEX ended_by_namespace ON ended (namespace, seq, state, queue) WHERE na
 CREATE INDEX ended_by_group ON ended ("group", seq) WHERE "group" <> '';
 CREATE INDEX ended_by_schedule ON ended (schedule, seq) WHERE schedule <> '';
 CREATE INDEX ended_by_error ON ended (error, seq) WHERE error <> '';
+CREATE INDEX failed_by_time ON ended (ended_ms, namespace, handler, error, state) WHERE state = 'failed';
+CREATE INDEX failed_by_namespace ON ended (namespace, ended_ms, handler, error, state) WHERE state = 'failed';
 CREATE TABLE label (name TEXT, value TEXT, seq INTEGER, PRIMARY KEY (name, value, seq)) WITHOUT ROWID;
 CREATE INDEX label_by_seq ON label (seq);
 CREATE TRIGGER unlabel AFTER DELETE ON ended WHEN old.labelled BEGIN DELETE FROM label WHERE seq = old.seq; END;

@@ -15,6 +15,7 @@ import msgspec
 
 from quorate.consensus.fsm import SeqRange, TaskFilter, payload_bytes
 from quorate.node.history.database import corruption_error, open_for_reading, translate_error
+from quorate.node.history.failures import FailureGroup, FailureQuery, FailureSummary, build_failure_query
 from quorate.node.history.query import build_list_query
 from quorate.scheduling.model.task import Task, TaskId
 
@@ -25,6 +26,7 @@ _BY_ID = "SELECT crc, record FROM ended WHERE id = ?"
 _BY_KEY = """
 SELECT crc, record FROM ended WHERE namespace = ? AND key = ? AND key <> '' ORDER BY seq DESC, end_seq DESC LIMIT 1
 """
+_BY_END = "SELECT crc, record FROM ended WHERE end_seq = ?"
 _BETWEEN = "SELECT crc, record FROM ended WHERE end_seq > ? AND end_seq <= ? ORDER BY end_seq"
 _decode = msgspec.msgpack.Decoder(Task).decode
 
@@ -76,6 +78,16 @@ class HistoryReader:
         with self._cursor(*build_list_query(task_filter, window, floor)) as cursor:
             rows = (self._decode_record(crc, record) for crc, record in cursor)
             return take_bytes(islice(filter(task_filter.matches, rows), limit), LIST_BYTES)
+
+    def summarize_failures(self, query: FailureQuery) -> FailureSummary:
+        with self._cursor(*build_failure_query(query)) as cursor:
+            rows = cursor.fetchall()
+        groups = [
+            FailureGroup(size, latest)
+            for size, end_seq in rows[: query.max_groups]
+            for latest in self._fetch_tasks(_BY_END, (end_seq,))
+        ]
+        return FailureSummary(sum(size for size, _ in rows), groups)
 
     def check_integrity(self) -> str | None:
         """Scan the whole database and return the first integrity error, or None."""

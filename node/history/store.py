@@ -31,6 +31,7 @@ from quorate.node.history.database import (
     open_for_writing,
     translate_error,
 )
+from quorate.node.history.failures import FailureQuery, FailureSummary
 from quorate.node.history.reader import LIST_BYTES, HistoryReader, take_bytes
 from quorate.node.history.spans import Spans, chunk_spans, merge_spans
 from quorate.node.history.writer import HistoryBatch, HistoryWriter
@@ -222,6 +223,14 @@ class SqliteHistory:
         last = {row.id: row for row in sorted([*durable, *buffered], key=lambda row: row.end_seq)}
         ordered = sorted(last.values(), key=lambda row: row.seq, reverse=window.order == "newest")
         return take_bytes(ordered[:limit], LIST_BYTES)
+
+    def summarize_failures(self, query: FailureQuery) -> FailureSummary:
+        """Group the recently failed tasks. Call this in a thread. Raises HistoryError.
+
+        Unlike the other reads, this one ignores pending writes, so it lags by about `BATCH_WAIT_S`.
+        """
+        with self._report_errors(), self._borrow_reader() as reader:
+            return reader.summarize_failures(query)
 
     def shrink(self, floor: RetentionFloor) -> None:
         """Delete all expired rows and shrink the files, in small batches whenever no other writes are pending."""

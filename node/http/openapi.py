@@ -138,6 +138,12 @@ _QUERY: Final[dict[str, dict[str, Any]]] = {
         "default": DEFAULT_PAGE_SIZE,
         "description": "Maximum number of items per page.",
     },
+    "window": {
+        "type": "string",
+        "enum": ["5m", "1h", "24h"],
+        "default": "5m",
+        "description": "The period to report, which is divided into 60 intervals.",
+    },
     "prefix": {"type": "string", "description": "Return only keys or names with this prefix."},
     "cursor": {"type": "string", "description": "Cursor returned with the previous page."},
     "consistency": {

@@ -15,6 +15,7 @@ from quorate.node.http.cluster import (
     revocations,
 )
 from quorate.node.http.coordination import acquire, barriers, batch_acquire, grants, limiters, queries, sessions, votes
+from quorate.node.http.overview import routes as overview
 from quorate.node.http.resources import (
     breakers,
     configs,
@@ -66,6 +67,7 @@ HANDLER_MODULES: Final = (
     search,
     submit,
     wait,
+    overview,
     openapi,
 )
 """Importing these modules registers their routes. Add new handler modules here."""

@@ -12,6 +12,7 @@ import asyncio
 import importlib
 import ssl
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, cast
 from urllib.parse import unquote
 
@@ -37,8 +38,10 @@ from quorate.node.http.connection_limits import TOO_MANY_FILES, ConnectionLimite
 from quorate.node.http.event_frames import EventFrames
 from quorate.node.http.gateway import GroupWaiters, PeerGateway, ShutdownSignal, WaiterPool
 from quorate.node.http.listener import HttpListener
+from quorate.node.http.monitor import Monitor
 from quorate.node.http.overload import AdmissionControl
-from quorate.node.http.ports import HistoryList, IdentifyCertificate, Wake
+from quorate.node.http.overview.routes import list_and_group_failures
+from quorate.node.http.ports import HistoryList, HostStatus, IdentifyCertificate, SummarizeFailures, Wake
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.response import ResponseBuilder
 from quorate.node.http.revocation_sync import RevocationSync
@@ -68,7 +71,7 @@ _UNAUTHENTICATED: Final = Caller(ANONYMOUS, UNLISTED)
 log = structlog.get_logger(__name__)
 
 
-def create_server(
+def create_server(  # noqa: PLR0913 - one parameter for each dependency
     peer: Peer,
     settings: HttpSettings,
     history: HistoryList,
@@ -78,6 +81,8 @@ def create_server(
     identify_certificate: IdentifyCertificate,
     extra_checks: Callable[[], Mapping[str, ReadinessCheck]],
     telemetry: TelemetryExchange | None = None,
+    failures: SummarizeFailures | None = None,
+    host_status: Callable[[], HostStatus] = HostStatus,
 ) -> "HttpServer":
     """Create the HTTP server of a peer. This requires a running event loop.
 
@@ -90,13 +95,18 @@ def create_server(
         identify_certificate: Parses a client certificate.
         extra_checks: Returns further readiness checks, such as disk space and event-loop lag.
         telemetry: Fetches task logs and progress. Without it, the server reports that there are none.
+        failures: Groups recently failed tasks. By default they are listed through `history`, which suits a small one.
+        host_status: Reports on the peer's workers and certificates.
     """
     loop = asyncio.get_running_loop()
     shutdown = ShutdownSignal()
+    admission = AdmissionControl(settings.limits, loop, peer.now)
     service = HttpService(
         peer=peer,
         settings=settings,
         history=history,
+        failures=failures or partial(list_and_group_failures, history),
+        monitor=Monitor(peer, admission, host_status),
         gateway=PeerGateway(peer, wake, loop),
         waiters=WaiterPool(peer, settings.limits.waiters, shutdown, loop),
         group_waiters=GroupWaiters(peer, shutdown, loop),
@@ -104,7 +114,7 @@ def create_server(
         registry=registry,
         extra_checks=extra_checks,
         shutdown=shutdown,
-        admission=AdmissionControl(settings.limits, loop, peer.now),
+        admission=admission,
         event_frames=EventFrames(loop),
         timeline=ClusterTimeline(),
         telemetry=telemetry,
@@ -127,7 +137,7 @@ class HttpServer:
         self._dashboard: Dashboard | None = None
         self._sweeper: asyncio.TimerHandle | None = None
         service.registry.register(PeerCollector(service.peer, self._request_metrics, service, self._limiter))
-        task_metrics = TaskMetrics(service.peer.id, service.peer.wall_ms())
+        task_metrics = TaskMetrics(service.peer.id, service.monitor.statistics, service.peer.wall_ms())
         service.registry.register(task_metrics)
         self._task_subscription = service.peer.subscribe(None, task_metrics.on_events)
         occurrence_metrics = OccurrenceMetrics()
@@ -175,6 +185,7 @@ class HttpServer:
         self._limiter.sweep(self._loop.time())
         self._close_revoked()
         self._service.timeline.observe(self._service.peer.status(), self._service.peer.wall_ms())
+        self._service.monitor.sample_if_due()
         self._sweeper = self._loop.call_later(SWEEP_INTERVAL_S, self._sweep)
 
     def _close_revoked(self) -> None:

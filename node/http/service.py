@@ -15,8 +15,9 @@ from quorate.node.admission.errors import ProblemError, no_such_task
 from quorate.node.http.cluster_timeline import ClusterTimeline
 from quorate.node.http.event_frames import EventFrames
 from quorate.node.http.gateway import GroupWaiters, PeerGateway, ShutdownSignal, WaiterPool
+from quorate.node.http.monitor import Monitor
 from quorate.node.http.overload import AdmissionControl
-from quorate.node.http.ports import HistoryList
+from quorate.node.http.ports import HistoryList, SummarizeFailures
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.response import ResponseBuilder
 from quorate.node.http.serialization import encode
@@ -32,6 +33,8 @@ class HttpService:
     peer: Peer
     settings: HttpSettings
     history: HistoryList
+    failures: SummarizeFailures
+    monitor: Monitor
     gateway: PeerGateway
     waiters: WaiterPool
     group_waiters: GroupWaiters

@@ -53,6 +53,10 @@ class GroupQueries:
         """Iterate over groups with `seq < below`, newest first."""
         return self._store.group_index.newest(below)
 
+    def parked(self) -> Iterator[GroupRecord]:
+        """Iterate over the sagas that need intervention, in no particular order."""
+        return iter(self._store.group_index.parked.values())
+
     def member(self, task: TaskId) -> GroupMember | None:
         return self._store.members.records.get(task)
 

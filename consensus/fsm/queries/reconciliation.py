@@ -1,5 +1,7 @@
 """Queries for past network partitions and their result conflicts. Callers must not modify the returned records."""
 
+from collections.abc import Iterator
+
 from quorate.consensus.fsm.records.conflicts import ConflictRecord, EpisodeKey, ReconciliationRecord
 from quorate.consensus.fsm.store.store import Store
 
@@ -40,6 +42,11 @@ class ReconciliationQueries:
         """
         found = self._store.conflict_index.numbers.irange(None, below, (True, False), reverse=True)
         return [self._store.conflicts.records[number] for number in found]
+
+    def open_conflicts(self) -> Iterator[ConflictRecord]:
+        """Iterate over the unresolved conflicts, oldest first."""
+        records = self._store.conflicts.records
+        return (records[number] for number in self._store.conflict_index.open.irange(None, None))
 
     @property
     def open_count(self) -> int:

@@ -17,6 +17,8 @@ class GroupIndex:
     def __init__(self) -> None:
         self.by_seq: dict[int, GroupRecord] = {}
         self.seqs: SortedInts = SortedIndex()
+        self.parked: dict[TaskId, GroupRecord] = {}
+        """The sagas that need intervention because a compensation has failed."""
         self.keys: dict[tuple[str, str], TaskId] = {}
         self.members: dict[TaskId, list[TaskId]] = {}
         """Task IDs of each group, ordered by member number."""
@@ -153,6 +155,10 @@ class GroupIndex:
 
         Call this after any change to the group or its unfinished members.
         """
+        if group.phase == "parked":
+            self.parked[group.id] = group
+        else:
+            self.parked.pop(group.id, None)
         is_queued = group.seq in self._due
         if bool(self.next_action(group)) is not is_queued:
             (self.due.remove if is_queued else self.due.add)(group.seq)

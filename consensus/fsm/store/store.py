@@ -37,15 +37,19 @@ from quorate.consensus.protocol.levels import OLDEST
 from quorate.scheduling.model.hlc import wall_ms_of
 from quorate.scheduling.model.task import State, Task, TaskId, UniqueKey, live_bytes_of, unique_key_of
 
+HELD = State.HELD
 READY = State.READY
 RUNNING = State.RUNNING
 SCHEDULED = State.SCHEDULED
+PARKED_REASONS = frozenset({"needs_intervention", "quarantined"})
+"""The reasons for which the cluster, rather than a client, holds a task."""
 
 
 class NamespaceCounts(msgspec.Struct, gc=False):
-    """The number of unfinished tasks in a namespace, and how many of them are running."""
+    """The number of unfinished tasks in a namespace, and how many of them are ready and running."""
 
     live: int = 0
+    ready: int = 0
     running: int = 0
 
 
@@ -81,6 +85,8 @@ class Store(Tables):
         """
         self.namespace_counts: dict[str, NamespaceCounts] = {}
         """Task counts for each namespace that has unfinished tasks."""
+        self.parked: dict[str, set[TaskId]] = {}
+        """The held tasks that need an operator, by namespace."""
         self.ready = ReadyQueue(self.shares, self.weight_of)
         self.throttle_index = ThrottleIndex(self.throttles, self.ready, self.by_seq)
         self.timers = TaskTimers()
@@ -129,6 +135,10 @@ class Store(Tables):
     def live_in(self, namespace: str) -> int:
         counts = self.namespace_counts.get(namespace)
         return 0 if counts is None else counts.live
+
+    def ready_in(self, namespace: str) -> int:
+        counts = self.namespace_counts.get(namespace)
+        return 0 if counts is None else counts.ready
 
     def running_in(self, namespace: str) -> int:
         counts = self.namespace_counts.get(namespace)
@@ -213,6 +223,7 @@ class Store(Tables):
         if task.options is not None and task.options.group:
             self.group_index.enter(TaskId(task.options.group), state)
         if state is READY:
+            self.namespace_counts[task.namespace].ready += 1
             if task.options is None:
                 self.ready.add(task)
             else:
@@ -227,6 +238,8 @@ class Store(Tables):
                 self.timers.add(task)
         elif state is SCHEDULED:
             self.timers.add(task)
+        elif state is HELD and task.reason in PARKED_REASONS:
+            self.parked.setdefault(task.namespace, set()).add(task.id)
 
     def leave(self, task: Task) -> None:
         """Remove a task from the indexes for its current state. Call this before changing the state."""
@@ -240,6 +253,7 @@ class Store(Tables):
         else:
             del self.counts[name]
         if state is READY:
+            self.namespace_counts[task.namespace].ready -= 1
             if task.options is None:
                 self.ready.remove(task)
             else:
@@ -257,6 +271,14 @@ class Store(Tables):
                 self.timers.remove(task)
         elif state is SCHEDULED:
             self.timers.remove(task)
+        elif state is HELD and task.namespace in self.parked:
+            self._leave_held(task)
+
+    def _leave_held(self, task: Task) -> None:
+        parked = self.parked[task.namespace]
+        parked.discard(task.id)
+        if not parked:
+            del self.parked[task.namespace]
 
     def _enter_ready(self, task: Task) -> None:
         throttle_key = key_of(task)

@@ -13,6 +13,7 @@ from prometheus_client.registry import Collector
 
 from quorate.consensus.protocol.events import OccurrenceEvent, TaskEvent
 from quorate.consensus.replica.reactor import IndexedEvent
+from quorate.node.http.statistics import TaskStatistics
 from quorate.scheduling.model.task import TERMINAL_STATES
 
 OUTCOMES: Final = ("fired", "triggered", "skipped", "missed")
@@ -83,11 +84,13 @@ class TaskMetrics(Collector):
     """Measures the attempts that this peer runs, and counts the finished tasks of the whole cluster.
 
     A task can finish without an attempt, or because its peer failed, so every peer counts all finished tasks.
+    The same pass over the events feeds `statistics`, which also counts replayed events.
     """
 
-    def __init__(self, peer_id: str, since_ms: int = 0) -> None:
+    def __init__(self, peer_id: str, statistics: TaskStatistics, since_ms: int = 0) -> None:
         """Ignore events before the Unix time `since_ms`, which a restarted peer replays from the log."""
         self._peer_id = peer_id
+        self._statistics = statistics
         self._since_stamp = since_ms << 16
         # Prometheus does not see the increase with which a series first appears, so these series start at zero.
         self._finished = dict.fromkeys(sorted(TERMINAL_STATES), 0)
@@ -99,8 +102,14 @@ class TaskMetrics(Collector):
 
     def on_events(self, events: Sequence[IndexedEvent]) -> None:
         peer_id, since_stamp, finished = self._peer_id, self._since_stamp, self._finished
+        if not events:
+            self._statistics.reset()
+        aggregate = self._statistics.observe
         for _, _, event in events:
-            if type(event) is TaskEvent and event.stamp >= since_stamp:
+            if type(event) is not TaskEvent:
+                continue
+            aggregate(event)
+            if event.stamp >= since_stamp:
                 if event.kind in finished:
                     finished[event.state] += 1
                 if event.peer == peer_id:

@@ -16,6 +16,8 @@ from tests.node.history.rows import row
 MIB = 1024 * 1024
 LARGE = bytes(250_000)
 LIMIT_BYTES = 2 * MIB
+EMPTY_INDEX_BYTES = 8 * 4096
+"""An index uses one page even if it has no entries, which is noticeable at such a small limit."""
 
 
 def size_on_disk(harness: HistoryHarness) -> int:
@@ -45,7 +47,7 @@ async def test_files_stay_near_the_byte_limit(harness: HistoryHarness, count: in
     assert floor[0] > 0
     history.shrink(floor)
     await wait_until_durable(history)
-    await wait_until(lambda: size_on_disk(harness) < 1.15 * LIMIT_BYTES)
+    await wait_until(lambda: size_on_disk(harness) < 1.15 * LIMIT_BYTES + EMPTY_INDEX_BYTES)
     await wait_until(lambda: history.rows_between(0, count, 1)[0].end_seq == floor[0] + 1)
     assert size_on_disk(harness) > 0.6 * LIMIT_BYTES
     assert end_seqs(history.rows_between(0, count, 10 * MIB)) == list(range(floor[0] + 1, count + 1))

@@ -226,6 +226,8 @@ CASES: dict[str, Case] = {
     **dict.fromkeys(["get", "exists", "timeline", "logs", "progress", "why", "placement"], by_id(ended_task)),
     **dict.fromkeys(["list", "events"], listing(ended_task)),
     **dict.fromkeys(["ready", "cancel"], by_id(held_task)),
+    **dict.fromkeys(["statistics", "failure_summary"], listing(failed_task)),
+    "health": listing(stuck_saga),
     "submit": plain(lambda scene: Call(body=scene.task_request)),
     "retry": by_id(failed_task),
     "checkpoints": by_id(task_with_checkpoint),

@@ -29,6 +29,7 @@ from quorate.consensus.protocol.commands import (
     Outcome,
     PartitionEpisode,
     PeerDescriptor,
+    PlannedRecovery,
     RaiseLevel,
     Reconcile,
     Refused,
@@ -422,6 +423,11 @@ class FakePeer:
 
     def fail_running(self, task: TaskId, kind: str) -> None:
         self._apply(Finish(task, self.machine.tasks[task].fence, (SetError(TaskError(kind, "it broke"), None),)))
+
+    def park(self, task: TaskId) -> None:
+        """Fail an attempt whose recovery strategy holds the task for an operator."""
+        error = SetError(TaskError("GatewayDown", "no response"), None, PlannedRecovery("handler_error", "hold", "ask"))
+        self._apply(Finish(task, self.start(task), (error,)))
 
     def expire_tombstones(self) -> None:
         """Advance time by a minute, so that finished tasks leave memory and remain only in the task history."""

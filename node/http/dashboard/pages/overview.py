@@ -1,8 +1,111 @@
-"""The overview page."""
+"""The overview page: headline figures, charts, health problems and recent failures."""
 
+from collections.abc import Callable
+from datetime import timedelta
+from functools import partial
+from typing import Final
+
+import msgspec
+
+from quorate.api import overview
+from quorate.api.overview import FailureGroupInfo, IntervalInfo, PercentilesInfo, StatisticsInfo
+from quorate.api.types import ErrorName
+from quorate.node.http.dashboard.charts import Chart, Series, build_chart
+from quorate.node.http.dashboard.navigation import MENU
 from quorate.node.http.dashboard.page import PageRequest, View, page
+from quorate.node.http.dashboard.rendering import format_duration
+from quorate.node.http.statistics import INTERVALS
+
+WINDOWS: Final = {"5m": "5 minutes", "1h": "hour", "24h": "24 hours"}
+RELATED_PAGES: Final[dict[str, tuple[str, dict[str, str]]]] = {
+    "breaker_open": ("breakers", {}),
+    "paused": ("queues", {}),
+    "no_suitable_peer": ("tasks", {"state": "ready", "reason": "no_suitable_peer"}),
+    "needs_intervention": ("tasks", {"state": "held"}),
+    "stuck_saga": ("groups", {}),
+    "outbox_undelivered": ("reconciliation", {}),
+    "conflicts_open": ("reconciliation", {}),
+}
+"""The page and query for each kind of health problem. The other kinds link to the cluster page."""
 
 
 @page("overview")
-async def show_overview(_request: PageRequest) -> View:
-    return View("overview.html")
+async def show_overview(request: PageRequest) -> View:
+    window, namespace = request.query.get("window", "5m"), request.namespace
+    statistics = await request.api.get(overview.STATISTICS, namespace=namespace, window=window)
+    health = await request.api.get(overview.HEALTH, namespace=namespace)
+    failures = await request.api.get(overview.FAILURES, namespace=namespace)
+    context = {
+        "window": window,
+        "windows": WINDOWS,
+        "span_s": statistics.step * INTERVALS,
+        "statistics": statistics,
+        "rate": _format_rate(statistics.total.succeeded / max(statistics.total.duration, 1)),
+        "build_charts": partial(_build_charts, statistics),  # The template calls it, outside the event loop.
+        "problems": [(problem, _related_page(request, problem.kind)) for problem in health.problems],
+        "failures": failures,
+        "failure_groups": [(group, _task_list_url(request, group)) for group in failures.groups],
+    }
+    return View("overview.html", context)
+
+
+def _related_page(request: PageRequest, kind: str) -> tuple[str, str] | None:
+    """Return the label and URL of the page on which to fix a problem, if the visitor may open it."""
+    name, query = RELATED_PAGES.get(kind, ("cluster", {}))
+    for entries in MENU.values():
+        for entry in entries:
+            if entry.page == name and request.may(entry.endpoint):
+                return entry.label, request.url(name, **query)
+    return None
+
+
+def _task_list_url(request: PageRequest, group: FailureGroupInfo) -> str:
+    try:
+        error = msgspec.convert(group.error, ErrorName)
+    except msgspec.ValidationError:
+        error = None  # An exception class can have a name that the filter does not accept.
+    return request.url("tasks", namespace=group.namespace, state="failed", handler=group.handler, error=error)
+
+
+def _build_charts(statistics: StatisticsInfo) -> list[Chart]:
+    step_s, intervals = statistics.step, statistics.intervals
+    if len(intervals) > 1 and intervals[-1].duration < step_s / 5:
+        intervals = intervals[:-1]  # The rates of an interval that has just begun are mostly noise.
+    intervals = intervals[-INTERVALS:]
+    starts = [intervals[-1].start - timedelta(seconds=step_s * age) for age in reversed(range(INTERVALS))]
+    times = [f"{start:%H:%M:%S} UTC" for start in starts]
+
+    def values(read: Callable[[IntervalInfo], float | None]) -> list[float | None]:
+        return [*[None] * (INTERVALS - len(intervals)), *map(read, intervals)]
+
+    def latency(title: str, read: Callable[[IntervalInfo], PercentilesInfo | None]) -> Chart:
+        series = [
+            Series("p50", "ready", values(lambda item: found.p50 if (found := read(item)) else None), filled=True),
+            Series("p95", "accent", values(lambda item: found.p95 if (found := read(item)) else None)),
+            Series("p99", "warn", values(lambda item: found.p99 if (found := read(item)) else None)),
+        ]
+        return build_chart(title, "", times, series, format_duration, is_duration=True)
+
+    throughput = [
+        Series("Succeeded", "good", values(lambda item: item.succeeded / max(item.duration, 1)), filled=True),
+        Series("Submitted", "accent", values(lambda item: item.submitted / max(item.duration, 1))),
+    ]
+    failures = [
+        Series("Failed", "bad", values(lambda item: item.failed), filled=True),
+        Series("Retried", "warn", values(lambda item: item.retried)),
+    ]
+    depth = [
+        Series("Ready", "ready", values(lambda item: item.depth.ready if item.depth else None), filled=True),
+        Series("Running", "accent", values(lambda item: item.depth.running if item.depth else None)),
+    ]
+    return [
+        build_chart("Throughput", "tasks per second", times, throughput, _format_rate),
+        build_chart("Failures", f"per {format_duration(step_s)}", times, failures, "{:,}".format),
+        build_chart("Queue depth", "peak", times, depth, "{:,}".format),
+        latency("Waiting time", lambda item: item.wait_time),
+        latency("Run time", lambda item: item.run_time),
+    ]
+
+
+def _format_rate(per_second: float) -> str:
+    return f"{per_second:,.0f}/s" if per_second >= 10 else f"{per_second:.2g}/s"

@@ -5,6 +5,7 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from quorate.node.http.cluster.metrics import MAX_QUEUES
 from quorate.node.http.cluster.task_metrics import MAX_ERROR_TYPES, MAX_SERIES, OTHER, TaskMetrics
+from quorate.node.http.statistics import TaskStatistics
 from tests.node.http.conftest import Site
 from tests.node.http.fake_peer import ME, FakePeer
 
@@ -27,7 +28,7 @@ async def test_attempt_is_recorded_in_handler_histograms(site: Site) -> None:
 async def test_attempts_of_other_peers_are_not_counted() -> None:
     """A peer counts only the task attempts that it ran, so that a sum over all peers counts each attempt once."""
     peer, registry = FakePeer(), CollectorRegistry()
-    metrics = TaskMetrics("b")
+    metrics = TaskMetrics("b", TaskStatistics(peer.wall_ms))
     registry.register(metrics)
     peer.subscribe(None, metrics.on_events)
     peer.succeed(peer.put())
@@ -38,7 +39,7 @@ async def test_attempts_of_other_peers_are_not_counted() -> None:
 
 async def test_events_replayed_after_a_restart_are_not_counted() -> None:
     peer, registry = FakePeer(), CollectorRegistry()
-    metrics = TaskMetrics(ME, peer.wall_ms() + 5_000)
+    metrics = TaskMetrics(ME, TaskStatistics(peer.wall_ms), peer.wall_ms() + 5_000)
     registry.register(metrics)
     peer.subscribe(None, metrics.on_events)
     peer.fail(peer.put())
@@ -76,7 +77,7 @@ async def test_smallest_queues_are_combined(site: Site) -> None:
 
 async def test_metric_label_cardinality_is_bounded() -> None:
     peer, registry = FakePeer(), CollectorRegistry()
-    metrics = TaskMetrics(ME)
+    metrics = TaskMetrics(ME, TaskStatistics(peer.wall_ms))
     registry.register(metrics)
     peer.subscribe(None, metrics.on_events)
     for n in range(MAX_SERIES + 50):

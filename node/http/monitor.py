@@ -1,0 +1,61 @@
+"""Samples the values that have no events: the queue depth, and the counters of worker restarts and rejections."""
+
+from collections import deque
+from collections.abc import Callable
+from typing import Final, NamedTuple
+
+from quorate.api.overview import DepthInfo
+from quorate.consensus.fsm import StateMachine
+from quorate.consensus.peer import Peer
+from quorate.node.http.overload import AdmissionControl
+from quorate.node.http.ports import HostStatus
+from quorate.node.http.statistics import TaskStatistics
+
+SAMPLE_INTERVAL_S: Final = 1.0
+RECENT_S: Final = 300
+"""The time for which worker restarts and rejected requests are reported as a health problem."""
+
+
+class Incidents(NamedTuple):
+    """Counts of worker restarts and of requests that admission control rejected."""
+
+    worker_restarts: int
+    rejections: int
+
+
+class Monitor:
+    """Holds a peer's statistics and its recent incidents."""
+
+    def __init__(self, peer: Peer, admission: AdmissionControl, host_status: Callable[[], HostStatus]) -> None:
+        self.statistics = TaskStatistics(peer.wall_ms)
+        self.host_status = host_status
+        self._peer = peer
+        self._admission = admission
+        self._next_sample_at = 0.0
+        self._incidents = deque([Incidents(0, 0)], maxlen=round(RECENT_S / SAMPLE_INTERVAL_S))
+
+    def sample_if_due(self) -> None:
+        peer, now = self._peer, self._peer.now()
+        if now < self._next_sample_at:
+            return
+        self._next_sample_at = now + SAMPLE_INTERVAL_S * 0.99  # The caller's timer may fire slightly early.
+        self._incidents.append(self._count_incidents())
+        if peer.status().ready:  # Otherwise the replica may show the depth at some time in the past.
+            machine = peer.machine
+            namespaces = {name: measure_depth(machine, name) for name in machine.live_namespaces}
+            self.statistics.record_depth(measure_depth(machine, None), namespaces)
+
+    def recent_incidents(self) -> Incidents:
+        """Count the incidents of the last `RECENT_S` seconds."""
+        now, before = self._count_incidents(), self._incidents[0]
+        return Incidents(now.worker_restarts - before.worker_restarts, now.rejections - before.rejections)
+
+    def _count_incidents(self) -> Incidents:
+        return Incidents(self.host_status().worker_restarts, sum(self._admission.rejections.values()))
+
+
+def measure_depth(machine: StateMachine, namespace: str | None) -> DepthInfo:
+    """Count the unfinished tasks of a namespace, or of the cluster if `namespace` is None."""
+    names = machine.live_namespaces if namespace is None else [namespace]
+    ready, running = sum(map(machine.ready_in, names)), sum(map(machine.running_in, names))
+    return DepthInfo(ready, running, sum(map(machine.live_in, names)) - ready - running)

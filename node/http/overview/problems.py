@@ -1,0 +1,156 @@
+"""Detects the health problems that a peer can see.
+
+Invariant: a caller who is restricted to namespaces learns only about the selected one and about a lost quorum.
+"""
+
+from collections import Counter
+from collections.abc import Collection, Iterator
+from itertools import islice
+from typing import Final
+
+from quorate.api.overview import HealthProblemInfo
+from quorate.consensus.fsm import StateMachine
+from quorate.consensus.status import LAG_READY, PeerStatus
+from quorate.node.http.monitor import RECENT_S
+from quorate.node.http.overview.runbooks import DIRECTORY, RUNBOOKS
+from quorate.node.http.service import HttpService
+from quorate.node.security.authorization import Caller
+
+MAX_SKEW_MS: Final = 1_000
+MAX_LAG_ENTRIES: Final = LAG_READY // 10
+CERTIFICATE_WARNING_DAYS: Final = 30
+MAX_CHECKED_CLASSES: Final = 500
+"""The number of scheduling classes of ready tasks that one request checks for a blocking reason."""
+MAX_LISTED_NAMES: Final = 3
+_KIND_BY_CHECK: Final = {
+    "state": "quarantined",
+    "disk": "disk_full",
+    "loop": "loop_lag",
+    "workers": "workers_unavailable",
+}
+_KIND_BY_BLOCKING_REASON: Final = {
+    "no_suitable_peer": "no_suitable_peer",
+    "circuit_open": "breaker_open",
+    "paused": "paused",
+}
+
+Finding = tuple[str, str]
+"""A key of `RUNBOOKS`, and a sentence that describes what is affected."""
+
+
+def find_problems(service: HttpService, caller: Caller, namespace: str | None) -> list[HealthProblemInfo]:
+    """Return the problems of a namespace, or of all if it is None, and those of the cluster that the caller may see."""
+    status, machine = service.peer.status(), service.peer.machine
+    findings = [
+        *_check_quorum(status),
+        *(() if caller.is_namespace_scoped else _check_cluster(status, machine)),
+        *(() if caller.is_namespace_scoped else _check_host(service, status)),
+        *_check_pauses(machine, caller, namespace),
+        *_check_ready_tasks(machine, namespace),
+        *_check_interventions(machine, namespace),
+        *_check_outbox(service, caller, namespace),
+    ]
+    problems = []
+    for kind, runbook in RUNBOOKS.items():
+        if detail := " ".join(sentence for found, sentence in findings if found == kind):
+            path = f"{DIRECTORY}/{runbook.document}"
+            problems.append(HealthProblemInfo(kind, runbook.severity, runbook.title, detail, runbook.steps, path))
+    return problems
+
+
+def _check_quorum(status: PeerStatus) -> Iterator[Finding]:
+    if not status.checks["quorum"].ok:
+        yield "no_quorum", f"Peer {status.peer} has no contact with a leader, so it cannot commit any changes."
+
+
+def _check_cluster(status: PeerStatus, machine: StateMachine) -> Iterator[Finding]:
+    if unreachable := [member.id for member in status.members if not member.connected]:
+        yield "peer_unreachable", f"Peer {status.peer} cannot reach {_join(unreachable)}."
+    for member in status.members:
+        if member.connected and (member.replication_lag or 0) >= MAX_LAG_ENTRIES:
+            yield "peer_lagging", f"Peer {member.id} is {member.replication_lag:,} log entries behind the leader."
+    tripped = [
+        f"{breaker.kind} {breaker.name}"
+        for breaker in machine.breakers.values()
+        if breaker.state != "closed" and breaker.kind != "peers"
+    ]
+    if tripped:
+        yield "breaker_open", f"Attempts are suspended for {_join(tripped)}."
+
+
+def _check_host(service: HttpService, status: PeerStatus) -> Iterator[Finding]:
+    # The session and the other general checks fail as a consequence of a lost quorum.
+    has_quorum = status.checks["quorum"].ok
+    for name, check in {**status.checks, **service.extra_checks()}.items():
+        if not check.ok and (has_quorum or name in _KIND_BY_CHECK):
+            kind = _KIND_BY_CHECK.get(name, "not_ready")
+            yield kind, f"The {name} check of peer {status.peer} fails: {check.detail}."
+    if abs(status.skew_ms) > MAX_SKEW_MS:
+        direction = "ahead of" if status.skew_ms > 0 else "behind"
+        yield "clock_skew", f"Peer {status.peer} is {abs(status.skew_ms) / 1000:,.1f} s {direction} the voters' median."
+    if (expires_at := service.monitor.host_status().certificate_expires_at) is not None:
+        days = (expires_at.timestamp() - service.peer.wall_ms() / 1000) / 86_400
+        if days < CERTIFICATE_WARNING_DAYS:
+            verb = "expires" if days > 0 else "expired"
+            yield "certificate_expiring", f"A certificate of peer {status.peer} {verb} on {expires_at:%Y-%m-%d}."
+    incidents, period = service.monitor.recent_incidents(), f"in the last {RECENT_S // 60} minutes"
+    if incidents.worker_restarts:
+        yield "workers_restarting", f"Peer {status.peer} lost {_count(incidents.worker_restarts, 'worker')} {period}."
+    if incidents.rejections:
+        yield "overloaded", f"Peer {status.peer} rejected {_count(incidents.rejections, 'request')} {period}."
+
+
+def _check_pauses(machine: StateMachine, caller: Caller, namespace: str | None) -> Iterator[Finding]:
+    targets = []
+    for kind, name in machine.pauses:
+        if kind == "cluster":
+            targets.append("the cluster")
+        elif kind in ("namespace", "queue"):
+            if namespace in (None, name.partition("/")[0]):
+                targets.append(f"{kind} {name}")
+        elif not caller.is_namespace_scoped:
+            targets.append(f"{kind} {name}")
+    if targets:
+        yield "paused", f"No attempts start for {_join(targets)}."
+
+
+def _check_ready_tasks(machine: StateMachine, namespace: str | None) -> Iterator[Finding]:
+    blocked: dict[str, Counter[str]] = {}
+    classes = ((task, count) for task, count in machine.ready_classes() if namespace in (None, task.namespace))
+    for task, count in islice(classes, MAX_CHECKED_CLASSES):
+        if kind := _KIND_BY_BLOCKING_REASON.get(machine.blocking_reason(task)):
+            blocked.setdefault(kind, Counter())[task.current_handler] += count
+    for kind, by_handler in blocked.items():
+        yield kind, f"{_count(by_handler.total(), 'task')} of {_join(by_handler)} cannot start."
+
+
+def _check_interventions(machine: StateMachine, namespace: str | None) -> Iterator[Finding]:
+    names = machine.live_namespaces if namespace is None else [namespace]
+    if parked := sum(map(machine.parked_in, names)):
+        yield "needs_intervention", f"The cluster is holding {_count(parked, 'task')} after errors or peer failures."
+    if sagas := [group.id for group in machine.groups.parked() if namespace in (None, group.namespace)]:
+        yield "stuck_saga", f"A compensation has failed in {_count(len(sagas), 'saga')}: {_join(sagas)}."
+    if conflicts := sum(namespace in (None, item.namespace) for item in machine.reconciliation.open_conflicts()):
+        yield "conflicts_open", f"Network partitions have left {_count(conflicts, 'conflict')} between task results."
+
+
+def _check_outbox(service: HttpService, caller: Caller, namespace: str | None) -> Iterator[Finding]:
+    states = Counter(
+        entry.state
+        for entry in service.peer.islands.outbox.entries.values()
+        if entry.state != "delivered"
+        and (namespace is None or namespace in entry.namespaces)
+        and all(caller.allows("read", name) for name in entry.namespaces)
+    )
+    if states:
+        counts = [f"{count:,} {'rejected' if state == 'refused' else state}" for state, count in states.items()]
+        yield "outbox_undelivered", f"Submissions stored on peer {service.peer.id}: {_join(counts)}."
+
+
+def _count(number: int, noun: str) -> str:
+    return f"{number:,} {noun}{'' if number == 1 else 's'}"
+
+
+def _join(names: Collection[str]) -> str:
+    omitted = len(names) - MAX_LISTED_NAMES
+    return ", ".join(sorted(names)[:MAX_LISTED_NAMES]) + (f" and {omitted:,} more" if omitted > 0 else "")

@@ -1,0 +1,77 @@
+"""`/v1/statistics` and `/v1/health`. They report this peer's own view, and work without a quorum."""
+
+from typing import Final, cast
+
+from aiohttp import web
+
+from quorate.api import overview as api
+from quorate.api.overview import FailureGroupInfo, FailureSummaryInfo, HealthInfo, Window
+from quorate.consensus.fsm import SeqRange, TaskFilter
+from quorate.node.admission.errors import invalid_field
+from quorate.node.history.failures import FailureGroup, FailureQuery, FailureSummary, group_failures
+from quorate.node.http.monitor import measure_depth
+from quorate.node.http.overview.problems import find_problems
+from quorate.node.http.ports import HistoryList
+from quorate.node.http.request import HttpRequest, check_namespace_name
+from quorate.node.http.route import route
+from quorate.node.http.serialization import encode, format_hlc
+from quorate.node.http.service import HttpService
+from quorate.node.http.statistics import STEPS_MS
+from quorate.scheduling.model.task import State
+
+FAILURE_WINDOW_MS: Final = 24 * 3_600_000
+MAX_COUNTED_FAILURES: Final = 5_000
+MAX_FAILURE_GROUPS: Final = 10
+MAX_MESSAGE_CHARS: Final = 200
+
+
+@route(api.STATISTICS)
+async def get_statistics(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    namespace, window = _parse_scope(request), request.query.get("window", "5m")
+    if window not in STEPS_MS:
+        raise invalid_field("window", f"got {window[:20]!r}, expected one of {', '.join(STEPS_MS)}")
+    await request.permit.wait_for_read()
+    depth = measure_depth(service.peer.machine, namespace)
+    info = service.monitor.statistics.report(namespace, cast(Window, window), depth)
+    return service.responses.json(encode(info))
+
+
+@route(api.FAILURES)
+async def summarize_failures(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    namespace = _parse_scope(request)
+    await request.permit.wait_for_read()
+    expired_seq, expired_ms = service.peer.machine.history_floor()
+    floor = expired_seq, max(expired_ms, service.peer.wall_ms() - FAILURE_WINDOW_MS)
+    summary = await service.failures(FailureQuery(namespace, floor, MAX_COUNTED_FAILURES, MAX_FAILURE_GROUPS))
+    groups = [_render_group(group) for group in summary.groups]
+    info = FailureSummaryInfo(summary.total, summary.total >= MAX_COUNTED_FAILURES, groups)
+    return service.responses.json(encode(info))
+
+
+@route(api.HEALTH)
+async def get_health(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    namespace = _parse_scope(request)
+    await request.permit.wait_for_read()
+    return service.responses.json(encode(HealthInfo(find_problems(service, request.caller, namespace))))
+
+
+async def list_and_group_failures(history: HistoryList, query: FailureQuery) -> FailureSummary:
+    """Summarize the failures of a history that cannot group them, such as that of a simulated peer."""
+    task_filter = TaskFilter(namespace=query.namespace, state=State.FAILED, ended_after_ms=query.floor[1])
+    return group_failures(await history(task_filter, SeqRange(), query.max_tasks, query.floor), query.max_groups)
+
+
+def _parse_scope(request: HttpRequest) -> str | None:
+    """Return the `namespace` parameter, or None for all namespaces, after checking the caller's access."""
+    namespace = request.query.get("namespace")
+    if namespace is not None:
+        check_namespace_name(namespace)
+    request.authorize(namespace)
+    return namespace
+
+
+def _render_group(group: FailureGroup) -> FailureGroupInfo:
+    task = group.latest
+    error, message = ("", "") if task.error is None else (task.error.type, task.error.message[:MAX_MESSAGE_CHARS])
+    ended_at = format_hlc(task.ended_stamp)
+    return FailureGroupInfo(task.namespace, task.handler, error, group.size, task.id, message, ended_at)

@@ -1,0 +1,212 @@
+"""The kinds of health problem, each with the short form of its runbook. The dashboard shows these steps offline."""
+
+from typing import Final, NamedTuple
+
+from quorate.api.overview import RunbookStepInfo as Step
+from quorate.api.overview import Severity
+
+DIRECTORY: Final = "docs/operations"
+
+
+class Runbook(NamedTuple):
+    """How to respond to a kind of problem. `document` is the file name of the full runbook in `DIRECTORY`."""
+
+    title: str
+    severity: Severity
+    document: str
+    steps: list[Step]
+
+
+_READ_LOG: Final = Step("Read the peer's log on its host.", "journalctl -u quorate@PEER --since=-15min")
+_CHECK_NETWORK: Final = Step("Check the connections between the hosts.", "quorate doctor CLUSTER_FILE --peer PEER")
+_LIST_MEMBERS: Final = Step("Find out which peers are reachable and up to date.", "quorate member list")
+
+RUNBOOKS: Final = {
+    "no_quorum": Runbook(
+        "No quorum",
+        "critical",
+        "recovery.md",
+        [
+            Step("Ask each peer for its status. The others may still form a majority.", "quorate status"),
+            Step("Start the voters that are down. A majority resumes by itself.", "systemctl start quorate@PEER"),
+            _CHECK_NETWORK,
+            Step("Force a new cluster only if most disks are lost for good. Read the full runbook first."),
+        ],
+    ),
+    "quarantined": Runbook(
+        "This peer is quarantined",
+        "critical",
+        "restarts.md",
+        [
+            Step("Stop the peer, because its state differs from the majority's.", "systemctl stop quorate@PEER"),
+            Step("Move its data directory aside. Keep it, because it may hold undelivered outbox entries."),
+            Step("Start the peer. It downloads the state from the others.", "systemctl start quorate@PEER"),
+        ],
+    ),
+    "disk_full": Runbook(
+        "Disk almost full",
+        "critical",
+        "deployment.md",
+        [
+            Step("Find out what uses the space.", "du -sh DATA_DIRECTORY/*"),
+            Step("Enlarge the volume or delete unrelated files. Never delete the peer's log or snapshots."),
+            Step("To keep fewer finished tasks, lower `limits.history_bytes` in the cluster file."),
+        ],
+    ),
+    "loop_lag": Runbook(
+        "Event loop is lagging",
+        "critical",
+        "overload.md",
+        [
+            Step("Check whether the host is short of CPU time or is swapping.", "vmstat 1 5"),
+            Step("If this peer is the leader, move the leadership.", "quorate cluster leader transfer"),
+            Step("Submit smaller batches, and spread clients over more peers."),
+        ],
+    ),
+    "workers_unavailable": Runbook(
+        "Workers cannot start",
+        "critical",
+        "restarts.md",
+        [
+            _READ_LOG,
+            Step("Check that the handler modules can be imported.", "quorate doctor CLUSTER_FILE --peer PEER"),
+            Step("Fix or roll back the code. The peer keeps trying to start its workers."),
+        ],
+    ),
+    "not_ready": Runbook(
+        "This peer is not ready",
+        "critical",
+        "restarts.md",
+        [Step("After a restart, wait until the peer has caught up.", "quorate status"), _READ_LOG, _CHECK_NETWORK],
+    ),
+    "peer_unreachable": Runbook(
+        "Peers are unreachable",
+        "warning",
+        "restarts.md",
+        [
+            _LIST_MEMBERS,
+            Step("Check the service on the peer's host, and start it if needed.", "systemctl status quorate@PEER"),
+            _CHECK_NETWORK,
+            Step("If the host is lost for good, remove the peer and add another.", "quorate member remove PEER"),
+        ],
+    ),
+    "peer_lagging": Runbook(
+        "Peers are lagging",
+        "warning",
+        "restarts.md",
+        [
+            Step("Check whether the lag is shrinking, as it should after a restart.", "quorate member list"),
+            Step("Check the disk and network of the peer's host.", "quorate doctor CLUSTER_FILE --peer PEER"),
+            Step("If its tasks starve the peer of CPU time, drain it.", "quorate member drain PEER"),
+        ],
+    ),
+    "clock_skew": Runbook(
+        "Clock is off",
+        "warning",
+        "leadership.md",
+        [
+            Step("Check the time synchronization of this peer's host.", "timedatectl status"),
+            Step("Enable it if it is off. Schedules and deadlines use the wall clock.", "timedatectl set-ntp true"),
+        ],
+    ),
+    "certificate_expiring": Runbook(
+        "Certificate expires soon",
+        "warning",
+        "deployment.md",
+        [
+            Step("Issue new certificates on the host that has the CA key.", "quorate certs rotate CLUSTER_FILE"),
+            Step("Copy the new files to every peer and client. Peers reload them without a restart."),
+            Step("Check the files on each host.", "quorate doctor CLUSTER_FILE --peer PEER"),
+        ],
+    ),
+    "workers_restarting": Runbook(
+        "Workers are restarting",
+        "warning",
+        "restarts.md",
+        [
+            _READ_LOG,
+            Step("Check whether the kernel has killed workers to free memory.", "journalctl -k --grep=oom"),
+            Step("Pause the handler that causes this until it is fixed.", "quorate cluster pause handler HANDLER"),
+        ],
+    ),
+    "overloaded": Runbook(
+        "This peer is overloaded",
+        "warning",
+        "overload.md",
+        [
+            Step("Find the cause in the metric `quorate_overload_rejections_total`."),
+            Step("For `work` or `body_bytes`, use fewer concurrent producers or smaller batches."),
+            Step("For `event_loop` or `requests`, poll less often and spread clients over more peers."),
+        ],
+    ),
+    "breaker_open": Runbook(
+        "Circuit breakers are open",
+        "warning",
+        "stalled-tasks.md",
+        [
+            Step("Read the errors that opened the breaker.", "quorate task list --handler HANDLER"),
+            Step("Fix the cause. The breaker closes after its trial attempts have succeeded."),
+            Step("To close it immediately, reset it.", "quorate breaker reset handler HANDLER"),
+        ],
+    ),
+    "paused": Runbook(
+        "Work is paused",
+        "warning",
+        "stalled-tasks.md",
+        [
+            Step("Find out who paused it, and why.", "quorate cluster list-pauses"),
+            Step("Resume it when the reason no longer applies.", "quorate cluster resume KIND NAME"),
+        ],
+    ),
+    "no_suitable_peer": Runbook(
+        "Tasks have no suitable peer",
+        "warning",
+        "stalled-tasks.md",
+        [
+            Step("List the tasks.", "quorate task list --state ready --state-reason no_suitable_peer"),
+            Step("Find out what each peer lacks.", "quorate task why ID"),
+            Step("Start a peer that has the handler and meets the requirements, or cancel the tasks."),
+        ],
+    ),
+    "needs_intervention": Runbook(
+        "Tasks need intervention",
+        "warning",
+        "stalled-tasks.md",
+        [
+            Step("List the held tasks.", "quorate task list --state held"),
+            Step("Read why a task was held.", "quorate task why ID"),
+            Step("Fix the cause and release the task, or cancel it.", "quorate task ready ID"),
+        ],
+    ),
+    "stuck_saga": Runbook(
+        "Sagas are stuck",
+        "warning",
+        "stalled-tasks.md",
+        [
+            Step("Read the error of the failed compensation.", "quorate group show ID"),
+            Step("Fix the cause and run the compensation again.", "quorate group retry ID"),
+            Step("Alternatively, reverse the step manually and continue.", "quorate group resolve ID"),
+        ],
+    ),
+    "outbox_undelivered": Runbook(
+        "Outbox entries are undelivered",
+        "warning",
+        "stalled-tasks.md",
+        [
+            Step("List the entries on this peer.", "quorate --endpoints HOST:PORT island outbox list"),
+            Step("Waiting entries need a quorum and free quota. Keep this peer's disk, which has the only copy."),
+            Step("Submit a rejected entry again, and then delete it.", "quorate island outbox delete NUMBER"),
+        ],
+    ),
+    "conflicts_open": Runbook(
+        "Conflicts are unresolved",
+        "warning",
+        "partitions.md",
+        [
+            Step("List the conflicts.", "quorate island conflict list --open"),
+            Step("Compare the two results.", "quorate island conflict show NUMBER"),
+            Step("Keep the `cluster` or the `island` result.", "quorate island conflict resolve NUMBER cluster"),
+        ],
+    ),
+}
+"""The runbook of each kind of problem, in the order in which problems are reported."""

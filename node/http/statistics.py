@@ -1,0 +1,195 @@
+"""Time series of task activity. Every peer applies every task event, so each one aggregates the whole cluster.
+
+Invariants:
+- An event is counted at its own timestamp, so a peer that replays the log fills past intervals instead of the current.
+- Memory is bounded by `MAX_NAMESPACES` series, each with `INTERVALS` + 1 intervals per window, about 15 MB in total.
+- Time for which the peer has not seen the events is omitted, and never reported as zero activity.
+"""
+
+from array import array
+from bisect import bisect_left, bisect_right
+from collections.abc import Callable, Mapping, Sequence
+from datetime import UTC, datetime
+from itertools import accumulate
+from typing import Final
+
+from quorate.api.overview import DepthInfo, IntervalInfo, PercentilesInfo, StatisticsInfo, Window
+from quorate.consensus.protocol.events import TaskEvent
+
+INTERVALS: Final = 60
+STEPS_MS: Final[Mapping[Window, int]] = {"5m": 5_000, "1h": 60_000, "24h": 1_440_000}
+"""The length of an interval for each window. All are multiples of the shortest."""
+MAX_NAMESPACES: Final = 100
+"""The number of namespaces with a series of their own. The one that has been inactive for longest is dropped first."""
+
+_SHORTEST_STEP_MS: Final = min(STEPS_MS.values())
+_BOUNDS_MS: Final = sorted({0} | {round(2 ** (n / 3)) for n in range(80)})
+"""The lower bounds of the histogram bins: three for each doubling, up to about a day."""
+
+# The counters of an interval share one array: four totals and two histograms.
+_SUBMITTED, _SUCCEEDED, _FAILED, _RETRIED, _WAIT_BINS = range(5)
+_RUN_BINS: Final = _WAIT_BINS + len(_BOUNDS_MS)
+_COUNTERS: Final = _RUN_BINS + len(_BOUNDS_MS)
+_OUTCOME_COUNTERS: Final = {"succeeded": _SUCCEEDED, "failed": _FAILED, "retrying": _RETRIED}
+_MAX_COUNT: Final = 2**32 - 1
+
+
+class _Interval:
+    __slots__ = ("counters", "depth")
+
+    def __init__(self) -> None:
+        self.counters = array("I", [0]) * _COUNTERS
+        self.depth: DepthInfo | None = None
+
+
+class _Series:
+    """The intervals of one namespace or of the cluster, by their length and start time."""
+
+    def __init__(self, since_ms: int) -> None:
+        self.since_ms = since_ms
+        self.updated_ms = since_ms
+        self.by_step: dict[int, dict[int, _Interval]] = {step_ms: {} for step_ms in STEPS_MS.values()}
+
+    def intervals_at(self, at_ms: int) -> list[_Interval]:
+        """Return each window's interval that contains a time, and drop the intervals that have left their window."""
+        self.updated_ms = max(self.updated_ms, at_ms)
+        found = []
+        for step_ms, intervals in self.by_step.items():
+            start_ms = at_ms - at_ms % step_ms
+            found.append(intervals.get(start_ms) or intervals.setdefault(start_ms, _Interval()))
+            if len(intervals) > INTERVALS + 1:
+                del intervals[min(intervals)]
+        return found
+
+
+class TaskStatistics:
+    """Aggregates task events and samples of the queue depth."""
+
+    def __init__(self, wall_ms: Callable[[], int]) -> None:
+        self._wall_ms = wall_ms
+        self.reset()
+
+    def reset(self) -> None:
+        """Discard all data. Call this when the peer has skipped events by installing a snapshot."""
+        self._cluster = _Series(self._wall_ms())
+        self._namespaces: dict[str, _Series] = {}
+        self._dropped_until_ms = 0
+        """The latest activity of any namespace whose series was dropped."""
+        self._pending: dict[str, list[int]] = {}
+        """The counters, by namespace, of the events from `_pending_ms` that have not been added to the series."""
+        self._pending_ms = 0
+        self._next_stamp = 0
+
+    def observe(self, event: TaskEvent) -> None:
+        """Count an event. This runs for every task event on every peer, so it only increments pending counters."""
+        stamp = event.stamp
+        if stamp >= self._next_stamp:
+            self._begin_interval(stamp >> 16)
+        counters = self._pending.get(event.namespace)
+        if counters is None:
+            if len(self._pending) >= MAX_NAMESPACES:
+                self._flush()
+            counters = self._pending[event.namespace] = [0] * _COUNTERS
+        kind = event.kind
+        if kind == "submitted":
+            counters[_SUBMITTED] += 1
+        elif kind == "running":
+            # The search starts at 1, so that a negative duration falls into the first bin.
+            counters[_WAIT_BINS - 1 + bisect_right(_BOUNDS_MS, (stamp - event.record.ready_stamp) >> 16, 1)] += 1
+        elif kind in _OUTCOME_COUNTERS:
+            counters[_OUTCOME_COUNTERS[kind]] += 1
+            if event.peer and (started := event.record.started_stamp):
+                counters[_RUN_BINS - 1 + bisect_right(_BOUNDS_MS, (stamp - started) >> 16, 1)] += 1
+
+    def record_depth(self, cluster: DepthInfo, namespaces: Mapping[str, DepthInfo]) -> None:
+        """Record a sample of the unfinished tasks. A namespace that is not listed has none."""
+        samples = [(self._cluster, cluster)]
+        for name, depth in namespaces.items():
+            # Tasks that merely wait must not displace the series of an active namespace.
+            if name in self._namespaces or len(self._namespaces) < MAX_NAMESPACES:
+                samples.append((self._series_of(name), depth))
+        for series, depth in samples:
+            for interval in series.intervals_at(self._wall_ms()):
+                interval.depth = depth if interval.depth is None else _peak_depth([interval.depth, depth])
+
+    def report(self, namespace: str | None, window: Window, depth: DepthInfo) -> StatisticsInfo:
+        """Return the activity of a namespace, or of the cluster if `namespace` is None."""
+        self._flush()
+        now_ms, step_ms = self._wall_ms(), STEPS_MS[window]
+        series = self._cluster if namespace is None else self._namespaces.get(namespace)
+        series = series or _Series(self._dropped_until_ms)
+        current_ms = now_ms - now_ms % step_ms
+        since_ms = min(now_ms, max(series.since_ms, self._cluster.since_ms, current_ms - INTERVALS * step_ms))
+        empty, counters, infos = _Interval(), [], []
+        for start_ms in range(since_ms - since_ms % step_ms, current_ms + 1, step_ms):
+            interval = series.by_step[step_ms].get(start_ms, empty)
+            is_sampled = self._cluster.by_step[step_ms].get(start_ms, empty).depth is not None
+            peak = interval.depth or (DepthInfo(0, 0, 0) if is_sampled else None)
+            duration_ms = min(now_ms, start_ms + step_ms) - max(since_ms, start_ms)
+            counters.append(interval.counters)
+            infos.append(_describe(start_ms, duration_ms, interval.counters, peak))
+        peaks = [info.depth for info in infos if info.depth is not None]
+        sums = list(map(sum, zip(*counters, strict=True)))
+        total = _describe(since_ms, now_ms - since_ms, sums, _peak_depth(peaks) if peaks else None)
+        return StatisticsInfo(step_ms / 1000, depth, total, infos)
+
+    def _begin_interval(self, at_ms: int) -> None:
+        self._flush()
+        self._cluster.since_ms = min(self._cluster.since_ms, at_ms)
+        self._pending_ms = at_ms - at_ms % _SHORTEST_STEP_MS
+        self._next_stamp = (self._pending_ms + _SHORTEST_STEP_MS) << 16
+
+    def _flush(self) -> None:
+        for namespace, counters in self._pending.items():
+            changes = [(position, count) for position, count in enumerate(counters) if count]
+            for series in (self._cluster, self._series_of(namespace)):
+                for interval in series.intervals_at(self._pending_ms):
+                    totals = interval.counters
+                    for position, count in changes:
+                        totals[position] = min(totals[position] + count, _MAX_COUNT)
+        self._pending.clear()
+
+    def _series_of(self, namespace: str) -> _Series:
+        """Return the series of a namespace, and make it the most recently used."""
+        series = self._namespaces.pop(namespace, None) or _Series(self._dropped_until_ms)
+        self._namespaces[namespace] = series
+        if len(self._namespaces) > MAX_NAMESPACES:
+            dropped = self._namespaces.pop(next(iter(self._namespaces)))
+            self._dropped_until_ms = max(self._dropped_until_ms, dropped.updated_ms)
+        return series
+
+
+def _peak_depth(samples: Sequence[DepthInfo]) -> DepthInfo:
+    return DepthInfo(
+        max(sample.ready for sample in samples),
+        max(sample.running for sample in samples),
+        max(sample.deferred for sample in samples),
+    )
+
+
+def _describe(start_ms: int, duration_ms: int, counters: Sequence[int], depth: DepthInfo | None) -> IntervalInfo:
+    return IntervalInfo(
+        start=datetime.fromtimestamp(start_ms / 1000, UTC),
+        duration=duration_ms / 1000,
+        submitted=counters[_SUBMITTED],
+        succeeded=counters[_SUCCEEDED],
+        failed=counters[_FAILED],
+        retried=counters[_RETRIED],
+        wait_time=_estimate_percentiles(counters[_WAIT_BINS:_RUN_BINS]),
+        run_time=_estimate_percentiles(counters[_RUN_BINS:]),
+        depth=depth,
+    )
+
+
+def _estimate_percentiles(bins: Sequence[int]) -> PercentilesInfo | None:
+    """Interpolate linearly within the bin that contains each percentile, as Prometheus does."""
+    cumulative = list(accumulate(bins))
+    if not cumulative[-1]:
+        return None
+    seconds = []
+    for quantile in (0.5, 0.95, 0.99):
+        rank = quantile * cumulative[-1]
+        position = bisect_left(cumulative, rank)
+        lower, upper = _BOUNDS_MS[position], _BOUNDS_MS[min(position + 1, len(bins) - 1)]
+        seconds.append(round((upper - (upper - lower) * (cumulative[position] - rank) / bins[position]) / 1000, 4))
+    return PercentilesInfo(*seconds)

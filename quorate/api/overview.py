@@ -1,0 +1,201 @@
+"""Schemas and endpoints for task statistics, recent failures and health problems.
+
+Each peer computes them from its own replica, so they are available without a quorum.
+"""
+
+from datetime import datetime
+from typing import Final, Literal
+
+import msgspec
+
+from quorate.api.endpoint import Endpoint, RetrySafety
+
+Window = Literal["5m", "1h", "24h"]
+Severity = Literal["critical", "warning"]
+
+
+class PercentilesInfo(msgspec.Struct):
+    """Percentiles of a duration in seconds. They are estimated from a histogram, to within about 25% or 1 ms.
+
+    Attributes:
+        p50: Median.
+        p95: 95th percentile.
+        p99: 99th percentile.
+    """
+
+    p50: float
+    p95: float
+    p99: float
+
+
+class DepthInfo(msgspec.Struct):
+    """The number of unfinished tasks.
+
+    Attributes:
+        ready: Tasks that are waiting for a peer to start them.
+        running: Tasks that are running.
+        deferred: Tasks that are scheduled, blocked or held.
+    """
+
+    ready: int
+    running: int
+    deferred: int
+
+
+class IntervalInfo(msgspec.Struct):
+    """The task activity during an interval.
+
+    Attributes:
+        start: When the interval began.
+        duration: Seconds of the interval for which the peer has data.
+        submitted: Tasks that were accepted.
+        succeeded: Tasks that succeeded.
+        failed: Tasks that failed permanently.
+        retried: Attempts that failed and were scheduled for an automatic retry.
+        wait_time: Time from ready to running, of the attempts that started. Null if there were none.
+        run_time: Run time of the attempts that ended. Null if there were none.
+        depth: The highest counts among samples taken every second. Null if the peer was not running or not ready.
+    """
+
+    start: datetime
+    duration: float
+    submitted: int
+    succeeded: int
+    failed: int
+    retried: int
+    wait_time: PercentilesInfo | None
+    run_time: PercentilesInfo | None
+    depth: DepthInfo | None
+
+
+class StatisticsInfo(msgspec.Struct):
+    """The recent task activity of the cluster or a namespace.
+
+    Attributes:
+        step: Length of an interval, in seconds.
+        depth: The current number of unfinished tasks.
+        total: The activity in all intervals together.
+        intervals: The intervals of the window, oldest first. The last one is still in progress. A peer that has
+            restarted omits the intervals that precede its latest snapshot.
+    """
+
+    step: float
+    depth: DepthInfo
+    total: IntervalInfo
+    intervals: list[IntervalInfo]
+
+
+class FailureGroupInfo(msgspec.Struct):
+    """The failed tasks that have the same namespace, handler and error type.
+
+    Attributes:
+        namespace: Namespace of the tasks.
+        handler: Handler name.
+        error: Error type.
+        count: Number of tasks.
+        latest_task: ID of the task that failed last.
+        latest_message: The beginning of its error message.
+        latest_at: When it failed.
+    """
+
+    namespace: str
+    handler: str
+    error: str
+    count: int
+    latest_task: str
+    latest_message: str
+    latest_at: datetime
+
+
+class FailureSummaryInfo(msgspec.Struct):
+    """The tasks that failed in the last 24 hours and have not been retried or purged.
+
+    Attributes:
+        total: Number of tasks, including those of groups that are not listed.
+        truncated: Whether only the latest 5,000 failures were counted, so that the counts are lower bounds.
+        groups: The 10 groups with the latest failures, newest first.
+    """
+
+    total: int
+    truncated: bool
+    groups: list[FailureGroupInfo]
+
+
+class RunbookStepInfo(msgspec.Struct):
+    """A step toward fixing a health problem.
+
+    Attributes:
+        text: What to do.
+        command: A shell command for the step, or empty. Words in capitals are placeholders.
+    """
+
+    text: str
+    command: str = ""
+
+
+class HealthProblemInfo(msgspec.Struct):
+    """A condition that needs an operator's attention.
+
+    Attributes:
+        kind: Type of the problem, such as `no_quorum` or `stuck_saga`.
+        severity: `critical` if this peer cannot serve requests normally, and otherwise `warning`.
+        title: Short description of the type.
+        detail: What is affected. The wording may change.
+        steps: How to investigate and fix the problem.
+        runbook: Path of the full runbook in Quorate's source tree.
+    """
+
+    kind: str
+    severity: Severity
+    title: str
+    detail: str
+    steps: list[RunbookStepInfo]
+    runbook: str
+
+
+class HealthInfo(msgspec.Struct):
+    """The health problems that the responding peer sees. Disks, workers, certificates and the outbox are its own.
+
+    Attributes:
+        problems: At most one problem of each kind, critical ones first.
+    """
+
+    problems: list[HealthProblemInfo]
+
+
+STATISTICS: Final = Endpoint(
+    "GET",
+    "/v1/statistics",
+    "statistics",
+    "Get recent throughput, failures, latency and queue depth",
+    StatisticsInfo,
+    permission="read",
+    retry=RetrySafety.READ_ONLY,
+    query=("namespace", "window"),
+    headers=(),
+    namespaced=True,
+)
+FAILURES: Final = Endpoint(
+    "GET",
+    "/v1/statistics/failures",
+    "failure_summary",
+    "Count recently failed tasks by handler and error type",
+    FailureSummaryInfo,
+    permission="read",
+    retry=RetrySafety.READ_ONLY,
+    query=("namespace",),
+    headers=(),
+    namespaced=True,
+)
+HEALTH: Final = Endpoint(
+    "GET",
+    "/v1/health",
+    "health",
+    "List current health problems with their runbooks",
+    HealthInfo,
+    permission="read",
+    retry=RetrySafety.READ_ONLY,
+    query=("namespace",),
+    headers=(),
+    namespaced=True,
+)

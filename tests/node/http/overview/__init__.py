@@ -1,0 +1,1 @@
+"""Tests of statistics, recent failures and health problems."""

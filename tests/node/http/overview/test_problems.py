@@ -1,0 +1,155 @@
+"""Detection of health problems, and their runbooks."""
+
+from datetime import UTC, datetime, timedelta
+from typing import Any
+
+import msgspec
+import pytest
+
+from quorate.consensus.fsm.records.breakers import Breaker
+from quorate.consensus.status import ReadinessCheck
+from quorate.node.http import HttpSettings
+from quorate.node.http.monitor import RECENT_S
+from quorate.node.http.overview.runbooks import DIRECTORY, RUNBOOKS
+from quorate.node.http.ports import HostStatus
+from quorate.node.security.authorization import Permissions
+from quorate.node.security.tokens import hash_token
+from quorate.scheduling.model.breaker import BreakerRule
+from tests.node.http.access_cases import CALLER, FOREIGN, OTHER, OWN, Scene, conflict, outbox_entry, stuck_saga
+from tests.node.http.conftest import OpenSite, Site
+from tests.node.http.fake_peer import START_MS
+from tests.test_docs import ROOT, invalid_commands
+
+
+@pytest.fixture
+async def site(open_site: OpenSite) -> Site:
+    principals = {CALLER: Permissions(), OTHER: Permissions(frozenset([OWN]))}
+    tokens = {hash_token(name): name for name in principals}
+    return await open_site(HttpSettings(requires_auth=True, tokens=tokens, principals=principals))
+
+
+async def problems(site: Site, *, as_tenant: bool = False) -> dict[str, str]:
+    """Return the detail of each problem, except that the fake peer can never reach peer `b`."""
+    path, principal = (f"/v1/health?namespace={OWN}", OTHER) if as_tenant else ("/v1/health", CALLER)
+    body = await Scene(site, OWN).send("GET", path, principal=principal)
+    found = {problem["kind"]: problem["detail"] for problem in body["problems"]}
+    assert found.pop("peer_unreachable", None) == (None if as_tenant else "Peer a cannot reach b.")
+    return found
+
+
+def patch_status(site: Site, monkeypatch: pytest.MonkeyPatch, **fields: Any) -> None:
+    status = msgspec.structs.replace(site.peer.status(), **fields)
+    monkeypatch.setattr(site.peer, "status", lambda: status)
+
+
+async def unknown_handler(scene: Scene) -> None:
+    scene.task(handler="shop.missing")
+
+
+async def paused_queue(scene: Scene) -> None:
+    await scene.send("POST", "/v1/pauses", {"kind": "queue", "name": f"{scene.namespace}/mail"})
+
+
+async def parked_task(scene: Scene) -> None:
+    scene.site.peer.park(scene.task())
+
+
+@pytest.mark.parametrize(
+    ("kind", "create"),
+    [
+        ("no_suitable_peer", unknown_handler),
+        ("paused", paused_queue),
+        ("needs_intervention", parked_task),
+        ("stuck_saga", stuck_saga),
+        ("conflicts_open", conflict),
+        ("outbox_undelivered", outbox_entry),
+    ],
+)
+async def test_tenant_sees_a_problem_only_in_its_own_namespace(site: Site, kind: str, create: Any) -> None:
+    assert await problems(site) == {}
+    await create(Scene(site, FOREIGN))
+    assert list(await problems(site)) == [kind]
+    assert await problems(site, as_tenant=True) == {}
+    await create(Scene(site, OWN))
+    visible = await problems(site, as_tenant=True)
+    assert list(visible) == [kind]
+    assert visible != await problems(site)
+
+
+async def test_problems_end_when_they_are_fixed(site: Site) -> None:
+    scene = Scene(site, OWN)
+    saga, task = await stuck_saga(scene), scene.task()
+    site.peer.park(task)
+    assert list(await problems(site)) == ["needs_intervention", "stuck_saga"]
+    await scene.send("POST", f"/v1/groups/{saga}/retry")
+    await scene.send("POST", f"/v1/tasks/{task}/ready")
+    assert await problems(site) == {}
+
+
+async def test_tenant_learns_of_an_open_breaker_only_if_it_blocks_its_tasks(site: Site) -> None:
+    breaker = Breaker("handler", "shop.charge", BreakerRule(), "open", site.peer.machine.elapsed + 30_000)
+    store = site.peer.machine._store
+    store.breakers.put(breaker.key, breaker)
+    store.breaker_index.add(breaker)
+    assert await problems(site) == {"breaker_open": "Attempts are suspended for handler shop.charge."}
+    assert await problems(site, as_tenant=True) == {}
+    site.peer.put(namespace=OWN)
+    assert await problems(site, as_tenant=True) == {"breaker_open": "1 task of shop.charge cannot start."}
+
+
+async def test_lost_quorum_is_visible_to_everyone(site: Site) -> None:
+    site.peer.quorum = False
+    assert list(await problems(site)) == list(await problems(site, as_tenant=True)) == ["no_quorum"]
+
+
+@pytest.mark.parametrize(
+    ("check", "kind"),
+    [
+        ("state", "quarantined"),
+        ("disk", "disk_full"),
+        ("loop", "loop_lag"),
+        ("workers", "workers_unavailable"),
+        ("history", "not_ready"),
+    ],
+)
+async def test_failed_readiness_check_is_hidden_from_tenants(
+    site: Site, monkeypatch: pytest.MonkeyPatch, check: str, kind: str
+) -> None:
+    patch_status(site, monkeypatch, checks={**site.peer.status().checks, check: ReadinessCheck(False, "broken")})
+    assert await problems(site) == {kind: f"The {check} check of peer a fails: broken."}
+    assert await problems(site, as_tenant=True) == {}
+
+
+async def test_clock_skew_and_replication_lag_are_reported(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    me, other = site.peer.status().members
+    patch_status(site, monkeypatch, skew_ms=-2500, members=(msgspec.structs.replace(me, replication_lag=4000), other))
+    assert await problems(site) == {
+        "peer_lagging": "Peer a is 4,000 log entries behind the leader.",
+        "clock_skew": "Peer a is 2.5 s behind the voters' median.",
+    }
+
+
+async def test_incidents_are_reported_for_a_limited_time(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    service = site.server._service
+    service.monitor.host_status = lambda: HostStatus(worker_restarts=2)
+    service.admission.reject("work")
+    assert list(await problems(site)) == ["workers_restarting", "overloaded"]
+    now = site.peer.now()
+    for second in range(1, RECENT_S + 2):
+        monkeypatch.setattr(site.peer, "now", lambda second=second: now + second)
+        service.monitor.sample_if_due()
+    assert await problems(site) == {}
+
+
+@pytest.mark.parametrize(("days", "expected"), [(31, []), (29, ["certificate_expiring"])])
+async def test_certificate_is_reported_30_days_before_it_expires(site: Site, days: int, expected: list[str]) -> None:
+    expires_at = datetime.fromtimestamp(START_MS / 1000, UTC) + timedelta(days=days)
+    site.server._service.monitor.host_status = lambda: HostStatus(certificate_expires_at=expires_at)
+    assert list(await problems(site)) == expected
+
+
+@pytest.mark.parametrize("kind", RUNBOOKS)
+def test_runbook_refers_to_an_existing_page_and_commands(kind: str) -> None:
+    runbook = RUNBOOKS[kind]
+    assert (ROOT / DIRECTORY / runbook.document).is_file()
+    assert not list(invalid_commands("\n".join(step.command for step in runbook.steps)))
