@@ -13,6 +13,7 @@ import os
 import sys
 import traceback
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
+from dataclasses import FrozenInstanceError
 from typing import Any, NoReturn
 
 from quorate.node.handlers.context import Context, reset_current, set_current
@@ -179,6 +180,9 @@ def _outcome_from_exception(exception: BaseException, context: Context) -> Attem
     """Map `Snooze`, `Fail` and `RetryAfter` to their outcomes. Other exceptions follow the retry policy."""
     if context.stop_reason:
         return Returned(context.stop_reason)
+    if isinstance(exception, FrozenInstanceError) and "__traceback__" in str(exception):
+        # `contextlib` assigns to an exception that passes through a middleware, which fails for a frozen dataclass.
+        exception = exception.__context__ or exception
     if isinstance(exception, Snooze):
         return Snoozed(round(exception.seconds * 1000), sanitize(str(exception.reason), SNOOZE_REASON_MAX))
     # An assignment would raise if the exception is a frozen dataclass.
