@@ -42,6 +42,7 @@ peers:
 
 # Modules whose @quorate.task functions become handlers. This file's directory is searched before the Python path.
 #modules:
+#  - quorate.contrib.otel          # OpenTelemetry traces (docs/guide/tracing.md).
 #  - shop.handlers
 modules: []
 

@@ -56,6 +56,7 @@ nav:
           - guide/types.md
           - guide/workers.md
           - guide/hooks.md
+          - guide/tracing.md
           - guide/logging.md
           - guide/retries.md
           - guide/timeouts.md

@@ -195,6 +195,7 @@ class Node:
         self.peer.execution.proctor.on_lease_changed = self.pool.supervisor.set_lease
         self.peer.execution.attempts.on_effects_rejected = self._on_effects_rejected
         self._open_task_logs()
+        self.peer.islands.outbox.on_delivery = self.pool.report_outbox_delivery
         self.pool.request_listener = self._on_handler_request
         self.pool.manifest_listener = self._advertise_handlers
         self._advertise_handlers()
@@ -361,7 +362,7 @@ class Node:
 
     def _on_effects_rejected(self, task: Task, error: TaskError) -> None:
         error = msgspec.structs.replace(error, message=expand_message(error.message))
-        self.pool.log_failure(LogFailure(task.id, task.handler, task.attempt, error))
+        self.pool.log_failure(LogFailure(task.id, task.handler, task.attempt, error, task.trace))
 
     def _on_handler_request(self, request: RpcRequest, reply: Callable[[RpcResponse], None]) -> None:
         self.peer.execution.handler_rpc.handle(request, reply)

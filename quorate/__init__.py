@@ -23,7 +23,14 @@ from quorate.errors import (
     TaskFailedError,
 )
 from quorate.scheduling.model.breaker import BreakerRule as Breaker
-from quorate.scheduling.model.hooks import attempt_middleware, on_worker_start, on_worker_stop, submit_middleware
+from quorate.scheduling.model.hooks import (
+    OutboxDelivery,
+    attempt_middleware,
+    on_outbox_delivery,
+    on_worker_start,
+    on_worker_stop,
+    submit_middleware,
+)
 from quorate.scheduling.model.outcomes import Fail, RetryAfter, Snooze
 from quorate.scheduling.model.task import Retry, State
 from quorate.tasks import TaskFunction, task
@@ -94,6 +101,7 @@ __all__ = [
     "NoQuorumError",
     "NotFoundError",
     "OccurrenceInfo",
+    "OutboxDelivery",
     "OutcomeUnknownError",
     "PauseInfo",
     "Peer",
@@ -116,6 +124,7 @@ __all__ = [
     "attempt_middleware",
     "current",
     "gather",
+    "on_outbox_delivery",
     "on_worker_start",
     "on_worker_stop",
     "owner_of",

@@ -4,7 +4,7 @@
 handlers, and raises an error anywhere else.
 """
 
-from quorate.node.handlers.context import Context, NoContextError, VersionedValue, current
+from quorate.node.handlers.context import Context, NoContextError, TimelineEntry, VersionedValue, current
 from quorate.node.handlers.effects import InvalidEffectError, StagedHandle
 from quorate.node.handlers.rpc import OperationFailedError, OperationTimeoutError, StaleFenceError
 from quorate.node.handlers.signals import CancellationSignal, Deadline
@@ -19,6 +19,7 @@ __all__ = [
     "OperationTimeoutError",
     "StagedHandle",
     "StaleFenceError",
+    "TimelineEntry",
     "VersionedValue",
     "current",
 ]

@@ -111,6 +111,8 @@ def build_attempt(machine: StateMachine, task: Task, fence: int, now: float) -> 
         isolated=task.runtime is not None and task.runtime.isolated,
         clock_offset_ms=clock_offset_ms(machine.stamp, now),
         id_key=machine.id_key,
+        timeline=task.timeline,
+        event_count=task.event_count,
         producers=_find_producers(machine, task) if task.after and b'"$result' in task.current_args else {},
     )
 

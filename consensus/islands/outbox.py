@@ -10,7 +10,7 @@ Invariants:
 """
 
 from collections import deque
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import Literal, Protocol
 from zlib import crc32
 
@@ -22,6 +22,8 @@ from quorate.consensus.protocol.ports import Create, Disk, DiskOp, Remove, Renam
 from quorate.consensus.replica.lookup import check_dependency_scopes
 from quorate.consensus.replica.proposer import Reply
 from quorate.consensus.replica.replica import Replica
+from quorate.scheduling.model.hlc import to_datetime
+from quorate.scheduling.model.hooks import OutboxDelivery
 from quorate.scheduling.model.task import NewTask, TaskId
 
 PREFIX = "outbox-"
@@ -105,6 +107,8 @@ class Outbox:
     def __init__(self, replica: Replica, submitter: TaskSubmitter) -> None:
         self._replica = replica
         self._submitter = submitter
+        self.on_delivery: Callable[[OutboxDelivery], None] = lambda _delivery: None
+        """Called for each task that the cluster has accepted or rejected."""
         self.entries: dict[int, OutboxEntry] = {}
         """All entries by number, oldest first."""
         self._sizes: dict[int, int] = {}
@@ -273,13 +277,33 @@ class Outbox:
     def _settle(self, entry: OutboxEntry, outcome: Done | Refused) -> None:
         self._replica.ports.failpoints.hit("outbox.delivered")
         self._dequeue(entry)
-        entry.tasks, entry.settled_ms = (), self._replica.ports.clock.wall_ms()
+        entry.settled_ms = self._replica.ports.clock.wall_ms()
         if isinstance(outcome, Done):
             entry.state, entry.task_ids = "delivered", tuple(map(TaskId, outcome.value))
         else:
             entry.state, entry.reason = "refused", f"{outcome.reason}: {outcome.detail}"
+        self._report(entry)
+        entry.tasks = ()
         self._unsaved.append(entry.number)
         self._save()
+
+    def _report(self, entry: OutboxEntry) -> None:
+        accepted_at, settled_at = to_datetime(entry.accepted_ms), to_datetime(entry.settled_ms)
+        for task, task_id in zip(entry.tasks, entry.task_ids or entry.ids, strict=False):
+            self.on_delivery(
+                OutboxDelivery(
+                    task_id,
+                    task.handler,
+                    task.namespace,
+                    task.queue,
+                    task.trace,
+                    self._replica.settings.me,
+                    entry.number,
+                    accepted_at,
+                    settled_at,
+                    entry.reason,
+                )
+            )
 
     def _save(self) -> None:
         """Record on disk which outbox entries were delivered or rejected.

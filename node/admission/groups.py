@@ -49,14 +49,19 @@ def apply_group_config(request: GroupRequest, record: TaskConfigRecord) -> Group
         changes["max_parallel"] = config.max_parallel
     if request.failure_tolerance is None and config.tolerance_percent is not None and request.mode != "saga":
         changes["failure_tolerance"] = config.tolerance_percent
+    return _replace_templates(msgspec.structs.replace(request, **changes), lambda task: apply_config(task, record))
+
+
+def _replace_templates(request: GroupRequest, replace: Callable[[TaskRequest], TaskRequest]) -> GroupRequest:
+    changes: dict[str, object] = {}
     for field in ("steps", "tasks", "stages"):
         templates = getattr(request, field)
         if templates is not None:
-            changes[field] = [apply_config(template, record) for template in templates]
+            changes[field] = [replace(template) for template in templates]
     for field in ("map", "combine", "reduce", "worker"):
         template = getattr(request, field)
         if template is not None:
-            changes[field] = apply_config(template, record)
+            changes[field] = replace(template)
     return msgspec.structs.replace(request, **changes)
 
 
@@ -287,9 +292,16 @@ def build_key(request: GroupRequest, key: str, caller: Caller) -> GroupKey:
 
     Call this before applying a task config, so that a change to the config does not change the hash.
     """
-    contents = msgspec.structs.replace(request, key=None)
+    contents = msgspec.structs.replace(_without_trace_context(request), key=None)
     digest = hashlib.blake2b(_canonical(contents), digest_size=16).digest() if key else b""
     return GroupKey(key, caller.bind_digest(digest))
+
+
+def _without_trace_context(request: GroupRequest) -> GroupRequest:
+    """Remove each task's `traceparent`, which differs when a caller repeats the request."""
+    return _replace_templates(
+        request, lambda task: msgspec.structs.replace(task, traceparent=None) if task.traceparent else task
+    )
 
 
 def build_child_task(

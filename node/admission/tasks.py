@@ -272,7 +272,7 @@ def build_task(
         retry=effective.retry,
         labels=request.labels or None,
         principal=context.caller.principal,
-        trace=context.trace,
+        trace=request.traceparent or context.trace,
         options=_build_options(request, context, island),
         delay_ms=round(request.delay * 1000),
         dependency_scope=context.caller.dependency_scope if after else None,

@@ -7,6 +7,7 @@ not at all.
 """
 
 import asyncio
+import re
 from collections.abc import Callable, Iterator, Mapping
 from contextvars import ContextVar
 from datetime import UTC, datetime
@@ -41,9 +42,11 @@ from quorate.node.system.logs import get_structured_logger
 from quorate.scheduling.model.barrier import BarrierStyle, OnDeath
 from quorate.scheduling.model.effects import Effect
 from quorate.scheduling.model.handler import Arguments, Handler
+from quorate.scheduling.model.hlc import to_datetime, wall_ms_of
 from quorate.scheduling.model.hooks import Hooks
 from quorate.scheduling.model.limits import PrimitiveKind
-from quorate.scheduling.model.task import Attempt, NewTask, TaskError, TaskId
+from quorate.scheduling.model.task import Attempt, NewTask, TaskError, TaskId, decode_timeline
+from quorate.scheduling.model.tracing import TRACEPARENT_PATTERN, trace_log_fields
 
 if TYPE_CHECKING:
     import structlog
@@ -78,6 +81,24 @@ class Recorder(Protocol):
 
     def record_progress(self, progress: Progress) -> None:
         """Replace the latest progress."""
+
+
+class TimelineEntry(NamedTuple):
+    """An event in a task's timeline.
+
+    Attributes:
+        kind: Event type, such as "submitted", "running" or "retrying".
+        at: When the event occurred, on the cluster's clock.
+        attempt: Number of the latest attempt at that time, or 0 before the first.
+        peer: ID of the peer involved in the event, or "".
+        detail: Additional information, such as the type of an error.
+    """
+
+    kind: str
+    at: datetime
+    attempt: int
+    peer: str
+    detail: str
 
 
 class Context:
@@ -214,8 +235,33 @@ class Context:
 
     @property
     def trace(self) -> str:
-        """The submitter's W3C `traceparent` header, or "" if there was none."""
+        """The attempt's W3C `traceparent`, or "" if there is none. Log records and staged tasks inherit it.
+
+        It is the submitter's value until tracing middleware assigns that of the attempt's own span. Assigning an
+        invalid value raises `ValueError`.
+        """
         return self._attempt.trace
+
+    @trace.setter
+    def trace(self, traceparent: str) -> None:
+        if traceparent and not re.fullmatch(TRACEPARENT_PATTERN, traceparent):
+            raise ValueError(f"trace: got {traceparent!r:.100}, expected a W3C traceparent")
+        self._attempt, self._log = msgspec.structs.replace(self._attempt, trace=traceparent), None
+        if self._buffer is not None:
+            self._buffer.trace = traceparent
+
+    @property
+    def timeline(self) -> list[TimelineEntry]:
+        """The task's last 64 events up to the start of this attempt, oldest first.
+
+        It is empty if the attempt started on a peer without a quorum.
+        """
+        return [
+            TimelineEntry(
+                each.kind, to_datetime(wall_ms_of(each.stamp)), each.attempt, each.peer, expand_message(each.detail)
+            )
+            for each in decode_timeline(self._attempt.timeline, self._attempt.event_count)
+        ]
 
     def flag(self, name: str) -> bool:
         """Check whether a feature flag is enabled for this task.
@@ -273,10 +319,15 @@ class Context:
 
     @property
     def log(self) -> "structlog.stdlib.BoundLogger":
-        """A structlog logger bound to the task ID, attempt, fencing token, handler and namespace."""
+        """A structlog logger bound to the task ID, attempt, fencing token, handler, namespace and trace."""
         if self._log is None:
             self._log = get_structured_logger("quorate.handler").bind(
-                task=self.task, attempt=self.attempt, fence=self.fence, handler=self.handler, namespace=self.namespace
+                task=self.task,
+                attempt=self.attempt,
+                fence=self.fence,
+                handler=self.handler,
+                namespace=self.namespace,
+                **trace_log_fields(self.trace),
             )
         return self._log
 

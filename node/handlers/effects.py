@@ -145,6 +145,8 @@ class EffectBuffer:
     ) -> None:
         self.tasks: list[NewTask] = []
         self.effects: list[Effect] = []
+        self.trace = attempt.trace
+        """The `traceparent` of the tasks that do not set their own."""
         self._attempt = attempt
         self._settings = settings
         self._call_peer = call_peer
@@ -278,7 +280,7 @@ class EffectBuffer:
             )
             submitter = SubmissionContext(
                 self._caller,
-                attempt.trace,
+                self.trace,
                 settings.attempt_timeout_ms,
                 settings.args_max_bytes,
                 configs={} if defaults.configured is None else {defaults.configured.name: defaults.configured},

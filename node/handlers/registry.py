@@ -70,10 +70,12 @@ class HandlerManifest(msgspec.Struct, frozen=True):
     Attributes:
         declarations: The options that the peer advertises, sorted by handler name.
         traits: The traits of each handler, by name and then by version.
+        has_outbox_hooks: Whether there is an `on_outbox_delivery` hook.
     """
 
     declarations: tuple[Declaration, ...] = ()
     traits: dict[str, dict[str, HandlerTraits]] = {}
+    has_outbox_hooks: bool = False
 
     def find(self, name: str, version: str = "") -> HandlerTraits | None:
         """Look up a handler. An empty `version` selects the oldest version."""
@@ -192,7 +194,7 @@ class HandlerRegistry:
             }
             for name, versions in self._handlers.items()
         }
-        return HandlerManifest(self.declarations(), traits)
+        return HandlerManifest(self.declarations(), traits, bool(self.hooks.on_outbox_delivery))
 
     def __iter__(self) -> Iterator[Handler]:
         return (handler for versions in self._handlers.values() for handler in versions.values())

@@ -21,6 +21,7 @@ from quorate.node.http.overload import RequestPermit
 from quorate.node.http.settings import HttpSettings
 from quorate.node.security.authorization import AccessDeniedError, Caller
 from quorate.scheduling.model.task import TaskId
+from quorate.scheduling.model.tracing import TRACEPARENT_PATTERN
 
 MIN_TIMEOUT_S: Final = 0.01
 MAX_TIMEOUT_S: Final = MAX_WAIT_S + 60.0
@@ -28,7 +29,7 @@ MAX_QUERY_FIELDS: Final = 32
 
 _KEY: Final = re.compile(r"^[\x21-\x7e](?:[\x20-\x7e]{0,198}[\x21-\x7e])?" + PATTERN_END)
 _QUOTED: Final = re.compile(r'^"((?:[^"\\]|\\["\\])*)"$')
-_TRACE: Final = re.compile(r"^(?!ff)[0-9a-f]{2}-(?!0{32})[0-9a-f]{32}-(?!0{16})[0-9a-f]{16}-[0-9a-f]{2}" + PATTERN_END)
+_TRACE: Final = re.compile(TRACEPARENT_PATTERN + PATTERN_END)
 _WAIT: Final = re.compile(r'^wait\s*=\s*"?([^";]*)"?\s*(?:;.*)?$', re.IGNORECASE)
 
 

@@ -25,16 +25,13 @@ from quorate.node.security.authorization import Caller
 from quorate.scheduling.model.group import user_key
 from quorate.scheduling.model.lifecycle import EVENT_DESCRIPTIONS
 from quorate.scheduling.model.options import IslandOptions, RecoveryPlan, TaskOptions, Throttle
-from quorate.scheduling.model.task import TERMINAL_STATES, State, Task, TaskError, TimelineEvent
+from quorate.scheduling.model.task import TERMINAL_STATES, State, Task, TaskError, TimelineEvent, decode_timeline
+from quorate.scheduling.model.tracing import trace_id_of
 from quorate.scheduling.placement.constraints import dump_constraints
 from quorate.scheduling.placement.resources import to_units
 
 _OPTIONAL_FIELDS: Final = (OMITTED,) * len(TaskInfo.__struct_fields__[TaskInfo.__struct_fields__.index("phase") :])
 """Placeholders that leave the optional `TaskInfo` fields out of the response unless they are set later."""
-
-MAX_TIMELINE_EVENTS: Final = 64
-"""Number of events that `Task.timeline` retains."""
-_timeline_decoder: Final = msgspec.msgpack.Decoder(list[TimelineEvent])
 
 
 def render_error(error: TaskError | None) -> ErrorInfo | None:
@@ -106,13 +103,15 @@ def render_task(task: Task, machine: StateMachine, caller: Caller) -> TaskInfo:
         info.recovery = render_recovery(task)
     if task.runtime is not None and task.runtime.version:
         info.version = task.runtime.version
+    if task.trace:
+        info.trace_id = trace_id_of(task.trace)
     return info
 
 
 def _redact(task: Task, *, is_own: bool) -> Task:
     """Remove what the handlers produced and, unless the caller submitted the task, what the submitter supplied."""
     task = msgspec.structs.replace(task, result=None, error=None, reason="", runtime=None)
-    return task if is_own else msgspec.structs.replace(task, args=b"null", key="", labels=None, options=None)
+    return task if is_own else msgspec.structs.replace(task, args=b"null", key="", labels=None, options=None, trace="")
 
 
 def _add_failure_handler(info: TaskInfo, task: Task) -> None:
@@ -163,12 +162,7 @@ def _add_island_options(info: TaskInfo, island: IslandOptions) -> None:
 
 def read_timeline(task: Task) -> list[TimelineEvent]:
     """Return the retained timeline events of a task, oldest first."""
-    return _decode_timeline(task.timeline, min(task.event_count, MAX_TIMELINE_EVENTS)) if task.event_count else []
-
-
-def _decode_timeline(data: bytes, count: int) -> list[TimelineEvent]:
-    """Decode a task's timeline, which is stored as consecutive MessagePack values, by adding an array header."""
-    return _timeline_decoder.decode(b"\xdc" + count.to_bytes(2) + data)
+    return decode_timeline(task.timeline, task.event_count)
 
 
 def split_custom_event(kind: str, detail: str) -> tuple[str, msgspec.Raw | None]:

@@ -29,7 +29,13 @@ if TYPE_CHECKING:
 LogFormat = Literal["text", "json"]
 LogLevel = Literal["debug", "info", "warning", "error"]
 
-TASK_FIELDS = {"quorate_task": "task", "quorate_handler": "handler", "quorate_attempt": "attempt"}
+TASK_FIELDS = {
+    "quorate_task": "task",
+    "quorate_handler": "handler",
+    "quorate_attempt": "attempt",
+    "quorate_trace_id": "trace_id",
+    "quorate_span_id": "span_id",
+}
 """The attributes that a worker adds to log records, and their names in a log line."""
 
 

@@ -13,11 +13,14 @@ from quorate.node.handlers.effects import DEFAULT_STAGING, StagingSettings
 from quorate.node.handlers.registry import HandlerManifest, HandlerSources
 from quorate.node.system.logs import DEFAULT_LOGGING, LogSettings
 from quorate.node.task_logs.files import LogId, TaskLogSettings
+from quorate.scheduling.model.hooks import OutboxDelivery
 from quorate.scheduling.model.task import Attempt, AttemptOutcome, TaskError, TaskId
 
 FRAME_MAX_BYTES = 1024 * 1024 * 1024
 """Maximum size of a message. No valid attempt or result comes near it, so a larger size indicates corruption."""
 _HEADER_BYTES = 4
+DELIVERIES_MAX = 10_000
+"""Maximum number of outbox deliveries that wait for their hooks, in the peer and in a worker. Others are dropped."""
 
 T = TypeVar("T")
 
@@ -88,6 +91,7 @@ class LogFailure(msgspec.Struct, frozen=True, array_like=True, tag=True):
     handler: str
     attempt: int
     error: TaskError
+    trace: str = ""
 
 
 class StopWorker(msgspec.Struct, frozen=True, array_like=True, tag=True):
@@ -151,8 +155,8 @@ class ProgressUpdate(msgspec.Struct, frozen=True, array_like=True, tag=True):
     progress: Progress
 
 
-ToWorker = RunAttempt | SetThreadLimit | SignalAttempt | HandlerResponse | LogFailure | StopWorker
 FromWorker = WorkerReady | WorkerFailed | RetireWorker | AttemptFinished | HandlerRequest | LogGrown | ProgressUpdate
+ToWorker = RunAttempt | SetThreadLimit | SignalAttempt | HandlerResponse | LogFailure | OutboxDelivery | StopWorker
 
 _encode = msgspec.msgpack.Encoder().encode
 

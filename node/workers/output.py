@@ -19,6 +19,7 @@ from typing import Any, TextIO
 from quorate.consensus.protocol.telemetry import LineLevel
 from quorate.node.handlers.context import Context, current_or_none
 from quorate.node.system.logs import structlog_listeners
+from quorate.scheduling.model.tracing import span_id_of, trace_id_of
 
 LINE_MAX_CHARS = 64 * 1024
 """An unfinished line is written when it reaches this length."""
@@ -35,7 +36,7 @@ _PLAIN_FORMATTER = logging.Formatter()
 
 
 class TaskRecordFactory:
-    """A log record factory that adds `quorate_task`, `quorate_handler` and `quorate_attempt` to every record."""
+    """A log record factory that adds the task, handler, attempt and trace to every record, as `quorate_task` etc."""
 
     def __init__(self, create: Callable[..., logging.LogRecord]) -> None:
         self._create = create
@@ -46,6 +47,8 @@ class TaskRecordFactory:
         record.quorate_task = "" if context is None else context.task
         record.quorate_handler = "" if context is None else context.handler
         record.quorate_attempt = 0 if context is None else context.attempt
+        trace = "" if context is None else context.trace
+        record.quorate_trace_id, record.quorate_span_id = trace_id_of(trace), span_id_of(trace)
         return record
 
 

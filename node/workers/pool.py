@@ -10,6 +10,7 @@ Invariants:
 
 import asyncio
 import time
+from collections import deque
 from collections.abc import Callable, Iterable
 
 import msgspec
@@ -24,6 +25,7 @@ from quorate.node.handlers.registry import HandlerManifest, HandlerRegistry, Han
 from quorate.node.task_logs.files import LogId
 from quorate.node.workers.estimates import MAX_PREFETCH, HandlerEstimate, prefetch_count
 from quorate.node.workers.ipc import (
+    DELIVERIES_MAX,
     AttemptFinished,
     HandlerRequest,
     HandlerResponse,
@@ -35,7 +37,9 @@ from quorate.node.workers.ipc import (
 )
 from quorate.node.workers.supervisor import WorkerSupervisor, wait_for_event
 from quorate.node.workers.worker import SATURATED_CPU, STALL_S, Worker, WorkerJob
+from quorate.scheduling.model.hooks import OutboxDelivery
 from quorate.scheduling.model.task import Attempt, AttemptOutcome, Failed, Returned, Succeeded, TaskError, TaskId
+from quorate.scheduling.model.tracing import trace_log_fields
 
 BUSY_CHECK_S = 0.05
 IDLE_CHECK_S = 0.25
@@ -97,6 +101,8 @@ class WorkerPool:
         """Attempts whose outcome has not been reported yet."""
         self._queue: list[WorkerJob] = []
         """Attempts that have no worker yet."""
+        self._deliveries: deque[OutboxDelivery] = deque(maxlen=DELIVERIES_MAX)
+        """Outbox deliveries that have not been sent to a worker yet."""
         self._async_jobs = 0
         self._estimates: dict[str, HandlerEstimate] = {}
         self._overall = HandlerEstimate()
@@ -227,6 +233,8 @@ class WorkerPool:
             free_threads -= granted
         if self._queue:
             self._assign_queue(free_threads)
+        if self._deliveries:
+            self._send_deliveries()
         for worker in workers:
             worker.flush()
 
@@ -395,7 +403,7 @@ class WorkerPool:
         self._report(job, outcome)
 
     def _fail(self, attempt: Attempt, error: TaskError, ran_ms: int = 0) -> Failed:
-        self.log_failure(LogFailure(attempt.task, attempt.handler, attempt.attempt, error))
+        self.log_failure(LogFailure(attempt.task, attempt.handler, attempt.attempt, error, attempt.trace))
         return Failed(error, ran_ms)
 
     def log_failure(self, failure: LogFailure) -> None:
@@ -407,8 +415,24 @@ class WorkerPool:
         else:
             error = f"{failure.error.type}: {failure.error.message}"
             log.error(
-                "attempt_failed", task=failure.task, handler=failure.handler, attempt=failure.attempt, error=error
+                "attempt_failed",
+                task=failure.task,
+                handler=failure.handler,
+                attempt=failure.attempt,
+                error=error,
+                **trace_log_fields(failure.trace),
             )
+
+    def report_outbox_delivery(self, delivery: OutboxDelivery) -> None:
+        """Have a shared worker run the `on_outbox_delivery` hooks, as soon as one is available."""
+        if self.manifest.has_outbox_hooks:
+            self._deliveries.append(delivery)
+            self._schedule_dispatch()
+
+    def _send_deliveries(self) -> None:
+        worker = next((each for each in self.supervisor.serving(isolated=False) if each.has_room), None)
+        while worker is not None and self._deliveries:
+            worker.send(self._deliveries.popleft())
 
     # --- Periodic checks ---
 

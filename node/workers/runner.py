@@ -13,6 +13,7 @@ import inspect
 import itertools
 import logging
 import os
+import queue
 import threading
 import time
 from collections.abc import Callable
@@ -31,6 +32,7 @@ from quorate.node.task_logs.files import OFFLINE, LogId, LogWriter
 from quorate.node.workers.event_loop import HandlerLoop
 from quorate.node.workers.invocation import invoke_async_handler, invoke_handler, log_failure
 from quorate.node.workers.ipc import (
+    DELIVERIES_MAX,
     AttemptFinished,
     FromWorker,
     HandlerRequest,
@@ -49,7 +51,7 @@ from quorate.node.workers.ipc import (
 from quorate.node.workers.shared_state import SharedState
 from quorate.node.workers.thread_pool import ThreadPool
 from quorate.scheduling.model.handler import Handler
-from quorate.scheduling.model.hooks import Hook
+from quorate.scheduling.model.hooks import Hook, OutboxDelivery
 from quorate.scheduling.model.task import Attempt, Failed, Returned, TaskError, TaskId
 
 HEARTBEAT_S = 0.2
@@ -124,6 +126,8 @@ class AttemptRunner:
         self._request_numbers = itertools.count()
         self._unsent_progress: dict[tuple[TaskId, int], Progress] = {}
         self._stopped = threading.Event()
+        self._deliveries: queue.Queue[OutboxDelivery | None] = queue.Queue(maxsize=DELIVERIES_MAX + 1)
+        """Outbox deliveries that wait for their hooks. None follows the last one, and always has room."""
 
     # --- Startup and shutdown ---
 
@@ -141,10 +145,15 @@ class AttemptRunner:
         threading.Thread(target=self._monitor, name="quorate-monitor", daemon=True).start()
 
     def serve(self) -> None:
-        """Block until the peer sends `StopWorker`, then run the stop hooks."""
+        """Run the outbox hooks until the peer sends `StopWorker`, then run the stop hooks."""
         if self._isolated:
             self._threads.serve()
-        self._stopped.wait()
+        while (delivery := self._deliveries.get()) is not None:
+            for hook in self._registry.hooks.on_outbox_delivery:
+                try:
+                    self._run_hook(hook, delivery)
+                except (Exception, SystemExit):
+                    log.exception("The outbox hook %s failed", hook.name)
         for hook in reversed(self._registry.hooks.on_worker_stop):
             try:
                 self._run_hook(hook)
@@ -152,8 +161,8 @@ class AttemptRunner:
                 log.exception("The stop hook %s failed", hook.name)
         self._loop.close()
 
-    def _run_hook(self, hook: Hook) -> None:
-        result = hook()
+    def _run_hook(self, hook: Hook, *args: object) -> None:
+        result = hook(*args)
         if inspect.isawaitable(result):
             self._loop.run(result)
 
@@ -173,16 +182,19 @@ class AttemptRunner:
                     active.context.lost.set("lost")
             case HandlerResponse(number, response) if future := self._requests.pop(number, None):
                 future.set_result(response)
-            case LogFailure(task, handler, number, error):
-                attempt = Attempt(task, handler, b"", number, 0, 0, 0, {}, "", "", "", {}, "")
+            case LogFailure(task, handler, number, error, trace):
+                attempt = Attempt(task, handler, b"", number, 0, 0, 0, {}, "", "", "", {}, trace)
                 context = Context(attempt, self._settings.staging)
                 variables = contextvars.Context()
                 variables.run(set_current, context)
                 # The application's log handlers may block.
                 threading.Thread(target=variables.run, args=(log_failure, context, error), daemon=True).start()
+            case OutboxDelivery() if self._deliveries.qsize() < DELIVERIES_MAX:
+                self._deliveries.put(message)
             case StopWorker():
                 self._threads.close()
                 self._stopped.set()
+                self._deliveries.put(None)
 
     def _accept(self, slot: int, attempt: Attempt) -> None:
         handler = self._registry.get(attempt.handler, attempt.version)

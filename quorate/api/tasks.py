@@ -24,6 +24,7 @@ from quorate.api.types import (
     Reason,
     Ref,
     Timestamp,
+    Traceparent,
     UlidString,
     WaitSeconds,
 )
@@ -202,6 +203,8 @@ class TaskRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_on
         throttle: Concurrency and rate limits shared with other tasks.
         config: Name of a task config that supplies defaults.
         allow_unknown_handler: Whether to accept a handler that no peer has registered yet.
+        traceparent: W3C trace context of this task. It overrides the `traceparent` header, and may differ when a
+            request is repeated with the same idempotency key.
     """
 
     handler: HandlerName
@@ -236,6 +239,7 @@ class TaskRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_on
     throttle: ThrottleRequest | None = None
     config: Identifier | None = None
     allow_unknown_handler: bool = False
+    traceparent: Traceparent | None = None
 
 
 class TaskBatchRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -431,6 +435,7 @@ class TaskInfo(msgspec.Struct):
         config: The task config that was applied, as `name@version`.
         version: Handler version that a rollout selected for the latest attempt.
         unique_key: Key that prevents duplicates of the task while it is unfinished.
+        trace_id: ID of the trace in which the task was submitted, as 32 hexadecimal digits.
     """
 
     id: str
@@ -482,6 +487,7 @@ class TaskInfo(msgspec.Struct):
     config: str = ""
     version: str = ""
     unique_key: str | None = None
+    trace_id: str | None = None
 
     @property
     def has_ended(self) -> bool:

@@ -12,6 +12,7 @@ import msgspec
 from msgspec import Meta
 
 from quorate.scheduling.model.handler import NAME_DESCRIPTION, NAME_PATTERN, TIMEOUT_MAX_S
+from quorate.scheduling.model.tracing import TRACEPARENT_PATTERN
 from quorate.scheduling.model.ulid import PATTERN
 
 MAX_TIMEOUT_S: Final = round(TIMEOUT_MAX_S)
@@ -27,6 +28,13 @@ PATTERN_END: Final = r"$(?!\n)"
 
 UlidString = Annotated[str, Meta(pattern=f"^{PATTERN.pattern}{PATTERN_END}", description="a task ID (ULID)")]
 HandlerName = Annotated[str, Meta(pattern=f"^{NAME_PATTERN.pattern}{PATTERN_END}", description=NAME_DESCRIPTION)]
+Traceparent = Annotated[
+    str,
+    Meta(
+        pattern=f"^{TRACEPARENT_PATTERN}{PATTERN_END}",
+        description="a W3C traceparent, such as 00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01",
+    ),
+]
 Identifier = Annotated[
     str,
     Meta(

@@ -16,6 +16,7 @@ from typing import Any
 from quorate.api import tasks as tasks_api
 from quorate.api.endpoint import NDJSON
 from quorate.api.tasks import AcceptedLineInfo, RejectedLineInfo, TaskBatchInfo, TaskInfo
+from quorate.client.instrumentation import PROCESS_MIDDLEWARE
 from quorate.client.protocol.failover import MAX_BACKOFF_S, TRANSIENT_STATUSES, UNKNOWN_STATUSES
 from quorate.client.protocol.messages import build_request, format_seconds
 from quorate.client.protocol.responses import decode_submit_line, line_error
@@ -96,13 +97,13 @@ class ClientCore:
         """Prepare task requests, and wrap the block that submits them in the middleware. Thread-safe."""
         return (
             self._prepare_with_middleware(tasks)
-            if self._middleware
+            if self._middleware or PROCESS_MIDDLEWARE
             else nullcontext(PreparedTasks(tasks, self.backend))
         )
 
     @contextmanager
     def _prepare_with_middleware(self, tasks: Iterable[Mapping[str, Any]]) -> Iterator[PreparedTasks]:
-        with apply_submit_middleware(self._middleware, tasks) as requests:
+        with apply_submit_middleware((*self._middleware, *PROCESS_MIDDLEWARE), tasks) as requests:
             for request in requests:
                 # The middleware needs the key to act on an unknown outcome.
                 request.update(ensure_key(request, self.backend.new_key))
@@ -111,7 +112,7 @@ class ClientCore:
     @asynccontextmanager
     async def intercept(self, tasks: Iterable[Mapping[str, Any]]) -> AsyncIterator[list[dict[str, Any]]]:
         """Wrap a block of one of the client's coroutines in the middleware, and yield the modified requests."""
-        manager = apply_submit_middleware(self._middleware, tasks)
+        manager = apply_submit_middleware((*self._middleware, *PROCESS_MIDDLEWARE), tasks)
         requests = await self.backend.call(manager.__enter__)
         try:
             yield requests

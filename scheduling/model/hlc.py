@@ -31,9 +31,14 @@ def wall_ms_of(stamp: HlcTimestamp) -> int:
     return stamp >> COUNTER_BITS
 
 
+def to_datetime(wall_ms: int) -> datetime:
+    """Convert Unix milliseconds to a time in UTC."""
+    return EPOCH + timedelta(milliseconds=wall_ms)
+
+
 def format_rfc3339(wall_ms: int) -> str:
     """Format Unix milliseconds like `2026-01-31T12:00:00.250Z`. Years after 9999 raise `OverflowError`."""
-    return (EPOCH + timedelta(milliseconds=wall_ms)).strftime("%Y-%m-%dT%H:%M:%S.") + f"{wall_ms % 1000:03d}Z"
+    return to_datetime(wall_ms).strftime("%Y-%m-%dT%H:%M:%S.") + f"{wall_ms % 1000:03d}Z"
 
 
 def parse_rfc3339(text: str) -> int:

@@ -1,4 +1,4 @@
-"""Hooks: user functions that run when a worker starts or stops, around attempts and around submissions.
+"""User functions that run when a worker starts or stops, around attempts and submissions, and after outbox deliveries.
 
 Invariant: like handlers, hooks have no global registry. A worker finds them by scanning its handler modules.
 """
@@ -9,11 +9,42 @@ import functools
 import inspect
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from datetime import datetime
 from typing import Any, Literal
+
+import msgspec
 
 from quorate.scheduling.model.handler import signature_of
 
-HookKind = Literal["on_worker_start", "on_worker_stop", "attempt_middleware", "submit_middleware"]
+HookKind = Literal["on_worker_start", "on_worker_stop", "attempt_middleware", "submit_middleware", "on_outbox_delivery"]
+
+
+class OutboxDelivery(msgspec.Struct, frozen=True, array_like=True, tag=True):
+    """A task that has left a peer's outbox, because the cluster accepted or rejected it.
+
+    Attributes:
+        task: The task's ID in the cluster or, if it was rejected, the ID that the peer had assigned.
+        handler: Handler name.
+        namespace: Namespace name.
+        queue: Queue name.
+        trace: The submitter's W3C `traceparent`, or "" if there was none.
+        peer: ID of the peer that stored the task.
+        entry: Number of the outbox entry.
+        accepted_at: When the peer stored the task.
+        settled_at: When the cluster accepted or rejected it.
+        rejection: The cluster's reason as `code: message`, or "" if the task was delivered.
+    """
+
+    task: str
+    handler: str
+    namespace: str
+    queue: str
+    trace: str
+    peer: str
+    entry: int
+    accepted_at: datetime
+    settled_at: datetime
+    rejection: str = ""
 
 
 class Hook:
@@ -54,6 +85,7 @@ class Hooks:
     on_worker_stop: list[Hook] = field(default_factory=list)
     attempt_middleware: list[Hook] = field(default_factory=list)
     submit_middleware: list[Hook] = field(default_factory=list)
+    on_outbox_delivery: list[Hook] = field(default_factory=list)
 
     def add(self, hook: Hook) -> None:
         """Register a hook. Registering the same hook twice has no effect."""
@@ -95,6 +127,24 @@ def on_worker_stop(function: Callable[[], object]) -> Hook:
         TypeError: The function is a generator or requires arguments.
     """
     return Hook("on_worker_stop", function, ())
+
+
+def on_outbox_delivery(function: Callable[[OutboxDelivery], object]) -> Hook:
+    """Run a function in one of a peer's workers for each task that leaves the peer's outbox.
+
+    Use this hook for telemetry only. A call is lost if the worker crashes, and is repeated if the peer crashes before
+    it has recorded the delivery. An exception is logged.
+
+    Args:
+        function: A regular or `async def` function that receives an `OutboxDelivery`.
+
+    Returns:
+        The hook.
+
+    Raises:
+        TypeError: The function is a generator or does not accept one argument.
+    """
+    return Hook("on_outbox_delivery", function, ("delivery",))
 
 
 def attempt_middleware(function: Callable[[Any], Iterator[None] | AsyncIterator[None]]) -> Hook:

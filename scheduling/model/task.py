@@ -29,6 +29,7 @@ from quorate.scheduling.model.types import (
 )
 
 __all__ = [
+    "MAX_TIMELINE_EVENTS",
     "TERMINAL_STATES",
     "Attempt",
     "AttemptOutcome",
@@ -52,6 +53,7 @@ __all__ = [
     "TaskRuntime",
     "TimelineEvent",
     "UniqueKey",
+    "decode_timeline",
     "live_bytes_of",
     "total_args_bytes",
     "unique_key_of",
@@ -269,6 +271,16 @@ class TimelineEvent(msgspec.Struct, frozen=True, array_like=True, gc=False):
     detail: str = ""
 
 
+MAX_TIMELINE_EVENTS = 64
+"""Number of events that `Task.timeline` retains."""
+_timeline_decoder = msgspec.msgpack.Decoder(list[TimelineEvent])
+
+
+def decode_timeline(timeline: bytes, event_count: int) -> list[TimelineEvent]:
+    """Decode a task's timeline, which is stored as consecutive MessagePack values, by adding an array header."""
+    return _timeline_decoder.decode(b"\xdc" + min(event_count, MAX_TIMELINE_EVENTS).to_bytes(2) + timeline)
+
+
 class Attempt(msgspec.Struct, frozen=True):
     """Everything that a worker needs to run one attempt of a task."""
 
@@ -322,6 +334,9 @@ class Attempt(msgspec.Struct, frozen=True):
     """The name and version of the handler that returned each of the `results`, where known and used in `args`."""
     id_key: bytes = b""
     """The cluster's secret for deriving the IDs of the tasks that the handler submits."""
+    timeline: bytes = b""
+    """The task's encoded timeline up to the start of this attempt. It is empty if the attempt has no fencing token."""
+    event_count: Count = 0
 
     @property
     def owner_id(self) -> str:

@@ -41,6 +41,7 @@ def merge(store: Store, conflict: ConflictRecord, task: Task | None) -> None:
         timeout_ms=task.timeout_ms,
         retry=Retry(max=MERGE_RETRIES),
         labels=task.labels,
+        trace=task.trace,
         principal=conflict.principal,
     )
     _submit(store, new)
@@ -68,6 +69,7 @@ def compensate(store: Store, conflict: ConflictRecord) -> None:
         run_after_failure=True,
         timeout_ms=spec.timeout_ms,
         retry=Retry(max=spec.retries),
+        trace="" if offline_result.new is None else offline_result.new.trace,
         principal=conflict.principal,
     )
     _submit(store, new)

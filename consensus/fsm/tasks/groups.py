@@ -291,6 +291,7 @@ def _compensate_one(store: Store, group: GroupRecord) -> None:
         retry=Retry(max=spec.retries),
         labels=step.labels or group.labels,
         principal=step.principal,
+        trace=_find_trace(store, step),
         options=TaskOptions(group=group.id, stage=COMPENSATION_STAGE, ref=f"undo-{step.ref}"[:128]),
     )
     group.compensation_task = task
@@ -298,6 +299,19 @@ def _compensate_one(store: Store, group: GroupRecord) -> None:
     compensation = store.members.records[task]
     store.members.touch(task)
     compensation.compensates = step.task
+
+
+def _find_trace(store: Store, step: GroupMember) -> str:
+    """Return the `traceparent` for a step's compensation, or "" if it is no longer known.
+
+    A group does not store it, and the step's tombstone may have expired. The group's last member has usually just
+    ended: it is the step that failed, a later step that was cancelled, or the previous compensation.
+    """
+    for task in (step.task, store.group_index.members[step.group][-1]):
+        tombstone = store.tombstones.records.get(task)
+        if tombstone is not None and (record := tombstone.record) is not None:
+            return record.trace
+    return ""
 
 
 def _restore_result(store: Store, dependency: TaskId) -> None:

@@ -24,9 +24,8 @@ from quorate.consensus.fsm.tasks.recovery_plans import close_plan
 from quorate.consensus.fsm.tasks.tombstones import TOMBSTONE_MS, drop_if_unused
 from quorate.consensus.fsm.tasks.work_queues import finish_item, requeue_item
 from quorate.consensus.protocol.events import TaskEvent
-from quorate.scheduling.model.task import State, Task, TaskError, TimelineEvent, total_args_bytes
+from quorate.scheduling.model.task import MAX_TIMELINE_EVENTS, State, Task, TaskError, TimelineEvent, total_args_bytes
 
-MAX_TIMELINE_EVENTS = 64
 DETAIL_CHARS = 200
 NEEDS_INTERVENTION = "needs_intervention"
 """The `reason` of a task that a recovery strategy has held for an operator."""

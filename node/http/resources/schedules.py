@@ -50,6 +50,7 @@ from quorate.scheduling.model.task import NewTask, TaskId
 
 MAX_OCCURRENCES: Final = 1_000
 FORBIDDEN_TEMPLATE_FIELDS: Final = (
+    "traceparent",
     "key",
     "unique_key",
     "ref",
@@ -261,8 +262,10 @@ def _build_template(service: HttpService, request: HttpRequest, body: ScheduleRe
         )
     deadline = PLACEHOLDER_DEADLINE if body.deadline_after else None
     task = msgspec.structs.replace(task, namespace=namespace, deadline=deadline, config=None)
+    # The runs of a schedule do not belong to the trace of the request that created it.
+    context = msgspec.structs.replace(submission_context(service, request), trace="")
     try:
-        return build_task(task, TaskId(""), "", submission_context(service, request), {})
+        return build_task(task, TaskId(""), "", context, {})
     except ProblemError as problem:
         raise problem.with_field_prefix("task") from None
 

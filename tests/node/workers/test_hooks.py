@@ -1,9 +1,11 @@
 """Worker hooks, attempt middleware and the logging of failures."""
 
 import asyncio
+import dataclasses
 import logging
 import threading
 from collections.abc import AsyncIterator, Iterator
+from datetime import UTC, datetime
 from typing import Any
 
 import pytest
@@ -42,6 +44,38 @@ async def test_hooks_run_once_in_order_and_async_ones_share_the_loop_of_the_hand
         loop = value_of(await harness.outcome(harness.start_gated(handler="t.async_gate")))
         assert calls == ["start", loop]
     assert calls == ["start", loop, loop, "stop"]
+
+
+async def test_frozen_exception_keeps_its_type_when_it_passes_through_middleware() -> None:
+    @dataclasses.dataclass(frozen=True)
+    class DeclinedError(Exception):
+        code: int
+
+    @quorate.task("t.declined")
+    def declined() -> None:
+        raise DeclinedError(51)
+
+    @quorate.attempt_middleware
+    def passive(context: quorate.Context) -> Iterator[None]:
+        yield
+
+    async with pool_harness(registry=registry_with(declined, passive)) as harness:
+        assert error_type(await harness.outcome(harness.start("t.declined"))) == "DeclinedError"
+
+
+async def test_outbox_hooks_see_every_delivery_before_the_stop_hooks_even_if_one_raises() -> None:
+    calls: list[object] = []
+    registry = registry_with(
+        quorate.on_outbox_delivery(lambda delivery: 1 / (delivery.entry - 1)),
+        quorate.on_outbox_delivery(lambda delivery: calls.append(delivery.entry)),
+        quorate.on_worker_stop(lambda: calls.append("stop")),
+    )
+    now = datetime.now(UTC)
+    async with pool_harness(registry=registry) as harness:
+        for entry in (1, 2):
+            harness.pool.report_outbox_delivery(quorate.OutboxDelivery("t", "h", "n", "q", "", "a", entry, now, now))
+        await asyncio.sleep(0)
+    assert calls == [1, 2, "stop"]
 
 
 async def test_middleware_wraps_attempts_in_order_and_on_the_thread_of_the_handler() -> None:

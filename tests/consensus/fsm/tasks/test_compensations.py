@@ -25,6 +25,18 @@ def test_step_is_compensated_if_any_attempt_timed_out() -> None:
         assert (group.outcome, group.compensated) == ("compensated", compensated)
 
 
+def test_compensation_continues_the_trace_after_the_tombstone_of_its_step_has_expired() -> None:
+    log, trace = ready_log(), f"00-{'a' * 32}-{'b' * 16}-01"
+    first = member(1, compensation=Compensation("h", b"{}", (), 0), stage="step", trace=trace)
+    group = submit(log, [first, member(2, stage="step", trace=trace)], "saga")
+    run(log, id_of(1))
+    for _ in range(20):
+        log.wait(1_000)
+    assert id_of(1) not in log.machine.tombstones
+    log.done(CancelGroup(group.id))
+    assert log.machine.tasks[group.compensation_task].trace == trace
+
+
 def test_compensation_inherits_priority_and_labels() -> None:
     """If the saga step has no labels, its compensation task uses the labels of the saga's task group."""
     for own, expected in (({"vip": "yes"}, {"vip": "yes"}), (None, {"day": "1"})):

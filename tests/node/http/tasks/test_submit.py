@@ -59,14 +59,24 @@ FULL: dict[str, Any] = {
     "merge": "shop.charge",
     "compensate": {"handler": "shop.charge", "args": {"refund": {"$result": "first", "path": "id"}}},
     "allow_unknown_handler": False,
+    "traceparent": f"00-{'c' * 32}-{'d' * 16}-01",
 }
+
+
+async def test_traceparent_header_applies_to_tasks_without_their_own(site: Site) -> None:
+    header = f"00-{'a' * 32}-{'b' * 16}-01"
+    tasks = [{"handler": "shop.charge"}, {"handler": "shop.charge", "traceparent": FULL["traceparent"]}]
+    _, data = await site.post("/v1/tasks", {"tasks": tasks}, traceparent=header)
+    assert [task["trace_id"] for task in data["tasks"]] == ["a" * 32, "c" * 32]
+    status, data = await site.post("/v1/tasks", {"handler": "shop.charge", "traceparent": f"{header}\n"})
+    assert (status, data["field"]) == (400, "traceparent")
 
 
 async def test_every_task_field_is_stored_and_returned(site: Site) -> None:
     status, data = await site.post("/v1/tasks", FULL, traceparent=f"00-{'a' * 32}-{'b' * 16}-01")
     assert status == 201
     (stored,) = site.peer.submitted[0]
-    assert stored.trace.startswith("00-aaaa")
+    assert (stored.trace, data["trace_id"]) == (FULL["traceparent"], "c" * 32)
     assert stored.principal == "anonymous"
     assert stored.digest
     assert data["state"] == "scheduled"
