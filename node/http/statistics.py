@@ -3,7 +3,7 @@
 Invariants:
 - An event is counted at its own timestamp, so a peer that replays the log fills past intervals instead of the current.
 - Memory is bounded by `MAX_NAMESPACES` series, each with `INTERVALS` + 1 intervals per window, about 15 MB in total.
-- Time for which the peer has not seen the events is omitted, and never reported as zero activity.
+- Time for which the peer has not seen the events does not count toward the duration of an interval.
 """
 
 from array import array
@@ -112,25 +112,29 @@ class TaskStatistics:
             for interval in series.intervals_at(self._wall_ms()):
                 interval.depth = depth if interval.depth is None else _peak_depth([interval.depth, depth])
 
-    def report(self, namespace: str | None, window: Window, depth: DepthInfo) -> StatisticsInfo:
-        """Return the activity of a namespace, or of the cluster if `namespace` is None."""
+    def report(self, namespace: str | None, window: Window, depth: DepthInfo, stale_s: float = 0) -> StatisticsInfo:
+        """Return the activity of a namespace, or of the cluster if `namespace` is None.
+
+        The activity of the last `stale_s` seconds is unknown, because the peer has had no contact with a leader.
+        """
         self._flush()
         now_ms, step_ms = self._wall_ms(), STEPS_MS[window]
         series = self._cluster if namespace is None else self._namespaces.get(namespace)
         series = series or _Series(self._dropped_until_ms)
         current_ms = now_ms - now_ms % step_ms
         since_ms = min(now_ms, max(series.since_ms, self._cluster.since_ms, current_ms - INTERVALS * step_ms))
+        known_ms = round(max(now_ms - stale_s * 1000, min(now_ms, self._next_stamp >> 16), since_ms))
         empty, counters, infos = _Interval(), [], []
         for start_ms in range(since_ms - since_ms % step_ms, current_ms + 1, step_ms):
             interval = series.by_step[step_ms].get(start_ms, empty)
             is_sampled = self._cluster.by_step[step_ms].get(start_ms, empty).depth is not None
             peak = interval.depth or (DepthInfo(0, 0, 0) if is_sampled else None)
-            duration_ms = min(now_ms, start_ms + step_ms) - max(since_ms, start_ms)
+            duration_ms = max(0, min(known_ms, start_ms + step_ms) - max(since_ms, start_ms))
             counters.append(interval.counters)
             infos.append(_describe(start_ms, duration_ms, interval.counters, peak))
         peaks = [info.depth for info in infos if info.depth is not None]
         sums = list(map(sum, zip(*counters, strict=True)))
-        total = _describe(since_ms, now_ms - since_ms, sums, _peak_depth(peaks) if peaks else None)
+        total = _describe(since_ms, known_ms - since_ms, sums, _peak_depth(peaks) if peaks else None)
         return StatisticsInfo(step_ms / 1000, depth, total, infos)
 
     def _begin_interval(self, at_ms: int) -> None:

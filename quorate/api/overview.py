@@ -47,7 +47,7 @@ class IntervalInfo(msgspec.Struct):
 
     Attributes:
         start: When the interval began.
-        duration: Seconds of the interval for which the peer has data.
+        duration: Seconds of the interval for which the peer has data. It has none while it lacks a quorum.
         submitted: Tasks that were accepted.
         succeeded: Tasks that succeeded.
         failed: Tasks that failed permanently.

@@ -32,7 +32,9 @@ async def get_statistics(service: HttpService, request: HttpRequest) -> web.Stre
         raise invalid_field("window", f"got {window[:20]!r}, expected one of {', '.join(STEPS_MS)}")
     await request.permit.wait_for_read()
     depth = measure_depth(service.peer.machine, namespace)
-    info = service.monitor.statistics.report(namespace, cast(Window, window), depth)
+    status = service.peer.status()
+    stale_s = 0 if status.checks["quorum"].ok else status.stale_s
+    info = service.monitor.statistics.report(namespace, cast(Window, window), depth, stale_s)
     return service.responses.json(encode(info))
 
 

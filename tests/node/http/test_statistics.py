@@ -1,5 +1,7 @@
 """Aggregation of task events into time series."""
 
+import math
+
 import msgspec
 import pytest
 
@@ -47,6 +49,16 @@ def test_time_before_a_snapshot_install_is_omitted() -> None:
     recorder.statistics.reset()
     recorder.now_ms += 7_000
     assert [(item.duration, item.failed) for item in recorder.report().intervals] == [(5, 0), (2, 0)]
+
+
+@pytest.mark.parametrize(("stale_s", "durations"), [(8, [5, 5, 2, 0, 0]), (math.inf, [5, 0, 0, 0, 0])])
+def test_time_without_a_quorum_has_no_data(stale_s: float, durations: list[int]) -> None:
+    recorder = Recorder()
+    recorder.add("succeeded", NOW_MS)
+    recorder.now_ms += 20_000
+    report = recorder.statistics.report(None, "5m", NO_TASKS, stale_s)
+    assert [item.duration for item in report.intervals] == durations
+    assert report.total.duration == sum(durations)
 
 
 def test_old_intervals_leave_the_window() -> None:

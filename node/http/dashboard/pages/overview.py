@@ -76,7 +76,7 @@ def _build_charts(statistics: StatisticsInfo) -> list[Chart]:
     times = [f"{start:%H:%M:%S} UTC" for start in starts]
 
     def values(read: Callable[[IntervalInfo], float | None]) -> list[float | None]:
-        return [*[None] * (INTERVALS - len(intervals)), *map(read, intervals)]
+        return [*[None] * (INTERVALS - len(intervals)), *(read(item) if item.duration else None for item in intervals)]
 
     def latency(title: str, read: Callable[[IntervalInfo], PercentilesInfo | None]) -> Chart:
         series = [

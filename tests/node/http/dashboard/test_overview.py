@@ -20,7 +20,7 @@ async def get_page(site: Site, url: str = "overview", **headers: str) -> str:
 async def test_idle_cluster_shows_empty_states(site: Site) -> None:
     html = await get_page(site, "overview?window=1h")
     assert "No failed tasks" in html
-    assert html.count("None in the last hour") == 5
+    assert html.count("None recorded in the last hour") == 5
 
 
 async def test_failures_link_to_their_tasks_and_drop_out_when_retried(site: Site) -> None:
