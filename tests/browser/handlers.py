@@ -20,7 +20,7 @@ def charge(order: int, approval: str) -> int:
     return order
 
 
-@quorate.task("shop.count_stock")
+@quorate.task("shop.count_stock", idempotent=True)
 def count_stock() -> dict[str, int]:
     """Return a result that differs between peers."""
     return {"counted_by": os.getpid()}

@@ -12,7 +12,7 @@ from playwright.sync_api import Page, expect
 from yarl import URL
 
 from quorate.netsim.live.network.links import both_directions
-from quorate.netsim.live.network.proxy import HoldTraffic
+from quorate.netsim.live.network.proxy import HoldTraffic, ResetConnections
 from tests.browser.conftest import LogIn, SecuredCluster, assert_accessible
 from tests.polling import eventually
 
@@ -140,7 +140,7 @@ def test_broken_link_between_other_peers_is_shown(page: Page, cluster: SecuredCl
     one, other = (peer for peer in cluster.ids if peer != leader)
     log_in(leader)
     open_menu(page, "Cluster")
-    rule = cluster.loop.run(cluster.links.add_rule(both_directions(one, other), HoldTraffic()))
+    rule = cluster.loop.run(cluster.links.add_rule(both_directions(one, other), ResetConnections()))
     try:
         expect(page.locator("td .badge", has_text="broken")).to_have_count(2)
     finally:
@@ -193,11 +193,11 @@ def create_hostile_objects(cluster: SecuredCluster) -> list[str]:
     send("POST", f"/v1/tasks/{cancelled}/cancel", {"reason": HOSTILE})
     members = [{"handler": "shop.misbehave", **fields}]
     group = send("POST", "/v1/groups", {"mode": "parallel", "labels": fields["labels"], "tasks": members})["id"]
-    send("PUT", "/v1/schedules/hostile", {"cron": "0 0 1 1 *", "task": members[0]})
-    send("POST", "/v1/pauses", {"queue": "hostile", "reason": HOSTILE})
+    send("PUT", "/v1/schedules/hostile", {"rule": "0 0 1 1 *", "task": members[0]})
+    send("POST", "/v1/pauses", {"kind": "queue", "name": "default/hostile", "reason": HOSTILE})
     waiting = cluster.submit("a", "builtin.noop", queue="hostile")
-    session = send("POST", "/v1/sessions", {"ttl": 300, "name": plain})["id"]
-    send("POST", "/v1/locks/hostile/acquire", {"session": session, "value": HOSTILE})
+    session = send("POST", "/v1/sessions", {"ttl": 300, "label": plain})["id"]
+    send("POST", "/v1/locks/hostile/acquire", {"session": session, "owner": plain})
     cluster.wait_for_tasks("a", [failed, echoed])
     text = quote(HOSTILE)
     details = [f"task?id={task}" for task in (failed, echoed, cancelled, waiting)]
