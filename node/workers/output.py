@@ -30,7 +30,9 @@ _LEVELS: dict[int, LineLevel] = {
     logging.INFO: "info",
     logging.DEBUG: "debug",
 }
-_IMPLIED_FIELDS = frozenset({"event", "level", "timestamp", "task", "attempt", "fence", "handler", "namespace"})
+_IMPLIED_FIELDS = frozenset(
+    {"event", "level", "timestamp", "task", "attempt", "fence", "handler", "namespace", "trace_id", "span_id"}
+)
 """The fields of a structlog event that an attempt's log shows in another way."""
 _PLAIN_FORMATTER = logging.Formatter()
 

@@ -325,6 +325,7 @@ from opentelemetry import trace
 
 import quorate
 from quorate.contrib import otel
+from tests.polling import eventually
 
 backend = {"BACKEND": "quorate.contrib.django.QuorateBackend", "OPTIONS": {"ENDPOINTS": sys.argv[2]}}
 settings.configure(TASKS={"default": backend})
@@ -342,7 +343,7 @@ with quorate.Peer(sys.argv[1], "a", handlers=[mail, *otel.discover()]):
     with trace.get_tracer("shop").start_as_current_span("request") as span:
         task = shop_tasks.mail.enqueue().id
     with quorate.Client([sys.argv[2]]) as client:
-        client.handle(task).result(30)
+        eventually(lambda: client.task(task).has_ended, 30)
 print(f"{span.get_span_context().trace_id:032x}")
 """
 DJANGO_TASKS = """
