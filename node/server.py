@@ -350,6 +350,7 @@ class Node:
 
     def _on_connected(self, peer: str) -> None:
         self.peer.on_connected(peer)
+        self._telemetry.on_connected(peer)
         self.driver.wake()
 
     def _on_disconnected(self, peer: str) -> None:

@@ -67,6 +67,9 @@ class TelemetryExchange:
             del self._waiting[peer, request.number]
         return reply if isinstance(reply, reply_type) else None
 
+    def on_connected(self, peer: PeerId) -> None:
+        self._silent.discard(peer)
+
     def on_message(self, sender: PeerId, message: TelemetryMessage) -> None:
         if isinstance(message, TaskLogRequest):
             self._store.read(message, lambda page: self._reply(sender, TaskLogReply(message.number, page)))

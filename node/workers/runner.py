@@ -247,7 +247,8 @@ class AttemptRunner:
     def _finish(self, message: AttemptFinished, batch: bool) -> None:
         if os.getpid() != self._pid:
             os._exit(0)  # The handler called `os.fork()` and returned in the child as well.
-        del self._active[message.slot]
+        # A background task that the handler started keeps its context, and may go on to serve other tenants.
+        self._active.pop(message.slot).context.recorder = None
         self._async_slots.discard(message.slot)
         try:
             self._send(message, batch)

@@ -7,6 +7,7 @@ Invariants:
 
 import asyncio
 import contextlib
+import contextvars
 import os
 import signal
 import site
@@ -338,6 +339,8 @@ class LocalWorker(Worker):
         self._registry = registry
         self._runner = AttemptRunner(registry, settings, self.state, self._send_to_peer, isolated=False)
         self._inbox: list[FromWorker] = []
+        self._peer_variables = contextvars.copy_context()
+        """The context of calls into the peer. With a handler's context, the peer would log as part of its task."""
         self._drain_scheduled = False
         self._exited = False
         threading.Thread(target=self._serve, name="quorate-hooks", daemon=True).start()
@@ -362,7 +365,7 @@ class LocalWorker(Worker):
         if not self._drain_scheduled:
             self._drain_scheduled = True
             with contextlib.suppress(RuntimeError):  # The event loop may be closed.
-                self._loop.call_soon_threadsafe(self._drain)
+                self._loop.call_soon_threadsafe(self._drain, context=self._peer_variables)
 
     def _drain(self) -> None:
         # The flag is cleared first, so that any later message schedules another call.

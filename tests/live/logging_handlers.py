@@ -1,6 +1,7 @@
 """Handlers that print, log and report progress."""
 
 import asyncio
+import contextvars
 import logging
 import os
 import signal
@@ -11,6 +12,7 @@ from pathlib import Path
 import quorate
 
 log = logging.getLogger("shop")
+leaked_contexts: list[contextvars.Context] = []
 
 
 def emit() -> None:
@@ -47,6 +49,15 @@ def crash() -> None:
 def hang() -> None:
     log.warning("last words")
     threading.Event().wait()
+
+
+@quorate.task("logs.leak")
+def leak() -> int:
+    """Log in the contexts of earlier attempts, as their background tasks would, and return how many there were."""
+    for variables in leaked_contexts:
+        variables.run(log.warning, "data of another task")
+    leaked_contexts.append(contextvars.copy_context())
+    return len(leaked_contexts) - 1
 
 
 @quorate.task("logs.noisy")

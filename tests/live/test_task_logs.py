@@ -10,6 +10,9 @@ import structlog
 
 import quorate
 from quorate.cli import main
+from quorate.node.handlers.context import current_or_none
+from quorate.node.task_logs.files import LogId
+from quorate.node.task_logs.store import TaskLogStore
 from tests.live import logging_handlers as handlers
 from tests.live.processes import LiveCluster
 from tests.polling import eventually
@@ -81,6 +84,12 @@ def test_last_line_survives_a_crash_or_timeout(
     assert texts(client, run_on_b(shared, handler, timeout=timeout)) == ["last words"]
 
 
+def test_lines_after_the_end_of_an_attempt_are_not_recorded(shared: LiveCluster, client: quorate.Client) -> None:
+    first = run_on_b(shared, "logs.leak")
+    assert shared.task("a", run_on_b(shared, "logs.leak"))["result"] == 1
+    assert texts(client, first) == []
+
+
 def test_silent_task_creates_no_file(shared: LiveCluster, client: quorate.Client) -> None:
     task = run_on_b(shared, "builtin.echo", args=[1])
     assert statuses(client, task) == ["empty"]
@@ -99,7 +108,7 @@ def test_noisy_tasks_keep_both_ends_and_expire_older_logs(
     assert (after_gap.dropped_lines, after_gap.dropped_bytes) == (3_000 - len(lines), 100 * (3_000 - len(lines)))
     eventually(lambda: statuses(client, oldest) == ["expired"], 10.0, "the oldest log expires")
     assert "Logs expired" in page(shared, "a", f"id={oldest}")
-    assert "Lines 1 to 200 of 3,000" in page(shared, "a", f"id={task}&attempt=1&after_line=0")
+    assert "Lines 1 to 100 of 3,000" in page(shared, "a", f"id={task}&attempt=1&after_line=0")
 
     assert main(["--endpoints", shared.url("c"), "logs", task]) == 0
     output = capsys.readouterr().out.splitlines()
@@ -167,8 +176,18 @@ def test_progress_and_follow_continue_on_another_peer_after_a_failure(
         assert [part.attempt for part in client.logs(task, attempt=1)] == [1]
 
 
-def test_embedded_peer_captures_lines_and_still_prints_them(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_embedded_peer_captures_lines_and_still_prints_them(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
     cluster = LiveCluster(tmp_path, "a", CONFIG)
+    record_size = TaskLogStore.record_size
+
+    def record_size_and_context(store: TaskLogStore, log: LogId, size_bytes: int) -> None:
+        peer_contexts.append(current_or_none())
+        record_size(store, log, size_bytes)
+
+    peer_contexts: list[object] = []
+    monkeypatch.setattr(TaskLogStore, "record_size", record_size_and_context)
     try:
         with quorate.Peer(cluster.file, "a"), quorate.Client([cluster.url("a")]) as client:
             eventually(lambda: cluster.is_ready("a"), 30.0, "the peer is ready")
@@ -180,4 +199,5 @@ def test_embedded_peer_captures_lines_and_still_prints_them(tmp_path: Path, caps
                 assert "order=7" in structured
     finally:
         structlog.reset_defaults()
+    assert set(peer_contexts) == {None}, "the peer would log as part of the task"
     assert "\x1b[2J<b>printed</b>\n" in capsys.readouterr().out

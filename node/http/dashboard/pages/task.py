@@ -17,7 +17,7 @@ ACTIONS: Final = {
     "release": (tasks.READY, "The task was released."),
     "cancel": (tasks.CANCEL, "The task was cancelled."),
 }
-LOG_LINES: Final = 200
+LOG_LINES: Final = 100
 PEER_TIMEOUT: Final = "0.5"
 """Seconds that the page waits for the peer that ran an attempt."""
 _ATTEMPT_STARTS: Final = frozenset({"running", "reconciled"})
