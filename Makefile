@@ -1,7 +1,7 @@
 # Every target runs from .venv and creates it if necessary.
 SHELL := /bin/sh
 .DEFAULT_GOAL := help
-.PHONY: help venv upgrade check test test-slow docs docs-serve bench demo up soak fuzz mutants stock formats clean
+.PHONY: help venv upgrade check test test-slow docs docs-serve bench demo explore up soak fuzz mutants stock formats clean
 
 BIN := .venv/bin
 SOAK_S ?= 600
@@ -48,6 +48,9 @@ bench: venv ## run the benchmarks
 
 demo: venv ## process 5,000 orders while peers fail, then audit the results
 	@$(BIN)/python -m examples.orders
+
+explore: venv ## run the demo's cluster under a light load until Ctrl-C, to explore the dashboard
+	@$(BIN)/python -m examples.orders --explore
 
 up: venv ## start the three peers of cluster.example.yaml on this machine
 	@$(BIN)/quorate up cluster.example.yaml

@@ -5,11 +5,13 @@ import shutil
 import signal
 import sys
 import tempfile
+from functools import partial
 from pathlib import Path
 
 import click
 from rich.console import Console
 
+from examples.orders.demo import explore
 from examples.orders.demo.api import DemoError
 from examples.orders.demo.progress import open_display
 from examples.orders.demo.report import print_anomalies, print_results
@@ -18,6 +20,7 @@ from examples.orders.expectations import expectation_of, obstacle_of
 from examples.orders.generator import generate
 from examples.orders.order import Order, read_ndjson, write_ndjson
 from examples.orders.retail import read_retail
+from quorate import QuorateError
 
 INTRODUCTION = """\
 [bold]Quorate demo: order processing on three peers[/]
@@ -31,6 +34,7 @@ fails permanently, the earlier steps are undone. The demo injects three faults:
 
 A final audit compares the orders with the payment, stock and shipping records.
 """
+DEFAULT_ORDERS = 5_000
 MIN_ORDERS = 300
 """The minimum number of orders. With fewer, the demo would finish before a fault could interrupt any work."""
 
@@ -40,10 +44,8 @@ MIN_ORDERS = 300
     "--orders",
     "count",
     type=click.IntRange(MIN_ORDERS, 1_000_000),
-    default=5_000,
-    show_default=True,
     envvar="ORDERS",
-    help="Number of orders to generate.",
+    help=f"Number of orders to generate (default: {DEFAULT_ORDERS:,}, or {explore.ORDERS:,} with --explore).",
 )
 @click.option(
     "--input",
@@ -71,30 +73,58 @@ MIN_ORDERS = 300
     help="New or empty directory for data and logs (default: a temporary directory).",
 )
 @click.option("--keep", is_flag=True, help="Keep the data directory after a successful run.")
-def main(count: int, source: Path | None, seed: int, no_key_check: bool, data_dir: Path | None, keep: bool) -> None:
+@click.option(
+    "--explore",
+    "exploring",
+    is_flag=True,
+    help="Instead of the audited run, keep the cluster under a light load until Ctrl-C, to explore the dashboard.",
+)
+def main(
+    *,
+    count: int | None,
+    source: Path | None,
+    seed: int,
+    no_key_check: bool,
+    data_dir: Path | None,
+    keep: bool,
+    exploring: bool,
+) -> None:
+    if exploring and no_key_check:
+        raise click.UsageError("--no-key-check makes the audit fail, but --explore runs no audit; omit one of them")
+    # A shell starts background commands with SIGINT ignored.
+    signal.signal(signal.SIGINT, signal.default_int_handler)
     # Treat SIGTERM like Ctrl-C, so that child processes are stopped first.
     signal.signal(signal.SIGTERM, lambda *_: signal.raise_signal(signal.SIGINT))
     console = Console()
     directory = _prepare_directory(data_dir)
     try:
-        submissions = _load_orders(console, source, count, seed)
+        submissions = _load_orders(console, source, count or (explore.ORDERS if exploring else DEFAULT_ORDERS), seed)
         (directory / "orders.ndjson").write_bytes(b"".join(write_ndjson(submissions)))
+        if exploring:
+            _explore(console, submissions, directory, seed)
+            _clean_up(console, directory, keep=keep)
+            return
         result = _run_demo(console, submissions, directory, seed, key_check=not no_key_check)
     except KeyboardInterrupt:
         console.print(f"\nThe demo was interrupted, and all peers were stopped. Data and logs are in {directory}")
         sys.exit(130)
-    except (DemoError, ValueError, OSError) as error:
+    except (DemoError, QuorateError, ValueError, OSError) as error:
         console.print(f"[bold red]The demo failed:[/] {error}", highlight=False)
         console.print(f"Data and logs are in {directory}", highlight=False)
         sys.exit(1)
     print_results(console, result.checks)
     ok = all(check.ok for check in result.checks)
     console.print(_summary(result), highlight=False)
-    if keep or not ok:
+    console.print("To explore the dashboard of a cluster that keeps running, use `make explore` (or --explore).")
+    _clean_up(console, directory, keep=keep or not ok)
+    sys.exit(0 if ok else 1)
+
+
+def _clean_up(console: Console, directory: Path, *, keep: bool) -> None:
+    if keep:
         console.print(f"Data and logs are in {directory}", highlight=False)
     else:
         shutil.rmtree(directory)
-    sys.exit(0 if ok else 1)
 
 
 def _prepare_directory(requested: Path | None) -> Path:
@@ -139,6 +169,16 @@ def _run_demo(console: Console, submissions: list[Order], directory: Path, seed:
         raise _first_error(group) from group
     finally:
         display.close()
+
+
+def _explore(console: Console, submissions: list[Order], directory: Path, seed: int) -> None:
+    log = partial(console.print, highlight=False, soft_wrap=True)
+    try:
+        asyncio.run(explore.explore(submissions, directory, seed, log))
+    except KeyboardInterrupt:
+        log("\nAll peers were stopped.")
+    except BaseExceptionGroup as group:
+        raise _first_error(group) from group
 
 
 def _first_error(group: BaseExceptionGroup[BaseException]) -> BaseException:

@@ -34,7 +34,7 @@ def write_cluster_file(path: Path, peers: tuple[DemoPeer, ...]) -> None:
     content = {
         "cluster": "orders-demo",
         "peers": [{"id": peer.id, "raft": peer.raft, "http": peer.http, "data": str(peer.data)} for peer in peers],
-        "modules": ["examples.orders.handlers"],
+        "modules": ["examples.orders.handlers", "examples.orders.back_office"],
         "workers": WORKERS,
     }
     path.write_text(yaml.safe_dump(content, sort_keys=False), encoding="utf-8")

@@ -16,7 +16,6 @@ from examples.orders.demo.api import ClusterApi, DemoError
 from examples.orders.demo.cluster_file import DemoPeer, write_cluster_file
 from examples.orders.demo.end_of_day import REPORT_EVERY_S, FinalState
 from examples.orders.demo.incidents import Incident
-from examples.orders.demo.progress import Display
 from examples.orders.demo.submission import Acknowledged
 from examples.orders.expectations import FAILS_AT, Obstacle, obstacles
 from examples.orders.gateway.ledger import read_ledger
@@ -98,11 +97,11 @@ class DemoEnvironment:
 
             await self.wait_until(is_live, "the gateway is ready")
 
-    async def start_peers(self, peers: ClusterApi, display: Display) -> None:
+    async def start_peers(self, peers: ClusterApi, log: Callable[[str], None]) -> None:
         write_cluster_file(self._cluster_file, self._members)
         for member in self._members:
             pid = self.start_peer(member.id)
-            display.log(f"Started peer {member.id} at http://{member.http} (process {pid}).")
+            log(f"Started peer {member.id} at http://{member.http} (process {pid}).")
         for member in self._members:
             await self.wait_until(partial(peers.ready, member.id), f"peer {member.id} is ready")
 

@@ -59,7 +59,8 @@ async def run(submissions: list[Order], directory: Path, seed: int, display: Dis
         opening = environment.open_shop(orders)
         await environment.start_gateway(key_check=key_check)
         async with ClusterApi(members) as peers:
-            await environment.start_peers(peers, display)
+            await environment.start_peers(peers, display.log)
+            display.log(f"Watch the run in the dashboard, which every peer serves: http://{members[0].http}/ui")
             await schedule_report(peers)
             scenario = _Scenario(orders, submissions, peers, environment, display)
             started_s = time.monotonic()

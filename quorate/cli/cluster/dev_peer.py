@@ -48,6 +48,7 @@ def _announce_when_ready(port: int) -> None:
         time.sleep(POLL_INTERVAL_S)
     hint = "" if port == DEFAULT_PORT else f" Clients need QUORATE_ENDPOINTS={HOST}:{port}."
     click.echo(f"Ready at http://{HOST}:{port}. Watching for changes; press Ctrl-C to stop.{hint}", err=True)
+    click.echo(f"Dashboard: http://{HOST}:{port}/ui", err=True)
 
 
 def _is_ready(port: int) -> bool:

@@ -19,7 +19,7 @@ from quorate.cli.common.errors import ExitCode
 from quorate.cli.common.help import examples
 from quorate.cli.common.options import EXISTING_FILE
 from quorate.client.sync import Client
-from quorate.errors import QuorateError
+from quorate.errors import QuorateError, RequestRejectedError
 from quorate.launcher import ProcessLauncher, peer_command
 from quorate.node.config import ClusterConfig, load
 from quorate.node.security import certs
@@ -103,10 +103,19 @@ class PeerSupervisor:
         return ExitCode.INTERRUPTED
 
     def _print_welcome(self) -> None:
-        """Print suggested commands once the cluster has a leader."""
+        """Print the dashboard's address, and suggested commands if this process may query the cluster."""
+        while self._starting:
+            if self._stopping.wait(POLL_INTERVAL_S) or self._processes.exited():
+                return
         endpoints = [f"{self._config.http_scheme}://{peer.http}" for peer in self._config.peers]
         leader = self._wait_for_leader(endpoints)
-        if leader is None or self._processes.exited():
+        if self._stopping.is_set() or self._processes.exited():
+            return
+        # The suggested commands kill the leader, so link to another peer.
+        followers = [url for url, peer in zip(endpoints, self._config.peers, strict=True) if peer.id != leader]
+        dashboard = describe_dashboard((followers or endpoints)[0], self._file, self._config)
+        if leader is None:
+            self._print(f"\n{dashboard}\nCtrl-C stops all peers.\n")
             return
         where = f"--cluster {self._file}"
         process = self._processes.get(leader)  # None if the leader is a peer that joined later.
@@ -114,7 +123,7 @@ class PeerSupervisor:
         self._print(
             f"\nCluster {self._config.cluster} is up, with leader {leader}. Try in another terminal:\n\n  "
             f"quorate {where} submit builtin.echo hello=world --wait\n  quorate {where} member list\n  "
-            f"quorate {where} events -f\n{to_kill}\nCtrl-C stops all peers.\n"
+            f"quorate {where} events -f\n{to_kill}\n{dashboard}\nCtrl-C stops all peers.\n"
         )
 
     def _wait_for_leader(self, endpoints: list[str]) -> str | None:
@@ -126,9 +135,9 @@ class PeerSupervisor:
         try:
             with Client(endpoints, timeout=2.0, **access) as client:  # type: ignore[arg-type]  # All values are strings.
                 while time.monotonic() < until and not self._stopping.wait(POLL_INTERVAL_S):
-                    if not self._starting and (leader := _current_leader(client)):
+                    if leader := _current_leader(client):
                         return leader
-        except ValueError:  # Skip the suggestions if this host has no client certificate.
+        except (ValueError, RequestRejectedError):  # This host has no client certificate or no valid token.
             return None
         return None
 
@@ -137,10 +146,24 @@ class PeerSupervisor:
             click.echo(text, err=True)
 
 
+def describe_dashboard(endpoint: str, file: Path, config: ClusterConfig) -> str:
+    """Return the dashboard's address and, if the cluster requires authentication, how to log in."""
+    lines = [f"Dashboard: {endpoint}/ui"]
+    if config.tls is not None:
+        lines.append(f"  Your browser must trust the certificate authority in {config.tls.ca}.")
+    if config.tls is not None or config.tokens is not None:
+        lines.append(
+            f"  Log in with a token. To get one, run `quorate tokens create {file} NAME` and restart the peers."
+        )
+    return "\n".join(lines)
+
+
 def _current_leader(client: Client) -> str | None:
     try:
         leader = client.cluster().leader
-    except QuorateError:
+    except QuorateError as error:
+        if isinstance(error, RequestRejectedError) and error.status in (401, 403):
+            raise
         return None
     return None if leader is None else str(leader)
 

@@ -6,10 +6,13 @@ import signal
 import subprocess
 import sys
 from pathlib import Path
+from urllib.request import urlopen
 
 import pytest
 
+import quorate
 from examples.orders.processes import ROOT
+from tests.polling import eventually
 
 ORDERS = 400
 CHECKS = 24
@@ -50,6 +53,8 @@ def test_demo_passes_audit_and_cleans_up(tmp_path: Path) -> None:
     assert demo.returncode == 0, demo.stdout
     assert "The books balance." in demo.stdout
     assert len(re.findall(r"│ ok +│", demo.stdout)) >= CHECKS, demo.stdout
+    assert "/ui" in demo.stdout
+    assert "make explore" in demo.stdout
     assert "kill -9 of" in demo.stdout
     assert "frozen (SIGSTOP) with" in demo.stdout
     assert list(tmp_path.iterdir()) == []
@@ -81,4 +86,48 @@ def test_interrupted_demo_stops_its_processes(tmp_path: Path, number: signal.Sig
     assert demo.returncode == STOPPED
     assert "The demo was interrupted" in output
     assert "Traceback" not in output
+    expect_gone(output)
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(200)
+def test_explore_mode_fills_dashboard_and_stops_on_ctrl_c(tmp_path: Path) -> None:
+    with subprocess.Popen(
+        [*demo_command(ORDERS), "--explore"],
+        cwd=ROOT,
+        env=environment(tmp_path),
+        stdin=subprocess.DEVNULL,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        text=True,
+    ) as demo:
+        assert demo.stdout is not None
+        output = ""
+        try:
+            while "Press Ctrl-C" not in output:
+                line = demo.stdout.readline()
+                assert line, output
+                output += line
+            (url,) = re.findall(r"Open the dashboard at (\S+)/ui", output)
+
+            def read(path: str) -> str:
+                with urlopen(url + path, timeout=30) as response:
+                    return str(response.read().decode())
+
+            eventually(lambda: "warehouse.count_stock" in read("/ui/reconciliation"), 60, "the conflict is listed")
+            eventually(lambda: "Traceback" in read("/v1/tasks?state=failed&error=KeyError"), 60, "an invoice fails")
+            eventually(
+                lambda: "orders.void" in read("/ui/tasks?handler=orders.void&state=succeeded").partition("<tbody")[2],
+                60,
+                "a saga compensates",
+            )
+            assert "ledger-export" in read("/v1/schedules")
+            with quorate.Client([url]) as client, pytest.raises(quorate.ConflictError):
+                client.lock("price-list", wait=0).acquire()
+        finally:
+            demo.send_signal(signal.SIGINT)
+            output += demo.stdout.read()
+    assert demo.returncode == 0, output
+    assert "Traceback" not in output
+    assert list(tmp_path.iterdir()) == []
     expect_gone(output)

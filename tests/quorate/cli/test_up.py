@@ -1,10 +1,12 @@
 """Tests for `quorate up`."""
 
 import os
+import re
 import signal
 import subprocess
 import sys
 from pathlib import Path
+from urllib.request import urlopen
 
 import pytest
 
@@ -59,6 +61,9 @@ def test_up_runs_all_peers_until_ctrl_c(tmp_path: Path) -> None:
     peers: set[int] = set()
     try:
         eventually(lambda: "Try in another terminal" in log.read_text(), within_s=60, what="the cluster is up")
+        (dashboard,) = re.findall(r"Dashboard: (\S+)", log.read_text())
+        with urlopen(dashboard, timeout=30) as page:
+            assert page.headers.get_content_type() == "text/html"
         children = children_of(process.pid)
         peers = {pid for pid in children if b"\0peer\0" in Path(f"/proc/{pid}/cmdline").read_bytes()}
         assert len(peers) == 3
