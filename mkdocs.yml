@@ -107,6 +107,7 @@ nav:
   - Operations:
       - operations/index.md
       - operations/deployment.md
+      - operations/dashboard.md
       - operations/joining.md
       - operations/replacement.md
       - operations/drain.md
