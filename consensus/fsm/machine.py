@@ -24,6 +24,7 @@ from quorate.consensus.fsm.queries.explain import (
     peer_eligibility,
 )
 from quorate.consensus.fsm.queries.groups import GroupQueries
+from quorate.consensus.fsm.queries.queues import QueueQueries
 from quorate.consensus.fsm.queries.reconciliation import ReconciliationQueries
 from quorate.consensus.fsm.queries.routing import ArgumentRouter
 from quorate.consensus.fsm.queries.schedules import ScheduleQueries
@@ -97,6 +98,7 @@ class StateMachine:
         self.breakers: dict[BreakerKey, Breaker] = self._store.breakers.records
         self.router = ArgumentRouter(self._store)
         self.kv = kv.KvQueries(self._store)
+        self.queues = QueueQueries(self._store)
         self.groups = GroupQueries(self._store)
         self.coordination = CoordinationQueries(self._store)
         self.reconciliation = ReconciliationQueries(self._store)
@@ -398,7 +400,11 @@ class StateMachine:
 
     def oldest_ready_ms(self) -> dict[str, int]:
         """Return, for each queue, the Unix time since which its longest-waiting ready task has been ready."""
-        return tasks.oldest_ready_ms(self._store)
+        oldest: dict[str, int] = {}
+        for (_, queue), task in self.queues.oldest_ready().items():
+            ready_ms = wall_ms_of(task.ready_stamp)
+            oldest[queue] = min(ready_ms, oldest.get(queue, ready_ms))
+        return oldest
 
     def latest_incarnation(self, peer: str) -> int:
         """Return the highest incarnation (restart counter) among a peer's applied operations, or 0."""

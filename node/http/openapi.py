@@ -40,6 +40,7 @@ from quorate.node.http.response import PROBLEM_JSON
 from quorate.node.http.route import ROUTES, route
 from quorate.node.http.service import HttpService
 from quorate.scheduling.model.effects import PREVIOUS_VERSIONS_MAX
+from quorate.scheduling.model.group import GroupVerdict, Mode
 from quorate.scheduling.model.task import State
 
 VERSION: Final = "3.1.0"
@@ -89,6 +90,13 @@ _QUERY: Final[dict[str, dict[str, Any]]] = {
         "type": "string",
         "format": "date-time",
         "description": "Match only tasks that finished after this time.",
+    },
+    "health": {"type": "string", "enum": list(get_args(GroupVerdict)), "description": "Health of the group."},
+    "mode": {"type": "string", "enum": list(get_args(Mode)), "description": "Mode of the group."},
+    "all_namespaces": {
+        "type": "boolean",
+        "default": False,
+        "description": "List all namespaces, sorted by namespace and name. It cannot be combined with `namespace`.",
     },
     "format": {"type": "string", "enum": ["json", "mermaid"], "default": "json", "description": "Output format."},
     "n": {
@@ -178,6 +186,12 @@ _QUERY: Final[dict[str, dict[str, Any]]] = {
     "exclude": {"type": "string", "description": "Name of a readiness check to ignore."},
 }
 _QUERY_OVERRIDES: Final[dict[tuple[str, str], dict[str, Any]]] = {
+    ("schedules", "limit"): {
+        "type": "integer",
+        "minimum": 1,
+        "maximum": MAX_PAGE_SIZE,
+        "description": "Maximum number of schedules per page. By default, all schedules are returned.",
+    },
     ("conflicts", "phase"): {
         "type": "string",
         "enum": ["open", *get_args(Phase)],

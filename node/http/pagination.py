@@ -27,13 +27,25 @@ def encode_name_cursor(name: str) -> str:
     return urlsafe_b64encode(name.encode()).rstrip(b"=").decode()
 
 
-def decode_name_cursor(cursor: str | None) -> str:
+def decode_name_cursor(cursor: str | None, max_length: int = MAX_NAME_LENGTH) -> str:
     if cursor is None:
         return ""
     try:
         name = urlsafe_b64decode(cursor.encode("ascii") + b"=" * (-len(cursor) % 4)).decode()
     except (binascii.Error, ValueError):
         name = ""
-    if not 0 < len(name) <= MAX_NAME_LENGTH or encode_name_cursor(name) != cursor:
+    if not 0 < len(name) <= max_length or encode_name_cursor(name) != cursor:
         raise invalid_cursor()
     return name
+
+
+def encode_address_cursor(namespace: str, name: str) -> str:
+    return encode_name_cursor(f"{namespace}/{name}")
+
+
+def decode_address_cursor(cursor: str | None) -> tuple[str, str]:
+    """Return the namespace and name after which the page starts. Both are empty for the first page."""
+    namespace, slash, name = decode_name_cursor(cursor, 2 * MAX_NAME_LENGTH).partition("/")
+    if cursor is not None and not slash:
+        raise invalid_cursor()
+    return namespace, name

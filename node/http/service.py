@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 import msgspec
 from aiohttp import web
@@ -19,6 +19,7 @@ from quorate.node.http.monitor import Monitor
 from quorate.node.http.overload import AdmissionControl
 from quorate.node.http.ports import HistoryList, SummarizeFailures
 from quorate.node.http.request import HttpRequest
+from quorate.node.http.resources.group_outline import GroupOutlines
 from quorate.node.http.response import ResponseBuilder
 from quorate.node.http.serialization import encode
 from quorate.node.http.settings import HttpSettings
@@ -48,6 +49,7 @@ class HttpService:
     timeline: ClusterTimeline
     telemetry: TelemetryExchange | None = None
     """Fetches task logs and progress. A simulated peer has none."""
+    group_outlines: GroupOutlines = field(default_factory=GroupOutlines)
     ndjson_streams: int = 0
     event_streams: int = 0
     event_stream_bytes: int = 0

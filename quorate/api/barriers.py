@@ -221,7 +221,7 @@ LIST: Final[Mapping[BarrierKind, Endpoint[BarrierListInfo]]] = {
         BarrierListInfo,
         permission="read",
         retry=RetrySafety.READ_ONLY,
-        query=("namespace", "prefix", "limit", "cursor", "consistency"),
+        query=("namespace", "all_namespaces", "prefix", "limit", "cursor", "consistency"),
         namespaced=True,
     )
     for kind, plural in _PLURALS.items()

@@ -351,6 +351,42 @@ class GraphInfo(msgspec.Struct):
     omitted: int
 
 
+class OutlineNodeInfo(msgspec.Struct):
+    """One task, or several similar tasks, in the outline of a group.
+
+    Attributes:
+        task: Task ID, if the node stands for a single task.
+        first_ref: Name of the node's first task within the group.
+        last_ref: Name of its last task.
+        stage: Role of the tasks, such as `map` or `reduce`. Null if they have different roles.
+        handler: Handler name. Null if the tasks have different handlers.
+        counts: Number of tasks in each state. A failed compensation that an operator resolved counts as `resolved`.
+        compensates: For compensations, the index of the node with the steps that they undo.
+    """
+
+    task: str | None
+    first_ref: str
+    last_ref: str
+    stage: str | None
+    handler: str | None
+    counts: Mapping[str, int]
+    compensates: int | None
+
+
+class OutlineInfo(msgspec.Struct):
+    """An acyclic graph of at most 80 nodes that covers a whole group. Wide stages and long chains share a node.
+
+    Attributes:
+        group: Group ID.
+        nodes: The nodes. Compensations come last, and only the latest compensation of each step is included.
+        edges: The dependencies, as pairs of node indexes. The first node of a pair runs before the second.
+    """
+
+    group: str
+    nodes: list[OutlineNodeInfo]
+    edges: list[tuple[int, int]]
+
+
 SUBMIT: Final = Endpoint(
     "POST",
     "/v1/groups",
@@ -374,7 +410,7 @@ LIST: Final = Endpoint(
     GroupListInfo,
     permission="read",
     retry=RetrySafety.READ_ONLY,
-    query=("namespace", "limit", "cursor", "consistency"),
+    query=("namespace", "health", "mode", "prefix", "label", "limit", "cursor", "consistency"),
     namespaced=True,
 )
 GET: Final = Endpoint(
@@ -437,6 +473,17 @@ GRAPH: Final = Endpoint(
     retry=RetrySafety.READ_ONLY,
     query=("format", "consistency"),
     variants=(ResponseVariant(200, "text/plain", "A Mermaid diagram, with `format=mermaid`"),),
+    namespaced=True,
+)
+OUTLINE: Final = Endpoint(
+    "GET",
+    "/v1/groups/{id}/outline",
+    "group_outline",
+    "Get a condensed dependency graph of a group, with task counts by state",
+    OutlineInfo,
+    permission="read",
+    retry=RetrySafety.READ_ONLY,
+    query=("consistency",),
     namespaced=True,
 )
 CANCEL: Final = Endpoint(

@@ -232,6 +232,7 @@ class PrimitiveInfo(msgspec.Struct):
         namespace: Namespace name.
         name: Name of the lock or other primitive.
         holders: Current holders, oldest first.
+        holding: Number of holders.
         waiting: Number of waiters.
         waiters: The first 100 waiters, in queue order.
         limit: Total number of permits of a semaphore.
@@ -242,6 +243,7 @@ class PrimitiveInfo(msgspec.Struct):
     namespace: str
     name: str
     holders: list[HolderInfo]
+    holding: int
     waiting: int
     waiters: list[HolderInfo]
     limit: int | None
@@ -257,7 +259,7 @@ class PrimitiveInfo(msgspec.Struct):
 class PrimitiveListInfo(msgspec.Struct):
     """A page of the locks, semaphores or similar primitives in use, sorted by name.
 
-    To keep the response small, the `waiters` list of each item is left empty.
+    To keep the response small, each item lists only its first 10 `holders` and no `waiters`.
 
     Attributes:
         items: The primitives on this page.
@@ -306,7 +308,7 @@ LIST: Final[Mapping[PrimitiveKind, Endpoint[PrimitiveListInfo]]] = {
         PrimitiveListInfo,
         permission="read",
         retry=RetrySafety.READ_ONLY,
-        query=("namespace", "prefix", "limit", "cursor", "consistency"),
+        query=("namespace", "all_namespaces", "prefix", "limit", "cursor", "consistency"),
         namespaced=True,
     )
     for kind in _KINDS

@@ -115,13 +115,15 @@ class ScheduleInfo(msgspec.Struct):
 
 
 class ScheduleListInfo(msgspec.Struct):
-    """Schedules, sorted by name.
+    """Schedules, sorted by namespace and name.
 
     Attributes:
         schedules: The schedules.
+        cursor: Cursor of the next page. Null on the last page.
     """
 
     schedules: list[ScheduleInfo]
+    cursor: str | None = None
 
 
 class OccurrenceInfo(msgspec.Struct):
@@ -172,7 +174,7 @@ LIST: Final = Endpoint(
     ScheduleListInfo,
     permission="read",
     retry=RetrySafety.READ_ONLY,
-    query=("namespace", "consistency"),
+    query=("namespace", "limit", "cursor", "consistency"),
     namespaced=True,
 )
 GET: Final = Endpoint(

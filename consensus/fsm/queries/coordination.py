@@ -63,12 +63,13 @@ class CoordinationQueries:
         held = (tickets.get(number) for number in self._store.lock_index.by_lease.get(session, ()))
         return list(islice((ticket for ticket in held if ticket is not None), limit))
 
-    def addresses(self, kind: str, namespace: str, prefix: str, after: str) -> Iterator[Address]:
+    def addresses(self, kind: str, namespace: str | None, prefix: str, after: tuple[str, str]) -> Iterator[Address]:
         """Iterate in name order over the locks, semaphores or elections (`kind`) that have holders or waiters.
 
-        Only names that start with `prefix` and sort after `after` are included.
+        Only names that start with `prefix` and sort after the namespace and name `after` are included. If `namespace`
+        is None, all namespaces are included.
         """
-        return _scan_names(self._store.lock_index.addresses, kind, namespace, prefix, after)
+        return _scan_namespaces(self._store.lock_index.addresses, kind, namespace, prefix, after)
 
     def generation(self, number: int) -> BarrierGeneration | None:
         """Return one generation (round) of a barrier or latch by its number, or None if it has been deleted."""
@@ -87,9 +88,11 @@ class CoordinationQueries:
         members = self._store.barrier_index.members.get(number, {})
         return [self._store.arrivals.records[arrival] for arrival in islice(members, limit)]
 
-    def barrier_addresses(self, kind: str, namespace: str, prefix: str, after: str) -> Iterator[Address]:
-        """Iterate in name order over the barriers or latches whose names start with `prefix` and sort after `after`."""
-        return _scan_names(self._store.barrier_index.addresses, kind, namespace, prefix, after)
+    def barrier_addresses(
+        self, kind: str, namespace: str | None, prefix: str, after: tuple[str, str]
+    ) -> Iterator[Address]:
+        """Iterate in name order over the barriers or latches. The arguments are those of `addresses`."""
+        return _scan_namespaces(self._store.barrier_index.addresses, kind, namespace, prefix, after)
 
     def vote(self, namespace: str, name: str) -> VoteRecord | None:
         number = self._store.vote_index.by_address.get(("vote", namespace, name))
@@ -123,6 +126,20 @@ class CoordinationQueries:
     @property
     def ticket_count(self) -> int:
         return len(self._store.tickets.records)
+
+
+def _scan_namespaces(
+    addresses: UniqueSortedIndex[Address], kind: str, namespace: str | None, prefix: str, after: tuple[str, str]
+) -> Iterator[Address]:
+    current, name = after
+    yield from _scan_names(addresses, kind, current if namespace is None else namespace, prefix, name)
+    while namespace is None:
+        # This bound sorts after every address in the current namespace and before those in the next.
+        following = next(iter(addresses.irange((kind, current + "\0", ""), (kind, MAX_CHAR, ""), (True, True))), None)
+        if following is None:
+            return
+        current = following[1]
+        yield from _scan_names(addresses, kind, current, prefix, "")
 
 
 def _scan_names(

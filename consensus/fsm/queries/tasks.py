@@ -7,22 +7,19 @@ Invariants:
 """
 
 from collections.abc import Iterator
-from itertools import chain, islice
 from typing import Literal
 
 import msgspec
 
+from quorate.consensus.fsm.queries.queues import split_count_key
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks.eligibility import blocking_reason
-from quorate.scheduling.model.hlc import wall_ms_of
-from quorate.scheduling.model.task import TERMINAL_STATES, Ms, State, Task, TaskId
+from quorate.scheduling.model.task import Ms, State, Task, TaskId
 
 LAST_SEQ = 1 << 62
 """An upper bound for every task sequence number."""
 SEARCHED_BYTES = 16 * 1024
 """How much of a task's arguments a search covers. The limit keeps each step of a scan short."""
-OLDEST_SCAN = 1_000
-"""Number of the earliest submitted tasks that `oldest_ready_ms` examines."""
 
 
 class TaskFilter(msgspec.Struct, frozen=True):
@@ -146,26 +143,11 @@ def reason_of(store: Store, task: Task) -> str:
     return blocking_reason(store, task, None)
 
 
-def oldest_ready_ms(store: Store) -> dict[str, Ms]:
-    """Return, for each queue, the Unix time since which its longest-waiting ready task has been ready.
-
-    No index orders tasks by that time. The candidates are the next task of each scheduling class, and the earliest
-    submitted tasks, which include those that higher priorities overtake. The result can therefore be too recent.
-    """
-    oldest: dict[str, Ms] = {}
-    for seq in chain((seq for seq, _ in store.ready.class_heads()), islice(store.seqs, OLDEST_SCAN)):
-        task = store.by_seq[seq]
-        if task.state is State.READY:
-            ready_ms = wall_ms_of(task.ready_stamp)
-            oldest[task.queue] = min(ready_ms, oldest.get(task.queue, ready_ms))
-    return oldest
-
-
 def counts(store: Store) -> dict[str, dict[State, int]]:
     """Count unfinished tasks by queue and state, omitting zero counts."""
     by_queue: dict[str, dict[State, int]] = {}
-    live = [state for state in State if state not in TERMINAL_STATES]
-    for name in sorted(store.counts):
-        state = next(state for state in live if name.startswith(state))
-        by_queue.setdefault(name[len(state) :], {})[state] = store.counts[name]
+    for key, count in sorted(item for found in store.namespace_counts.values() for item in found.by_queue.items()):
+        state, queue = split_count_key(key)
+        states = by_queue.setdefault(queue, {})
+        states[state] = states.get(state, 0) + count
     return by_queue

@@ -218,6 +218,10 @@ class ReadyQueue:
             if task_class.keys.head
         )
 
+    def cached_queues(self) -> Iterator[tuple[str, str]]:
+        """Yield the namespace and name of each queue that has ready tasks, or had some and is still cached."""
+        return ((parent.name, queue) for parent in self._namespaces.values() for queue in parent.queues)
+
     def begin_loading(self) -> None:
         """Begin restoring from a snapshot. Records can be added in any order until `end_loading` is called."""
         self._loading = True

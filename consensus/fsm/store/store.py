@@ -51,12 +51,17 @@ class NamespaceCounts(msgspec.Struct, gc=False):
     live: int = 0
     ready: int = 0
     running: int = 0
+    by_queue: dict[str, int] = {}
+    """Task counts, keyed by the state name concatenated with the queue name.
+
+    The keys are unambiguous, because no state name is a prefix of another.
+    """
 
 
 class Store(Tables):
     """The replicated tables together with their indexes."""
 
-    def __init__(self) -> None:  # noqa: PLR0915 - one statement for each index
+    def __init__(self) -> None:
         super().__init__()
         self.now = StateCounters()
         """The current log position, times and sequence numbers. This is the single record of the `counters` table."""
@@ -78,11 +83,6 @@ class Store(Tables):
         """For each task, the sorted `seq` of the unfinished tasks that depend on it."""
         self.running: dict[str, dict[TaskId, Task]] = {}
         self.resource_usage = ResourceUsage()
-        self.counts: dict[str, int] = {}
-        """Counts of unfinished tasks, keyed by the state name concatenated with the queue name.
-
-        The keys are unambiguous, because no state name is a prefix of another.
-        """
         self.namespace_counts: dict[str, NamespaceCounts] = {}
         """Task counts for each namespace that has unfinished tasks."""
         self.parked: dict[str, set[TaskId]] = {}
@@ -219,7 +219,8 @@ class Store(Tables):
         """Add a task to the indexes for its current state."""
         state = task.state
         name = state + task.queue
-        self.counts[name] = self.counts.get(name, 0) + 1
+        counts = self.namespace_counts[task.namespace]
+        counts.by_queue[name] = counts.by_queue.get(name, 0) + 1
         if task.options is not None and task.options.group:
             self.group_index.enter(TaskId(task.options.group), state)
         if state is READY:
@@ -229,7 +230,7 @@ class Store(Tables):
             else:
                 self._enter_ready(task)
         elif state is RUNNING:
-            self.namespace_counts[task.namespace].running += 1
+            counts.running += 1
             self.running.setdefault(task.peer, {})[task.id] = task
             self.resource_usage.count_attempt(task, 1)
             if task.options is not None:
@@ -247,11 +248,12 @@ class Store(Tables):
         name = state + task.queue
         if task.options is not None and task.options.group:
             self.group_index.leave(TaskId(task.options.group), state)
-        left = self.counts[name] - 1
+        counts = self.namespace_counts[task.namespace]
+        left = counts.by_queue[name] - 1
         if left:
-            self.counts[name] = left
+            counts.by_queue[name] = left
         else:
-            del self.counts[name]
+            del counts.by_queue[name]
         if state is READY:
             self.namespace_counts[task.namespace].ready -= 1
             if task.options is None:
@@ -259,7 +261,7 @@ class Store(Tables):
             else:
                 self._leave_ready(task)
         elif state is RUNNING:
-            self.namespace_counts[task.namespace].running -= 1
+            counts.running -= 1
             held = self.running[task.peer]
             del held[task.id]
             if not held:

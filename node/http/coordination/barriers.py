@@ -4,7 +4,6 @@ Invariant: arrivals are replicated. A client that repeats its request on another
 the outcome of its original arrival, even if the barrier has been reused since.
 """
 
-from itertools import islice
 from typing import Final, NamedTuple
 
 from aiohttp import web
@@ -29,9 +28,9 @@ from quorate.consensus.protocol.commands import Arrive, Command, CreateLatch, De
 from quorate.node.admission.decode import decode
 from quorate.node.admission.errors import ProblemError, problem_from_outcome
 from quorate.node.http.consistency import prepare_read
+from quorate.node.http.coordination.listing import parse_listing
 from quorate.node.http.coordination.owners import authorize_session, parse_address
-from quorate.node.http.pagination import decode_name_cursor, encode_name_cursor, parse_limit
-from quorate.node.http.request import HttpRequest, parse_namespace
+from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route, route_kinds
 from quorate.node.http.serialization import encode, format_hlc
 from quorate.node.http.service import HttpService
@@ -52,13 +51,10 @@ async def get_barrier(kind: BarrierKind, service: HttpService, request: HttpRequ
 
 @route_kinds(api.LIST)
 async def list_barriers(kind: BarrierKind, service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    query = request.query
-    namespace, prefix = parse_namespace(request), query.get("prefix", "")
-    limit, after = parse_limit(query.get("limit")), decode_name_cursor(query.get("cursor"))
-    index, headers = await prepare_read(service, request, query.get("consistency"))
-    found = list(islice(service.peer.machine.coordination.barrier_addresses(kind, namespace, prefix, after), limit + 1))
-    page = [_render_barrier(service, address, 0) for address in found[:limit]]
-    cursor = encode_name_cursor(page[-1].name) if len(found) > limit else None
+    listing = parse_listing(request)
+    index, headers = await prepare_read(service, request, request.query.get("consistency"))
+    addresses, cursor = listing.select(service.peer.machine.coordination.barrier_addresses, kind)
+    page = [_render_barrier(service, address, 0) for address in addresses]
     return service.responses.json(encode(BarrierListInfo(page, cursor)), index=index, headers=headers)
 
 

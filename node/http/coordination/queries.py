@@ -1,6 +1,5 @@
 """Handlers that show the holders and waiters of locks, semaphores, elections, memberships and rings."""
 
-from itertools import islice
 from typing import Final
 
 import msgspec
@@ -12,9 +11,9 @@ from quorate.consensus.fsm.queries.coordination import CoordinationQueries
 from quorate.consensus.fsm.records.locks import Address, LockTicket
 from quorate.consensus.protocol.commands.coordination import MEMBERS_MAX, UNLIMITED
 from quorate.node.http.consistency import prepare_read
+from quorate.node.http.coordination.listing import parse_listing
 from quorate.node.http.coordination.owners import parse_address
-from quorate.node.http.pagination import decode_name_cursor, encode_name_cursor, parse_limit
-from quorate.node.http.request import HttpRequest, parse_namespace
+from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route_kinds
 from quorate.node.http.serialization import encode, format_hlc
 from quorate.node.http.service import HttpService
@@ -22,6 +21,7 @@ from quorate.scheduling.model.limits import PrimitiveKind
 
 MAX_LISTED_WAITERS: Final = 100
 MAX_LISTED_HOLDERS: Final = MEMBERS_MAX
+MAX_HOLDERS_IN_LIST: Final = 10
 
 
 @route_kinds(api.GET)
@@ -32,31 +32,32 @@ async def get_primitive(kind: PrimitiveKind, service: HttpService, request: Http
     # Return the exact index of this state, so that a watcher can continue with the events after it.
     index = service.peer.machine.index
     return service.responses.json(
-        encode(_render_primitive(service, address, MAX_LISTED_WAITERS)), index=index, headers=headers
+        encode(_render_primitive(service, address, MAX_LISTED_HOLDERS, MAX_LISTED_WAITERS)),
+        index=index,
+        headers=headers,
     )
 
 
 @route_kinds(api.LIST)
 async def list_primitives(kind: PrimitiveKind, service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    query = request.query
-    namespace, prefix = parse_namespace(request), query.get("prefix", "")
-    limit, after = parse_limit(query.get("limit")), decode_name_cursor(query.get("cursor"))
-    index, headers = await prepare_read(service, request, query.get("consistency"))
-    found = list(islice(service.peer.machine.coordination.addresses(kind, namespace, prefix, after), limit + 1))
-    page = [_render_primitive(service, address, 0) for address in found[:limit]]
-    cursor = encode_name_cursor(page[-1].name) if len(found) > limit else None
+    listing = parse_listing(request)
+    index, headers = await prepare_read(service, request, request.query.get("consistency"))
+    addresses, cursor = listing.select(service.peer.machine.coordination.addresses, kind)
+    page = [_render_primitive(service, address, MAX_HOLDERS_IN_LIST, 0) for address in addresses]
     return service.responses.json(encode(PrimitiveListInfo(page, cursor)), index=index, headers=headers)
 
 
-def _render_primitive(service: HttpService, address: Address, max_waiters: int) -> PrimitiveInfo:
+def _render_primitive(service: HttpService, address: Address, max_holders: int, max_waiters: int) -> PrimitiveInfo:
     machine = service.peer.machine
     coordination = machine.coordination
     record = coordination.primitive(address)
     limit, delay_until, broken = (0, 0, None) if record is None else (record.limit, record.delayed_until, record.broken)
+    holders = coordination.holders(address)
     return PrimitiveInfo(
         address[1],
         address[2],
-        [_render_holder(coordination, ticket) for ticket in coordination.holders(address)[:MAX_LISTED_HOLDERS]],
+        [_render_holder(coordination, ticket) for ticket in holders[:max_holders]],
+        len(holders),
         coordination.waiting_count(address),
         [_render_holder(coordination, ticket) for ticket in coordination.waiting(address, max_waiters)],
         limit if 0 < limit < UNLIMITED else None,

@@ -27,7 +27,7 @@ from quorate.consensus.fsm.records.groups import GroupMember, GroupRecord
 from quorate.consensus.protocol.rejections import expand_message
 from quorate.node.http.serialization import WireTime, format_hlc, format_time
 from quorate.node.security.authorization import Caller
-from quorate.scheduling.model.group import verdict_of
+from quorate.scheduling.model.group import GroupVerdict, verdict_of
 from quorate.scheduling.model.hlc import wall_ms_of
 from quorate.scheduling.model.task import State
 
@@ -60,13 +60,12 @@ def _render_group(group: GroupRecord, machine: StateMachine) -> GroupInfo:
     counts = {str(state): count for state, count in sorted(states.items())}
     finished = {"succeeded": group.succeeded, "failed": group.failed, "cancelled": group.cancelled}
     counts.update({name: count for name, count in finished.items() if count})
-    incidents = group.failed + group.failovers + states.get(State.HELD, 0)
     return GroupInfo(
         id=group.id,
         name=group.name,
         mode=group.mode,
         namespace=group.namespace,
-        health=verdict_of(group.phase, group.outcome, incidents),
+        health=health_of(group, groups),
         phase=group.phase,
         outcome=group.outcome or None,
         cause=expand_message(group.cause) or None,
@@ -89,6 +88,11 @@ def _render_group(group: GroupRecord, machine: StateMachine) -> GroupInfo:
         saga=_render_saga(group, groups) if group.mode == "saga" else None,
         work_queue=WorkQueueInfo(group.items, group.items_done) if group.mode == "worker_pool" else None,
     )
+
+
+def health_of(group: GroupRecord, groups: GroupQueries) -> GroupVerdict:
+    incidents = group.failed + group.failovers + groups.live_counts(group.id).get(State.HELD, 0)
+    return verdict_of(group.phase, group.outcome, incidents)
 
 
 def _progress(group: GroupRecord) -> float:

@@ -1,6 +1,7 @@
 """`/v1/groups`: submits, reads, extends, cancels and retries task groups."""
 
-from typing import Final
+from collections.abc import Mapping
+from typing import Final, get_args
 
 import msgspec
 from aiohttp import web
@@ -22,6 +23,7 @@ from quorate.node.http.pagination import invalid_cursor, parse_limit
 from quorate.node.http.request import HttpRequest, check_namespace_name, make_idempotent, parse_seconds
 from quorate.node.http.resources.group_info import (
     MAX_GRAPH_NODES,
+    health_of,
     render_graph,
     render_group,
     render_member,
@@ -31,8 +33,10 @@ from quorate.node.http.response import TEXT
 from quorate.node.http.route import route
 from quorate.node.http.serialization import encode
 from quorate.node.http.service import HttpService
+from quorate.node.http.tasks.filters import parse_labels
 from quorate.node.http.tasks.submit import REPLAYED_HEADER, submission_context
 from quorate.node.http.tasks.validation import check_handlers, refresh_configs
+from quorate.scheduling.model.group import GroupVerdict, Mode
 from quorate.scheduling.model.task import NewTask, TaskId, TaskOptions
 from quorate.scheduling.model.ulid import is_task_id
 
@@ -153,6 +157,8 @@ async def list_groups(service: HttpService, request: HttpRequest) -> web.StreamR
     if namespace is not None:
         check_namespace_name(namespace)
     request.authorize(namespace)
+    health, mode = _parse_choice(query, "health", get_args(GroupVerdict)), _parse_choice(query, "mode", get_args(Mode))
+    prefix, labels = query.get("prefix", ""), parse_labels(query.get("label"))
     limit, below = parse_limit(query.get("limit")), _parse_cursor(query.get("cursor"), FIRST_PAGE)
     index, headers = await prepare_read(service, request, query.get("consistency"))
     machine = service.peer.machine
@@ -160,7 +166,13 @@ async def list_groups(service: HttpService, request: HttpRequest) -> web.StreamR
     for seen, group in enumerate(machine.groups.newest(below)):
         if seen % 1_000 == 999:
             await service.admission.background.yield_to_others()
-        if namespace in (None, group.namespace):
+        if (
+            namespace in (None, group.namespace)
+            and mode in (None, group.mode)
+            and group.name.startswith(prefix)
+            and all((group.labels or {}).get(name) == value for name, value in labels)
+            and (health is None or health == health_of(group, machine.groups))
+        ):
             matching.append(group)
         if len(matching) > limit:
             break
@@ -214,6 +226,15 @@ async def get_graph(service: HttpService, request: HttpRequest) -> web.StreamRes
     if output_format == "mermaid":
         return service.responses.build(render_mermaid(graph).encode(), TEXT, index=index, headers=headers)
     return service.responses.json(encode(graph), index=index, headers=headers)
+
+
+@route(api.OUTLINE)
+async def get_outline(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    _check_id(request)
+    index, headers = await prepare_read(service, request, request.query.get("consistency"))
+    pause = service.admission.background.yield_to_others
+    outline = await service.group_outlines.render(_find(service, request), service.peer.machine, pause)
+    return service.responses.json(encode(outline), index=index, headers=headers)
 
 
 @route(api.CANCEL)
@@ -299,6 +320,13 @@ def _check_id(request: HttpRequest) -> None:
 def _no_such_group(group: str) -> ProblemError:
     detail = f"group {group[:64]!r} not found; the ID is wrong or the group has been purged"
     return ProblemError(404, "not_found", detail, field="id")
+
+
+def _parse_choice(query: Mapping[str, str], name: str, choices: tuple[str, ...]) -> str | None:
+    value = query.get(name)
+    if value is not None and value not in choices:
+        raise invalid_field(name, f"invalid filter value: got {value[:40]!r}, expected one of {', '.join(choices)}")
+    return value
 
 
 def _parse_cursor(text: str | None, default: int) -> int:

@@ -12,6 +12,7 @@ from aiohttp import web
 from quorate.api import pauses as api
 from quorate.api.pauses import PauseInfo, PauseListInfo, PauseRequest, PauseScope, PeerPauseRequest
 from quorate.api.types import HandlerName, Identifier
+from quorate.consensus.fsm.records.namespaces import PauseRecord
 from quorate.consensus.protocol.commands import Done, Pause, Resume
 from quorate.node.admission.decode import decode
 from quorate.node.admission.errors import invalid_field, problem_from_outcome
@@ -28,10 +29,7 @@ _NAME_TYPES: Final = {"namespace": Identifier, "queue": Identifier, "handler": H
 @route(api.LIST)
 async def list_pauses(service: HttpService, request: HttpRequest) -> web.StreamResponse:
     index, headers = await prepare_read(service, request, request.query.get("consistency"))
-    info = [
-        PauseInfo(pause.kind, pause.name, pause.reason, pause.principal, format_hlc(pause.since_stamp))
-        for _, pause in sorted(service.peer.machine.pauses.items())
-    ]
+    info = [render_pause(pause) for _, pause in sorted(service.peer.machine.pauses.items())]
     return service.responses.json(encode(PauseListInfo(info)), index=index, headers=headers)
 
 
@@ -70,6 +68,10 @@ async def pause_peer(service: HttpService, request: HttpRequest) -> web.StreamRe
 @route(api.RESUME_PEER)
 async def resume_peer(service: HttpService, request: HttpRequest) -> web.StreamResponse:
     return await _resume(service, request, "peer", _validate_target(service, request, "peer", request.path_param, "id"))
+
+
+def render_pause(pause: PauseRecord) -> PauseInfo:
+    return PauseInfo(pause.kind, pause.name, pause.reason, pause.principal, format_hlc(pause.since_stamp))
 
 
 async def _pause(

@@ -3,7 +3,9 @@
 Invariant: the receiving peer validates the rule and the time zone before anything reaches the log.
 """
 
+from bisect import bisect_right
 from datetime import UTC, datetime, tzinfo
+from operator import attrgetter
 from typing import Final, get_args
 
 import msgspec
@@ -36,6 +38,7 @@ from quorate.node.admission.defaults import require_config
 from quorate.node.admission.errors import ProblemError, invalid_field, problem_from_outcome
 from quorate.node.admission.tasks import build_task
 from quorate.node.http.consistency import prepare_read
+from quorate.node.http.pagination import decode_address_cursor, encode_address_cursor, parse_limit
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route
 from quorate.node.http.serialization import WireTime, encode, format_hlc, format_optional_time, format_time
@@ -123,10 +126,15 @@ async def list_schedules(service: HttpService, request: HttpRequest) -> web.Stre
     query = request.query
     namespace = _parse_identifier(query["namespace"], "namespace") if "namespace" in query else ""
     request.authorize(namespace or None)
+    limit = parse_limit(query["limit"]) if "limit" in query else None
+    after = decode_address_cursor(query.get("cursor"))
     index, headers = await prepare_read(service, request, query.get("consistency"))
     schedules = service.peer.machine.schedules
-    info = [render_schedule(schedule, schedules) for schedule in schedules.in_namespace(namespace)]
-    return service.responses.json(encode(ScheduleListInfo(info)), index=index, headers=headers)
+    found = schedules.in_namespace(namespace)
+    found = found[bisect_right(found, after, key=attrgetter("namespace", "name")) :]
+    page = [render_schedule(schedule, schedules) for schedule in found[:limit]]
+    cursor = encode_address_cursor(page[-1].namespace, page[-1].name) if len(found) > len(page) else None
+    return service.responses.json(encode(ScheduleListInfo(page, cursor)), index=index, headers=headers)
 
 
 @route(api.GET)
