@@ -61,7 +61,7 @@ class NamespaceCounts(msgspec.Struct, gc=False):
 class Store(Tables):
     """The replicated tables together with their indexes."""
 
-    def __init__(self) -> None:
+    def __init__(self) -> None:  # noqa: PLR0915 - one statement for each index
         super().__init__()
         self.now = StateCounters()
         """The current log position, times and sequence numbers. This is the single record of the `counters` table."""

@@ -1,10 +1,10 @@
 """The interface between the dashboard and its pages."""
 
 import re
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Collection, Mapping
 from dataclasses import dataclass, field
 from datetime import datetime
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 from urllib.parse import urlencode
 
 from multidict import MultiDict
@@ -15,6 +15,7 @@ from quorate.node.admission.errors import invalid_field
 from quorate.node.http.dashboard.api_client import ApiClient, QueryValue
 from quorate.node.security.authorization import AccessDeniedError, Caller
 
+Choice = TypeVar("Choice", bound=str)
 HOME: Final = "overview"
 _PAGE_URL: Final = re.compile(r"[a-z-]+(\?[\x21-\x7e]*)?")
 
@@ -50,6 +51,14 @@ class PageRequest:
         if not value:
             raise invalid_field(name, f"the parameter {name!r} is required")
         return value
+
+    def choose(self, name: str, choices: Collection[Choice]) -> Choice:
+        """Return a form field or query parameter. Raise `ProblemError` (400) unless it is one of `choices`."""
+        value = self.require(name)
+        for choice in choices:
+            if choice == value:
+                return choice
+        raise invalid_field(name, f"got {value[:20]!r}, expected one of {', '.join(choices)}")
 
     def may(self, endpoint: Endpoint[Any]) -> bool:
         """Return whether the visitor may call an endpoint, at least in its own namespaces."""

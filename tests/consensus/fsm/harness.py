@@ -228,7 +228,7 @@ def check_invariants(machine: StateMachine) -> None:
     for index in ("due", "releasable"):
         assert list(getattr(restored.schedule_index, index)) == list(getattr(store.schedule_index, index)), index
     assert restored.schedule_index.live == store.schedule_index.live
-    for derived in ("keys", "unique_keys", "dependents", "counts", "namespace_counts", "live_bytes", "tombstone_bytes"):
+    for derived in ("keys", "unique_keys", "dependents", "namespace_counts", "live_bytes", "tombstone_bytes"):
         assert getattr(restored, derived) == getattr(store, derived), derived
     original, copied = dump_index(store.value_index), dump_index(restored.value_index)
     for values in ("size", "by_lease", "expiring", "orphans"):

@@ -1,5 +1,27 @@
 """The pages of the dashboard and their actions. Importing this package registers them."""
 
-from quorate.node.http.dashboard.pages import cluster, overview, reconciliation, task, tasks
+from quorate.node.http.dashboard.pages import (
+    breakers,
+    cluster,
+    groups,
+    locks,
+    overview,
+    queues,
+    reconciliation,
+    schedules,
+    task,
+    tasks,
+)
 
-__all__ = ["cluster", "overview", "reconciliation", "task", "tasks"]
+__all__ = [
+    "breakers",
+    "cluster",
+    "groups",
+    "locks",
+    "overview",
+    "queues",
+    "reconciliation",
+    "schedules",
+    "task",
+    "tasks",
+]

@@ -2,7 +2,7 @@
 
 import re
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from html import unescape
 from http.cookies import SimpleCookie
 from urllib.parse import urljoin
@@ -47,6 +47,12 @@ class Visitor:
         if "csrf" not in dict(fields):
             fields = [*fields, ("csrf", self.cookies["quorate_csrf"])]
         return await self._request("POST", urljoin("/ui/", url), fields, headers)
+
+    async def press(self, page: Page, label: str) -> Page:
+        """Submit the first form on the page that has a button with this label."""
+        form = next(form for form in re.findall(r"<form .*?</form>", page.html, re.S) if f">{label}</button>" in form)
+        (action,) = re.findall(r' action="([^"]*)"', form)
+        return await self.post(unescape(action), replace(page, html=form).hidden_fields(action))
 
     async def log_in(self, token: str) -> Page:
         return await self.post("login", [("token", token)])

@@ -35,8 +35,8 @@ async def test_schedule_can_be_created_read_and_updated(site: Site) -> None:
     status, again = await put(site, "/v1/schedules/nightly?namespace=shop", {**NIGHTLY, "overlap": "skip"})
     assert (status, again["overlap"], again["next"]) == (200, "skip", data["next"])
     assert (await site.get("/v1/schedules/nightly?namespace=shop"))[1] == again
-    assert (await site.get("/v1/schedules"))[1] == {"schedules": [again]}
-    assert (await site.get("/v1/schedules?namespace=other"))[1] == {"schedules": []}
+    assert (await site.get("/v1/schedules"))[1] == {"schedules": [again], "cursor": None}
+    assert (await site.get("/v1/schedules?namespace=other"))[1] == {"schedules": [], "cursor": None}
 
 
 async def test_upcoming_runs_are_marked_when_affected_by_a_daylight_saving_change(site: Site) -> None:

@@ -103,20 +103,10 @@ def _states(task_ids: Sequence[TaskId], machine: StateMachine) -> Iterator[str]:
 def condense(members: Sequence[GroupMember], is_pipeline: bool) -> Shape:
     """Compute the most detailed shape that fits the limits. Read only immutable fields, as this runs in a thread."""
     steps = [member for member in members if not member.compensates]
-    levels, inputs = _assign_levels(steps, is_pipeline)
-    for keys in _partitions(steps, levels):
-        numbers = {key: number for number, key in enumerate(dict.fromkeys(keys))}
-        if len(numbers) > MAX_STEP_NODES:
-            continue
-        node_of = [numbers[key] for key in keys]
-        edges = {(node_of[before], node_of[after]) for after, found in enumerate(inputs) for before in found}
-        edges -= {(number, number) for number in numbers.values()}
-        node_levels = [level for level, _ in numbers]
-        is_narrow = max(Counter(node_levels).values(), default=0) <= MAX_LEVEL_WIDTH
-        if is_narrow and sum(node_levels[after] - node_levels[before] for before, after in edges) <= MAX_EDGE_SPAN:
-            break
-
-    node_steps: list[list[GroupMember]] = [[] for _ in numbers]
+    if not steps:
+        return Shape([], [])
+    node_of, edges = _assign_nodes(steps, *_assign_levels(steps, is_pipeline))
+    node_steps: list[list[GroupMember]] = [[] for _ in range(max(node_of) + 1)]
     for step, number in zip(steps, node_of, strict=True):
         node_steps[number].append(step)
     nodes = [_build_node(found, None) for found in node_steps]
@@ -125,7 +115,7 @@ def condense(members: Sequence[GroupMember], is_pipeline: bool) -> Shape:
     for number, found in enumerate(node_steps):
         if latest and (compensations := [latest[step.task] for step in found if step.task in latest]):
             nodes.append(_build_node(compensations, number))
-    return Shape(nodes, sorted(edges))
+    return Shape(nodes, edges)
 
 
 def _assign_levels(steps: Sequence[GroupMember], is_pipeline: bool) -> tuple[list[int], list[list[int]]]:
@@ -143,6 +133,22 @@ def _assign_levels(steps: Sequence[GroupMember], is_pipeline: bool) -> tuple[lis
         levels.append(max(levels[position] for position in found) + 1 if found else 0)
         inputs.append(found)
     return levels, inputs
+
+
+def _assign_nodes(
+    steps: Sequence[GroupMember], levels: Sequence[int], inputs: Sequence[Sequence[int]]
+) -> tuple[list[int], list[tuple[int, int]]]:
+    """Return the index of each step's node, and the edges between the nodes."""
+    for keys in _partitions(steps, levels):
+        numbers = {key: number for number, key in enumerate(dict.fromkeys(keys))}
+        node_levels = [level for level, _ in numbers]
+        if len(numbers) > MAX_STEP_NODES or max(Counter(node_levels).values()) > MAX_LEVEL_WIDTH:
+            continue
+        node_of = [numbers[key] for key in keys]
+        edges = {(node_of[before], node_of[after]) for after, found in enumerate(inputs) for before in found}
+        if sum(node_levels[after] - node_levels[before] for before, after in edges) <= MAX_EDGE_SPAN:
+            return node_of, sorted((before, after) for before, after in edges if before != after)
+    raise AssertionError("the last partition always fits the limits")
 
 
 def _partitions(steps: Sequence[GroupMember], levels: Sequence[int]) -> Iterator[list[tuple[int, Hashable]]]:

@@ -1,0 +1,91 @@
+"""The pages for locks, barriers and the other coordination primitives, and the actions that release them."""
+
+from typing import Final
+
+from quorate.api import barriers, locks
+from quorate.api.barriers import BarrierListInfo
+from quorate.api.locks import PrimitiveListInfo
+from quorate.node.admission.errors import invalid_field
+from quorate.node.http.dashboard.api_client import QueryValue
+from quorate.node.http.dashboard.page import PageRequest, Redirect, View, action, page
+
+PAGE_SIZE: Final = 25
+SUMMARY_SIZE: Final = 5
+"""The number of rows for each kind on the page that shows all kinds."""
+MAX_SHOWN_HOLDERS: Final = 100
+TITLES: Final = {
+    "lock": "Locks",
+    "semaphore": "Semaphores",
+    "election": "Elections",
+    "membership": "Memberships",
+    "ring": "Token rings",
+    "barrier": "Barriers",
+    "latch": "Latches",
+}
+REASON: Final = "requested in the dashboard"
+
+
+@page("locks")
+async def list_primitives(request: PageRequest) -> View:
+    selected = request.choose("kind", TITLES) if "kind" in request.query else None
+    query: dict[str, QueryValue] = {
+        "namespace": request.namespace,
+        "all_namespaces": None if request.namespace else "true",
+        "prefix": request.query.get("prefix"),
+        "limit": PAGE_SIZE if selected else SUMMARY_SIZE,
+        "cursor": request.query.get("cursor") if selected else None,
+    }
+    lock_lists: dict[str, PrimitiveListInfo] = {
+        kind: await request.api.get(endpoint, **query)
+        for kind, endpoint in locks.LIST.items()
+        if selected in (None, kind)
+    }
+    barrier_lists: dict[str, BarrierListInfo] = {
+        kind: await request.api.get(endpoint, **query)
+        for kind, endpoint in barriers.LIST.items()
+        if selected in (None, kind)
+    }
+    context = {"titles": TITLES, "selected": selected, "lock_lists": lock_lists, "barrier_lists": barrier_lists}
+    return View("locks.html", {**context, "may_act": request.may(locks.FORCE_RELEASE["lock"])})
+
+
+@page("lock")
+async def show_lock(request: PageRequest) -> View:
+    kind = request.choose("kind", locks.GET)
+    lock = await request.api.get(locks.GET[kind], request.require("name"), namespace=request.namespace)
+    lock.holders = lock.holders[:MAX_SHOWN_HOLDERS]
+    may_act = request.may(locks.FORCE_RELEASE[kind])
+    return View("lock.html", {"page": "locks", "kind": kind, "lock": lock, "may_act": may_act})
+
+
+@page("barrier")
+async def show_barrier(request: PageRequest) -> View:
+    kind = request.choose("kind", barriers.GET)
+    barrier = await request.api.get(barriers.GET[kind], request.require("name"), namespace=request.namespace)
+    may_act = request.may(barriers.RELEASE[kind])
+    return View("barrier.html", {"page": "locks", "kind": kind, "barrier": barrier, "may_act": may_act})
+
+
+@action("release-lock")
+async def release_lock(request: PageRequest) -> Redirect:
+    """Remove the holder that the page showed. Its fencing token protects a later holder."""
+    kind, name, fence = request.choose("kind", locks.FORCE_RELEASE), request.require("name"), request.require("fence")
+    if not (fence.isascii() and fence.isdigit() and len(fence) <= 16):
+        raise invalid_field("fence", f"got {fence[:20]!r}, expected a fencing token")
+    body = {"fence": int(fence), "reason": REASON}
+    revoked = await request.api.send(locks.FORCE_RELEASE[kind], name, body, namespace=request.require("namespace"))
+    if not revoked.fences:
+        return Redirect(request.back, f"Fencing token {fence} no longer holds this {kind}.", failed=True)
+    return Redirect(request.back, f"The holder with fencing token {fence} was removed from {kind} {name}.")
+
+
+@action("release-barrier")
+async def release_barrier(request: PageRequest) -> Redirect:
+    kind, name = request.choose("kind", barriers.RELEASE), request.require("name")
+    namespace, outcome = request.require("namespace"), request.choose("outcome", ("passed", "broken"))
+    # A cyclic barrier is reused. An outdated page must not end the wait of the next parties.
+    current = await request.api.get(barriers.GET[kind], name, namespace=namespace, consistency="linearizable")
+    if str(current.generation) != request.require("generation"):
+        return Redirect(request.back, f"That wait at the {kind} has already ended. Nothing was changed.", failed=True)
+    await request.api.send(barriers.RELEASE[kind], name, {"outcome": outcome, "reason": REASON}, namespace=namespace)
+    return Redirect(request.back, f"The {kind} {name} was {'released' if outcome == 'passed' else 'broken'}.")
