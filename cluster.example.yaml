@@ -156,6 +156,10 @@ timeouts:
   #request_s: 10                # Timeout of HTTP requests without a `Quorate-Timeout` header.
   #shutdown_s: 10               # Time for running handlers to finish at shutdown. Unfinished tasks are requeued.
 
+# Further names under which clients reach any peer, such as a load balancer's. Peers accept them in the Host header,
+# and `quorate certs` adds them to the peers' certificates.
+#host_names: [quorate.example.com]
+
 # Mutual TLS, required for non-loopback addresses. Uncomment this section, then run
 # `quorate certs create cluster.example.yaml`. `{id}` is replaced by the peer ID. Peers reload changed files.
 #tls:

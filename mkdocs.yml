@@ -108,6 +108,7 @@ nav:
       - operations/index.md
       - operations/deployment.md
       - operations/dashboard.md
+      - operations/monitoring.md
       - operations/joining.md
       - operations/replacement.md
       - operations/drain.md

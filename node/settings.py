@@ -160,7 +160,7 @@ def http_settings(
         retry=config.failures.retry.rule,
         queues=config.queues,
         handlers=handlers,
-        host_names=frozenset(peer.http.host.lower() for peer in config.peers),
+        host_names=frozenset([*config.host_names, *(peer.http.host.lower() for peer in config.peers)]),
         requires_auth=config.http_requires_auth,
         tokens=tokens,
         principals=principal_permissions(config),

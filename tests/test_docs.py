@@ -13,7 +13,19 @@ from quorate.cli import app
 from quorate.scheduling.model.lifecycle import TRANSITIONS
 
 ROOT = Path(__file__).resolve().parent.parent
-DIRECTORIES = ("tests", "netsim", "consensus", "scheduling", "node", "quorate", "examples", "bench", "docs", "tools")
+DIRECTORIES = (
+    "tests",
+    "netsim",
+    "consensus",
+    "scheduling",
+    "node",
+    "quorate",
+    "examples",
+    "bench",
+    "docs",
+    "tools",
+    "deploy",
+)
 DOCUMENTS = sorted([*ROOT.glob("*.md"), *(page for name in DIRECTORIES for page in (ROOT / name).rglob("*.md"))])
 REQUIREMENT_COUNTS = {"A": 9, "B": 15, "C": 13, "D": 4, "E": 13, "F": 19}
 

@@ -105,9 +105,11 @@ class JoinBundleIssuer:
                     "join through a peer that has the key, or install a certificate on the joining host first"
                 ),
             )
-        addresses = (new_peer.raft, new_peer.http)
+        config, addresses = self._config, (new_peer.raft, new_peer.http)
         try:
-            return certs.issue(self._config.cluster, self._certs, new_peer.id, addresses, csr.encode()).decode()
+            return certs.issue(
+                config.cluster, self._certs, new_peer.id, addresses, csr.encode(), config.host_names
+            ).decode()
         except certs.CertsError as error:
             raise JoinRejectedError("csr", str(error)) from error
 

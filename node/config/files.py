@@ -83,10 +83,13 @@ def _warn_exposed_secrets(config: ClusterConfig, peer_id: str) -> Iterator[Confi
 
 def _warn_file_mode(config: ClusterConfig, key: str, path: Path) -> Iterator[ConfigProblem]:
     try:
-        mode = path.stat().st_mode & 0o777
+        state = path.stat()
     except OSError:
         return  # A missing file is reported separately.
-    if mode & 0o077:
+    mode = state.st_mode & 0o777
+    # Root can share a file with the peer only through a group. Kubernetes mounts secrets in this way.
+    is_shared_by_root = state.st_uid == 0 and state.st_gid != 0
+    if mode & (0o037 if is_shared_by_root else 0o077):
         message = f"{path} is accessible to other users (mode {mode:04o}, expected 0600)"
         yield config.source.problem(key, message, f"chmod 600 {path}")
 

@@ -86,6 +86,14 @@ StrategyName = Annotated[
 ]
 
 
+HostName = Annotated[
+    str,
+    Meta(
+        pattern=r"^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?(\.[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?)*\Z",
+        max_length=253,
+        description="a lowercase DNS name or an IPv4 address, without a port",
+    ),
+]
 BindHost = Annotated[
     str, Meta(pattern=r"^([0-9.]{7,15}|[0-9a-fA-F:.]{2,45})?\Z", description="a local IP address, or 0.0.0.0")
 ]
@@ -372,6 +380,11 @@ class ClusterConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_
     """Size and count limits."""
     timeouts: TimeoutsConfig = TimeoutsConfig()
     """Raft, session, attempt and request timing."""
+    host_names: tuple[HostName, ...] = ()
+    """Further names under which clients reach any peer, such as that of a load balancer or a Kubernetes Service.
+
+    Peers accept them in the `Host` header, and `quorate certs` adds them to every peer's certificate.
+    """
     tls: TlsConfig | None = None
     """Mutual TLS. It is required if any address is not a loopback address."""
     tokens: TokensConfig | None = None

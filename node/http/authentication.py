@@ -74,7 +74,9 @@ class Authenticator:
                 field="Host",
             )
         if not (_is_address(name) or name == "localhost" or name in self._settings.host_names):
-            detail = f"unknown host name {name[:100]!r}; use an IP address or a name from the cluster file"
+            detail = (
+                f"unknown host name {name[:100]!r}; use an IP address, or add it to `host_names` in the cluster file"
+            )
             raise ProblemError(421, "wrong_host", detail, field="Host")
         if len(self._verified_hosts) < _MAX_CACHED_HOSTS:
             self._verified_hosts.add(host)

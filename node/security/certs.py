@@ -109,7 +109,14 @@ def rotate(config: ClusterConfig, directory: Path) -> list[Path]:
     return list(files)
 
 
-def issue(cluster: str, directory: Path, peer_id: str, addresses: Iterable[Address], request: bytes) -> bytes:
+def issue(
+    cluster: str,
+    directory: Path,
+    peer_id: str,
+    addresses: Iterable[Address],
+    request: bytes,
+    host_names: Iterable[str] = (),
+) -> bytes:
     """Issue a peer certificate for a PEM signing request. Only the request's public key is used.
 
     Raises:
@@ -124,9 +131,8 @@ def issue(cluster: str, directory: Path, peer_id: str, addresses: Iterable[Addre
         raise CertsError("the certificate signing request is not valid PEM") from error
     if not is_signed or not isinstance(key, ec.EllipticCurvePublicKey) or not isinstance(key.curve, ec.SECP256R1):
         raise CertsError("the certificate signing request must be signed with a P-256 key")
-    return _pem(
-        _create_leaf(cluster, CertificateIdentity("peer", peer_id), subject_alt_names(addresses), key, ca, ca_key)
-    )
+    hosts = subject_alt_names(addresses, host_names)
+    return _pem(_create_leaf(cluster, CertificateIdentity("peer", peer_id), hosts, key, ca, ca_key))
 
 
 def installed_serials(config: ClusterConfig, directory: Path) -> dict[str, str]:
@@ -189,7 +195,8 @@ def _issue_all(
     config: ClusterConfig, directory: Path, ca: x509.Certificate, ca_key: ec.EllipticCurvePrivateKey
 ) -> dict[Path, bytes]:
     subjects = [
-        (CertificateIdentity("peer", peer.id), subject_alt_names((peer.raft, peer.http))) for peer in config.peers
+        (CertificateIdentity("peer", peer.id), subject_alt_names((peer.raft, peer.http), config.host_names))
+        for peer in config.peers
     ]
     subjects.append((CertificateIdentity("client", ADMIN), []))
     files: dict[Path, bytes] = {}
@@ -201,10 +208,10 @@ def _issue_all(
     return files
 
 
-def subject_alt_names(advertised: Iterable[Address]) -> list[x509.GeneralName]:
+def subject_alt_names(advertised: Iterable[Address], host_names: Iterable[str] = ()) -> list[x509.GeneralName]:
     """Return the host names for a peer's certificate. A peer with a loopback address gets all loopback names."""
     addresses = tuple(advertised)
-    hosts = {address.host: None for address in addresses}
+    hosts = dict.fromkeys([*(address.host for address in addresses), *host_names])
     if any(address.is_loopback for address in addresses):
         hosts |= {"localhost": None, "127.0.0.1": None, "::1": None}
     return [_to_alt_name(host) for host in hosts]

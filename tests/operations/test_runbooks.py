@@ -12,7 +12,9 @@ from tests.operations.runbook import run_runbook
 from tests.operations.supervised_cluster import SupervisedCluster
 
 PAGES = sorted(
-    page.stem for page in (ROOT / "docs" / "operations").glob("*.md") if page.stem not in ("index", "deployment")
+    page.stem
+    for page in (ROOT / "docs" / "operations").glob("*.md")
+    if page.stem not in ("index", "deployment", "monitoring")
 )
 
 

@@ -122,7 +122,7 @@ RUNBOOKS: Final = {
     "workers_restarting": Runbook(
         "Workers are restarting",
         "warning",
-        "restarts.md",
+        "monitoring.md",
         [
             _READ_LOG,
             Step("Check whether the kernel has killed workers to free memory.", "journalctl -k --grep=oom"),

@@ -201,6 +201,15 @@ def test_secrets_readable_by_others_cause_warning(file: Path) -> None:
         assert "chmod 600" in warning.fix
 
 
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can create a file that belongs to root")
+@pytest.mark.parametrize(("mode", "warnings"), [(0o440, 0), (0o640, 0), (0o660, 1), (0o644, 1)])
+def test_root_may_share_a_key_with_a_group(file: Path, mode: int, warnings: int) -> None:
+    key = file.parent / "certs" / "a.key"
+    os.chown(key, 0, 10_001)
+    key.chmod(mode)
+    assert len(load(file, "a").warnings) == warnings
+
+
 def test_invalid_token_file_is_reported(file: Path) -> None:
     (file.parent / "tokens.yaml").write_text("ci: not-a-hash\n")
     problem = problem_of(file)

@@ -152,3 +152,10 @@ def test_parse_identity_requires_exactly_one_valid_uri(uris: list[str]) -> None:
 def test_parse_identity_ignores_other_uri_schemes() -> None:
     peer = CertificateIdentity("peer", "a")
     assert parse_identity(["spiffe://x/y", identity_uri("shop", peer)], "shop") == peer
+
+
+def test_host_names_are_in_every_peer_certificate(tmp_path: Path) -> None:
+    config = structs.replace(cluster(tmp_path), host_names=("tasks.example.com",))
+    certs.create(config, tmp_path)
+    for peer in config.peers:
+        assert "tasks.example.com" in names(tmp_path / f"{peer.id}.pem").get_values_for_type(x509.DNSName)

@@ -1,0 +1,93 @@
+# Three peers with TLS on one host. See deploy/README.md.
+name: quorate
+
+x-container: &container
+  image: quorate:0.1.0
+  pull_policy: never
+  read_only: true
+  tmpfs: [/tmp]
+  cap_drop: [ALL]
+  security_opt: ["no-new-privileges:true"]
+
+x-peer: &peer
+  <<: *container
+  # The peers must not depend on each other, because none is ready until all have started.
+  depends_on:
+    setup: {condition: service_completed_successfully}
+  init: true
+  restart: unless-stopped
+  # Shutdown takes at most `timeouts.shutdown_s` (10 s) plus 5 s, and Docker's default is 10 s.
+  stop_grace_period: 60s
+  ulimits:
+    nofile: 65536
+  healthcheck:
+    test:
+      - CMD
+      - python3
+      - -c
+      - |
+        import ssl, urllib.request
+        tls = ssl.create_default_context(cafile="/etc/quorate/secrets/ca.pem")
+        urllib.request.urlopen("https://localhost:8101/readyz", context=tls, timeout=3)
+    interval: 10s
+    timeout: 5s
+    start_period: 60s
+
+services:
+  a:
+    <<: *peer
+    command: [peer, /etc/quorate/cluster.yaml, a]
+    ports: ["127.0.0.1:8101:8101"]
+    volumes:
+      - ./cluster.yaml:/etc/quorate/cluster.yaml:ro
+      - a-secrets:/etc/quorate/secrets:ro
+      - a-data:/var/lib/quorate
+  b:
+    <<: *peer
+    command: [peer, /etc/quorate/cluster.yaml, b]
+    ports: ["127.0.0.1:8102:8101"]
+    volumes:
+      - ./cluster.yaml:/etc/quorate/cluster.yaml:ro
+      - b-secrets:/etc/quorate/secrets:ro
+      - b-data:/var/lib/quorate
+  c:
+    <<: *peer
+    command: [peer, /etc/quorate/cluster.yaml, c]
+    ports: ["127.0.0.1:8103:8101"]
+    volumes:
+      - ./cluster.yaml:/etc/quorate/cluster.yaml:ro
+      - c-secrets:/etc/quorate/secrets:ro
+      - c-data:/var/lib/quorate
+
+  # Root owns the secrets, and shares each peer's files with the peers' group. That needs no capability.
+  setup:
+    <<: *container
+    user: "0:10001"
+    entrypoint: [sh, /etc/quorate/setup.sh]
+    network_mode: none
+    volumes:
+      - ./cluster.yaml:/etc/quorate/cluster.yaml:ro
+      - ./setup.sh:/etc/quorate/setup.sh:ro
+      - authority:/etc/quorate/secrets
+      - a-secrets:/mnt/a
+      - b-secrets:/mnt/b
+      - c-secrets:/mnt/c
+
+  # The CLI with the CA key and the administrator's certificate: docker compose run --rm admin status
+  admin:
+    <<: *container
+    profiles: [admin]
+    user: "0:10001"
+    environment: {QUORATE_CLUSTER: /etc/quorate/cluster.yaml}
+    volumes:
+      - ./cluster.yaml:/etc/quorate/cluster.yaml:ro
+      - authority:/etc/quorate/secrets
+
+volumes:
+  authority:
+  a-secrets:
+  b-secrets:
+  c-secrets:
+  a-data:
+  b-data:
+  c-data:

@@ -1,0 +1,143 @@
+# Prometheus alerting rules. They need the job name and the `cluster` label that prometheus.yaml sets.
+# `runbook` is a page relative to docs/operations. Each `for` period allows time for automatic recovery.
+# Every peer reports the whole cluster's replicated state, so such metrics are aggregated with `max` instead of `sum`.
+groups:
+  - name: quorate objectives
+    rules:
+      # Availability objective: 99.9% of requests over 30 days do not get a 5xx response. Probes do not count.
+      - record: quorate:availability:ratio_rate5m
+        expr: |
+          1 - (
+            sum by (cluster) (rate(quorate_http_requests_total{operation!~"livez|readyz|metrics", status=~"5.."}[5m]))
+            / sum by (cluster) (rate(quorate_http_requests_total{operation!~"livez|readyz|metrics"}[5m]))
+            or 0 * max by (cluster) (quorate_has_leader)
+          )
+      - alert: QuorateErrorBudgetBurn
+        expr: quorate:availability:ratio_rate5m < 1 - 14.4 * 0.001
+        for: 5m
+        labels: {severity: page}
+        annotations:
+          summary: "The 30-day error budget will be exhausted in two days"
+          runbook: restarts.md
+      # Latency objective: 99% of submissions are committed within 250 ms.
+      - alert: QuorateSubmissionsSlow
+        expr: histogram_quantile(0.99, sum by (cluster, le) (rate(quorate_http_request_seconds_bucket{operation="submit"}[5m]))) > 0.25
+        for: 10m
+        labels: {severity: ticket}
+        annotations:
+          summary: "The p99 submission latency exceeds 250 ms"
+          runbook: leadership.md
+  - name: quorate
+    rules:
+      - alert: QuoratePeerDown
+        expr: up{job="quorate"} == 0
+        for: 2m
+        labels: {severity: page}
+        annotations:
+          summary: "Prometheus cannot scrape {{ $labels.instance }}"
+          runbook: monitoring.md#a-peer-cannot-be-scraped
+      - alert: QuorateNoLeader
+        expr: max by (cluster) (quorate_has_leader) == 0
+        for: 30s
+        labels: {severity: page}
+        annotations:
+          summary: "The cluster has no leader and cannot accept writes"
+          runbook: recovery.md
+      - alert: QuoratePeerPartitioned
+        expr: quorate_stale_seconds > 30
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $labels.instance }} cannot reach a quorum"
+          runbook: partitions.md
+      - alert: QuoratePeerNotReady
+        expr: min by (cluster, instance, check) (quorate_check) == 0
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} fails readiness check {{ $labels.check }}"
+          runbook: restarts.md
+      - alert: QuorateStateDiverged
+        expr: quorate_quarantined == 1
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $labels.instance }} has diverged and is quarantined"
+          runbook: restarts.md
+      - alert: QuorateClockSkew
+        expr: abs(quorate_clock_skew_seconds) > 1
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "The clock of {{ $labels.instance }} is off by more than 1 s"
+          runbook: leadership.md
+      - alert: QuorateOverloaded
+        expr: sum by (cluster, cause) (rate(quorate_overload_rejections_total[5m])) > 0
+        for: 15m
+        labels: {severity: ticket}
+        annotations:
+          summary: "Peers have been rejecting requests for 15 minutes (cause: {{ $labels.cause }})"
+          runbook: overload.md
+      - alert: QuorateTasksUnschedulable
+        expr: max by (cluster, reason) (quorate_waiting_tasks{reason="no_suitable_peer"}) > 0
+        for: 10m
+        labels: {severity: ticket}
+        annotations:
+          summary: "No peer meets the requirements of some tasks"
+          runbook: ../guide/troubleshooting.md
+      - alert: QuorateCircuitOpen
+        expr: max by (cluster, kind, name) (quorate_breaker_open) == 1
+        for: 10m
+        labels: {severity: ticket}
+        annotations:
+          summary: "The circuit breaker of {{ $labels.kind }} {{ $labels.name }} is open"
+          runbook: ../guide/circuit-breakers.md
+      - alert: QuorateAttemptsFailing
+        # This includes attempts that will be retried. Adjust the threshold to your workload.
+        expr: sum by (cluster, type) (increase(quorate_task_failures_total[15m])) > 10
+        for: 1m
+        labels: {severity: ticket}
+        annotations:
+          summary: "More than 10 attempts failed with {{ $labels.type }} in 15 minutes"
+          runbook: ../guide/troubleshooting.md
+      # Tasks that failed for good, after their retries. Cancelled tasks do not count.
+      - record: quorate:task_failure:ratio_rate10m
+        expr: |
+          max by (cluster) (rate(quorate_tasks_finished_total{state="failed"}[10m]))
+          / max by (cluster) (sum without (state) (rate(quorate_tasks_finished_total{state=~"succeeded|failed"}[10m])))
+      - alert: QuorateTaskFailureRateHigh
+        expr: |
+          quorate:task_failure:ratio_rate10m > 0.05
+          and max by (cluster) (increase(quorate_tasks_finished_total{state="failed"}[10m])) > 5
+        for: 5m
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of the tasks failed in the last 10 minutes"
+          runbook: monitoring.md#tasks-are-failing
+      - alert: QuorateTaskWaitingTooLong
+        expr: max by (cluster, queue) (quorate_oldest_ready_task_seconds) > 600
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "A task in queue {{ $labels.queue }} has been ready for more than 10 minutes"
+          runbook: monitoring.md#tasks-are-waiting
+      - alert: QuorateWorkersRestarting
+        expr: sum by (cluster, instance) (increase(quorate_worker_restarts_total{reason!="recycled"}[15m])) > 3
+        for: 1m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} lost more than 3 worker processes in 15 minutes"
+          runbook: monitoring.md#workers-are-restarting
+      - alert: QuorateCertificateExpiresSoon
+        expr: (quorate_certificate_expiry_timestamp_seconds - time()) / 86400 < 30
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "The {{ $labels.certificate }} certificate of {{ $labels.instance }} expires within 30 days"
+          runbook: monitoring.md#a-certificate-expires
+      - alert: QuorateCertificateExpiryImminent
+        expr: (quorate_certificate_expiry_timestamp_seconds - time()) / 86400 < 7
+        for: 5m
+        labels: {severity: page}
+        annotations:
+          summary: "The {{ $labels.certificate }} certificate of {{ $labels.instance }} expires within 7 days"
+          runbook: monitoring.md#a-certificate-expires

@@ -1,0 +1,122 @@
+# Unit tests for `promtool test rules`. Each alert stays silent, fires and clears.
+rule_files: [../../deploy/prometheus/alerts.rules.yaml]
+evaluation_interval: 1m
+tests:
+  - name: 10% of the tasks fail for 20 minutes
+    interval: 1m
+    input_series:
+      - {series: 'quorate_tasks_finished_total{cluster="shop", instance="a", state="succeeded"}', values: 0+90x70}
+      - {series: 'quorate_tasks_finished_total{cluster="shop", instance="b", state="succeeded"}', values: 0+90x70}
+      - {series: 'quorate_tasks_finished_total{cluster="shop", instance="a", state="failed"}', values: 0x19 0+10x20 200x30}
+      - {series: 'quorate_tasks_finished_total{cluster="shop", instance="b", state="failed"}', values: 0x19 0+10x20 200x30}
+      - {series: 'quorate_tasks_finished_total{cluster="shop", instance="a", state="cancelled"}', values: 0+500x70}
+    alert_rule_test:
+      - {eval_time: 19m, alertname: QuorateTaskFailureRateHigh}
+      - eval_time: 38m
+        alertname: QuorateTaskFailureRateHigh
+        exp_alerts:
+          - exp_labels: {cluster: shop, severity: page}
+            exp_annotations:
+              summary: 10% of the tasks failed in the last 10 minutes
+              runbook: monitoring.md#tasks-are-failing
+      - {eval_time: 55m, alertname: QuorateTaskFailureRateHigh}
+
+  - name: three failed tasks that three peers report are not nine
+    interval: 1m
+    input_series:
+      - {series: 'quorate_tasks_finished_total{cluster="shop", instance="a", state="failed"}', values: 0x19 3x20}
+      - {series: 'quorate_tasks_finished_total{cluster="shop", instance="b", state="failed"}', values: 0x19 3x20}
+      - {series: 'quorate_tasks_finished_total{cluster="shop", instance="c", state="failed"}', values: 0x19 3x20}
+    alert_rule_test:
+      - {eval_time: 27m, alertname: QuorateTaskFailureRateHigh}
+
+  - name: a task waits for 20 minutes
+    interval: 1m
+    input_series:
+      - {series: 'quorate_oldest_ready_task_seconds{cluster="shop", instance="a", queue="mail"}', values: 0+60x20 0x5}
+      - {series: 'quorate_oldest_ready_task_seconds{cluster="shop", instance="b", queue="mail"}', values: 0+60x20 0x5}
+    alert_rule_test:
+      - {eval_time: 14m, alertname: QuorateTaskWaitingTooLong}
+      - eval_time: 19m
+        alertname: QuorateTaskWaitingTooLong
+        exp_alerts:
+          - exp_labels: {cluster: shop, queue: mail, severity: ticket}
+            exp_annotations:
+              summary: A task in queue mail has been ready for more than 10 minutes
+              runbook: monitoring.md#tasks-are-waiting
+      - {eval_time: 22m, alertname: QuorateTaskWaitingTooLong}
+
+  - name: workers crash on one peer and are recycled on another
+    interval: 1m
+    input_series:
+      - {series: 'quorate_worker_restarts_total{cluster="shop", instance="a", reason="crashed"}', values: 0x19 0+1x6 6x30}
+      - {series: 'quorate_worker_restarts_total{cluster="shop", instance="b", reason="recycled"}', values: 0+5x56}
+    alert_rule_test:
+      - {eval_time: 22m, alertname: QuorateWorkersRestarting}
+      - eval_time: 27m
+        alertname: QuorateWorkersRestarting
+        exp_alerts:
+          - exp_labels: {cluster: shop, instance: a, severity: ticket}
+            exp_annotations:
+              summary: a lost more than 3 worker processes in 15 minutes
+              runbook: monitoring.md#workers-are-restarting
+      - {eval_time: 45m, alertname: QuorateWorkersRestarting}
+
+  - name: a certificate has 40, 20 and 3 days left, and is then renewed
+    interval: 1m
+    input_series:
+      - series: 'quorate_certificate_expiry_timestamp_seconds{cluster="shop", instance="a", certificate="peer"}'
+        values: 3456000x9 1728000x9 259200x9 31536000x9
+    alert_rule_test:
+      - {eval_time: 9m, alertname: QuorateCertificateExpiresSoon}
+      - eval_time: 19m
+        alertname: QuorateCertificateExpiresSoon
+        exp_alerts:
+          - exp_labels: {cluster: shop, instance: a, certificate: peer, severity: ticket}
+            exp_annotations:
+              summary: The peer certificate of a expires within 30 days
+              runbook: monitoring.md#a-certificate-expires
+      - {eval_time: 19m, alertname: QuorateCertificateExpiryImminent}
+      - eval_time: 29m
+        alertname: QuorateCertificateExpiryImminent
+        exp_alerts:
+          - exp_labels: {cluster: shop, instance: a, certificate: peer, severity: page}
+            exp_annotations:
+              summary: The peer certificate of a expires within 7 days
+              runbook: monitoring.md#a-certificate-expires
+      - {eval_time: 31m, alertname: QuorateCertificateExpiresSoon}
+      - {eval_time: 31m, alertname: QuorateCertificateExpiryImminent}
+
+  - name: a peer restarts, and is later down for five minutes
+    interval: 1m
+    input_series:
+      - {series: 'up{job="quorate", cluster="shop", instance="a"}', values: 1 0 1 1 0x4 1 1}
+      - {series: 'up{job="database", instance="b"}', values: 0x10}
+    alert_rule_test:
+      - {eval_time: 1m, alertname: QuoratePeerDown}
+      - eval_time: 7m
+        alertname: QuoratePeerDown
+        exp_alerts:
+          - exp_labels: {job: quorate, cluster: shop, instance: a, severity: page}
+            exp_annotations:
+              summary: Prometheus cannot scrape a
+              runbook: monitoring.md#a-peer-cannot-be-scraped
+      - {eval_time: 10m, alertname: QuoratePeerDown}
+
+  - name: failed readiness probes do not use the error budget, but failed submissions do
+    interval: 1m
+    input_series:
+      - {series: 'quorate_has_leader{cluster="shop", instance="a"}', values: 1x50}
+      - {series: 'quorate_http_requests_total{cluster="shop", operation="readyz", status="503"}', values: 0+12x50}
+      - {series: 'quorate_http_requests_total{cluster="shop", operation="submit", status="201"}', values: 0+90x50}
+      - {series: 'quorate_http_requests_total{cluster="shop", operation="submit", status="503"}', values: 0x14 0+10x15 150x20}
+    alert_rule_test:
+      - {eval_time: 14m, alertname: QuorateErrorBudgetBurn}
+      - eval_time: 28m
+        alertname: QuorateErrorBudgetBurn
+        exp_alerts:
+          - exp_labels: {cluster: shop, severity: page}
+            exp_annotations:
+              summary: The 30-day error budget will be exhausted in two days
+              runbook: restarts.md
+      - {eval_time: 40m, alertname: QuorateErrorBudgetBurn}
