@@ -66,7 +66,7 @@ RUNBOOKS: Final = {
     "workers_unavailable": Runbook(
         "Workers cannot start",
         "critical",
-        "restarts.md",
+        "monitoring.md",
         [
             _READ_LOG,
             Step("Check that the handler modules can be imported.", "quorate doctor CLUSTER_FILE --peer PEER"),
@@ -112,7 +112,7 @@ RUNBOOKS: Final = {
     "certificate_expiring": Runbook(
         "Certificate expires soon",
         "warning",
-        "deployment.md",
+        "monitoring.md",
         [
             Step("Issue new certificates on the host that has the CA key.", "quorate certs rotate CLUSTER_FILE"),
             Step("Copy the new files to every peer and client. Peers reload them without a restart."),

@@ -1,6 +1,7 @@
 """The overview page and its charts."""
 
 import re
+from urllib.parse import urlencode
 
 from quorate.node.http import HttpSettings
 from quorate.node.http.dashboard.charts import Series, build_chart
@@ -69,8 +70,18 @@ async def test_tenant_sees_only_its_namespace(open_site: OpenSite) -> None:
     assert "bank" not in html
 
 
-def test_related_pages_belong_to_known_problems() -> None:
+async def test_related_pages_of_problems_exist(site: Site) -> None:
     assert RELATED_PAGES.keys() <= RUNBOOKS.keys()
+    for name, query in RELATED_PAGES.values():
+        await get_page(site, f"{name}?{urlencode(query)}")
+
+
+async def test_problem_links_to_the_tasks_that_it_affects(site: Site) -> None:
+    stuck, runnable = site.peer.put(handler="shop.missing"), site.peer.put()
+    [url] = re.findall(r'href="([^"]+)">Open the tasks page', await get_page(site))
+    html = await get_page(site, url)
+    assert stuck in html
+    assert runnable not in html
 
 
 def test_chart_leaves_gaps_for_missing_data() -> None:
