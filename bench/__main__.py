@@ -17,6 +17,7 @@ from bench.cases.backlog import backlog
 from bench.cases.bulk import bulk
 from bench.cases.contention import contention
 from bench.cases.cpu_bound import cpu_bound
+from bench.cases.dashboard import dashboard_history, dashboard_load
 from bench.cases.failover import failover
 from bench.cases.http64 import http64
 from bench.cases.islands import islands
@@ -54,6 +55,8 @@ CASES: dict[str, Case] = {
     "contention": contention,
     "locks": locks,
     "islands": islands,
+    "dashboard-history": dashboard_history,
+    "dashboard-load": dashboard_load,
     "simulator": simulator,
 }
 

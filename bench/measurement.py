@@ -66,13 +66,13 @@ def format_number(value: float | None) -> str:
 def format_row(measurement: Measurement) -> str:
     bound = "" if measurement.target is None else (">= " if measurement.kind in RATES else "<= ")
     return (
-        f"{measurement.case:15} {measurement.name:62} {format_number(measurement.value):>8} {measurement.unit:8}"
+        f"{measurement.case:17} {measurement.name:62} {format_number(measurement.value):>8} {measurement.unit:8}"
         f"{bound + format_number(measurement.target):>11} {format_number(measurement.scaled_target):>8}"
         f" {measurement.host.available_cores:6.2f} {measurement.host.flush_ms:6.2f}  {measurement.verdict}"
     )
 
 
-HEADER = f"{'case':15} {'measurement':62} {'result':>8} {'':8}{'target':>11} {'scaled':>8} {'cores':>6} {'fsync':>6}"
+HEADER = f"{'case':17} {'measurement':62} {'result':>8} {'':8}{'target':>11} {'scaled':>8} {'cores':>6} {'fsync':>6}"
 """The header of the results table. It includes the CPU cores and fsync latency available during each measurement."""
 
 

@@ -112,10 +112,10 @@ class _CpuSample:
         self.at = time.monotonic()
         fields = [int(field) for field in Path("/proc/stat").read_text().split("\n", 1)[0].split()[1 : CPU_COLUMNS + 1]]
         self.busy_s = sum(ticks for n, ticks in enumerate(fields) if n not in IDLE_COLUMNS) / TICKS_S
-        self.own_s = _cpu_s_of_tree(os.getpid())
+        self.own_s = cpu_s_of_tree(os.getpid())
 
 
-def _cpu_s_of_tree(root: int) -> float:
+def cpu_s_of_tree(root: int) -> float:
     """Return the CPU time of a process and all its descendants, including those that have exited."""
     parents: dict[int, int] = {}
     ticks: dict[int, int] = {}

@@ -16,9 +16,9 @@ WARM_UP = 2_000
 def bulk(options: BenchOptions) -> Iterator[Measurement]:
     count = options.choose(40_000, 10_000)
     with BenchCluster(options.directory) as cluster, quorate.Client(cluster.urls) as client:
-        _submit_and_await(client, WARM_UP)
+        submit_and_await(client, WARM_UP)
         with monitor_host(options.directory) as monitor:
-            submit_s, total_s = _submit_and_await(client, count)
+            submit_s, total_s = submit_and_await(client, count)
         host = monitor.host
         yield Measurement(
             "bulk", f"{count:,} no-ops, submitted and awaited", count / total_s, "/s", host, 4_000, "rate"
@@ -29,7 +29,8 @@ def bulk(options: BenchOptions) -> Iterator[Measurement]:
         )
 
 
-def _submit_and_await(client: quorate.Client, count: int) -> tuple[float, float]:
+def submit_and_await(client: quorate.Client, count: int) -> tuple[float, float]:
+    """Run `count` no-op tasks, and return the seconds until all were submitted and until all had finished."""
     started = time.perf_counter()
     handles = client.submit_stream(NOOP for _ in range(count))
     submit_s = time.perf_counter() - started
