@@ -309,7 +309,7 @@ class Bulk(BlockingWrapper[AsyncBulk]):
         """Count the tasks that an action would affect, without changing them.
 
         Args:
-            action: "cancel", "retry", "priority" or "purge".
+            action: "cancel", "retry", "release", "priority" or "purge".
             **filters: See `BulkFilters`.
 
         Returns:
@@ -339,6 +339,17 @@ class Bulk(BlockingWrapper[AsyncBulk]):
             The number of tasks with each outcome.
         """
         return self._call(lambda target: target.retry(**filters))
+
+    def release(self, **filters: Unpack[BulkFilters]) -> BulkReport:
+        """Allow the matching held tasks to run, as `client.ready` does for one task.
+
+        Args:
+            **filters: See `BulkFilters`.
+
+        Returns:
+            The number of tasks with each outcome.
+        """
+        return self._call(lambda target: target.release(**filters))
 
     def set_priority(self, priority: int, /, **filters: Unpack[BulkFilters]) -> BulkReport:
         """Change the priority of the matching unfinished tasks.

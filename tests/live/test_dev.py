@@ -82,6 +82,7 @@ def test_reload_survives_a_syntax_error_and_keeps_tasks(project: Project) -> Non
     project.write("app.py", HANDLERS.format(version=1))
     project.start("app.py")
     project.wait_for("Ready at")
+    project.wait_for("Dashboard: http://127.0.0.1:")
     finished = project.client.submit("app.version")
     assert finished.result(60) == 1
     project.wait_for("printed by the handler")

@@ -67,6 +67,11 @@ FILTERS = (
     ),
     click.option("--error", metavar="TYPE", help="Select only tasks whose last error has this type."),
     click.option(
+        "--search",
+        metavar="TEXT",
+        help="Select only tasks with TEXT in their handler name, key, last error or arguments. Case-sensitive.",
+    ),
+    click.option(
         "--submitted-before",
         type=TimeOrAge(),
         metavar="TIME",

@@ -155,6 +155,15 @@ def retry(connection: CliConnection, **options: Any) -> None:
         _execute(connection, "retry", client.bulk.retry, client.bulk.preview, options)
 
 
+@bulk.command(epilog=examples("task bulk release --queue imports"))
+@with_options(_SELECTION)
+@with_connection
+def release(connection: CliConnection, **options: Any) -> None:
+    """Allow matching held tasks to run."""
+    with connection.client() as client:
+        _execute(connection, "release", client.bulk.release, client.bulk.preview, options)
+
+
 @bulk.command(epilog=examples("task bulk set-priority 50 --label customer=acme"))
 @click.argument("priority", type=click.IntRange(-100, 100))
 @with_options(_SELECTION)

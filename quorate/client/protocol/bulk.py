@@ -22,6 +22,7 @@ class BulkFilters(EventFilters, total=False):
     Attributes:
         reason: Reason why the task is waiting, such as "quota" or "paused".
         error: Type of the task's last error.
+        search: Case-sensitive text in the handler name, idempotency key, last error or first 16 KiB of arguments.
         submitted_before: Upper bound on the submission time.
         submitted_after: Lower bound on the submission time.
         ended_before: Upper bound on the end time.
@@ -34,6 +35,7 @@ class BulkFilters(EventFilters, total=False):
 
     reason: str
     error: str
+    search: str
     submitted_before: datetime | str
     submitted_after: datetime | str
     ended_before: datetime | str

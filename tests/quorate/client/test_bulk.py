@@ -43,7 +43,9 @@ async def test_report_counts_outcomes_and_lists_rejections(site: Site, client: A
 
 
 async def test_client_has_a_method_for_each_bulk_action(site: Site, client: AsyncClient) -> None:  # noqa: F811
-    task = site.peer.put()
+    task = site.peer.put(held=True)
+    assert (await client.bulk.release(all=True)).done == 1
+    assert site.peer.machine.tasks[task].state is State.READY
     assert (await client.bulk.set_priority(7, ids=[task])).done == 1
     assert site.peer.machine.tasks[task].priority == 7
     site.peer.fail(task)
@@ -55,6 +57,7 @@ async def test_client_has_a_method_for_each_bulk_action(site: Site, client: Asyn
         "preview",
         "cancel",
         "retry",
+        "release",
         "set_priority",
         "purge",
     }
@@ -134,6 +137,17 @@ async def test_cli_exits_with_conflict_if_some_tasks_are_rejected(
     args = ("--endpoints", ADDRESS.format(site.port), "task", "bulk", "purge", "--all", "--yes", "1")
     assert await asyncio.to_thread(main, args) == ExitCode.CONFLICT
     assert needed in capsys.readouterr().out
+
+
+async def test_cli_lists_and_releases_tasks_that_match_search(site: Site, client: AsyncClient) -> None:  # noqa: F811
+    wanted, other = await client.submit_many(
+        {"handler": "builtin.echo", "args": {"order": order}, "held": True} for order in ("o-17", "o-18")
+    )
+    listed = await run(site, "-o", "json", "task", "list", "--search", "o-17")
+    assert [task["id"] for task in msgspec.json.decode(listed.output)] == [wanted.id]
+    released = await run(site, "task", "bulk", "release", "--search", "o-17", "--yes", "1")
+    assert released.exit_code == 0, released.output
+    assert [task.id async for task in client.tasks(state="held")] == [other.id]
 
 
 async def test_cli_task_list_accepts_same_filters_as_bulk_actions(site: Site) -> None:  # noqa: F811
