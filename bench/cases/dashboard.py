@@ -58,7 +58,7 @@ def dashboard_history(options: BenchOptions) -> Iterator[Measurement]:
         closing(Browser(small_cluster)) as small,
         closing(Browser(large_cluster)) as large,
     ):
-        for list_pages, views, target in ((_indexed_pages, 41, MAX_SLOWDOWN), (_scanning_pages, 5, None)):
+        for list_pages, views, target in ((_required_pages, 41, MAX_SLOWDOWN), (_search_pages, 5, None)):
             small_pages, large_pages = list_pages(SMALL_HISTORY), list_pages(rows)
             for name in small_pages:
                 with monitor_host(options.directory) as monitor:
@@ -68,7 +68,7 @@ def dashboard_history(options: BenchOptions) -> Iterator[Measurement]:
                 yield Measurement(case, label, large_ms / small_ms, "x", monitor.host, target)
 
 
-def _indexed_pages(rows: int) -> Mapping[str, tuple[str, str]]:
+def _required_pages(rows: int) -> Mapping[str, tuple[str, str]]:
     """Return each page's URL and a text that proves that it shows rows of the history."""
     middle = history.task_id(rows // 2)
     return {
@@ -82,7 +82,7 @@ def _indexed_pages(rows: int) -> Mapping[str, tuple[str, str]]:
     }
 
 
-def _scanning_pages(rows: int) -> Mapping[str, tuple[str, str]]:
+def _search_pages(rows: int) -> Mapping[str, tuple[str, str]]:
     oldest = history.task_id(1)
     return {
         "search, many matches": ("tasks?search=order-", history.task_id(rows)),

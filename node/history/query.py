@@ -11,6 +11,7 @@ from quorate.scheduling.model.task import State
 
 SqlValue = str | int | bytes
 _ORDERS = {"newest": "DESC", "oldest": "ASC"}
+_HAS_LABEL = "EXISTS (SELECT 1 FROM label WHERE name = ? AND value = ? AND label.seq = ended.seq)"
 
 
 def build_list_query(
@@ -20,12 +21,19 @@ def build_list_query(
 
     For a search, the query also selects tasks that have the text in other fields. The caller must filter them out.
     """
-    conditions = list(_conditions(task_filter, window, floor))
+    index, labels = _choose_index(task_filter), task_filter.labels
+    source, conditions = f"ended INDEXED BY {index}", list(_conditions(task_filter, window, floor))
+    if labels and index == "ended_by_seq":
+        # CROSS JOIN makes SQLite walk the first label's tasks in order, so that it can stop when the page is full.
+        source = f"label CROSS JOIN {source} USING (seq)"
+        conditions.append(("name = ? AND value = ?", labels[0]))
+        labels = labels[1:]
+    conditions += [(_HAS_LABEL, label) for label in labels]
     where = " AND ".join([condition for condition, _ in conditions])
     values = [value for _, part in conditions for value in part]
     order = _ORDERS[window.order]
     # Only constants from this module are interpolated.
-    sql = f"SELECT crc, record FROM ended INDEXED BY {_choose_index(task_filter)} WHERE {where} ORDER BY seq {order}"  # noqa: S608
+    sql = f"SELECT crc, record FROM {source} WHERE {where} ORDER BY seq {order}"  # noqa: S608
     return sql, tuple(values)
 
 
@@ -66,8 +74,6 @@ def _conditions(
             yield f"{column} <> '{unindexed}'", ()
     if task_filter.search is not None:
         yield "instr(record, ?)", (task_filter.search.encode(),)
-    for name, text in task_filter.labels:
-        yield "seq IN (SELECT seq FROM label WHERE name = ? AND value = ?)", (name, text)
     for comparison, at_ms in (
         ("submitted_ms < ?", task_filter.submitted_before_ms),
         ("submitted_ms > ?", task_filter.submitted_after_ms),

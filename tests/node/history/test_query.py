@@ -1,22 +1,29 @@
 """The SQL query and the in-memory task filter both agree with a simple reference implementation."""
 
 import tempfile
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
 import msgspec
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from quorate.consensus.fsm import SeqRange, TaskFilter
+from quorate.consensus.fsm.queries.tasks import SEARCHED_BYTES
 from quorate.node.history.database import FILE_NAME, open_for_writing
+from quorate.node.history.query import build_list_query
 from quorate.node.history.reader import HistoryReader
+from quorate.node.history.store import row_matches
 from quorate.node.history.writer import HistoryBatch, HistoryWriter
 from quorate.scheduling.model.task import State, Task, TaskError, TaskId, TaskOptions
 from tests.node.history.rows import row
 
 WORDS = st.sampled_from(["a", "b"])
 TIMES = st.integers(1, 9)
+NAMES = st.sampled_from(["a", "b", "default"])
+"""Namespaces and queues. The partial indexes leave out `default`."""
 FINAL_STATES = st.sampled_from([State.SUCCEEDED, State.FAILED, State.CANCELLED])
 MAYBE_LABELS = st.none() | st.dictionaries(st.sampled_from(["x", "y"]), WORDS, max_size=2)
 MAYBE_OPTIONS = st.none() | st.builds(
@@ -31,9 +38,9 @@ def rows(draw: st.DrawFn) -> list[Task]:
     seqs = draw(st.permutations(range(1, draw(st.integers(1, 8)) + 1)))
     tasks = []
     for end, seq in enumerate(seqs, start=1):
-        ended = row(end, seq=seq, queue=draw(WORDS), state=draw(FINAL_STATES))
+        ended = row(end, seq=seq, queue=draw(NAMES), state=draw(FINAL_STATES))
         fields: dict[str, Any] = {
-            "namespace": draw(WORDS),
+            "namespace": draw(NAMES),
             "handler": draw(WORDS),
             "reason": draw(st.sampled_from(["", "a"])),
             "labels": draw(MAYBE_LABELS),
@@ -48,8 +55,8 @@ def rows(draw: st.DrawFn) -> list[Task]:
 
 FILTERS = st.builds(
     TaskFilter,
-    namespace=st.none() | WORDS,
-    queue=st.none() | WORDS,
+    namespace=st.none() | NAMES,
+    queue=st.none() | NAMES,
     state=st.none() | FINAL_STATES,
     handler=st.none() | WORDS,
     labels=st.lists(st.tuples(st.sampled_from(["x", "y"]), WORDS), max_size=2).map(tuple),
@@ -127,3 +134,71 @@ def test_id_filter_selects_exactly_those_tasks(tasks: list[Task], chosen: set[in
     ids = frozenset(task.id for task in tasks if task.seq in chosen)
     assert {task.id for task in tasks if TaskFilter(ids=ids).matches(task)} == ids
     assert not any(TaskFilter(ids=frozenset([TaskId("none")])).matches(task) for task in tasks)
+
+
+@pytest.mark.parametrize("window", [SeqRange(), SeqRange(5, 500, "oldest")])
+@pytest.mark.parametrize(
+    ("task_filter", "search"),
+    [
+        (TaskFilter(), "ended_by_seq ("),
+        (TaskFilter(namespace="default", queue="default", state=State.SUCCEEDED), "ended_by_seq ("),
+        (TaskFilter(state=State.FAILED), "ended_by_state (state=? AND "),
+        (TaskFilter(state=State.CANCELLED, handler="a", namespace="a"), "ended_by_state (state=? AND "),
+        (TaskFilter(handler="a", state=State.SUCCEEDED), "ended_by_handler (handler=? AND "),
+        (TaskFilter(handler="a", search="text"), "ended_by_handler (handler=? AND "),
+        (TaskFilter(queue="a"), "ended_by_queue (queue=? AND "),
+        (TaskFilter(namespace="a", queue="default"), "ended_by_namespace (namespace=? AND "),
+        (TaskFilter(group="a", state=State.FAILED), "ended_by_group (group=? AND "),
+        (TaskFilter(schedule="a"), "ended_by_schedule (schedule=? AND "),
+        (TaskFilter(error="a", state=State.FAILED), "ended_by_error (error=? AND "),
+    ],
+)
+def test_list_query_searches_index_without_sorting(
+    tmp_path: Path, task_filter: TaskFilter, window: SeqRange, search: str
+) -> None:
+    sql, values = build_list_query(task_filter, window, (0, 0))
+    with closing(open_for_writing(tmp_path / FILE_NAME)) as connection:
+        # A sort would be a second step of the plan.
+        (step,) = [detail for *_, detail in connection.execute(f"EXPLAIN QUERY PLAN {sql}", values)]
+    assert step.startswith("SEARCH")
+    assert f"INDEX {search}seq>? AND seq<?)" in step
+
+
+@pytest.mark.parametrize("state", [None, State.FAILED])
+def test_label_query_neither_sorts_nor_collects_all_labelled_tasks(tmp_path: Path, state: State | None) -> None:
+    sql, values = build_list_query(TaskFilter(state=state, labels=(("x", "a"), ("y", "b"))), SeqRange(), (0, 0))
+    with closing(open_for_writing(tmp_path / FILE_NAME)) as connection:
+        plan = [detail for *_, detail in connection.execute(f"EXPLAIN QUERY PLAN {sql}", values)]
+    assert ("(state=? AND seq>?" if state else "(name=? AND value=? AND seq>?") in plan[0]
+    assert all(step.startswith(("SEARCH", "CORRELATED")) for step in plan), plan
+
+
+@pytest.mark.parametrize("text", ["needle", "größe 針", "100%_", "it's", "nul\x00byte"])
+def test_sql_search_agrees_with_in_memory_search(tmp_path: Path, text: str) -> None:
+    encoded = text.encode()
+    matching: list[dict[str, Any]] = [
+        {"handler": f"shop.{text}"},
+        {"key": f"a{text}z"},
+        {"args": b'{"note":"%s"}' % encoded},
+        {"args": encoded.rjust(SEARCHED_BYTES)},
+        {"error": TaskError(text, "")},
+        {"error": TaskError("Error", f"no {text} found")},
+    ]
+    others: list[dict[str, Any]] = [
+        {},
+        {"key": text.upper().replace("%", "x")},
+        {"key": text[:-1]},
+        {"args": encoded.rjust(SEARCHED_BYTES + 1)},
+        {"result": encoded},
+        {"labels": {"note": text}},
+        {"error": TaskError("Error", "", traceback=text)},
+    ]
+    # The other tasks are newer, so the query must not count them towards its limit.
+    tasks = [msgspec.structs.replace(row(end), **fields) for end, fields in enumerate(matching + others, start=1)]
+    task_filter, window, floor = TaskFilter(search=text), SeqRange(), (0, 0)
+    with closing(HistoryWriter(open_for_writing(tmp_path / FILE_NAME))) as writer:
+        writer.execute(HistoryBatch(tasks, [(1, len(tasks))], 0))
+    with closing(HistoryReader(tmp_path / FILE_NAME)) as reader:
+        found = reader.query(task_filter, window, len(matching), floor)
+    assert found[::-1] == tasks[: len(matching)]
+    assert found[::-1] == [task for task in tasks if row_matches(task, task_filter, window, floor)]
