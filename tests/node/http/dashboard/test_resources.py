@@ -8,6 +8,7 @@ from urllib.parse import quote
 import pytest
 
 from quorate.consensus.fsm.records.breakers import Breaker
+from quorate.consensus.protocol.commands import Acquire
 from quorate.node.http.dashboard.pages import locks, queues, schedules
 from quorate.node.http.settings import HttpSettings
 from quorate.node.security.authorization import Permissions
@@ -132,6 +133,12 @@ async def test_force_release_removes_only_the_holder_that_was_shown(site: Site) 
     assert 'role="alert">' in (await visitor.press(listing, "Force release")).html
     (lock,) = (await send(site, "GET", "/v1/locks"))["items"]
     assert [holder["owner"] for holder in lock["holders"]] == ["bob"]
+
+
+async def test_lock_held_by_an_attempt_links_to_its_task(site: Site) -> None:
+    task = site.peer.put()
+    site.peer._apply(Acquire("lock", "default", ("ledger",), f"{task}.{site.peer.start(task)}", "", "key"))
+    assert f'href="task?id={task}"' in (await Visitor(site).get("locks")).html
 
 
 async def test_list_shows_the_number_of_holders_but_not_all_of_them(site: Site) -> None:
