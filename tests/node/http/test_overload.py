@@ -10,8 +10,7 @@ from quorate.consensus.protocol.commands import Refused
 from quorate.consensus.protocol.events import Event
 from quorate.consensus.protocol.rejections import MESSAGES
 from quorate.node.admission.errors import problem_from_outcome
-from quorate.node.http import HttpSettings, overload
-from quorate.node.http.cluster import event_frames
+from quorate.node.http import HttpSettings, event_frames, overload
 from quorate.node.http.event_info import encode_event
 from quorate.node.http.overload import TimeSlice, WorkLimiter
 from quorate.node.http.route import ROUTES
