@@ -46,6 +46,8 @@ TOKEN_CEILING = MAX_TOKEN - (1 << 47)
 """The highest plausible fencing token in a snapshot. No recovery raises the tokens this far."""
 TERM_EPOCH_S = 1_577_836_800
 """The start of 2020 in Unix seconds."""
+INCARNATION_PERIOD_MS = 3_000_000_000_000
+"""The period (95 years) of the time in a first incarnation, which keeps it below `counter_ceiling` on every clock."""
 
 
 def term_ceiling(wall_ms: int) -> int:
@@ -64,6 +66,6 @@ def time_ceiling_ms(wall_ms: int) -> int:
 def counter_ceiling(wall_ms: int) -> int:
     """Return the highest plausible log index, incarnation or replicated counter.
 
-    Incarnations are the largest of these, because they start at 64 times the Unix time in milliseconds.
+    Incarnations are the largest of these, because they start at up to 64 times `INCARNATION_PERIOD_MS`.
     """
     return (3 << 46) + 16 * max(0, wall_ms)

@@ -5,6 +5,7 @@ from typing import Protocol
 
 import msgspec
 
+from quorate.consensus.protocol.bounds import INCARNATION_PERIOD_MS
 from quorate.consensus.protocol.failpoints import Failpoints
 from quorate.consensus.protocol.messages import (
     AppendEntries,
@@ -164,10 +165,11 @@ def _next_identity(stored: DiskIdentity | None, arguments: RaftArguments) -> Dis
 def _first_incarnation(arguments: RaftArguments) -> int:
     """Derive the first incarnation (restart counter) of a new data directory from the wall clock and random bits.
 
-    It cannot start at 1, because the cluster remembers the incarnations from before a disk was wiped. The value stays
-    in range until the year 2109. `IncarnationAdvancer` corrects it if the clock was wrong.
+    It cannot start at 1, because the cluster remembers the incarnations from before a disk was wiped. The time wraps
+    around, because other peers would reject the value from a clock that is decades ahead for as long as the directory
+    exists. `IncarnationAdvancer` raises a value that is too low.
     """
-    return arguments.clock.wall_ms() << 6 | arguments.entropy.getrandbits(6)
+    return (arguments.clock.wall_ms() % INCARNATION_PERIOD_MS) << 6 | arguments.entropy.getrandbits(6)
 
 
 def _connect(

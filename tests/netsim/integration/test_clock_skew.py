@@ -62,6 +62,24 @@ def test_restart_counter_still_increases_after_disk_wipe_with_clock_set_back() -
     assert world.start(wiped).replica.proposer.incarnation > peer.replica.proposer.incarnation > earlier
 
 
+@pytest.mark.parametrize("year", [1970, 2080, 2099, 2165])
+def test_peer_whose_first_start_had_a_wrong_clock_joins_once_it_is_corrected(year: int) -> None:
+    world = cluster(seed=20)
+    wiped, without_clock = others(world, leader_id(world))
+    world.hosts[without_clock].clock.wall_offset_ms -= WALL_START_MS
+    world.wipe(wiped)
+    error_ms = (year - 1970) * 365 * DAY_MS - WALL_START_MS
+    world.hosts[wiped].clock.wall_offset_ms += error_ms
+    world.start(wiped)
+    world.run(1.0)
+    world.kill(wiped)
+    world.hosts[wiped].clock.wall_offset_ms -= error_ms
+    peer = world.start(wiped)
+    assert world.run_until(lambda: peer.execution.proctor.trusted(peer.now()), 5.0)
+    assert peer.raft.is_reachable(without_clock)
+    assert running(world, without_clock).replica.rejected_frames == 0
+
+
 def test_task_in_outbox_survives_correction_of_peer_restart_counter() -> None:
     faults = (
         Fault(at=2.0, do="clock_jump", on=("c",), amount=-3_000.0),
