@@ -11,11 +11,10 @@ from aiohttp import web
 
 from quorate.api import cluster as api
 from quorate.api.cluster import PEER_ID_PATTERN, MemberChangeInfo, MemberRequest, PeerAddressInfo, PeerListInfo
-from quorate.consensus.fsm.resources.join_tokens import REVOKED_DIGEST
-from quorate.consensus.protocol.commands import RevokeJoinToken
 from quorate.consensus.protocol.members import ConfChange
 from quorate.node.admission.decode import decode
 from quorate.node.admission.errors import ProblemError
+from quorate.node.http.cluster.join_tokens import prevent_rejoin
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route
 from quorate.node.http.serialization import encode
@@ -40,13 +39,7 @@ async def add_member(service: HttpService, request: HttpRequest) -> web.StreamRe
 async def remove_member(service: HttpService, request: HttpRequest) -> web.StreamResponse:
     if not re.match(PEER_ID_PATTERN, request.path_param):
         raise ProblemError(404, "not_found", f"peer {request.path_param[:40]!r} not found", field="id")
-    await service.gateway.read_index(request.timeout_s())  # The peer may have just joined through another member.
-    tokens = service.peer.machine.join_tokens.values()
-    for name in [
-        token.name for token in tokens if token.joined.get(request.path_param, REVOKED_DIGEST) != REVOKED_DIGEST
-    ]:
-        # Revoke first, so that the removed peer cannot rejoin with its old token.
-        await service.gateway.propose(RevokeJoinToken(name, request.path_param), request.timeout_s())
+    await prevent_rejoin(service, {request.path_param}, request.timeout_s())
     request.outlive_credential()
     response = await _change(service, request, ConfChange(request.path_param, None))
     if request.raw.secure:

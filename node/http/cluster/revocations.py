@@ -13,6 +13,7 @@ from quorate.api.revocations import RevocationInfo, RevocationListInfo, Revocati
 from quorate.consensus.protocol.revocations import Revocation, RevocationChange
 from quorate.node.admission.decode import decode
 from quorate.node.admission.errors import ProblemError, invalid_field
+from quorate.node.http.cluster.join_tokens import prevent_rejoin
 from quorate.node.http.consistency import prepare_read
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route
@@ -33,6 +34,11 @@ async def revoke(service: HttpService, request: HttpRequest) -> web.StreamRespon
         *(_token_revocation(service, token) for token in body.tokens),
         *(_certificate_revocation(service, certificate) for certificate in body.certificates),
     ]
+    holders = {entry.name for entry in entries if entry.kind == "certificate"}
+    if holders:
+        # A serial number alone does not name its holder, so it could belong to any peer.
+        peers = None if "" in holders else {name.removeprefix("peer/") for name in holders}
+        await prevent_rejoin(service, peers, request.timeout_s())
     request.outlive_credential()
     pending, index = await service.gateway.change_config(RevocationChange(tuple(entries)), request.timeout_s())
     stored = service.peer.raft.config.revocations

@@ -124,3 +124,16 @@ async def test_removed_peer_cannot_rejoin_with_old_token(site: Site) -> None:
         assert response.status == 200
     status, problem = await site.post("/v1/cluster/join", request(token, id="d"))
     assert (status, problem["field"]) == (409, "id")
+
+
+@pytest.mark.parametrize("by_serial", [False, True])
+async def test_peer_cannot_replace_its_revoked_certificate_by_repeating_its_join(site: Site, by_serial: bool) -> None:
+    token = await create_join_token(site, uses=2)
+    certificate = (await site.post("/v1/cluster/join", request(token, id="d")))[1]["bundle"]["certificate"]
+    assert (await site.post("/v1/cluster/join", request(token, "e" * 43, id="e")))[0] == 200
+    leaked = certs.describe(certificate.encode(), "shop")[0] if by_serial else certificate
+    site.peer.cluster = "shop"
+    assert (await site.post("/v1/cluster/revocations", {"certificates": [leaked]}))[0] == 200
+    assert (await site.post("/v1/cluster/join", request(token, id="d")))[0] in (403, 409)
+    if not by_serial:
+        assert (await site.post("/v1/cluster/join", request(token, "e" * 43, id="e")))[0] == 200
