@@ -1,6 +1,7 @@
 """Tests for revoking credentials over HTTP, and for ending the requests that use them."""
 
 import asyncio
+import itertools
 import json
 import ssl
 from collections.abc import AsyncIterator
@@ -19,7 +20,7 @@ from quorate.node.security import certs
 from quorate.node.security.tls import ReloadableTls, identify
 from quorate.node.security.tokens import hash_token
 from tests.node.http.conftest import OpenSite, Site
-from tests.node.http.fake_peer import FakePeer
+from tests.node.http.fake_peer import FakeBackup, FakePeer
 from tests.node.security.certificates import with_certificates
 from tests.node.transport.harness import wait_until
 
@@ -111,6 +112,17 @@ async def test_open_request_ends_with_its_token(site: Site, tokens: dict[str, st
             del tokens[hash_token("leaked-secret")]
         response = await read_until_closed(reader)
     assert response.startswith(b"HTTP/1.1 401") == (kind == "long poll"), "a write must not be reported as rejected"
+
+
+async def test_backup_download_ends_with_its_token(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(FakeBackup, "chunks", lambda _: itertools.repeat(bytes(65_536)))
+    async with send(
+        site.port, f"GET /v1/snapshot HTTP/1.1\r\nHost: localhost\r\nAuthorization: {LEAKED}\r\n\r\n"
+    ) as reader:
+        assert b" 200 " in await reader.readline()
+        assert (await site.post(PATH, {"tokens": ["ci"]}, Authorization=ROOT))[0] == 200
+        await wait_until(lambda: site.peer.backups.backups[0].closed)
+        assert not (await read_until_closed(reader)).endswith(b"0\r\n\r\n"), "the download must not look complete"
 
 
 async def test_revoking_a_certificate_closes_its_idle_connection_and_sessions_cannot_be_resumed(tmp_path: Path) -> None:
