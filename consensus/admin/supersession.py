@@ -10,6 +10,8 @@ Invariants:
   or it has the member's data directory. A backup that is restored on a test machine has neither.
 - A recovery is ignored while the peer that performed it is still active in this cluster, because the new cluster is
   then a copy.
+- A member that passes on a recovery in its own name is ignored. A removed peer can deceive a member that has missed the
+  removal, and that member then looks inactive only because it has stopped itself.
 """
 
 from collections.abc import Callable
@@ -56,7 +58,10 @@ class SupersessionDetector:
         own = self._raft.lineage
         if own.superseded_by is not None or self._member(peer) is None:
             return
-        recovery = next(filter(self._is_credible, own.successors_in(lineage)), None)
+        successors = [
+            known for known in own.successors_in(lineage) if known != lineage.superseded_by or known.peer != peer
+        ]
+        recovery = next(filter(self._is_credible, successors), None)
         if recovery is not None:
             self._raft.record_supersession(recovery, self._stop_serving)
 

@@ -12,6 +12,8 @@ Invariants:
 - An unknown peer may be a leader that was added after the last configuration known here (Raft thesis, section 4.1). It
   is admitted as a guest only after this peer has had no leader for several election timeouts, so it cannot disrupt a
   working cluster.
+- A peer that is known to have been removed is not admitted on its own claim. It may have been added again and elected,
+  so it can be a guest only after a current member has reported a configuration that this peer lacks.
 """
 
 from collections.abc import Callable
@@ -183,6 +185,8 @@ class Contacts:
             return False
         if hello.peer in self._guests:
             return True
+        if self._was_removed(hello.peer) and not self._has_missed_config():
+            return False
         return hello.peer not in self._leaving and self._is_leaderless() and len(self._guests) < MAX_MEMBERS
 
     def admit(self, hello: Hello, certificate: Certificate | None) -> None:
@@ -223,6 +227,10 @@ class Contacts:
     def _is_ahead(self, config_index: int) -> bool:
         """Return whether a configuration is newer than everything that this peer knows to be committed."""
         return config_index > max(self._state.commit_index, self._committed.index)
+
+    def _has_missed_config(self) -> bool:
+        """Return whether a trusted peer has reported a configuration that is ahead of this peer's."""
+        return any(self._is_ahead(self._claimed_configs.get(peer, 0)) for peer in self.trusted)
 
     def _is_revoked(self, certificate: Certificate) -> bool:
         return is_certificate_revoked(self._committed.revocations, certificate)

@@ -199,3 +199,51 @@ def test_full_revocation_list_rejects_credentials_but_not_removals(monkeypatch: 
     assert change(world, RevocationChange(delete=("certificate:1",))) == Done([])
     assert change(world, revoke_serial("2")) == Done([])
     assert list(running(world, "a").raft.config.revocations) == ["peer:y", "certificate:2"]
+
+
+def test_removed_id_is_rejected_without_tls_by_a_peer_that_has_no_leader() -> None:
+    world = removed_world()
+    world.run(1.0)
+    victim = running(world, leader_id(world))
+    (removed,) = set(world.ids) - victim.raft.config.members.keys()
+    for peer in set(world.ids) - {victim.id}:
+        world.kill(peer)
+    world.run(20.0)
+    reissued = Certificate("peer", removed, "b2", issued_ms=victim.wall_ms())
+    for certificate in (None, reissued):
+        assert "was removed" in (victim.on_hello(forged_hello(victim, removed), certificate) or "")
+        assert not is_deposed_by(victim, removed)
+
+
+def test_lagging_member_follows_a_leader_that_was_removed_and_added_again() -> None:
+    world = start(peers=5)
+    returning, lagging, *_ = followers(world)
+    assert isinstance(change(world, ConfChange(returning, None)), Done)
+    world.run(5.0)
+    world.kill(lagging)
+    assert isinstance(change(world, ConfChange(returning, "voter")), Done)
+    leader = running(world, leader_id(world))
+    assert world.run_until(lambda: leader.raft.is_voter(returning), 15.0)
+    world.run(1.0)
+    leader.raft.transfer(returning)
+    world.wake(leader.id)
+    assert world.run_until(lambda: running(world, returning).raft.leading, 10.0)
+    world.start(lagging)
+    assert world.run_until(lambda: running(world, lagging).raft.leader == returning, 15.0)
+
+
+def test_removed_peer_cannot_stop_the_cluster_through_a_member_that_missed_the_removal() -> None:
+    world = start(peers=5)
+    removed, stale, *_ = followers(world)
+    hello = running(world, removed).hello()
+    world.kill(stale)
+    assert isinstance(change(world, ConfChange(removed, None)), Done)
+    world.kill(removed)
+    world.run(5.0)
+    world.start(stale)
+    victim = running(world, stale)
+    # The other members would ignore a recovery by the removed peer, so it blames the stale member.
+    victim.on_hello(replace(hello, lineage=hello.lineage.descendant(victim.wall_ms(), stale, "")), old_key(removed))
+    world.wake(stale)
+    world.run(10.0)
+    assert [peer for peer in world.ids if peer not in (removed, stale) and running(world, peer).superseded] == []
