@@ -114,7 +114,7 @@ class FakeBackup(BackupStream):
 
     def __init__(self, peer: "FakePeer") -> None:
         writer, serializer = SnapshotWriter(), peer.machine.begin_snapshot()
-        state = [writer.begin(SnapshotHeader(peer.cluster, peer.machine.index, 1, initial_config({})))]
+        state = [writer.begin(SnapshotHeader(peer.cluster, peer.machine.index, 1, initial_config({ME: "d1"})))]
         while chunk := serializer.chunk(1_000):
             state.append(writer.chunk(chunk))
         state.append(writer.end())
