@@ -106,9 +106,9 @@ class RaftFollower:
         if entries or fresh_probe or silent_s >= self._quiet_s or message.epoch != self._acked_epoch:
             self.ack_pending = True
 
-    def on_snapshot_installed(self, sender: PeerId, index: int, term: int) -> None:
+    def on_snapshot_installed(self, sender: PeerId, index: int) -> None:
         """Record that the log matches the current leader's up to the index of the snapshot that it sent."""
-        if self._term == term and self._state.leader == sender:
+        if self._state.leader == sender:
             self._verified = max(self._verified, index)
 
     def _reject(self, sender: PeerId, resume_after: int) -> None:
@@ -127,7 +127,7 @@ class RaftFollower:
         """
         state = self._state
         leader = state.leader
-        if leader is None or state.leading or self._term != state.term:
+        if leader is None or self._term != state.term:
             self.ack_pending = False
             return
         if self._log.flushed_term != state.term:

@@ -56,7 +56,6 @@ class Replication:
 
         It is None if some follower has not been sent all three yet.
         """
-        self._sync_contacts()
         core.contacts.when_changed(self._sync_contacts)
 
     def _sync_contacts(self) -> None:
@@ -181,20 +180,19 @@ class Replication:
         self._deliver(sender, message, message.match, matched=True)
         return True
 
-    def on_snapshot_reply(self, sender: PeerId, message: SnapshotReply) -> bool:
+    def on_snapshot_reply(self, sender: PeerId, message: SnapshotReply) -> None:
         if not self._is_current(sender, message.term):
-            return False
+            return
         progress = self.progress[sender]
         if message.epoch != progress.epoch:
             self._counters.stale_epochs += 1
-            return False
+            return
         if message.received < 0 and message.index <= self._state.last_index:
             progress.transfer = None
             self._deliver(sender, message, max(progress.match, message.index), matched=True, resume=True)
         else:
             self._snapshots.on_reply(progress, message, self._clock.monotonic())
             self._deliver(sender, message, progress.match)
-        return True
 
     def _is_current(self, sender: PeerId, term: int) -> bool:
         if term != self._state.term or not self._state.leading:

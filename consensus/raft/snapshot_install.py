@@ -100,7 +100,7 @@ class SnapshotReceiver:
         durable = self._state.commit_index
         if message.index <= durable:
             self._abort()
-            self._follower.on_snapshot_installed(sender, durable, message.term)
+            self._follower.on_snapshot_installed(sender, durable)
             self._reply(sender, message, durable, -1)
             return
         key = (message.index, message.index_term, message.total)
@@ -218,6 +218,6 @@ class SnapshotReceiver:
         self._sink.finish(header.index, header.term)
         self._failpoints.hit("install.done")
         self._counters.snapshots_installed += 1
-        self._follower.on_snapshot_installed(incoming.sender, header.index, self._state.term)
+        self._follower.on_snapshot_installed(incoming.sender, header.index)
         if incoming.last is not None and incoming.last.term == self._state.term:
             self._reply(incoming.sender, incoming.last, header.index, -1)
