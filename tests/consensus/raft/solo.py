@@ -39,6 +39,8 @@ class SoloRaft:
         self.toy = ToyMachine()
         self.incoming = ToyMachine()
         self.installs = 0
+        self.state_hash = (0, b"")
+        self.hashes: list[tuple[int, dict[str, bytes]]] = []
         self.poison = b""
         self.apply_s = 0.0
         self.stalls: list[float] = []
@@ -65,8 +67,8 @@ class SoloRaft:
                 finish=self._finish,
                 reject=lambda _sender, _reason: None,
             ),
-            state_hash=lambda: (0, b""),
-            on_hashes=lambda _index, _hashes: None,
+            state_hash=lambda: self.state_hash,
+            on_hashes=lambda index, hashes: self.hashes.append((index, dict(hashes))),
             force_bootstrap=False,
         )
         self.recovery: StartupRecovery = self.raft.open()
@@ -135,6 +137,8 @@ class SoloRaft:
         """Run the Raft node and complete its disk writes until it has nothing left to do."""
         for _ in range(60):
             self.raft.step()
+            if not self.disk.batches and self.raft.wake_at() > self.now + 0.001:
+                return
             self.flush()
 
     def deliver(self, sender: str, message: RaftMessage) -> None:

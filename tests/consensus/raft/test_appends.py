@@ -4,8 +4,15 @@ import pytest
 from msgspec.structs import replace
 
 from quorate.consensus.protocol.members import RaftMember
-from quorate.consensus.protocol.messages import AppendEntries, AppendEntriesReply, RequestVote, SnapshotReply
+from quorate.consensus.protocol.messages import (
+    AppendEntries,
+    AppendEntriesReply,
+    RequestVote,
+    SnapshotReply,
+    TimeoutNow,
+)
 from quorate.consensus.raft.core.log import REGULAR
+from quorate.consensus.storage.snapshot import snapshot_name
 from tests.consensus.raft.lab import SMALL
 from tests.consensus.raft.scripted import append_config, follower, leader, restart, snapshot
 from tests.consensus.raft.solo import SoloRaft
@@ -37,7 +44,13 @@ def test_acknowledgement_reports_the_followers_state_and_echoes_the_counters() -
     assert replies_to(solo, replace(heartbeat, prev_index=6, epoch=8, probe=5)) == [
         AppendEntriesReply(1, False, 4, True, 8, 9, 3, 0, b"")
     ]
-    assert solo.raft.counters["rejects"] == 1
+    replies_to(solo, replace(heartbeat, prev_index=6))
+    assert solo.raft.counters["rejects"] == 2
+
+
+def test_conflict_at_the_last_entry_is_answered_with_the_commit_index() -> None:
+    solo = follower(entries=5, commit=2)
+    assert [answer.match for answer in replies_to(solo, replace(HEARTBEAT, prev_index=6, prev_term=0))] == [2]
 
 
 def test_heartbeat_is_acknowledged_only_if_it_is_new_or_the_follower_has_been_quiet() -> None:
@@ -91,6 +104,22 @@ def test_pending_acknowledgement_is_dropped_when_the_term_changes() -> None:
     assert solo.all(AppendEntriesReply) == []
 
 
+def test_follower_that_gave_up_on_its_leader_acknowledges_nothing() -> None:
+    solo = follower(2)
+    solo.append("b", 1, (1, 0), [b"x"])
+    solo.deliver("b", TimeoutNow(1))
+    solo.settle()
+    assert solo.all(AppendEntriesReply) == []
+
+
+def test_acknowledgement_for_an_earlier_leader_is_not_sent_to_the_next_one() -> None:
+    solo = follower()
+    solo.append("b", 1, (1, 0), [b"x"])
+    solo.deliver("c", replace(snapshot(solo, 9, term=2), data=b""))
+    solo.settle()
+    assert [answer.match for answer in solo.all(AppendEntriesReply)] in ([], [0])
+
+
 def test_rejection_waits_for_the_new_term_to_be_flushed_and_replaces_the_acknowledgement() -> None:
     solo = follower()
     solo.append("c", 2, (1, 0), [b"x"])
@@ -119,6 +148,14 @@ def test_leader_of_an_earlier_term_is_told_the_current_term() -> None:
     solo.settle()
     assert (solo.raft.leader, solo.raft.last_index, solo.raft.election_at) == ("c", 1, election_at)
     assert solo.raft.counters["stale_terms"] == 3
+
+
+def test_outdated_leader_is_ignored_while_the_current_term_has_no_leader() -> None:
+    solo = SoloRaft().bootstrapped()
+    solo.deliver("c", RequestVote(2, 1, 0))
+    solo.settle()
+    assert [answer.ok for answer in replies_to(solo, HEARTBEAT)] == [False]
+    assert solo.raft.leader_contact == float("-inf")
 
 
 @pytest.mark.parametrize(("solo_in_role", "first_leader"), [(follower, "b"), (leader, "a")])
@@ -223,11 +260,10 @@ def test_configuration_in_a_snapshot_survives_a_restart_with_earlier_log_entries
 
 
 def test_append_before_the_compacted_entries_is_answered_with_the_commit_index() -> None:
-    solo = follower(entries=5, commit=6, settings=replace(SMALL, keep_entries=0))
+    solo = follower(entries=20, commit=21)
     compact(solo)
-    solo.append("b", 1, (4, 1), [b"5"])
-    solo.settle()
-    assert (solo.all(AppendEntriesReply)[-1].match, solo.raft.counters["committed_conflicts"]) == (6, 0)
+    append = replace(HEARTBEAT, prev_index=8, prev_term=1, entries=[(REGULAR + b"9", 9, 1)])
+    assert [(answer.ok, answer.match) for answer in replies_to(solo, append)] == [(False, 21)]
 
 
 def test_compaction_keeps_exactly_the_configured_number_of_entries() -> None:
@@ -291,15 +327,32 @@ def test_installed_snapshot_counts_as_flushed_while_the_log_is_not(index_term: i
     assert (solo.installs, solo.raft.flushed_index, solo.raft.commit_index) == (1, 4, 4)
 
 
-def test_flush_that_began_before_a_snapshot_was_installed_does_not_lower_the_commit_index() -> None:
+def test_snapshot_from_the_previous_leader_is_not_acknowledged_to_the_next_one() -> None:
+    solo = follower(entries=8)
+    solo.deliver("b", snapshot(solo, 6))
+    solo.append("c", 2, (1, 0), [])
+    solo.settle()
+    assert solo.installs == 1
+    assert [answer for answer in solo.all(SnapshotReply) if answer.received < 0] == []
+    assert replies_to(solo, replace(HEARTBEAT, term=2, probe=1), "c")[-1].match == 1
+
+
+def test_log_continues_from_a_snapshot_whose_term_is_higher_than_its_index() -> None:
     solo = follower()
-    solo.deliver("b", snapshot(solo, 30))
-    solo.step()
-    solo.flush()
-    solo.append("b", 1, (1, 0), [b"2"])
-    solo.step()
-    solo.append("b", 1, (2, 1), [b"%d" % index for index in range(3, 31)])
-    for _ in range(3):
+    solo.deliver("b", snapshot(solo, 9, 20, term=20))
+    solo.settle()
+    solo.append("b", 20, (9, 20), [b"10"])
+    solo.settle()
+    raft = SoloRaft(disk=solo.disk, settle=False).raft
+    assert (raft.last_index, raft.flushed_index) == (10, 9)
+
+
+def test_snapshot_does_not_lower_the_commit_index() -> None:
+    solo = follower()
+    solo.deliver("b", snapshot(solo, 4))
+    while snapshot_name(4) not in solo.disk.names():
         solo.step()
         solo.flush()
-    assert (solo.installs, solo.raft.commit_index) == (1, 30)
+    solo.append("b", 1, (1, 0), [b"%d" % index for index in range(2, 7)], commit=6)
+    solo.settle()
+    assert (solo.installs, solo.raft.commit_index, len(solo.applied)) == (1, 6, 5)

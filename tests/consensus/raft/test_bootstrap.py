@@ -222,3 +222,8 @@ def test_foreign_data_directory_is_rejected_without_being_modified() -> None:
         open_as()
     solo.disk.files["identity"] = identity
     assert {name: bytes(data) for name, data in solo.disk.files.items()} == before
+
+
+def test_new_peer_wakes_up_to_repeat_its_bootstrap_status() -> None:
+    solo = SoloRaft()
+    assert solo.now < solo.raft.wake_at() < solo.now + 1.0

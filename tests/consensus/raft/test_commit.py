@@ -3,12 +3,20 @@
 import pytest
 from msgspec.structs import replace
 
+from quorate.consensus.protocol.bounds import MAX_ENTRY_BYTES
 from quorate.consensus.protocol.members import ConfChange
-from quorate.consensus.protocol.messages import AppendEntries, RequestVoteReply, SnapshotChunk, SnapshotReply
+from quorate.consensus.protocol.messages import (
+    AppendEntries,
+    RequestVoteReply,
+    SnapshotChunk,
+    SnapshotReply,
+    TimeoutNow,
+)
 from tests.consensus.raft.lab import SMALL
 from tests.consensus.raft.scripted import (
     CLUSTER_SIZES,
     acknowledge,
+    campaign,
     connect,
     elected,
     follower,
@@ -154,7 +162,7 @@ def test_former_leader_ignores_replies() -> None:
     solo = elected()
     solo.raft.stand_down()
     acknowledge(solo, "b")
-    assert (solo.raft.match_index("b"), solo.raft.commit_index) == (0, 1)
+    assert (solo.raft.match_index("b"), solo.raft.commit_index, solo.raft.counters["stale_terms"]) == (0, 1, 1)
 
 
 def test_reordered_acknowledgement_does_not_lower_the_match_index() -> None:
@@ -193,12 +201,106 @@ def test_only_the_first_of_several_rejections_causes_a_resend() -> None:
 def test_leader_pipelines_only_after_the_first_acknowledgement() -> None:
     solo = elected()
     propose(solo, 3, size=SMALL.append_bytes)
-    solo.now += SMALL.heartbeat_s
-    assert appends_during_step(solo, "b") == [(2, 0)]
+    for _ in range(2):
+        solo.now += SMALL.heartbeat_s
+        assert appends_during_step(solo, "b") == [(2, 0)]
     reply(solo, "b", applied=1)
     assert appends_during_step(solo, "b") == [(2, 1), (3, 1), (4, 1)]
     reply(solo, "b", match=3)
     assert appends_during_step(solo, "b") in ([], [(5, 0)]), "entries in flight are not sent again"
+
+
+def test_late_acknowledgement_skips_a_resend_and_keeps_pipelining() -> None:
+    solo = leader()
+    propose(solo, 3, size=SMALL.append_bytes)
+    epoch = solo.all(AppendEntries, "b")[-1].epoch
+    solo.reject("b", 2, epoch=epoch)
+    reply(solo, "b", match=4)
+    assert appends_during_step(solo, "b") == [(4, 1)]
+    reply(solo, "b")
+    reply(solo, "b", epoch=epoch)
+    for _ in range(2):
+        solo.raft.propose(b"x" * SMALL.append_bytes)
+    assert appends_during_step(solo, "b") == [(5, 1), (6, 1)]
+
+
+def test_unacknowledged_append_from_an_earlier_term_does_not_block_the_window() -> None:
+    solo = elected()
+    reelect(solo)
+    assert [(index, term) for _, index, term in solo.all(AppendEntries, "b")[-1].entries] == [(3, 3)]
+
+
+def test_entry_of_the_maximum_size_is_accepted_and_counted() -> None:
+    solo = leader()
+    assert solo.raft.propose(b"x")
+    assert solo.raft.propose(bytes(MAX_ENTRY_BYTES))
+    assert solo.raft.counters["proposed"] == 2
+
+
+def test_large_entry_is_sent_in_one_append() -> None:
+    solo = leader()
+    solo.raft.propose(bytes(100_000))
+    assert appends_during_step(solo, "b") == [(2, 1)]
+
+
+def test_rejection_ends_pipelining_and_empties_the_window() -> None:
+    solo = leader(settings=replace(SMALL, append_bytes=100, inflight_bytes=300))
+    propose(solo, 9, size=99)
+    assert solo.all(AppendEntries, "b")[-1].entries[-1][1] == 5
+    reply(solo, "b", ok=False, match=2)
+    assert appends_during_step(solo, "b") == [(2, 1)]
+    reply(solo, "b")
+    assert appends_during_step(solo, "b")[:3] == [(3, 1), (4, 1), (5, 1)]
+    reply(solo, "b", match=4)
+    assert [append for append in appends_during_step(solo, "b") if append[1]] == [(6, 1)]
+
+
+def test_last_waiting_entry_is_sent_as_soon_as_the_window_opens() -> None:
+    solo = elected(5)
+    propose(solo, 1)
+    reply(solo, "b", applied=1)
+    assert appends_during_step(solo, "b") == [(2, 1)]
+    progress = solo.raft.follower_progress("b")
+    assert progress is not None
+    assert progress.applied == 1
+
+
+def test_new_leader_announces_itself_at_once_and_starts_at_the_end_of_its_log() -> None:
+    solo = leader()
+    propose(solo, 3, size=SMALL.append_bytes)
+    solo.append("b", 2, (2, 1), [b"x", b"y"])
+    solo.deliver("b", TimeoutNow(2))
+    solo.settle()
+    solo.sent.clear()
+    solo.deliver("b", RequestVoteReply(3, granted=True))
+    solo.step()
+    (append,) = solo.all(AppendEntries, "c")
+    assert (append.prev_index, append.prev_term, len(append.entries)) == (4, 2, 1)
+
+
+def test_membership_change_does_not_disturb_replication_to_other_followers() -> None:
+    solo = leader()
+    propose(solo, 1)
+    solo.raft.change(ConfChange("x", "nonvoter"))
+    reply(solo, "b")
+    assert solo.raft.match_index("b") == 3
+    assert appends_during_step(solo, "b") == [(3, 1)]
+    assert (solo.raft.match_index("x"), solo.raft.is_reachable("x")) == (0, False)
+    progress = solo.raft.follower_progress("x")
+    assert progress is not None
+    assert not progress.connected
+
+
+def test_member_that_is_added_again_starts_without_a_match_index() -> None:
+    solo = leader(5)
+    solo.raft.change(ConfChange("e", None))
+    acknowledge(solo, "b", "c", "e")
+    run_leader(solo, SMALL.election_max_s + 0.2, "b", "c")
+    assert "e" not in solo.raft.contacts
+    solo.raft.connected("e")
+    solo.raft.change(ConfChange("e", "nonvoter"))
+    assert solo.raft.match_index("e") == 0
+    assert appends_during_step(solo, "e")
 
 
 def test_append_holds_entries_up_to_the_byte_limit() -> None:
@@ -268,6 +370,72 @@ def test_leader_contact_is_the_time_at_which_a_majority_had_responded(peers: int
     assert solo.raft.leader_contact == contact
 
 
+def test_new_leader_dates_its_contact_with_a_quorum_to_the_start_of_its_campaign() -> None:
+    solo = follower()
+    campaign(solo)
+    campaigned_at = solo.now
+    solo.now += 0.3
+    solo.deliver("b", RequestVoteReply(2, granted=True))
+    assert solo.raft.leading
+    assert solo.raft.leader_contact == pytest.approx(campaigned_at, abs=0.01)
+
+
+def test_promoted_learner_has_an_election_timeout_to_respond() -> None:
+    solo = SoloRaft(1).bootstrapped()
+    solo.raft.change(ConfChange("x", "voter"))
+    run_leader(solo, 2 * SMALL.election_max_s)
+    connect(solo, "x")
+    acknowledge(solo, "x")
+    assert "x" in solo.raft.voters
+    reply(solo, "x", voter=False, match=3)
+    run_leader(solo, SMALL.election_max_s - 0.2)
+    assert solo.raft.leading
+    run_leader(solo, 0.4)
+    assert not solo.raft.leading
+
+
+def test_membership_change_does_not_extend_the_time_for_silent_voters() -> None:
+    solo = leader()
+    run_leader(solo, SMALL.election_max_s - 0.2)
+    solo.raft.change(ConfChange("x", "nonvoter"))
+    run_leader(solo, 0.4)
+    assert not solo.raft.leading
+
+
+def test_removal_of_the_leader_does_not_count_as_a_response() -> None:
+    solo = leader(4)
+    run_leader(solo, SMALL.election_max_s - 0.3, "b")
+    solo.raft.change(ConfChange("a", None))
+    run_leader(solo, 0.5, "b", match=2)
+    assert not solo.raft.leading
+
+
+# --- state hashes
+
+
+@pytest.mark.parametrize(
+    ("changes", "reported"),
+    [({}, True), ({"ok": False}, True), ({"term": 0}, False), ({"epoch": 99}, False), ({"match": 9}, False)],
+)
+def test_state_hash_is_reported_only_from_a_valid_reply(changes: dict[str, int], reported: bool) -> None:
+    solo = leader()
+    solo.state_hash = (2, b"own")
+    reply(solo, "b", hash_index=2, state_hash=b"other", **changes)
+    assert solo.hashes == ([(2, {"a": b"own", "b": b"other"})] if reported else [])
+
+
+@pytest.mark.parametrize(("peers", "needed"), CLUSTER_SIZES)
+def test_state_hashes_are_reported_once_a_majority_has_sent_them_in_one_term(peers: int, needed: int) -> None:
+    solo = leader(peers)
+    solo.state_hash = (2, b"hash")
+    for _ in range(2):
+        for peer in solo.voters[1 : needed + 1]:
+            assert solo.hashes == []
+            reply(solo, peer, hash_index=2, state_hash=b"hash")
+        assert solo.hashes.pop() == (2, dict.fromkeys(solo.voters[: needed + 1], b"hash"))
+        reelect(solo)
+
+
 # --- snapshots
 
 
@@ -282,7 +450,7 @@ def sending_snapshot() -> tuple[SoloRaft, SnapshotReply]:
     run_leader(solo, 0.5, "b")
     propose(solo, 1)
     connect(solo, "c")
-    acknowledge(solo, "c", ok=False, match=1)
+    acknowledge(solo, "c", ok=False, match=31)
     chunk = solo.all(SnapshotChunk, "c")[-1]
     assert (chunk.term, chunk.index) == (1, 32)
     return solo, SnapshotReply(1, chunk.index, 0, True, chunk.epoch, chunk.probe)
@@ -296,6 +464,8 @@ def test_replication_continues_after_an_installed_snapshot() -> None:
     solo.deliver("c", replace(answer, received=-1))
     assert appends_during_step(solo, "c") == [(32, 1)]
     assert solo.raft.match_index("c") == 32
+    solo.deliver("c", replace(answer, received=-1))
+    assert solo.raft.counters["stale_epochs"] == 1
 
 
 def test_snapshot_reply_may_report_the_whole_log() -> None:
@@ -310,6 +480,16 @@ def test_outdated_or_incomplete_snapshot_reply_does_not_advance_the_match_index(
     solo, answer = sending_snapshot()
     solo.deliver("c", replace(replace(answer, received=-1), **changes))
     assert solo.raft.match_index("c") == 0
+
+
+def test_snapshot_transfer_starts_again_on_a_new_connection() -> None:
+    solo, answer = sending_snapshot()
+    solo.raft.disconnected("c")
+    connect(solo, "c")
+    for _ in range(2):
+        solo.deliver("c", answer)
+    assert solo.raft.counters["stale_epochs"] == 2
+    assert appends_during_step(solo, "c") == [(33, 0)]
 
 
 def test_follower_that_is_receiving_a_snapshot_confirms_reads_and_gets_heartbeats() -> None:

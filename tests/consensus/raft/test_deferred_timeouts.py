@@ -3,6 +3,7 @@
 from quorate.consensus.protocol.messages import PreVote, RequestVote, TimeoutNow
 from quorate.consensus.raft.raft import MAX_SILENT_TIMEOUTS
 from tests.consensus.raft.lab import SMALL
+from tests.consensus.raft.scripted import elected, reply, run_leader
 from tests.consensus.raft.solo import SoloRaft
 
 TIMEOUT_S = SMALL.election_max_s
@@ -57,4 +58,40 @@ def test_leader_steps_down_only_after_the_grace_period() -> None:
     advance(solo, 1.5 * TIMEOUT_S)
     roles = [solo.raft.role]
     advance(solo, TIMEOUT_S)
+    assert [*roles, solo.raft.role] == ["leader", "follower"]
+
+
+def test_postponed_election_is_checked_again_after_one_to_two_heartbeats() -> None:
+    solo = follower_with_grace(2.5 * TIMEOUT_S)
+    solo.raft.defer_timeouts(solo.now)
+    advance(solo, TIMEOUT_S)
+    delays = []
+    for _ in range(6):
+        delays.append(solo.raft.wake_at() - solo.now)
+        advance(solo, delays[-1] + 0.001)
+    assert not solo.take(PreVote)
+    assert 0.99 * SMALL.heartbeat_s < min(delays) < max(delays) < 2 * SMALL.heartbeat_s
+
+
+def test_follower_without_a_leader_does_not_wait() -> None:
+    solo = follower_with_grace(2 * TIMEOUT_S)
+    solo.deliver("c", RequestVote(2, 0, 0))
+    advance(solo, 1.1 * TIMEOUT_S)
+    assert solo.take(PreVote)
+
+
+def test_leader_commits_during_a_grace_period() -> None:
+    solo = elected()
+    solo.raft.defer_timeouts(solo.now + 2 * TIMEOUT_S)
+    reply(solo, "b")
+    advance(solo, TIMEOUT_S - 1.5 * SMALL.heartbeat_s)
+    assert solo.raft.commit_index == 2
+
+
+def test_repeated_stalls_cannot_keep_an_isolated_leader_in_office() -> None:
+    solo = elected()
+    solo.raft.defer_timeouts(solo.now + 1_000.0)
+    run_leader(solo, MAX_SILENT_TIMEOUTS * TIMEOUT_S - 0.2)
+    roles = [solo.raft.role]
+    run_leader(solo, 0.4)
     assert [*roles, solo.raft.role] == ["leader", "follower"]

@@ -1,7 +1,11 @@
 """Tests that messages reach PySyncObj, and for the guards that `docs/concepts/raft.md` lists."""
 
 import sys
+from importlib.machinery import ModuleSpec
+from pathlib import Path
 from types import FrameType
+
+import pytest
 
 from quorate.consensus.protocol.members import ConfChange
 from quorate.consensus.protocol.messages import (
@@ -11,7 +15,9 @@ from quorate.consensus.protocol.messages import (
     PreVoteReply,
     RequestVoteReply,
 )
+from quorate.consensus.raft import RaftSettings
 from quorate.consensus.raft.core.log import REGULAR
+from quorate.consensus.raft.core.pysyncobj_adapter import UnauditedEngineError, audited_code
 from tests.consensus.raft.lab import SMALL, LabCluster
 from tests.consensus.raft.solo import SoloRaft
 from tests.consensus.raft.test_leader import make_leader
@@ -161,3 +167,29 @@ def epoch_of(solo: SoloRaft, follower: str) -> int:
     progress = solo.raft.follower_progress(follower)
     assert progress is not None
     return progress.epoch
+
+
+def test_only_the_audited_pysyncobj_source_is_compiled(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    compile_uncached = audited_code.__wrapped__
+    assert "SyncObj" in compile_uncached().co_names
+    modified = tmp_path / "syncobj.py"
+    modified.write_text("modified = True")
+    for spec, message in (
+        (None, "not installed"),
+        (ModuleSpec("syncobj", None), "not installed"),
+        (ModuleSpec("syncobj", None, origin=str(modified)), "has SHA-256"),
+    ):
+        monkeypatch.setattr("importlib.util.find_spec", {"pysyncobj.syncobj": spec}.get)
+        with pytest.raises(UnauditedEngineError, match=message):
+            compile_uncached()
+
+
+def test_election_timeout_depends_only_on_the_peers_entropy() -> None:
+    assert SoloRaft().raft.election_at == SoloRaft().raft.election_at
+
+
+@pytest.mark.parametrize("heartbeat_s", [0.01, 1.0])
+def test_engine_accepts_timers_far_from_pysyncobjs_defaults(heartbeat_s: float) -> None:
+    settings = RaftSettings(heartbeat_s=heartbeat_s, election_min_s=4 * heartbeat_s, election_max_s=5 * heartbeat_s)
+    solo = SoloRaft(settings=settings)
+    assert solo.raft.election_at - solo.now == pytest.approx(4.5 * heartbeat_s, abs=0.51 * heartbeat_s)

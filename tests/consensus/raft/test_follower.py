@@ -1,8 +1,11 @@
 """Tests for how a follower appends and acknowledges entries."""
 
+from msgspec.structs import replace
+
 from quorate.consensus.protocol.messages import AppendEntries, AppendEntriesReply
 from quorate.consensus.raft.core.log import REGULAR
-from tests.consensus.raft.lab import SMALL
+from tests.consensus.raft.lab import SMALL, LabCluster
+from tests.consensus.raft.scripted import follower
 from tests.consensus.raft.solo import SoloRaft
 
 
@@ -140,3 +143,31 @@ def test_append_that_starts_in_compacted_entries_is_redirected_to_commit_index()
     solo.settle()
     assert solo.applied == [*items, b"more"]
     assert solo.take(AppendEntriesReply)[-1].match == 102
+
+
+def test_paused_state_machine_does_not_cause_a_busy_loop() -> None:
+    world = LabCluster(1).start()
+    leader = world.wait_for_leader()
+    leader.hold_applying = True
+    world.propose(b"x")
+    world.run(0.05)
+    assert leader.r.unapplied == 1
+    assert leader.r.wake_at() > world.now
+
+
+def test_each_step_applies_a_bounded_number_of_bytes() -> None:
+    solo = follower(entries=8, settings=replace(SMALL, apply_bytes=6))
+    solo.append("b", 1, (9, 1), [], commit=9)
+    for applied in (3, 6, 8):
+        solo.step()
+        assert len(solo.applied) == solo.raft.counters["applied"] == applied
+
+
+def test_large_entry_is_applied_one_step_later() -> None:
+    solo = follower(settings=replace(SMALL, apply_bytes=6))
+    solo.append("b", 1, (1, 0), [b"large entry"], commit=2)
+    solo.step()
+    solo.flush()
+    for applied in ([], [b"large entry"]):
+        solo.step()
+        assert solo.applied == applied

@@ -4,6 +4,7 @@ import pytest
 
 from quorate.consensus.protocol.members import ConfChange, ConfChangeRejection, RaftMember
 from quorate.consensus.protocol.messages import AppendEntries, RequestVoteReply, TimeoutNow
+from quorate.consensus.protocol.revocations import MAX_CREDENTIALS, Revocation, RevocationChange
 from tests.consensus.raft.lab import SMALL
 from tests.consensus.raft.scripted import (
     acknowledge,
@@ -72,6 +73,18 @@ def test_change_that_keeps_the_voters_does_not_depend_on_who_responds() -> None:
     assert solo.raft.change(ConfChange("x", "nonvoter")) == 3
 
 
+def test_revocations_change_one_at_a_time_and_only_within_the_limit() -> None:
+    solo = leader()
+    tokens = [Revocation("token", f"{number:x}", "", 0) for number in range(MAX_CREDENTIALS + 1)]
+    assert solo.raft.change(RevocationChange((tokens[0],))) == 3
+    assert solo.raft.change(RevocationChange((tokens[0],))) == 3
+    assert solo.raft.change(RevocationChange((tokens[1],))) is None
+    assert (list(solo.raft.config.revocations.values()), len(solo.raft.voters)) == (tokens[:1], 3)
+    rejection = solo.raft.change(RevocationChange(tuple(tokens)))
+    assert isinstance(rejection, ConfChangeRejection)
+    assert (rejection.reason, rejection.detail[:7]) == ("too_many_revocations", "at most")
+
+
 def test_address_of_a_member_that_never_connected_is_taken() -> None:
     solo = leader()
     solo.raft.change(ConfChange("x", "nonvoter", "host:1"))
@@ -89,7 +102,8 @@ def test_learner_is_promoted_once_it_has_what_was_committed_an_election_timeout_
     goal = solo.raft.commit_index
     run_leader(solo, 2 * SMALL.election_min_s + 0.22, "b")
     solo.raft.propose(b"x")
-    run_leader(solo, SMALL.election_min_s - 0.1, "b")
+    acknowledge(solo, "b")
+    run_leader(solo, SMALL.election_min_s + 0.05, "b")
     acknowledge(solo, "x", match=goal - 1)
     assert "x" not in solo.raft.voters
     reply(solo, "x", match=goal)

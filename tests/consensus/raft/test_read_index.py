@@ -129,6 +129,27 @@ def test_read_fails_if_the_new_leader_commits_nothing_for_an_election_timeout() 
     assert (first, second) == ([None], [None])
 
 
+def test_confirmation_from_an_earlier_term_does_not_confirm_a_read() -> None:
+    solo = leader()
+    reply(solo, "b", probe=99)
+    solo.deliver("b", PreVoteReply(2, granted=False, term=2))
+    solo.become_leader()
+    acknowledge(solo, "b")
+    assert read(solo) == []
+
+
+def test_new_voter_must_confirm_the_first_read() -> None:
+    solo = SoloRaft(1).bootstrapped()
+    solo.raft.change(ConfChange("x", "voter"))
+    connect(solo, "x")
+    for _ in range(2):
+        acknowledge(solo, "x")
+    results = read(solo)
+    assert results == []
+    acknowledge(solo, "x")
+    assert results == [4]
+
+
 def test_deposed_leader_fails_its_pending_reads() -> None:
     solo = leader()
     results = read(solo)

@@ -8,6 +8,7 @@ from msgspec.structs import replace
 from quorate.consensus.protocol.members import RaftMember
 from quorate.consensus.protocol.messages import (
     AppendEntriesReply,
+    BootstrapStatus,
     PreVote,
     PreVoteReply,
     RaftMessage,
@@ -158,6 +159,25 @@ def test_contact_with_the_leader_cancels_a_pre_vote(granted_first: bool) -> None
     assert solo.raft.term == 1
 
 
+def test_pre_vote_is_void_once_the_term_has_changed() -> None:
+    solo = follower()
+    start_pre_vote(solo)
+    solo.deliver("b", PreVoteReply(2, granted=True, term=2))
+    grant_pre_vote(solo, "c", 2)
+    assert campaigns(solo)
+    assert solo.raft.term == 2
+
+
+def test_new_cluster_holds_a_pre_vote_even_after_contact_with_a_leader() -> None:
+    solo = SoloRaft().bootstrapped()
+    for _ in range(2):
+        grant_pre_vote(solo, "b", 1)
+        grant_pre_vote(solo, "c", 1)
+        solo.append("b", 0, (1, 0), [])
+    assert campaigns(solo)
+    assert solo.raft.term == 0
+
+
 def test_lost_pre_vote_is_retried_after_an_election_timeout() -> None:
     solo = follower()
     assert solo.raft.wake_at() == solo.raft.election_at
@@ -251,6 +271,7 @@ def test_voter_denies_a_candidate_if_neither_configuration_lists_both(kind: type
     [
         PreVoteReply(2, granted=True, term=5),
         RequestVoteReply(5, granted=True),
+        RequestVoteReply(5, granted=False),
         RequestVote(5, 1, 0),
         AppendEntriesReply(5, False, 0, True, 0, 0, 0, 0, b""),
         SnapshotReply(5, 0, 0, True, 0, 0),
@@ -276,6 +297,35 @@ def test_timeout_now_is_obeyed_only_from_the_current_leader(sender: str, term: i
 
 
 # --- eligibility
+
+
+def test_candidate_that_stood_down_accepts_no_proposal_if_it_still_wins() -> None:
+    solo = follower()
+    campaign(solo)
+    solo.raft.stand_down()
+    solo.deliver("b", RequestVoteReply(2, granted=True))
+    assert not solo.raft.propose(b"x")
+
+
+def test_peer_votes_only_once_it_has_bootstrapped() -> None:
+    solo = SoloRaft()
+    connect(solo, "b")
+    solo.deliver("b", RequestVote(5, 9, 1, solo.raft.disk_id))
+    assert solo.raft.term == 0
+    disks = {"a": solo.raft.disk_id, "b": "disk of b", "c": "disk of c"}
+    solo.deliver("b", BootstrapStatus("existing", "disk of b", disks))
+    assert is_granted(solo, "b", RequestVote(5, 9, 1))
+
+
+def test_restarted_peer_is_silent_until_its_incarnation_is_flushed() -> None:
+    solo = SoloRaft(disk=follower().disk, settle=False)
+    connect(solo, "b")
+    solo.deliver("b", RequestVote(5, 9, 1))
+    assert (solo.raft.term, solo.raft.wake_at()) == (1, NEVER)
+    solo.flush()
+    solo.now += 2 * SMALL.election_max_s
+    solo.step()
+    assert solo.all(PreVote)
 
 
 def test_peer_that_stood_down_never_campaigns() -> None:
@@ -326,6 +376,36 @@ def test_handshake_from_an_earlier_process_is_rejected_unless_the_disk_is_new() 
     assert "old process" in (solo.raft.on_hello(hello(solo, "c", incarnation=4)) or "")
     assert solo.raft.on_hello(hello(solo, "c", incarnation=5)) is None
     assert solo.raft.on_hello(hello(solo, "c", disk="new disk", incarnation=4)) is None
+
+
+def test_pre_vote_that_is_won_after_the_peers_removal_is_committed_starts_no_campaign() -> None:
+    solo = follower()
+    index = append_config(solo, commit=False, a=None)
+    solo.append("b", 1, (index, 1), [], commit=index)
+    start_pre_vote(solo)
+    for peer in "bc":
+        grant_pre_vote(solo, peer, 2)
+    assert (solo.raft.removed, solo.raft.term) == (True, 1)
+
+
+def test_only_remaining_voter_leads_at_once_after_a_restart() -> None:
+    solo = follower(2)
+    append_config(solo, commit=True, b=None)
+    assert restart(solo).raft.leading
+
+
+def test_restarted_voter_waits_for_an_election_timeout() -> None:
+    solo = restart(follower())
+    assert solo.raft.wake_at() > solo.now + SMALL.election_min_s - 0.01
+    assert solo.raft.election_at == solo.raft.wake_at()
+    assert not solo.raft.busy
+
+
+def test_unknown_candidate_cannot_connect_while_the_leader_is_active() -> None:
+    solo = follower()
+    solo.now += 10 * SMALL.election_max_s
+    solo.append("b", 1, (1, 0), [])
+    assert solo.raft.on_hello(replace(hello(solo, "x"), config=9)) is not None
 
 
 def test_committed_role_is_saved_once() -> None:
