@@ -1,7 +1,7 @@
 # Every target runs from .venv and creates it if necessary.
 SHELL := /bin/sh
 .DEFAULT_GOAL := help
-.PHONY: help venv upgrade check test test-slow docs docs-serve bench demo up soak fuzz mutants stock formats clean
+.PHONY: help venv upgrade check test test-slow docs docs-serve bench demo up soak fuzz mutants mutate-raft stock formats clean
 
 BIN := .venv/bin
 SOAK_S ?= 600
@@ -63,6 +63,13 @@ fuzz: venv ## install atheris and run each of FUZZ_TARGETS for FUZZ_S seconds
 
 mutants: venv ## check that the simulator catches every deliberate bug (ARGS=--help lists the options)
 	@$(BIN)/python -m tests.mutation $(ARGS)
+
+mutate-raft: .venv/.mutation-installed ## test generated mutants of consensus/raft (ARGS=--help lists the options)
+	@$(BIN)/python -m tests.mutation.generated $(ARGS)
+
+.venv/.mutation-installed: .venv/.installed
+	@$(BIN)/python -m pip install --quiet --disable-pip-version-check --constraint .ci/constraints.txt --editable '.[mutation]'
+	@touch $@
 
 stock: venv ## compare unmodified PySyncObj with Quorate on the same simulator seeds
 	@$(BIN)/python -m tests.netsim.stock --seeds 100
