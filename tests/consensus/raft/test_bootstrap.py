@@ -227,3 +227,26 @@ def test_foreign_data_directory_is_rejected_without_being_modified() -> None:
 def test_new_peer_wakes_up_to_repeat_its_bootstrap_status() -> None:
     solo = SoloRaft()
     assert solo.now < solo.raft.wake_at() < solo.now + 1.0
+
+
+@pytest.mark.parametrize(("peers", "present"), [(3, 1), (3, 2), (4, 2), (4, 3), (5, 2), (5, 3)])
+@pytest.mark.parametrize("forced", [True, False])
+def test_incomplete_cluster_bootstraps_only_if_forced_with_a_majority_after_the_wait(
+    peers: int, present: int, forced: bool
+) -> None:
+    world = LabCluster(1, peers)
+    world.nodes["a"].found = forced
+    world.start(*world.voters[:present])
+    world.run(world.settings.bootstrap_wait_s - 0.1)
+    results = [world.nodes["a"].r.bootstrapped]
+    world.run(0.7)
+    assert [*results, world.nodes["a"].r.bootstrapped] == [False, forced and present > peers / 2]
+
+
+def test_peer_that_disconnected_does_not_count_towards_a_forced_bootstrap() -> None:
+    world = LabCluster(1)
+    world.nodes["a"].found = True
+    world.start("a", "b").run(1.0)
+    world.kill("b")
+    world.run(world.settings.bootstrap_wait_s)
+    assert not world.nodes["a"].r.bootstrapped
