@@ -154,6 +154,7 @@ def http_settings(
     limits = config.limits
     return HttpSettings(
         region=peer.region,
+        peer_regions={other.id: other.region for other in config.peers},
         placement=peer.placement,
         request_timeout_s=config.timeouts.request_s,
         attempt_timeout_s=config.timeouts.attempt_s,

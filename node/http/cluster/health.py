@@ -101,7 +101,7 @@ async def get_cluster(service: HttpService, request: HttpRequest) -> web.StreamR
             bool(member.session),
             member.incarnation,
             member.http or None,
-            member.region or None,
+            member.region or service.settings.peer_regions.get(member.id) or None,
             member.slots,
             member.running,
             member.version or None,
