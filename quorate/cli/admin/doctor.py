@@ -23,7 +23,7 @@ COLORS = {"ok": "green", "warning": "yellow", "failed": "red", "skipped": "cyan"
 )
 @OUTPUT
 def doctor(file: Path, peer_id: str | None, output: str | None) -> None:
-    """Check a cluster file, this host and the connections to the other peers.
+    """Check a cluster file, this host and its connections.
 
     FILE defaults to cluster.yaml. Each check is ok, warning, failed or skipped. The exit code is 1 if a check failed, 6
     if none failed but some were skipped, and otherwise 0. The handler modules are imported in a separate process.

@@ -101,7 +101,7 @@ def test_example_loads_with_every_key_uncommented(tmp_path: Path) -> None:
     path = tmp_path / "cluster.yaml"
     path.write_text("\n".join(line for line in lines if not line.startswith("  quorate")) + "\n")
     config = load(path)
-    assert config.modules == ("shop.handlers",)
+    assert config.modules == ("quorate.contrib.otel", "shop.handlers")
     assert config.http_allow == ("https://api.example.com/v1/",)
     assert config.tls is not None
     assert config.tokens is not None

@@ -48,7 +48,7 @@ class ListenerHandler(BaseHTTPRequestHandler):
         members = self.server.members
         peers = [member_info(peer, http=listener.url) for peer, listener in members.items()]
         bodies = {
-            "/v1/cluster": cluster_info(peers=peers),
+            "/v1/cluster": cluster_info(peer=self.server.peer, peers=peers),
             "/v1/cluster/peers": {
                 "cluster": "c",
                 "peer": self.server.peer,
