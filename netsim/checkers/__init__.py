@@ -71,7 +71,7 @@ def all_checkers(world: World, record: ClientRecord) -> list[Checker]:
     each iteration of a peer's event loop, and the other checkers read that record.
     """
     progress, logs = ProgressTracker(), DurableLogs(world)
-    event_log, commits = MergedEventLog(progress), CommitTracker(progress, logs)
+    event_log, commits = MergedEventLog(), CommitTracker(progress, logs)
     ledger = Ledger(progress, event_log, logs, commits)
     return [
         *_core_checkers(world, record, progress, event_log, logs, commits),
@@ -155,7 +155,7 @@ def application_checkers(world: World) -> list[Checker]:
     - `RolloutsEnforced`, `ArgumentsAccepted` and `ConflictResolutionChecker`: tasks use the simulator's handler.
     """
     progress, logs = ProgressTracker(), DurableLogs(world)
-    event_log, commits = MergedEventLog(progress), CommitTracker(progress, logs)
+    event_log, commits = MergedEventLog(), CommitTracker(progress, logs)
     ledger, record = Ledger(progress, event_log, logs, commits), ClientRecord()
     return [
         *_core_checkers(world, record, progress, event_log, logs, commits),

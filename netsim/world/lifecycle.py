@@ -35,6 +35,8 @@ class ProcessLifecycle(Timeline):
     trace: Trace
     injected: Counter[str]
     """The number of injected faults, by kind."""
+    start_watchers: list[Callable[[SimHost], None]]
+    """Functions that are called after a process has started, before its first step."""
     stop_watchers: list[Callable[[SimHost], None]]
     """Functions that are called after a process has stopped."""
 
@@ -80,6 +82,9 @@ class ProcessLifecycle(Timeline):
             host.boot_id += 1
             self.trace.record(self.now, "refused", peer_id)
             self.after(OPERATOR_POLL_S, self._replace_disk, host, host.boot_id)
+        else:
+            for watcher in self.start_watchers:
+                watcher(host)
 
     def _replace_disk(self, host: SimHost, boot_id: int) -> None:
         if host.boot_id != boot_id or host.peer is not None:

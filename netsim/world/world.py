@@ -97,6 +97,7 @@ class World(ProcessLifecycle, FaultInjector):
         self.make_work: WorkerFactory = self._simulated_work
         """Creates the workers for each new process."""
         self.watchers: list[Callable[[SimHost], None]] = []
+        self.start_watchers = []
         self.stop_watchers = []
         self.hosts = {peer: SimHost(self, peer) for peer in self.ids}
         self.network = SimNetwork(self)

@@ -24,7 +24,6 @@ from quorate.consensus.protocol.events import (
 from quorate.consensus.replica.reactor import IndexedEvent
 from quorate.netsim.checkers.core.checker import CheckTrigger
 from quorate.netsim.checkers.core.client_record import EventSummary
-from quorate.netsim.checkers.core.progress import ProgressTracker
 from quorate.netsim.scenario.violation import Violation
 from quorate.netsim.world.host import SimHost
 from quorate.scheduling.model.task import TaskId
@@ -64,8 +63,7 @@ class MergedEventLog:
     name = "equal_events"
     trigger = CheckTrigger.STATE_CHANGE
 
-    def __init__(self, progress: ProgressTracker) -> None:
-        self._progress = progress
+    def __init__(self) -> None:
         self.pending: list[tuple[str, Sequence[IndexedEvent]]] = []
         """Events that peers have emitted since the last check."""
         self._summaries: dict[int, list[EventSummary]] = {}
@@ -80,11 +78,15 @@ class MergedEventLog:
         self.accepted: dict[TaskId, int] = {}
         """The log index at which each task was accepted."""
 
-    def step(self, host: SimHost) -> None:
-        current = self._progress.current
-        if current.restarted and current.peer is not None:
-            # Subscribe from the beginning, because a restarted peer may replay its log in its first step.
-            current.peer.subscribe((0, 0), self._sink_of(host.id))
+    def watch(self, host: SimHost) -> None:
+        """Subscribe to a process before its first step, in which it may replay its log.
+
+        Subscribing later would deliver buffered events, whose task records lack fields that the checkers read.
+        """
+        assert host.peer is not None
+        host.peer.subscribe((0, 0), self._sink_of(host.id))
+
+    def step(self, _host: SimHost) -> None:
         if self.new:
             self.new, self.tasks, self.has_coordination_events = [], [], False
         if self.pending:

@@ -31,6 +31,7 @@ class InvariantMonitor:
         assert isinstance(event_log, MergedEventLog)
         self._world = world
         self._progress, self._event_log = progress, event_log
+        world.start_watchers.append(event_log.watch)
         self.checkers = checkers
         self._on_change = self._steps(CheckTrigger.STATE_CHANGE)
         self._on_role_change = self._steps(CheckTrigger.STATE_CHANGE, CheckTrigger.ROLE_CHANGE)

@@ -7,7 +7,6 @@ from quorate.consensus.replica.reactor import IndexedEvent
 from quorate.netsim.checkers.coordination.holders import MutualExclusion
 from quorate.netsim.checkers.core.coordination_record import CoordinationRecord, ObservedAcquisition
 from quorate.netsim.checkers.core.event_log import MergedEventLog
-from quorate.netsim.checkers.core.progress import ProgressTracker
 from quorate.netsim.scenario.violation import Violation
 from quorate.netsim.world.world import World
 
@@ -22,7 +21,7 @@ def check_grants(*granted: str) -> None:
     The sessions are named `s1` and `s2`. Whatever the order, the client of `s2` is set up to believe that its first
     acquisition is still valid after the step.
     """
-    event_log, record = MergedEventLog(ProgressTracker()), CoordinationRecord()
+    event_log, record = MergedEventLog(), CoordinationRecord()
     for session in ("s1", "s2"):
         acquisition = ObservedAcquisition("ring", "default", ("round",), 0, 1, 0, session)
         acquisition.assumes_held = lambda session=session: session == "s2"  # type: ignore[misc]  # lambda default

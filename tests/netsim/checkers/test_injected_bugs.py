@@ -15,7 +15,6 @@ from quorate.consensus.protocol.commands import Done
 from quorate.netsim.checkers import ClientRecord, all_checkers
 from quorate.netsim.checkers.core.checker import CheckTrigger
 from quorate.netsim.checkers.core.event_log import MergedEventLog
-from quorate.netsim.checkers.core.progress import ProgressTracker
 from quorate.netsim.checkers.raft.reads import ReadsSeeAcknowledged
 from quorate.netsim.runner.play import play
 from quorate.netsim.runner.profiles import HETEROGENEOUS_PEERS, PROFILES
@@ -460,7 +459,7 @@ def test_safety_violation_is_reported_without_waiting_for_end_of_simulation(monk
 
 def test_checker_detects_stale_read_served_by_lagging_replica() -> None:
     """The replica obtains a correct Raft read index, but answers before it has applied the log up to that index."""
-    event_log, record = MergedEventLog(ProgressTracker()), ClientRecord()
+    event_log, record = MergedEventLog(), ClientRecord()
     event_log.accepted[TaskId("T")] = 7
     record.add_response(record.add_request("a", 1, "submit", "k", 1.0), Done(["T"]), 7)
     read = record.begin_read("b")

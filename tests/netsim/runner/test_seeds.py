@@ -7,7 +7,8 @@ import pytest
 
 from quorate.netsim.runner import campaign
 from quorate.netsim.runner.campaign import OK, CampaignJob, JobResult
-from quorate.netsim.runner.play import run
+from quorate.netsim.runner.loader import parse_scenario
+from quorate.netsim.runner.play import play, run
 from quorate.netsim.runner.profiles import PROFILES
 
 ESSENTIAL = {
@@ -71,3 +72,18 @@ def test_same_seed_gives_same_trace_hash_in_another_process() -> None:
 
 def test_different_seeds_give_different_trace_hashes() -> None:
     assert run_seed("single", 1).digest != run_seed("single", 2).digest
+
+
+def test_checkers_see_whole_task_records_when_only_voter_first_applies_an_entry_after_restart() -> None:
+    """The peer applies a failure in its first step after a power loss. Its buffered copy has no retry policy."""
+    scenario = parse_scenario(
+        """
+        name: failure applied after restart
+        seed: 52
+        seconds: 2.625
+        conditions: {peers: 1, step_delay_s: 0.00223}
+        faults: [{at: 2.52, do: torn_write, on: [a], for_s: 1.0}]
+        operations: [{at: 2.425, do: submit, via: a, key: k30, flow: {type: task, run_s: 0.0865, failures: 4}}]
+        """
+    )
+    assert play(scenario).violation is None
