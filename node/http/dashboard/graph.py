@@ -1,7 +1,7 @@
 """Positions the nodes and edges of a group's outline for drawing.
 
-The layout library holds the GIL while it runs. The size limits of an outline keep that to a few milliseconds, and the
-positions are cached by the shape of the graph, so a change of state never moves a node.
+The layout library is pure Python and needs tens of milliseconds for the largest outline, so call it from a thread.
+The positions are cached by the shape of the graph, so a change of state never moves a node.
 """
 
 from dataclasses import dataclass
@@ -107,31 +107,34 @@ def draw_outline(outline: OutlineInfo, is_saga: bool) -> Drawing:
 
 @lru_cache(maxsize=64)
 def _compute_layout(size: int, edges: tuple[tuple[int, int], ...]) -> _Layout:
-    from fast_sugiyama import from_edges
+    from grandalf.graphs import Edge, Vertex, graph_core
+    from grandalf.layouts import SugiyamaLayout, VertexViewer
 
-    # The library ignores isolated nodes and lays out components separately. A hidden root joins them all.
-    root, spacing = size, 100
+    # The library lays out one connected component at a time. A hidden root joins them all.
+    *vertices, root = (Vertex(node) for node in range(size + 1))
+    for vertex in (*vertices, root):
+        vertex.view = VertexViewer(w=1, h=1)
     targets = {after for _, after in edges}
-    joined = [*((root, node) for node in range(size) if node not in targets), *edges]
-    [(placed, _, _, segments)] = from_edges(
-        joined, vertex_spacing=spacing, dummy_size=1.0, ranking_type="up", transpose=False
-    )
-    found = {int(node): position for node, position in placed}
-    top = found.pop(root)[1] - spacing
-    offsets = [offset for offset, _ in found.values()]
-    # The library's order within a level is as good as its mirror image. Prefer the one that follows submission order.
-    sources = [found[node][0] for node in range(size) if node not in targets]
-    origin = max(offsets) if sources[0] > sources[-1] else min(offsets)
-    points = {node: ((top - y) / spacing, abs(x - origin) / spacing) for node, (x, y) in found.items()}
+    links = [Edge(vertices[before], vertices[after]) for before, after in sorted(edges)]
+    root_links = [Edge(root, vertices[node]) for node in range(size) if node not in targets]
+    # Unlike `Graph`, `graph_core` keeps the order of the vertices, which makes the layout deterministic.
+    layout = SugiyamaLayout(graph_core([root, *vertices], root_links + links))
+    layout.xspace = 0
+    # The library raises the process's recursion limit to search for cycles, and for graphs with about 1,000 levels.
+    # An outline is acyclic and far smaller, and an explicit list of inverted edges skips the search.
+    layout.init_all(roots=[root], inverted_edges=[])
+    layout.draw()
 
-    # An edge that spans several levels passes through one extra node on each.
-    links = sorted((int(before), int(after)) for before, after in segments or () if before != root)
-    following = {before: after for before, after in links if before > root}
-    routes = []
-    for before, after in links:
-        if before < root:
-            route = [before, after]
-            while route[-1] > root:
-                route.append(following[route[-1]])
-            routes.append([points[node] for node in route])
-    return _Layout([points[node] for node in range(size)], sorted(routes))
+    levels = layout.layers[1:]
+    origin = min(vertex.view.xy[0] for vertices_in_level in levels for vertex in vertices_in_level)
+    points: dict[object, Point] = {}
+    for level, vertices_in_level in enumerate(levels):
+        offset = -1.0
+        for vertex in vertices_in_level:
+            # The library's compaction can leave neighbours less than one node apart.
+            offset = max(offset + 1, vertex.view.xy[0] - origin)
+            points[vertex] = (level, offset)
+
+    # An edge that spans several levels passes through one extra vertex on each.
+    routes = [layout.ctrls[link].values() if link in layout.ctrls else link.v for link in links]
+    return _Layout([points[vertex] for vertex in vertices], [sorted(points[v] for v in route) for route in routes])

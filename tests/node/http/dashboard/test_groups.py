@@ -2,6 +2,7 @@
 
 import random
 import re
+import sys
 from itertools import combinations
 from typing import Any
 
@@ -136,3 +137,15 @@ def test_random_graph_is_drawn_completely_and_without_overlaps(size: int) -> Non
             assert abs(one.x - other.x) > graph.NODE_WIDTH or abs(one.y - other.y) > graph.NODE_HEIGHT
         graph._compute_layout.cache_clear()
         assert graph.draw_outline(outline, is_saga=False) == drawing
+
+
+def test_layout_keeps_the_recursion_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+    limits = set[int]()
+    monkeypatch.setattr("grandalf.layouts.setrecursionlimit", limits.add)
+    monkeypatch.setattr(sys, "setrecursionlimit", limits.add)
+    graph._compute_layout.__wrapped__(MAX_STEP_NODES, tuple((n, n + 1) for n in range(MAX_STEP_NODES - 1)))
+    assert limits <= {sys.getrecursionlimit()}
+
+
+def test_independent_tasks_are_drawn_in_submission_order() -> None:
+    assert graph._compute_layout(3, ()).positions == [(0, 0), (0, 1), (0, 2)]
