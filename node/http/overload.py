@@ -54,7 +54,12 @@ CRITICAL_OPERATIONS: Final = frozenset(
     }
 )
 """The names of the endpoints that must work during overload. Endpoints that need `admin` are also critical."""
-SCAN_OPERATIONS: Final = frozenset({"why", "placement", "group_graph", "timeline", "checkpoints", "bulk", "wait"})
+SCAN_OPERATIONS: Final = frozenset(
+    {
+        *("why", "placement", "group_graph", "group_outline", "timeline", "checkpoints", "bulk", "wait"),
+        *("statistics", "failure_summary", "health"),
+    }
+)
 """The names of the expensive reads, other than paginated listings."""
 
 _UNLIMITED: Final = nullcontext()

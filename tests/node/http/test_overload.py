@@ -178,6 +178,19 @@ async def test_work_limiter_recovers_capacity_from_a_caller_cancelled_on_admissi
     assert (limiter.in_progress, limiter.waiting) == (10, 0)
 
 
+@pytest.mark.parametrize("path", ["/v1/statistics", "/v1/statistics/failures", "/v1/health"])
+async def test_overview_reads_wait_for_the_background_time_slice(
+    site: Site, path: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def time_out(_self: TimeSlice, _timeout_s: float) -> bool:
+        return False
+
+    monkeypatch.setattr(TimeSlice, "has_time", lambda _self: True)
+    monkeypatch.setattr(TimeSlice, "enter", time_out)
+    async with site.http.get(path) as response:
+        assert response.status == 429
+
+
 def test_prioritized_operations_exist() -> None:
     assert {route.endpoint.name for route in ROUTES} >= overload.CRITICAL_OPERATIONS | overload.SCAN_OPERATIONS
 
