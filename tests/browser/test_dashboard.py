@@ -86,6 +86,41 @@ def test_live_update_keeps_typed_text_and_selection(page: Page, cluster: Secured
     assert cluster.wait_for_task("a", task)["state"] == "succeeded"
 
 
+def acquire(cluster: SecuredCluster, name: str) -> None:
+    status, response = cluster.request("a", "POST", f"/v1/locks/{name}/acquire", {"owner": "ann", "ttl": 300})
+    assert status in (200, 201), response
+
+
+def test_live_update_never_changes_the_target_of_a_button(page: Page, cluster: SecuredCluster, log_in: LogIn) -> None:
+    acquire(cluster, "swap-c")
+    log_in()
+    page.goto(cluster.url("a") + "/ui/locks?prefix=swap")
+    button = page.get_by_role("button", name="Force release")
+    original = button.element_handle()
+    acquire(cluster, "swap-b")
+    expect(button).to_have_count(2)
+    assert original.evaluate("button => button.form.elements.name.value") == "swap-c"
+
+    page.clock.set_fixed_time(0)
+    button.first.hover()
+    acquire(cluster, "swap-a")
+    page.evaluate("refresh()")
+    assert button.count() == 2
+    page.clock.set_fixed_time(60)
+    expect(button).to_have_count(3)
+
+
+def test_live_update_keeps_focus_in_task_list(page: Page, cluster: SecuredCluster, log_in: LogIn) -> None:
+    cluster.submit("a", "builtin.noop", held=True, queue="focus")
+    log_in()
+    page.goto(cluster.url("a") + "/ui/tasks?queue=focus&isEqualNode=1")
+    page.get_by_label("Select page").focus()
+    cluster.submit("a", "builtin.noop", held=True, queue="focus")
+    page.evaluate("refresh()")
+    expect(page.locator("tbody tr")).to_have_count(2)
+    assert page.evaluate("document.activeElement.matches('[data-select-all]')")
+
+
 def test_tenant_sees_only_its_namespace(
     page: Page, cluster: SecuredCluster, log_in: LogIn, console_errors: list[str]
 ) -> None:

@@ -74,6 +74,10 @@ class PageRequest:
         parameters = urlencode({name: value for name, value in query.items() if value not in (None, "")})
         return f"{page}?{parameters}" if parameters else page
 
+    def url_with(self, page: str, name: str, value: QueryValue) -> str:
+        """Return the URL of a page with this request's query, in which one parameter is replaced or removed."""
+        return self.url(page, **{**self.query, name: value})
+
     @property
     def back(self) -> str:
         """The page from which a form was submitted."""

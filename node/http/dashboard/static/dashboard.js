@@ -3,14 +3,24 @@
 
 const REFRESH_MS = 2000;
 const REQUEST_TIMEOUT_MS = 10000;
+const AIMING_MS = 4000;
 const byId = (id) => document.getElementById(id);
 const rowCheckboxes = () => [...document.querySelectorAll("tbody input[type=checkbox]")];
 let updatedAt = new Date();
+let aimedAt = -Infinity; // When the pointer last moved over a control that acts on an object.
+
+// Compare attributes rather than properties: `form.id` is the form's field of that name, if it has one.
+function canReuse(current, fresh) {
+  if (current.nodeName !== fresh.nodeName) return false;
+  if (current.nodeType !== Node.ELEMENT_NODE) return true;
+  // A button that has the focus or is being pressed must not get another target.
+  return !current.matches("[data-action]") && current.getAttribute("id") === fresh.getAttribute("id");
+}
 
 // Make `current` look like `fresh`, reusing its nodes so that focus, scroll positions and typed text survive.
 function morph(current, fresh) {
   if (current.isEqualNode(fresh)) return;
-  if (current.nodeName !== fresh.nodeName || current.id !== fresh.id) {
+  if (!canReuse(current, fresh)) {
     current.replaceWith(fresh);
     return;
   }
@@ -30,10 +40,11 @@ function morph(current, fresh) {
   oldChildren.slice(newChildren.length).forEach((child) => child.remove());
 }
 
-// An update must not change what the visitor is selecting, copying or confirming.
+// An update must not change what the visitor is about to click, or is selecting, copying or confirming.
 function isBusy() {
   return (
     document.hidden ||
+    Date.now() - aimedAt < AIMING_MS ||
     byId("pause").ariaPressed === "true" ||
     byId("confirm").open ||
     !getSelection().isCollapsed ||
@@ -92,6 +103,10 @@ function toggleTheme() {
 byId("theme")?.addEventListener("click", toggleTheme);
 byId("pause")?.addEventListener("click", ({ currentTarget: button }) => {
   button.ariaPressed = String(button.ariaPressed !== "true");
+});
+
+document.addEventListener("pointermove", ({ target }) => {
+  aimedAt = target.closest?.("[data-action] button, tbody input") ? Date.now() : -Infinity;
 });
 
 document.addEventListener("change", ({ target }) => {
