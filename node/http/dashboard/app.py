@@ -42,6 +42,8 @@ MAX_FIELDS: Final = 256
 MAX_NOTICE_CHARS: Final = 300
 MAX_WAITING_PAGES: Final = 32
 """The number of pages that may wait to be rendered. Further requests get 429."""
+MAX_WAITING_LOGIN_PAGES: Final = 8
+"""The lower limit for the login page, so that unauthenticated callers cannot lock out visitors who have logged in."""
 MAX_LISTED_NAMESPACES: Final = 200
 CSRF_COOKIE: Final = "quorate_csrf"
 NOTICE_COOKIE: Final = "quorate_notice"
@@ -86,7 +88,7 @@ class Dashboard:
             return self._service.responses.build(self._static[name], content_type, headers=headers)
         if "/" in name:  # Relative URLs would not resolve from here.
             return self._redirect(raw, Redirect("../" * name.count("/") + HOME))
-        frame: dict[str, object] = {"page": name, "request": None}
+        frame: dict[str, object] = {"page": name if ("GET", name) in HANDLERS else "", "request": None}
         try:
             result = await self._route(raw, name, frame)
         except ProblemError as problem:
@@ -169,7 +171,8 @@ class Dashboard:
         return response
 
     async def _render(self, raw: BaseRequest, view: View, frame: Mapping[str, object]) -> web.Response:
-        if self._waiting_pages >= MAX_WAITING_PAGES:
+        is_authenticated = "logged_in" in frame
+        if self._waiting_pages >= (MAX_WAITING_PAGES if is_authenticated else MAX_WAITING_LOGIN_PAGES):
             raise ProblemError(429, "too_many", "this peer is rendering too many dashboard pages; retry shortly")
         csrf = raw.cookies.get(CSRF_COOKIE) or secrets.token_urlsafe(24)
         notice = "" if REFRESH_HEADER in raw.headers else unquote(raw.cookies.get(NOTICE_COOKIE, ""))

@@ -41,10 +41,10 @@ def parse_filter(query: Mapping[str, str]) -> TaskFilter:
         reason=query.get("reason"),
         error=query.get("error"),
         search=query.get("search"),
-        submitted_before_ms=_parse_time("submitted_before", query),
-        submitted_after_ms=_parse_time("submitted_after", query),
-        ended_before_ms=_parse_time("ended_before", query),
-        ended_after_ms=_parse_time("ended_after", query),
+        submitted_before_ms=parse_time("submitted_before", query),
+        submitted_after_ms=parse_time("submitted_after", query),
+        ended_before_ms=parse_time("ended_before", query),
+        ended_after_ms=parse_time("ended_after", query),
     )
 
 
@@ -83,7 +83,7 @@ def _validate_parameter(name: str, value: str, kind: Any) -> None:
         raise invalid_field(name, f"invalid filter value: got {value[:100]!r}, expected {expected}") from None
 
 
-def _parse_time(name: str, query: Mapping[str, str]) -> int | None:
+def parse_time(name: str, query: Mapping[str, str]) -> int | None:
     if name not in query:
         return None
     try:

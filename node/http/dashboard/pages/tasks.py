@@ -14,7 +14,7 @@ from quorate.node.admission.errors import ProblemError, invalid_field
 from quorate.node.http.dashboard.api_client import QueryValue
 from quorate.node.http.dashboard.page import PageRequest, Redirect, View, action, page
 from quorate.node.http.dashboard.rendering import format_count
-from quorate.node.http.tasks.filters import parse_labels
+from quorate.node.http.tasks.filters import parse_labels, parse_time
 from quorate.scheduling.model.task import State
 
 PAGE_SIZE: Final = 25
@@ -101,7 +101,7 @@ async def confirm_bulk_action(request: PageRequest) -> View | Redirect:
     if not preview.matched:
         states = ", ".join(sorted(ACTIONS[name].states))
         return Redirect(request.back, f"No task to {name}. This action applies to: {states}.", failed=True)
-    context = {"name": name, "action": ACTIONS[name], "preview": preview, "ids": ids, "as_of": as_of}
+    context = {"page": "tasks", "name": name, "action": ACTIONS[name], "preview": preview, "ids": ids, "as_of": as_of}
     return View("confirm_tasks.html", {**context, "filters": _filters(request), "here": request.back})
 
 
@@ -139,5 +139,8 @@ def _bulk_body(request: PageRequest, name: str, ids: list[str], as_of: str) -> d
     if not ids:
         filters = _filters(request)
         labels = dict(parse_labels(filters.pop("label", None)))
-        selection = {"ended_before" if name == "retry" else "submitted_before": as_of, **filters, "labels": labels}
+        bound = "ended_before" if name == "retry" else "submitted_before"
+        times = {bound: filters.get(bound, as_of), "as_of": as_of}
+        earliest = min(times, key=lambda field: parse_time(field, times) or 0)
+        selection = {**filters, "labels": labels, bound: times[earliest]}
     return {"action": name, "filter": {**selection, "namespace": request.namespace}}

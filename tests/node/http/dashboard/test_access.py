@@ -1,9 +1,12 @@
 """Tests of the dashboard's login, authorization and protection against other sites."""
 
+import asyncio
 import re
+import threading
 
 import pytest
 
+from quorate.node.http.dashboard import app
 from quorate.node.http.dashboard.page import HANDLERS, safe_page_url
 from quorate.node.http.dashboard.sessions import MAX_SESSIONS_PER_PRINCIPAL, SESSION_S, LoginSessions
 from quorate.node.http.settings import HttpSettings
@@ -152,3 +155,26 @@ def test_sessions_expire_and_one_principal_cannot_evict_another() -> None:
     opened = [sessions.open("busy", "b", 0) for _ in range(MAX_SESSIONS_PER_PRINCIPAL + 1)]
     assert [sessions.find_token(key, 1) for key in (other, opened[0], opened[1])] == ["a", None, "b"]
     assert sessions.find_token(other, SESSION_S) is None
+
+
+@pytest.mark.parametrize("name", ["javascript:alert(1)", "https:evil.example"])
+async def test_unknown_page_name_does_not_become_form_target(site: Site, name: str) -> None:
+    page = await Visitor(site).get(f"./{name}")
+    assert (page.status, re.findall(r' action="([^"]*)"', page.html)) == (404, ["overview"])
+
+
+async def test_login_pages_cannot_take_all_rendering_capacity(secured: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    operator = await logged_in(secured, "root")
+    unblocked = threading.Event()
+    monkeypatch.setattr(app, "MAX_WAITING_PAGES", app.MAX_WAITING_LOGIN_PAGES + 1)
+    monkeypatch.setattr(app, "render", lambda *_: b"page" if unblocked.wait(30) else b"")
+    flood = [asyncio.create_task(Visitor(secured).get("login")) for _ in range(app.MAX_WAITING_PAGES)]
+    try:
+        assert (await next(asyncio.as_completed(flood))).status == 429
+        # Of two further pages, one takes the remaining capacity and waits, and the other is rejected.
+        pages = [asyncio.create_task(operator.get("queues")) for _ in range(2)]
+        await asyncio.wait(pages, return_when=asyncio.FIRST_COMPLETED)
+    finally:
+        unblocked.set()
+    await asyncio.gather(*flood)
+    assert sorted(page.status for page in await asyncio.gather(*pages)) == [200, 429]

@@ -26,6 +26,14 @@ async def test_list_pages_through_live_and_finished_tasks_keeping_filters(site: 
     assert listed(first) + listed(await visitor.get(unescape(older))) == tasks[::-1]
 
 
+@pytest.mark.parametrize("name", ["page", "self", "_Context__self", "isEqualNode"])
+async def test_unknown_parameter_is_harmless_and_not_copied_to_filter_form(site: Site, name: str) -> None:
+    for _ in range(PAGE_SIZE + 1):
+        site.peer.put()
+    page = await Visitor(site).get(f"tasks?{name}=x")
+    assert (page.status, f'name="{name}"' in page.html) == (200, False)
+
+
 async def test_search_finds_arguments_and_opens_task_by_id(site: Site) -> None:
     batch = [{"handler": "shop.ship", "args": {"order": order}} for order in ("A-5013", "A-5013", "A-7")]
     live, ended, _ = [task["id"] for task in (await site.post("/v1/tasks", {"tasks": batch}))[1]["tasks"]]
@@ -61,16 +69,17 @@ async def test_unknown_task_gets_error_page(site: Site) -> None:
     assert (page.status, "Go to the overview" in page.text) == (404, True)
 
 
-async def test_bulk_action_changes_only_the_tasks_that_were_counted(site: Site) -> None:
+@pytest.mark.parametrize("query", ["handler=shop.ship", "handler=shop.ship&submitted_before=2100-01-01T00:00:00Z"])
+async def test_bulk_action_changes_only_the_tasks_that_were_counted(site: Site, query: str) -> None:
     counted = [site.peer.put(handler="shop.ship", held=True) for _ in range(3)]
     other = site.peer.put(handler="shop.other", held=True)
     site.peer.advance_time(1)
     visitor = Visitor(site)
-    page = await visitor.post("confirm-tasks?handler=shop.ship", [("action", "release:matching"), ("back", "tasks")])
+    page = await visitor.post(f"confirm-tasks?{query}", [("action", "release:matching"), ("back", "tasks")])
     assert "Release 3 tasks?" in page.text
     site.peer.advance_time(1)
     later = site.peer.put(handler="shop.ship", held=True)
-    page = await visitor.post("change-tasks?handler=shop.ship", page.hidden_fields("change-tasks"))
+    page = await visitor.post(f"change-tasks?{query}", page.hidden_fields("change-tasks"))
     assert "Released 3 tasks." in page.text
     states = [site.peer.machine.tasks[task].state for task in (*counted, other, later)]
     assert states == [State.READY] * 3 + [State.HELD] * 2
