@@ -45,6 +45,16 @@ class PageRequest:
         """The selected namespace, or None for all. A visitor who is restricted to some always has one selected."""
         return self.query.get("namespace") or min(self.caller.permissions.namespaces or (), default=None)
 
+    @property
+    def has_quorum(self) -> bool:
+        """Whether this peer knows a leader, and therefore the current state of the other peers."""
+        return self.cluster.leader is not None and not self.cluster.island
+
+    @property
+    def online_peers(self) -> set[str]:
+        """The connected peers that hold a lease. A connection alone proves little, because a frozen peer keeps it."""
+        return {peer.id for peer in self.cluster.peers if peer.connected and peer.session}
+
     def require(self, name: str) -> str:
         """Return a form field or query parameter. Raise `ProblemError` (400) if it is missing."""
         value = self.form.get(name) or self.query.get(name)

@@ -90,6 +90,16 @@ RUNBOOKS: Final = {
             Step("If the host is lost for good, remove the peer and add another.", "quorate member remove PEER"),
         ],
     ),
+    "peer_offline": Runbook(
+        "Peers are offline",
+        "warning",
+        "restarts.md",
+        [
+            Step("Check whether the peer responds. It may still be starting.", "quorate status"),
+            Step("Check the disk and network of the peer's host.", "quorate doctor CLUSTER_FILE --peer PEER"),
+            Step("If the process is frozen, restart it.", "systemctl restart quorate@PEER"),
+        ],
+    ),
     "peer_lagging": Runbook(
         "Peers are lagging",
         "warning",

@@ -32,13 +32,17 @@ async def show_cluster(request: PageRequest) -> View:
 
 
 def describe_links(peers: Sequence[MemberInfo], activity: ClusterActivityInfo) -> dict[str, dict[str, str]]:
-    """Return the state of the link between each pair of peers: `up`, `broken`, or `unknown` if neither end reports."""
+    """Return the state of the link between each pair of peers: `up`, `broken`, or `unknown`.
+
+    An open connection does not count as `up` if a peer at either end holds no lease, because that peer may be frozen.
+    """
+    offline = {peer.id for peer in peers if not peer.session}
 
     def state_of(one: str, other: str) -> str:
         reports = [
             to in activity.unreachable[at] for at, to in ((one, other), (other, one)) if at in activity.unreachable
         ]
-        return "broken" if any(reports) else "up" if reports else "unknown"
+        return "broken" if any(reports) else "up" if reports and offline.isdisjoint((one, other)) else "unknown"
 
     return {one.id: {other.id: state_of(one.id, other.id) for other in peers} for one in peers}
 
