@@ -65,8 +65,12 @@ def contents(cluster: LiveCluster) -> dict[str, bytes]:
 
     The lock file and the history database are omitted, because merely opening them changes them.
     """
-    files = (cluster.directory / "data" / "a").glob("*")
-    return {path.name: path.read_bytes() for path in files if not path.name.startswith(("lock", "history"))}
+    files = (cluster.directory / "data" / "a").rglob("*")
+    return {
+        path.name: path.read_bytes()
+        for path in files
+        if path.is_file() and not path.name.startswith(("lock", "history"))
+    }
 
 
 def test_second_process_cannot_use_locked_data_directory(single_peer: LiveCluster) -> None:

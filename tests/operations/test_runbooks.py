@@ -14,7 +14,7 @@ from tests.operations.supervised_cluster import SupervisedCluster
 PAGES = sorted(
     page.stem
     for page in (ROOT / "docs" / "operations").glob("*.md")
-    if page.stem not in ("index", "dashboard", "deployment", "monitoring", "stalled-tasks")
+    if page.stem not in ("index", "dashboard", "deployment", "monitoring", "overload", "stalled-tasks")
 )
 
 

@@ -36,6 +36,8 @@ class ArgumentsAccepted(LedgerChecker):
                 for declaration in command.info.declared:
                     if declaration.name == HANDLER and declaration.signature is not None:
                         self._signatures[command.peer, command.incarnation] = declaration.signature
+                    elif declaration.name == HANDLER:  # The last declaration wins, and a deploy adds one.
+                        self._signatures.pop((command.peer, command.incarnation), None)
         if not self._signatures:
             return
         for event in entry.events:

@@ -87,3 +87,16 @@ def test_checkers_see_whole_task_records_when_only_voter_first_applies_an_entry_
         """
     )
     assert play(scenario).violation is None
+
+
+def test_checker_forgets_the_signature_that_a_deploy_removed() -> None:
+    scenario = parse_scenario(
+        """
+        name: deploy to an outdated peer
+        seed: 74
+        seconds: 6.075
+        conditions: {snapshot_entries: 400, outdated: [a]}
+        operations: [{at: 6.0, do: deploy, via: c, key: declared0}]
+        """
+    )
+    assert play(scenario).violation is None
