@@ -240,7 +240,7 @@ MULTI_LOCK = Scenario(
         Operation(at=1.4, do="acquire", key="left", params=LockParams(also=("right",))),
     ),
 )
-MEMBERS = generate_scenario(4, PROFILES["members"])
+MEMBERS = generate_scenario(0, PROFILES["members"])
 COORDINATION = generate_scenario(1, PROFILES["coordination"])
 SCENARIOS = (
     QUIET,
