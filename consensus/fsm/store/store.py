@@ -224,7 +224,7 @@ class Store(Tables):
         if task.options is not None and task.options.group:
             self.group_index.enter(TaskId(task.options.group), state)
         if state is READY:
-            self.namespace_counts[task.namespace].ready += 1
+            counts.ready += 1
             if task.options is None:
                 self.ready.add(task)
             else:
@@ -255,7 +255,7 @@ class Store(Tables):
         else:
             del counts.by_queue[name]
         if state is READY:
-            self.namespace_counts[task.namespace].ready -= 1
+            counts.ready -= 1
             if task.options is None:
                 self.ready.remove(task)
             else:
