@@ -9,7 +9,7 @@ from quorate.consensus.replica.replica import Replica
 
 
 class Admin:
-    """Handles rolling upgrades, membership changes, backups and the aftermath of a recovery."""
+    """Handles rolling upgrades, membership changes, backups and the detection of a superseded cluster."""
 
     def __init__(self, replica: Replica, execution: Execution) -> None:
         self.upgrades = UpgradeManager(replica, execution.proctor)

@@ -4,14 +4,15 @@ Invariants:
 
 - The fact is on disk before it has any effect. The peer then stays out of service until an operator empties or recovers
   its data directory.
-- Only a current member is believed, and only about a recovery that a current member performed. A peer that was removed,
-  or that was never a member, cannot stop the cluster with a recovery of its own.
-- A member of another cluster is believed only if it has taken that member's place: it answers at the member's address,
-  or it has the member's data directory. A backup that is restored on a test machine has neither.
+- A lineage is accepted only from a current member, and only if a current member performed the recovery. A peer that was
+  removed, or that was never a member, cannot stop the cluster with a recovery of its own.
+- A peer of another cluster counts as a member only if it answers at that member's address or has that member's data
+  directory. Neither is true of a backup that is restored on a test machine.
 - A recovery is ignored while the peer that performed it is still active in this cluster, because the new cluster is
   then a copy.
-- A member that passes on a recovery in its own name is ignored. A removed peer can deceive a member that has missed the
-  removal, and that member then looks inactive only because it has stopped itself.
+- A member's report that it was superseded is ignored if it names that same member as the recovered peer. A removed peer
+  can forge such a recovery for a member that has missed the removal. That member then looks inactive only because it
+  has stopped itself.
 """
 
 from collections.abc import Callable
@@ -27,7 +28,7 @@ NOTIFY_INTERVAL_S = 1.0
 
 
 class SupersessionDetector:
-    """Compares the lineages of other peers with this peer's, and passes the news on to the rest of the old cluster."""
+    """Compares the lineages of other peers with this peer's, and notifies the rest of a superseded cluster."""
 
     on_superseded: Callable[[], None]
     """Called once, to stop all work. `Peer` sets the callback after construction."""
@@ -54,7 +55,7 @@ class SupersessionDetector:
         return None
 
     def on_lineage(self, peer: PeerId, lineage: Lineage) -> None:
-        """Examine the lineage of a peer that is known to hold the place of member `peer`."""
+        """Examine the lineage of a peer that has the address or the data directory of member `peer`."""
         own = self._raft.lineage
         if own.superseded_by is not None or self._member(peer) is None:
             return
