@@ -1,5 +1,6 @@
 """Prometheus metrics for a peer's local resources: memory, disk space, worker processes and certificates."""
 
+import os
 from collections.abc import Iterator
 
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
@@ -8,7 +9,7 @@ from prometheus_client.registry import Collector
 from quorate.consensus.peer import Peer
 from quorate.node.history import SqliteHistory
 from quorate.node.security.tls import ReloadableTls
-from quorate.node.system.heap import resident_bytes
+from quorate.node.system.host import process_memory_bytes
 from quorate.node.workers.supervisor import WorkerSupervisor
 
 
@@ -60,8 +61,9 @@ class UsageMetrics(Collector):
             used.add_metric([kind], size)
             allowed.add_metric([kind], limit)
         yield from (used, allowed)
+        resident_bytes = process_memory_bytes(os.getpid())
         for name, description, size in (
-            ("resident_memory", "Resident memory of the peer process, without its workers", resident_bytes()),
+            ("resident_memory", "Resident memory of the peer process, without its workers", resident_bytes),
             ("event_buffer", "Large payloads in the buffer of recent events", peer.replica.reactor.buffered_bytes),
             ("history_backlog", "Finished tasks that are not yet written to disk", self._history.backlog_bytes()),
             ("history_disk", "Size of the history database and its write-ahead log", self._history.disk_bytes()),

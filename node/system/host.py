@@ -74,7 +74,7 @@ def process_cpu_s(pid: int) -> float:
 
 
 def process_memory_bytes(pid: int) -> int:
-    """Return the resident memory of a process, or 0 if it has exited."""
+    """Return the resident memory of a process, or 0 if it has exited or /proc cannot be read."""
     fields = _read_text(ROOT / f"proc/{pid}/statm").split()
     return int(fields[1]) * os.sysconf("SC_PAGE_SIZE") if fields else 0
 
