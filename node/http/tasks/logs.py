@@ -7,7 +7,6 @@ from aiohttp import web
 
 from quorate.api import logs as api
 from quorate.api.logs import AttemptLogInfo, LogLineInfo, LogStatus, ProgressInfo, TaskLogsInfo
-from quorate.api.text import strip_control_characters
 from quorate.consensus.protocol.messages import ProgressReply, ProgressRequest, TaskLogReply, TaskLogRequest
 from quorate.consensus.protocol.telemetry import MAX_PAGE_BYTES, MAX_PAGE_LINES, LogPage
 from quorate.node.admission.errors import ProblemError, invalid_field
@@ -21,6 +20,7 @@ from quorate.node.http.tasks.get import check_task_id
 from quorate.node.task_logs.files import OFFLINE, end_offset
 from quorate.scheduling.model.hlc import wall_ms_of
 from quorate.scheduling.model.task import State, Task
+from quorate.text import strip_control_characters
 
 FULL_PAGES: Final = 2
 """The attempts in a response share the size of this many full pages."""

@@ -5,11 +5,11 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from quorate.api.text import strip_control_characters
 from quorate.cli.common.connection import CliConnection, with_connection
 from quorate.cli.common.help import examples
 from quorate.cli.common.options import CONSISTENCY
 from quorate.cli.common.output import to_dict
+from quorate.text import strip_control_characters
 
 if TYPE_CHECKING:
     from quorate.api.logs import AttemptLogInfo, LogLineInfo
