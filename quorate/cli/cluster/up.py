@@ -151,10 +151,11 @@ def describe_dashboard(endpoint: str, file: Path, config: ClusterConfig) -> str:
     lines = [f"Dashboard: {endpoint}/ui"]
     if config.tls is not None:
         lines.append(f"  Your browser must trust the certificate authority in {config.tls.ca}.")
-    if config.tls is not None or config.tokens is not None:
-        lines.append(
-            f"  Log in with a token. To get one, run `quorate tokens create {file} NAME` and restart the peers."
-        )
+    create = f"`quorate tokens create {file} NAME`"
+    if config.tokens is not None:
+        lines.append(f"  Log in with a token. To get one, run {create}.")
+    elif config.tls is not None:
+        lines.append(f"  To log in with a token, add a `tokens` section to {file}, run {create} and restart the peers.")
     return "\n".join(lines)
 
 
