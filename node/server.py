@@ -41,7 +41,7 @@ from quorate.node.history.failures import FailureQuery, FailureSummary
 from quorate.node.history.store import LIST_READERS
 from quorate.node.http import HttpServer, create_server
 from quorate.node.http.ports import HostStatus, RetentionFloor
-from quorate.node.security.tls import ReloadableTls, identify
+from quorate.node.security.tls import ReloadableTls, identify_certificate
 from quorate.node.security.tokens import ReloadableTokens
 from quorate.node.settings import (
     http_settings,
@@ -276,7 +276,7 @@ class Node:
             history_list,
             wake=self.driver.wake,
             registry=self.metrics,
-            identify_certificate=lambda certificate: identify(certificate, config.cluster),
+            identify_certificate=lambda certificate: identify_certificate(certificate, config.cluster),
             extra_checks=self._readiness_checks,
             telemetry=self._telemetry,
             failures=summarize_failures,

@@ -36,7 +36,7 @@ def verify_peer(connection: ssl.SSLObject | ssl.SSLSocket, cluster: str) -> Cert
     return _certificate_identity(connection.getpeercert() or {}, cluster)
 
 
-def identify(certificate: Mapping[str, Any], cluster: str) -> Certificate | None:
+def identify_certificate(certificate: Mapping[str, Any], cluster: str) -> Certificate | None:
     """Parse a `getpeercert()` result. Return None if it names no peer or client of this cluster."""
     try:
         identity = _certificate_identity(certificate, cluster)
@@ -119,7 +119,7 @@ class ReloadableTls:
 
     def peer_of(self, connection: ssl.SSLObject) -> Certificate | None:
         """Return the remote certificate after a handshake, or None if it does not belong to a peer of this cluster."""
-        found = identify(connection.getpeercert() or {}, self._cluster)
+        found = identify_certificate(connection.getpeercert() or {}, self._cluster)
         return found if found is not None and found.role == "peer" else None
 
     def http_client(self) -> ssl.SSLContext:

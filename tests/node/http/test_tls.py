@@ -14,7 +14,7 @@ from quorate.consensus.peer import Peer
 from quorate.node.config import TlsConfig, TokensConfig
 from quorate.node.http import HttpLimits, HttpServer, HttpSettings, create_server
 from quorate.node.security.certs import default_paths
-from quorate.node.security.tls import ReloadableTls, identify
+from quorate.node.security.tls import ReloadableTls, identify_certificate
 from tests.node.http.fake_peer import FakePeer
 from tests.node.security.certificates import files_of, with_certificates
 from tests.polling import eventually_async
@@ -39,7 +39,7 @@ async def place(tmp_path: Path) -> AsyncIterator[TlsServer]:
         peer.list_history,
         wake=peer.wake,
         registry=CollectorRegistry(),
-        identify_certificate=lambda certificate: identify(certificate, config.cluster),
+        identify_certificate=lambda certificate: identify_certificate(certificate, config.cluster),
         extra_checks=dict,
     )
     port = await server.start("127.0.0.1", 0, ReloadableTls(config, "a").http_server)

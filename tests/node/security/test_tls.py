@@ -15,7 +15,7 @@ from msgspec import structs
 from quorate.node.config import ClusterConfig, TlsConfig, TokensConfig
 from quorate.node.config.certificate import CertificateIdentity, UntrustedCertificateError
 from quorate.node.security import certs
-from quorate.node.security.tls import ReloadableTls, identify, verify_peer
+from quorate.node.security.tls import ReloadableTls, identify_certificate, verify_peer
 from tests.node.security.certificates import ManualClock, files_of, rotate_at, with_certificates
 
 LONG_AGO = datetime(2020, 1, 1, tzinfo=UTC)
@@ -347,7 +347,11 @@ async def test_certificate_maps_to_peer_id_and_http_principal(
     async def handle(_reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         connection = writer.get_extra_info("ssl_object")
         certificate = connection.getpeercert()
-        as_peer, own, foreign = tls.peer_of(connection), identify(certificate, "shop"), identify(certificate, "mall")
+        as_peer, own, foreign = (
+            tls.peer_of(connection),
+            identify_certificate(certificate, "shop"),
+            identify_certificate(certificate, "mall"),
+        )
         identities.append(
             (as_peer.name if as_peer else None, own.principal if own else None, foreign.principal if foreign else None)
         )
@@ -366,8 +370,8 @@ async def test_certificate_maps_to_peer_id_and_http_principal(
 
 
 def test_certificate_without_identity_uri_does_not_authenticate_a_principal() -> None:
-    assert identify({}, "shop") is None
-    assert identify({"subjectAltName": (("DNS", "quorate://shop/peer/a"),)}, "shop") is None
+    assert identify_certificate({}, "shop") is None
+    assert identify_certificate({"subjectAltName": (("DNS", "quorate://shop/peer/a"),)}, "shop") is None
 
 
 @pytest.mark.parametrize("damage", ["half", "gone", "swapped", "other"])

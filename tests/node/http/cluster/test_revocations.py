@@ -17,7 +17,7 @@ from quorate.consensus.protocol.revocations import Revocation, RevocationChange
 from quorate.node.http import HttpSettings, create_server, revocation_sync
 from quorate.node.http.connection import HttpConnection
 from quorate.node.security import certs
-from quorate.node.security.tls import ReloadableTls, identify
+from quorate.node.security.tls import ReloadableTls, identify_certificate
 from quorate.node.security.tokens import hash_token
 from tests.node.http.conftest import OpenSite, Site
 from tests.node.http.fake_peer import FakeBackup, FakePeer
@@ -133,7 +133,7 @@ async def test_revoking_a_certificate_closes_its_idle_connection_and_sessions_ca
         peer.list_history,
         wake=peer.wake,
         registry=CollectorRegistry(),
-        identify_certificate=lambda certificate: identify(certificate, config.cluster),
+        identify_certificate=lambda certificate: identify_certificate(certificate, config.cluster),
         extra_checks=dict,
     )
     tls = ReloadableTls(config, "a")
