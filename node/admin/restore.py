@@ -59,7 +59,7 @@ def _plausible_wall_ms() -> int:
     wall_ms = time.time_ns() // 1_000_000
     if not EPOCH_MS <= wall_ms < LATEST_MS:
         raise RestoreError(
-            f"this host's clock says {time.strftime('%Y-%m-%d', time.gmtime(wall_ms // 1000))}; correct it first, "
+            f"this host's clock is set to {time.strftime('%Y-%m-%d', time.gmtime(wall_ms // 1000))}; correct it first, "
             "because the new cluster's fencing tokens are derived from the current time"
         )
     return wall_ms

@@ -14,8 +14,6 @@ from quorate.node.config.model import Address, ClusterConfig
 from quorate.scheduling.model.islands import InvalidIslandRuleError, check_queue_rule
 from quorate.scheduling.placement.resources import MAX_RESOURCES, InvalidAmountError, parse_amount
 
-"""Maximum cluster size. Every member receives every log entry, so more peers would slow writes for little benefit."""
-
 ConfigCheck = Callable[[ClusterConfig], Iterator[ConfigProblem]]
 
 

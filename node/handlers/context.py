@@ -332,7 +332,7 @@ class Context:
         return self._log
 
     def progress(self, done: float, total: float | None = None, message: str = "") -> None:
-        """Report how far this attempt has come. Any peer can show the latest value while the attempt runs.
+        """Report the progress of this attempt. Any peer can show the latest value while the attempt runs.
 
         The call never blocks and is cheap enough for every iteration of a loop. The value is not stored or replicated.
         Use `checkpoint` for state that a later attempt needs.

@@ -72,17 +72,14 @@ class TelemetryExchange:
 
     def on_message(self, sender: PeerId, message: TelemetryMessage) -> None:
         if isinstance(message, TaskLogRequest):
-            self._store.read(message, lambda page: self._reply(sender, TaskLogReply(message.number, page)))
+            self._store.read(message, lambda page: self._send(sender, TaskLogReply(message.number, page)))
         elif isinstance(message, ProgressRequest):
-            self._reply(sender, ProgressReply(message.number, self._find_progress(message.task, message.fence)))
+            self._send(sender, ProgressReply(message.number, self._find_progress(message.task, message.fence)))
         else:
             self._silent.discard(sender)
             future = self._waiting.get((sender, message.number))
             if future is not None and not future.done():
                 future.set_result(message)
-
-    def _reply(self, to: PeerId, message: TaskLogReply | ProgressReply) -> None:
-        self._send(to, message)
 
     def _send(self, to: PeerId, message: TelemetryMessage) -> bool:
         if to != self._peer.id:

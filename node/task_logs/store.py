@@ -91,7 +91,7 @@ class TaskLogStore:
         if not self._closed:
             self._thread.submit(self._update, reported)
 
-    def read(self, request: TaskLogRequest, reply: Callable[[LogPage | None], None]) -> None:
+    def read(self, request: TaskLogRequest, reply: Callable[[LogPage | None], object]) -> None:
         """Call `reply` with a page, or with None if too many reads are waiting or the files are unreadable."""
         if self._closed or self._pending_reads >= MAX_PENDING_READS:
             reply(None)

@@ -290,7 +290,7 @@ class WorkerSupervisor:
     def on_messages(self, worker: Worker, messages: list[FromWorker]) -> None:
         for message in messages:
             if isinstance(message, (LogGrown, ProgressUpdate)):
-                # These are no sign of health, because a handler that blocks the event loop can keep logging.
+                # These do not count as heartbeats, because a handler that blocks the event loop can keep logging.
                 self._listener.on_telemetry(worker, message)
                 continue
             worker.silent_s = 0.0

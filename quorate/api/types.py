@@ -61,8 +61,8 @@ Ref = Annotated[
     ),
 ]
 LabelValue = Annotated[str, Meta(max_length=256, description="at most 256 characters")]
-_ERROR: Final = r"[A-Za-z_][A-Za-z0-9_.]{0,127}(:[^\x00-\x1f\x7f;]{1,100})?"
 SearchText = Annotated[str, Meta(min_length=1, max_length=200, description="1 to 200 characters")]
+_ERROR: Final = r"[A-Za-z_][A-Za-z0-9_.]{0,127}(:[^\x00-\x1f\x7f;]{1,100})?"
 ErrorName = Annotated[
     str,
     Meta(pattern=f"^{_ERROR}{PATTERN_END}", description="an error as `Class` or `Class:code`, e.g. `GatewayDown:503`"),

@@ -64,7 +64,7 @@ def _require_quorum_loss(config: ClusterConfig, peer_id: str) -> None:
             click.echo(f"{peer.id} is unreachable from this host ({error}). Make sure that it is stopped.")
             continue
         except reachability.ProbeError as error:
-            # A certificate problem is no evidence that the peer is lost.
+            # A certificate problem does not show that the peer is down.
             click.echo(f"{peer.id} counts as running, because it accepts connections ({error}).")
         reachable.append(peer.id)
     if len(reachable) + 1 > len(config.peers) // 2:
