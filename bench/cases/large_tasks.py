@@ -19,7 +19,9 @@ CLIENTS = 8
 RANDOM_BYTES = 150_000
 """This is 200 KB in Base64."""
 IDLE_S = 2.0
+"""The idle time before the baseline is measured. The peers and their first workers are ready before it begins."""
 SETTLE_S = 10.0
+"""The time that peers get to free memory after the load. It is part of the target, so the case must not wait longer."""
 TIMEOUT_S = 120.0
 MAX_GROWTH = 3.0
 MAX_HISTORY_MB = 1.05 * Limits().history_bytes / 1e6
