@@ -99,7 +99,7 @@ groups:
         annotations:
           summary: "More than 10 attempts failed with {{ $labels.type }} in 15 minutes"
           runbook: ../guide/troubleshooting.md
-      # Tasks that failed for good, after their retries. Cancelled tasks do not count.
+      # Tasks that failed permanently, after their retries. Cancelled tasks do not count.
       - record: quorate:task_failure:ratio_rate10m
         expr: |
           max by (cluster) (rate(quorate_tasks_finished_total{state="failed"}[10m]))
