@@ -32,13 +32,13 @@ from quorate.node.http import audit
 from quorate.node.http.authentication import ANONYMOUS, Authenticator
 from quorate.node.http.cluster.metrics import PeerCollector, RequestMetrics
 from quorate.node.http.cluster.task_metrics import OccurrenceMetrics, TaskMetrics
-from quorate.node.http.cluster_timeline import ClusterTimeline
 from quorate.node.http.connection import HttpConnection
 from quorate.node.http.connection_limits import TOO_MANY_FILES, ConnectionLimiter, ConnectionSlot
 from quorate.node.http.event_frames import EventFrames
 from quorate.node.http.gateway import GroupWaiters, PeerGateway, ShutdownSignal, WaiterPool
 from quorate.node.http.listener import HttpListener
-from quorate.node.http.monitor import Monitor
+from quorate.node.http.monitoring.monitor import Monitor
+from quorate.node.http.monitoring.timeline import ClusterTimeline
 from quorate.node.http.overload import AdmissionControl
 from quorate.node.http.overview.routes import list_and_group_failures
 from quorate.node.http.ports import HistoryList, HostStatus, IdentifyCertificate, SummarizeFailures, Wake

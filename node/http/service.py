@@ -12,11 +12,11 @@ from quorate.consensus.peer import Peer
 from quorate.consensus.status import ReadinessCheck
 from quorate.node.admission.defaults import TaskDefaults
 from quorate.node.admission.errors import ProblemError, no_such_task
-from quorate.node.http.cluster_timeline import ClusterTimeline
 from quorate.node.http.event_frames import EventFrames
 from quorate.node.http.gateway import GroupWaiters, PeerGateway, ShutdownSignal, WaiterPool
 from quorate.node.http.group_outline import GroupOutlines
-from quorate.node.http.monitor import Monitor
+from quorate.node.http.monitoring.monitor import Monitor
+from quorate.node.http.monitoring.timeline import ClusterTimeline
 from quorate.node.http.overload import AdmissionControl
 from quorate.node.http.ports import HistoryList, SummarizeFailures
 from quorate.node.http.request import HttpRequest

@@ -13,7 +13,7 @@ from prometheus_client.registry import Collector
 
 from quorate.consensus.protocol.events import OccurrenceEvent, TaskEvent
 from quorate.consensus.replica.reactor import IndexedEvent
-from quorate.node.http.statistics import TaskStatistics
+from quorate.node.http.monitoring.statistics import TaskStatistics
 from quorate.scheduling.model.task import TERMINAL_STATES
 
 OUTCOMES: Final = ("fired", "triggered", "skipped", "missed")

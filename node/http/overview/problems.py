@@ -11,7 +11,7 @@ from typing import Final
 from quorate.api.overview import HealthProblemInfo
 from quorate.consensus.fsm import StateMachine
 from quorate.consensus.status import LAG_READY, PeerStatus
-from quorate.node.http.monitor import RECENT_S
+from quorate.node.http.monitoring.monitor import RECENT_S
 from quorate.node.http.overview.runbooks import DIRECTORY, RUNBOOKS
 from quorate.node.http.service import HttpService
 from quorate.node.security.authorization import Caller

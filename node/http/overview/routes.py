@@ -9,14 +9,14 @@ from quorate.api.overview import FailureGroupInfo, FailureSummaryInfo, HealthInf
 from quorate.consensus.fsm import SeqRange, TaskFilter
 from quorate.node.admission.errors import invalid_field
 from quorate.node.history.failures import FailureGroup, FailureQuery, FailureSummary, group_failures
-from quorate.node.http.monitor import measure_depth
+from quorate.node.http.monitoring.monitor import measure_depth
+from quorate.node.http.monitoring.statistics import STEPS_MS
 from quorate.node.http.overview.problems import find_problems
 from quorate.node.http.ports import HistoryList
 from quorate.node.http.request import HttpRequest, check_namespace_name
 from quorate.node.http.route import route
 from quorate.node.http.serialization import encode, format_hlc
 from quorate.node.http.service import HttpService
-from quorate.node.http.statistics import STEPS_MS
 from quorate.scheduling.model.task import State
 
 FAILURE_WINDOW_MS: Final = 24 * 3_600_000

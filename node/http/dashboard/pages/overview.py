@@ -14,7 +14,7 @@ from quorate.node.http.dashboard.charts import Chart, Series, build_chart
 from quorate.node.http.dashboard.navigation import MENU
 from quorate.node.http.dashboard.page import PageRequest, View, page
 from quorate.node.http.dashboard.rendering import format_duration
-from quorate.node.http.statistics import INTERVALS
+from quorate.node.http.monitoring.statistics import INTERVALS
 
 WINDOWS: Final = {"5m": "5 minutes", "1h": "hour", "24h": "24 hours"}
 RELATED_PAGES: Final[dict[str, tuple[str, dict[str, str]]]] = {

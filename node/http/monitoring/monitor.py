@@ -7,9 +7,9 @@ from typing import Final, NamedTuple
 from quorate.api.overview import DepthInfo
 from quorate.consensus.fsm import StateMachine
 from quorate.consensus.peer import Peer
+from quorate.node.http.monitoring.statistics import TaskStatistics
 from quorate.node.http.overload import AdmissionControl
 from quorate.node.http.ports import HostStatus
-from quorate.node.http.statistics import TaskStatistics
 
 SAMPLE_INTERVAL_S: Final = 1.0
 RECENT_S: Final = 300

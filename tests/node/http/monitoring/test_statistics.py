@@ -7,7 +7,7 @@ import pytest
 
 from quorate.api.overview import DepthInfo, StatisticsInfo, Window
 from quorate.consensus.protocol.events import TaskEvent
-from quorate.node.http.statistics import INTERVALS, MAX_NAMESPACES, TaskStatistics
+from quorate.node.http.monitoring.statistics import INTERVALS, MAX_NAMESPACES, TaskStatistics
 from tests.node.history.rows import row
 from tests.node.http.conftest import Site
 

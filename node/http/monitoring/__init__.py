@@ -1,0 +1,1 @@
+"""In-memory records of recent activity: task statistics, incidents, and the timeline of elections and restarts."""

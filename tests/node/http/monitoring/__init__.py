@@ -1,0 +1,1 @@
+"""Tests of the task statistics and the cluster timeline."""
