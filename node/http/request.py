@@ -316,6 +316,15 @@ def parse_namespace(request: HttpRequest) -> str:
     return namespace
 
 
+def parse_namespace_filter(request: HttpRequest) -> str | None:
+    """Return the `namespace` query parameter, or None for all namespaces, after checking the caller's access."""
+    namespace = request.query.get("namespace")
+    if namespace is not None:
+        check_namespace_name(namespace)
+    request.authorize(namespace)
+    return namespace
+
+
 def check_namespace_name(name: str, field: str = "namespace") -> None:
     try:
         msgspec.convert(name, Identifier)

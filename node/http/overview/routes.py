@@ -13,7 +13,7 @@ from quorate.node.http.monitoring.monitor import measure_depth
 from quorate.node.http.monitoring.statistics import STEPS_MS
 from quorate.node.http.overview.problems import find_problems
 from quorate.node.http.ports import HistoryList
-from quorate.node.http.request import HttpRequest, check_namespace_name
+from quorate.node.http.request import HttpRequest, parse_namespace_filter
 from quorate.node.http.route import route
 from quorate.node.http.serialization import encode, format_hlc
 from quorate.node.http.service import HttpService
@@ -27,7 +27,7 @@ MAX_MESSAGE_CHARS: Final = 200
 
 @route(api.STATISTICS)
 async def get_statistics(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    namespace, window = _parse_scope(request), request.query.get("window", "5m")
+    namespace, window = parse_namespace_filter(request), request.query.get("window", "5m")
     if window not in STEPS_MS:
         raise invalid_field("window", f"got {window[:20]!r}, expected one of {', '.join(STEPS_MS)}")
     await request.permit.wait_for_read()
@@ -40,7 +40,7 @@ async def get_statistics(service: HttpService, request: HttpRequest) -> web.Stre
 
 @route(api.FAILURES)
 async def summarize_failures(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    namespace = _parse_scope(request)
+    namespace = parse_namespace_filter(request)
     await request.permit.wait_for_read()
     expired_seq, expired_ms = service.peer.machine.history_floor()
     floor = expired_seq, max(expired_ms, service.peer.wall_ms() - FAILURE_WINDOW_MS)
@@ -52,7 +52,7 @@ async def summarize_failures(service: HttpService, request: HttpRequest) -> web.
 
 @route(api.HEALTH)
 async def get_health(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    namespace = _parse_scope(request)
+    namespace = parse_namespace_filter(request)
     await request.permit.wait_for_read()
     return service.responses.json(encode(HealthInfo(find_problems(service, request.caller, namespace))))
 
@@ -61,15 +61,6 @@ async def list_and_group_failures(history: HistoryList, query: FailureQuery) -> 
     """Summarize the failures of a history that cannot group them, such as that of a simulated peer."""
     task_filter = TaskFilter(namespace=query.namespace, state=State.FAILED, ended_after_ms=query.floor[1])
     return group_failures(await history(task_filter, SeqRange(), query.max_tasks, query.floor), query.max_groups)
-
-
-def _parse_scope(request: HttpRequest) -> str | None:
-    """Return the `namespace` parameter, or None for all namespaces, after checking the caller's access."""
-    namespace = request.query.get("namespace")
-    if namespace is not None:
-        check_namespace_name(namespace)
-    request.authorize(namespace)
-    return namespace
 
 
 def _render_group(group: FailureGroup) -> FailureGroupInfo:

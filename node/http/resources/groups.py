@@ -20,7 +20,7 @@ from quorate.node.admission.groups import NO_UNIQUE_MEMBERS, encode_items
 from quorate.node.admission.tasks import admit_batch
 from quorate.node.http.consistency import prepare_read
 from quorate.node.http.pagination import invalid_cursor, parse_limit
-from quorate.node.http.request import HttpRequest, check_namespace_name, make_idempotent, parse_seconds
+from quorate.node.http.request import HttpRequest, make_idempotent, parse_namespace_filter, parse_seconds
 from quorate.node.http.resources.group_info import (
     MAX_GRAPH_NODES,
     health_of,
@@ -153,10 +153,7 @@ async def add_items(service: HttpService, request: HttpRequest) -> web.StreamRes
 @route(api.LIST)
 async def list_groups(service: HttpService, request: HttpRequest) -> web.StreamResponse:
     query = request.query
-    namespace = query.get("namespace")
-    if namespace is not None:
-        check_namespace_name(namespace)
-    request.authorize(namespace)
+    namespace = parse_namespace_filter(request)
     health, mode = _parse_choice(query, "health", get_args(GroupVerdict)), _parse_choice(query, "mode", get_args(Mode))
     prefix, labels = query.get("prefix", ""), parse_labels(query.get("label"))
     limit, below = parse_limit(query.get("limit")), _parse_cursor(query.get("cursor"), FIRST_PAGE)

@@ -8,7 +8,7 @@ from quorate.consensus.fsm import StateMachine
 from quorate.consensus.fsm.queries.queues import QueueAddress
 from quorate.node.http.consistency import prepare_read
 from quorate.node.http.pagination import decode_address_cursor, encode_address_cursor, parse_limit
-from quorate.node.http.request import HttpRequest, check_namespace_name
+from quorate.node.http.request import HttpRequest, parse_namespace_filter
 from quorate.node.http.resources.pauses import render_pause
 from quorate.node.http.route import route
 from quorate.node.http.serialization import encode, format_hlc
@@ -19,10 +19,7 @@ from quorate.scheduling.model.task import Task
 @route(api.LIST)
 async def list_queues(service: HttpService, request: HttpRequest) -> web.StreamResponse:
     query = request.query
-    namespace = query.get("namespace")
-    if namespace is not None:
-        check_namespace_name(namespace)
-    request.authorize(namespace)
+    namespace = parse_namespace_filter(request)
     limit, after = parse_limit(query.get("limit")), decode_address_cursor(query.get("cursor"))
     index, headers = await prepare_read(service, request, query.get("consistency"))
     machine = service.peer.machine
