@@ -70,6 +70,10 @@ class PageRequest:
                 return choice
         raise invalid_field(name, f"got {value[:20]!r}, expected one of {', '.join(choices)}")
 
+    def filters(self, names: Collection[str]) -> dict[str, str]:
+        """Return the named query parameters without surrounding whitespace. Omit those that are missing or blank."""
+        return {name: value for name in names if (value := self.query.get(name, "").strip())}
+
     def may(self, endpoint: Endpoint[Any]) -> bool:
         """Return whether the visitor may call an endpoint, at least in its own namespaces."""
         try:

@@ -20,7 +20,7 @@ ACTIONS: Final = {
 
 @page("groups")
 async def list_groups(request: PageRequest) -> View:
-    filters = {name: request.query[name].strip() for name in FILTERS if request.query.get(name, "").strip()}
+    filters = request.filters(FILTERS)
     context = {"filters": filters, "modes": get_args(Mode), "listing": None, "problem": None}
     try:
         listing = await request.api.get(

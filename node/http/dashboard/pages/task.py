@@ -9,7 +9,7 @@ from typing import Final
 from quorate.api import explain, logs, tasks
 from quorate.api.logs import AttemptLogInfo
 from quorate.api.tasks import TimelineEventInfo
-from quorate.node.admission.errors import ProblemError, invalid_field
+from quorate.node.admission.errors import ProblemError
 from quorate.node.http.dashboard.page import PageRequest, Redirect, View, action, page
 
 ACTIONS: Final = {
@@ -96,10 +96,7 @@ async def _fetch_log(request: PageRequest, task_id: str, attempts: Sequence[Atte
 
 @action("change-task")
 async def change_task(request: PageRequest) -> Redirect:
-    name = request.require("action")
-    if name not in ACTIONS:
-        raise invalid_field("action", f"got {name[:20]!r}, expected one of {', '.join(ACTIONS)}")
-    endpoint, notice = ACTIONS[name]
+    endpoint, notice = ACTIONS[request.choose("action", ACTIONS)]
     await request.api.send(endpoint, request.require("id"))
     return Redirect(request.back, notice)
 

@@ -65,6 +65,7 @@ ACTIONS: Final = {
         frozenset({"held", "scheduled", "blocked", "ready", "running"}),
     ),
 }
+_SCOPED_ACTIONS: Final = [f"{name}:{scope}" for name in ACTIONS for scope in ("selected", "matching")]
 
 
 @page("tasks")
@@ -72,7 +73,7 @@ async def list_tasks(request: PageRequest) -> View | Redirect:
     search = request.query.get("search", "").strip()
     if _TASK_ID.fullmatch(search.upper()):
         return Redirect(request.url("task", id=search.upper()))
-    filters = _filters(request)
+    filters = request.filters(FILTERS)
     context = {"filters": filters, "states": list(State), "actions": ACTIONS, "may_act": request.may(bulk.APPLY)}
     try:
         position: dict[str, QueryValue] = {
@@ -91,7 +92,7 @@ async def list_tasks(request: PageRequest) -> View | Redirect:
 @action("confirm-tasks")
 async def confirm_bulk_action(request: PageRequest) -> View | Redirect:
     """Count the tasks that an action would change, and ask the visitor to confirm that number."""
-    name, _, scope = request.require("action").partition(":")
+    name, _, scope = request.choose("action", _SCOPED_ACTIONS).partition(":")
     ids = request.form.getall("id", []) if scope == "selected" else []
     if scope == "selected" and not ids:
         return Redirect(request.back, "Select at least one task.", failed=True)
@@ -102,12 +103,12 @@ async def confirm_bulk_action(request: PageRequest) -> View | Redirect:
         states = ", ".join(sorted(ACTIONS[name].states))
         return Redirect(request.back, f"No task to {name}. This action applies to: {states}.", failed=True)
     context = {"page": "tasks", "name": name, "action": ACTIONS[name], "preview": preview, "ids": ids, "as_of": as_of}
-    return View("confirm_tasks.html", {**context, "filters": _filters(request), "here": request.back})
+    return View("confirm_tasks.html", {**context, "filters": request.filters(FILTERS), "here": request.back})
 
 
 @action("change-tasks")
 async def apply_bulk_action(request: PageRequest) -> Redirect:
-    name, count = request.require("action"), request.require("count")
+    name, count = request.choose("action", ACTIONS), request.require("count")
     if not (count.isascii() and count.isdigit() and len(count) < 10):
         raise invalid_field("count", f"got {count[:20]!r}, expected the number of tasks")
     body = _bulk_body(request, name, request.form.getall("id", []), request.require("as_of"))
@@ -124,20 +125,14 @@ async def apply_bulk_action(request: PageRequest) -> Redirect:
     return Redirect(request.back, notice, failed=bool(summary.refused or summary.unknown or interrupted))
 
 
-def _filters(request: PageRequest) -> dict[str, str]:
-    return {name: request.query[name].strip() for name in FILTERS if request.query.get(name, "").strip()}
-
-
 def _bulk_body(request: PageRequest, name: str, ids: list[str], as_of: str) -> dict[str, Any]:
     """Build the request for an action on the listed tasks or, if there are none, on all that match the filters.
 
     Tasks that start to match after the time `as_of` are left out, because the visitor has not confirmed them.
     """
-    if name not in ACTIONS:
-        raise invalid_field("action", f"got {name[:20]!r}, expected one of {', '.join(ACTIONS)}")
     selection: Mapping[str, object] = {"ids": ids}
     if not ids:
-        filters = _filters(request)
+        filters = request.filters(FILTERS)
         labels = dict(parse_labels(filters.pop("label", None)))
         bound = "ended_before" if name == "retry" else "submitted_before"
         times = {bound: filters.get(bound, as_of), "as_of": as_of}
