@@ -365,9 +365,8 @@ def _error_statuses(endpoint: Endpoint[Any]) -> set[int]:
         statuses.add(401)
     if "{" in endpoint.path or "reconciliation" in endpoint.query or endpoint is join_tokens.AUTHORITIES:
         statuses.add(404)
-    if (
-        endpoint.retry is not RetrySafety.READ_ONLY
-    ):  # The state machine may reject the command, or not apply it in time.
+    if endpoint.retry is not RetrySafety.READ_ONLY:
+        # The state machine may reject the command, or not apply it in time.
         statuses |= {404, 409, 413, 504}
     if endpoint.requests or endpoint.accepts_any_json:
         statuses |= {413, 415, 417}

@@ -223,16 +223,19 @@ class HttpServer:
         return response
 
     async def _handle_dashboard(self, raw: BaseRequest) -> web.StreamResponse:
-        if self._dashboard is None:
-            # The import is slow enough to delay heartbeats on a small machine, and most peers never need it.
-            await asyncio.to_thread(importlib.import_module, "quorate.node.http.dashboard")
-        if self._dashboard is None:  # Another request may have created it during the import.
-            from quorate.node.http.dashboard import Dashboard
-
-            self._dashboard = Dashboard(self._service, self._authenticator, self._call_api)
+        dashboard = self._dashboard or await self._load_dashboard()
         if not raw.can_read_body:
             cast(HttpConnection, raw.protocol).mark_established()
-        return await self._dashboard.handle(raw)
+        return await dashboard.handle(raw)
+
+    async def _load_dashboard(self) -> "Dashboard":
+        """Import the dashboard in a thread, because the import can delay heartbeats on a small machine."""
+        await asyncio.to_thread(importlib.import_module, "quorate.node.http.dashboard")
+        from quorate.node.http.dashboard import Dashboard
+
+        if self._dashboard is None:  # Another request may have created it during the import.
+            self._dashboard = Dashboard(self._service, self._authenticator, self._call_api)
+        return self._dashboard
 
     async def _call_api(self, raw: BaseRequest) -> web.StreamResponse:
         """Handle an API request that the dashboard makes for a visitor."""

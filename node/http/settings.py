@@ -77,9 +77,9 @@ class HttpSettings(msgspec.Struct, frozen=True, kw_only=True):
     principals: Mapping[str, Permissions] = {}
     """Permissions by principal. If there are no entries, every authenticated caller has full access."""
     region: str = ""
+    """Region of this peer."""
     peer_regions: Mapping[str, str] = {}
     """The region of each peer in the cluster file. An offline peer does not advertise its own."""
-    """Region of this peer."""
     placement: PlacementPolicy = PlacementPolicy()
     """Policy for ranking peers for a task."""
     join_issuer: JoinBundleIssuer | None = None

@@ -52,8 +52,9 @@ class ClusterTimeline:
         for peer, is_connected in connected.items():
             if self._connected.get(peer, is_connected) != is_connected and self._leader[1]:
                 self._events.append(ClusterEvent(now_ms, "connected" if is_connected else "disconnected", peer))
-            if peer not in self._incarnations and (incarnation := _incarnation_of(status, peer)):
-                self._incarnations[peer] = incarnation
+        for member in status.members:
+            if member.incarnation:
+                self._incarnations.setdefault(member.id, member.incarnation)
         self._connected = connected
         self._incarnations = {peer: number for peer, number in self._incarnations.items() if peer in connected}
         leader, term = self._leader
@@ -62,7 +63,3 @@ class ClusterTimeline:
         elif status.leader is None and leader is not None:
             self._events.append(ClusterEvent(now_ms, "leader_lost", leader, term))
         self._leader = (status.leader, status.term if status.leader else term)
-
-
-def _incarnation_of(status: PeerStatus, peer: str) -> int:
-    return next(member.incarnation for member in status.members if member.id == peer)
