@@ -58,6 +58,7 @@ class SimOutboxClient:
             ),
         )
         self._record.outbox_keys[task.id] = operation.key
+        self._record.outbox_owners[task.id] = host.id
         deadline, disk = peer.now() + self._world.conditions.deadline_s, host.disk.wipes
         request = self._record.add_request(host.id, host.boot_id, operation.do, operation.key, deadline)
         self._world.trace.record(self._world.now, "control", host.id, do=operation.do, key=operation.key)

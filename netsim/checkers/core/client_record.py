@@ -182,6 +182,8 @@ class ClientRecord:
         self.outbox_receipts: list[OutboxReceipt] = []
         self.outbox_keys: dict[TaskId, str] = {}
         """The idempotency key of each task in a peer's outbox, by the task ID under which it was stored there."""
+        self.outbox_owners: dict[TaskId, str] = {}
+        """The peer in whose outbox each of those tasks was stored."""
         self.unique_responses: list[UniqueResponse] = []
         self.delays_ms: dict[TaskId, int] = {}
         """The requested delay of each task, by the ID under which it was submitted."""

@@ -5,7 +5,7 @@ Invariants:
   cannot.
 - A peer starts a task on its own (offline) only after it has been without a quorum for some time. Such an attempt has
   no fencing token.
-- While an island's membership is stable, the task with a given idempotency key runs on only one of its peers.
+- While an island's membership is stable, it runs only one of its own tasks with a given idempotency key.
 - A member that cannot reach a quorum notifies its handlers within `NOTIFY_WITHIN_S`.
 """
 
@@ -153,7 +153,9 @@ class IslandRunsOnce:
             and other.since < first[0] - STABLE_AFTER_S
             for member in island
         )
-        if is_stable and first[1].peer in island:
+        # While two islands merge, the leader of the other one can already assign its tasks to a peer of this one.
+        owners = {self._record.outbox_owners[attempt.task] for attempt in (first[1].attempt, start.attempt)}
+        if is_stable and {first[1].peer, *owners} <= set(island):
             raise Violation(
                 self.name,
                 (

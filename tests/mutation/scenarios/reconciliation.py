@@ -140,6 +140,7 @@ def _submit_to_outbox(
     options = TaskOptions(island=IslandOptions(run=True, on_conflict=rule, merge=merge_handler_for(rule)))
     tasks = [replace(cluster.new_task(peer_id, key=key), options=options) for _ in range(count)]
     cluster.record.outbox_keys.update({task.id: key for task in tasks if key})
+    cluster.record.outbox_owners.update({task.id: peer_id for task in tasks})
     reply = ReplyRecorder()
     cluster.peer(peer_id).islands.outbox.accept(tasks, reply)
     cluster.world.wake(peer_id)

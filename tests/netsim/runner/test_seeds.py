@@ -100,3 +100,9 @@ def test_checker_forgets_the_signature_that_a_deploy_removed() -> None:
         """
     )
     assert play(scenario).violation is None
+
+
+@pytest.mark.slow
+def test_checker_allows_duplicate_that_the_leader_of_a_merging_island_assigned() -> None:
+    """Peer c already counts peer d as a member and assigns it a task, while d still leads an island of its own."""
+    run(153, PROFILES["members"])
