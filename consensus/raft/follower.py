@@ -4,6 +4,7 @@ PySyncObj follows the leader, checks that an append fits the log, stores its ent
 
 Invariants:
 
+- An append has passed `validation.py`, so its entries are consecutive.
 - The commit index advances only over entries verified against the current leader's log.
 - Acknowledgements are cumulative. They cover only verified, flushed entries and are sent only once the current term is
   on disk.
@@ -79,9 +80,6 @@ class RaftFollower:
 
     def on_append(self, sender: PeerId, message: AppendEntries) -> None:
         entries = message.entries
-        if entries and not _is_consecutive(message):
-            self._counters.malformed += 1
-            return
         if not self._admit(sender, message.term):
             return
         self._epoch = message.epoch
@@ -156,9 +154,3 @@ class RaftFollower:
             hash_index=index,
             state_hash=state_hash,
         )
-
-
-def _is_consecutive(message: AppendEntries) -> bool:
-    entries = message.entries
-    first, last = message.prev_index + 1, message.prev_index + len(entries)
-    return entries[0][1] == first and entries[-1][1] == last and entries[-1][2] <= message.term

@@ -3,6 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
+from quorate.consensus.protocol.codec import MalformedMessageError
 from quorate.consensus.protocol.members import RaftMember
 from quorate.consensus.protocol.messages import (
     AppendEntries,
@@ -12,6 +13,7 @@ from quorate.consensus.protocol.messages import (
     TimeoutNow,
 )
 from quorate.consensus.raft.core.log import REGULAR
+from quorate.consensus.raft.validation import check_raft_message
 from quorate.consensus.storage.snapshot import snapshot_name
 from tests.consensus.raft.lab import SMALL
 from tests.consensus.raft.scripted import append_config, follower, leader, restart, snapshot
@@ -179,11 +181,10 @@ def test_appends_and_snapshot_chunks_postpone_the_election() -> None:
 
 
 @pytest.mark.parametrize("positions", [[(3, 1)], [(1, 1), (3, 1)], [(2, 1), (4, 1)], [(2, 1), (3, 1), (4, 2)]])
-def test_append_with_misplaced_entries_or_a_future_term_is_dropped(positions: list[tuple[int, int]]) -> None:
-    solo = follower()
-    for _ in range(2):
-        assert replies_to(solo, replace(HEARTBEAT, entries=[(REGULAR, *position) for position in positions])) == []
-    assert (solo.raft.last_index, solo.raft.counters["malformed"]) == (1, 2)
+def test_append_with_misplaced_entries_or_a_future_term_is_invalid(positions: list[tuple[int, int]]) -> None:
+    append = replace(HEARTBEAT, entries=[(REGULAR, *position) for position in positions])
+    with pytest.raises(MalformedMessageError, match=r"^entries: "):
+        check_raft_message(append, 0)
 
 
 def test_delayed_append_neither_shortens_the_log_nor_lowers_the_commit_index() -> None:

@@ -409,14 +409,6 @@ def test_messages_from_non_members_are_counted_and_dropped() -> None:
     assert (solo.raft.term, solo.raft.last_index) == (0, 1)
 
 
-def test_append_with_index_gap_is_dropped() -> None:
-    solo = SoloRaft().bootstrapped()
-    solo.deliver("b", AppendEntries(1, 1, 0, 3, 0, 0, [(b"\x00x", 2, 1), (b"\x00y", 4, 1)]))
-    solo.settle()
-    assert solo.raft.counters["malformed"] == 1
-    assert solo.raft.last_index == 1
-
-
 def test_applying_pauses_while_can_apply_is_false() -> None:
     world = LabCluster(11).start()
     leader = world.wait_for_leader()
