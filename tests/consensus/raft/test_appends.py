@@ -1,5 +1,7 @@
 """Tests for how a follower stores, commits and acknowledges the leader's entries."""
 
+from collections.abc import Callable
+
 import pytest
 from msgspec.structs import replace
 
@@ -138,7 +140,7 @@ def test_restarted_follower_acknowledges_nothing_that_the_leader_has_not_verifie
 # --- leaders
 
 
-def test_leader_of_an_earlier_term_is_told_the_current_term() -> None:
+def test_leader_of_an_earlier_term_is_rejected_with_the_current_term() -> None:
     solo = follower()
     solo.append("c", 2, (1, 0), [])
     solo.settle()
@@ -161,7 +163,9 @@ def test_outdated_leader_is_ignored_while_the_current_term_has_no_leader() -> No
 
 
 @pytest.mark.parametrize(("solo_in_role", "first_leader"), [(follower, "b"), (leader, "a")])
-def test_second_leader_in_one_term_is_counted_and_ignored(solo_in_role: type[SoloRaft], first_leader: str) -> None:
+def test_second_leader_in_one_term_is_counted_and_ignored(
+    solo_in_role: Callable[[], SoloRaft], first_leader: str
+) -> None:
     solo = solo_in_role()
     for _ in range(2):
         assert replies_to(solo, replace(HEARTBEAT, probe=1), "c") == []
@@ -291,7 +295,7 @@ def test_snapshot_keeps_later_entries_only_if_the_log_agrees_with_it(
     solo.deliver("c", snapshot(solo, index, index_term, term=2))
     solo.settle()
     assert solo.all(SnapshotReply, "c")[-1] == SnapshotReply(2, index, -1, True, 0, 0)
-    assert [answer.match for answer in replies_to(solo, replace(HEARTBEAT, term=2), "c") if answer.ok] in ([index], [])
+    assert [answer.match for answer in replies_to(solo, replace(HEARTBEAT, term=2), "c")] == [index]
     for raft in (solo.raft, restart(solo).raft):
         assert (raft.last_index, raft.flushed_index, raft.last_term) == (last_index, last_index, index_term)
         assert (raft.commit_index, raft.applied_index) == (index, index)

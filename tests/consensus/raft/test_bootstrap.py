@@ -176,7 +176,7 @@ def test_invalid_handshake_is_rejected_with_reason(hello: Hello, reason: str) ->
     assert solo.raft.hello() == before
 
 
-def test_handshake_from_another_cluster_does_not_cost_its_namesake_the_vote() -> None:
+def test_handshake_from_another_cluster_does_not_disqualify_the_voter_with_the_same_id() -> None:
     solo = SoloRaft().bootstrapped()
     assert solo.raft.on_hello(Hello(1, "lab", "restored-1", "b", "a disk of a test machine", 2, {}, 0)) is not None
     assert solo.raft.is_voter("b")

@@ -3,17 +3,14 @@
 from quorate.consensus.protocol.messages import PreVote, RequestVote, TimeoutNow
 from quorate.consensus.raft.raft import MAX_SILENT_TIMEOUTS
 from tests.consensus.raft.lab import SMALL
-from tests.consensus.raft.scripted import elected, reply, run_leader
+from tests.consensus.raft.scripted import elected, follower, reply, run_leader
 from tests.consensus.raft.solo import SoloRaft
 
 TIMEOUT_S = SMALL.election_max_s
 
 
 def follower_with_grace(grace_s: float) -> SoloRaft:
-    solo = SoloRaft().bootstrapped()
-    solo.append("b", 1, (1, 0), [b"entry"])
-    solo.settle()
-    solo.sent.clear()
+    solo = follower(entries=1)
     solo.raft.defer_timeouts(solo.now + grace_s)
     return solo
 
@@ -52,8 +49,7 @@ def test_grace_period_does_not_delay_a_leadership_transfer() -> None:
 
 
 def test_leader_steps_down_only_after_the_grace_period() -> None:
-    solo = SoloRaft().bootstrapped()
-    solo.become_leader()
+    solo = elected()
     solo.raft.defer_timeouts(solo.now + 2 * TIMEOUT_S)
     advance(solo, 1.5 * TIMEOUT_S)
     roles = [solo.raft.role]

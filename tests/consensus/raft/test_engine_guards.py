@@ -8,17 +8,12 @@ from types import FrameType
 import pytest
 
 from quorate.consensus.protocol.members import ConfChange
-from quorate.consensus.protocol.messages import (
-    AppendEntries,
-    Hello,
-    PreVote,
-    PreVoteReply,
-    RequestVoteReply,
-)
+from quorate.consensus.protocol.messages import AppendEntries, PreVote, PreVoteReply, RequestVoteReply
 from quorate.consensus.raft import RaftSettings
 from quorate.consensus.raft.core.log import REGULAR
 from quorate.consensus.raft.core.pysyncobj_adapter import UnauditedEngineError, audited_code
 from tests.consensus.raft.lab import SMALL, LabCluster
+from tests.consensus.raft.scripted import connect, leader, reply
 from tests.consensus.raft.solo import SoloRaft
 from tests.consensus.raft.test_leader import make_leader
 
@@ -30,9 +25,7 @@ def sent_indexes(solo: SoloRaft, to: str) -> list[int]:
 def leader_whose_follower_lost_its_disk() -> SoloRaft:
     """Return a leader whose follower b has reconnected with a disk that the configuration does not name."""
     solo = make_leader()
-    solo.raft.disconnected("b")
-    assert solo.raft.on_hello(Hello(1, "lab", solo.raft.bootstrap_id, "b", "new disk", 1, {}, 0)) is None
-    solo.raft.connected("b")
+    connect(solo, "b", disk="new disk")
     solo.settle()
     return solo
 
@@ -123,8 +116,7 @@ def test_entry_of_earlier_term_commits_only_once_leader_has_flushed_an_entry_of_
 def test_only_voter_does_not_announce_commit_of_unflushed_entry() -> None:
     solo = SoloRaft(peers=1)
     assert isinstance(solo.raft.change(ConfChange("b", "nonvoter", "b:1")), int)
-    assert solo.raft.on_hello(Hello(1, "lab", solo.raft.bootstrap_id, "b", "disk of b", 1, {}, 0)) is None
-    solo.raft.connected("b")
+    connect(solo, "b")
     solo.settle()
     assert solo.raft.propose(b"x")
     solo.now += SMALL.heartbeat_s
@@ -154,19 +146,13 @@ def test_replies_from_voter_with_replaced_disk_do_not_keep_leader_in_office() ->
 
 
 def test_leader_that_removes_itself_does_not_count_itself_in_check_quorum() -> None:
-    solo = make_leader()
+    solo = leader()
     solo.now += SMALL.election_max_s * 0.75
-    solo.acknowledge("b", solo.raft.last_index, epoch=epoch_of(solo, "b"))
+    reply(solo, "b")
     assert isinstance(solo.raft.change(ConfChange("a", None)), int)
     solo.now += SMALL.election_max_s * 0.5
     solo.step()
     assert not solo.raft.leading, "the remaining voters are b and c, and c has not replied in time"
-
-
-def epoch_of(solo: SoloRaft, follower: str) -> int:
-    progress = solo.raft.follower_progress(follower)
-    assert progress is not None
-    return progress.epoch
 
 
 def test_only_the_audited_pysyncobj_source_is_compiled(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:

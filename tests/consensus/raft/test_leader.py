@@ -16,17 +16,13 @@ from quorate.consensus.protocol.messages import (
 )
 from quorate.consensus.protocol.ports import Disk, NoDescriptorError, Write
 from quorate.consensus.raft import RaftSettings
+from tests.consensus.raft import scripted
 from tests.consensus.raft.lab import SMALL, LabCluster
 from tests.consensus.raft.solo import SoloRaft
 
 
 def make_leader() -> SoloRaft:
-    solo = SoloRaft().bootstrapped()
-    solo.become_leader()
-    solo.acknowledge("b", solo.raft.last_index)
-    solo.acknowledge("c", solo.raft.last_index)
-    solo.settle()
-    assert solo.raft.ready_to_serve
+    solo = scripted.leader()
     solo.sent.clear()
     return solo
 
@@ -268,23 +264,6 @@ def test_read_index_is_confirmed_only_by_heartbeat_sent_after_read_began() -> No
     solo.acknowledge("b", solo.raft.last_index)
     solo.step()
     assert results == [solo.raft.commit_index] * 2
-
-
-@pytest.mark.parametrize(("peers", "followers_needed"), [(2, 1), (3, 1), (4, 2), (5, 2)])
-def test_read_index_is_confirmed_by_exactly_a_majority(peers: int, followers_needed: int) -> None:
-    solo = SoloRaft(peers).bootstrapped()
-    solo.become_leader()
-    for peer in solo.voters[1:]:
-        solo.acknowledge(peer, solo.raft.last_index)
-    solo.settle()
-    results: list[int | None] = []
-    solo.raft.read_index(results.append)
-    solo.step()
-    for peer in solo.voters[1 : followers_needed + 1]:
-        assert results == []
-        solo.acknowledge(peer, solo.raft.last_index)
-        solo.step()
-    assert results == [solo.raft.commit_index]
 
 
 def _epoch(solo: SoloRaft) -> int:

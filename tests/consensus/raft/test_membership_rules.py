@@ -66,7 +66,7 @@ def test_new_leader_waits_for_silent_voters_before_it_rejects_a_change() -> None
     assert solo.raft.change(ConfChange("b", None)) is None
 
 
-def test_change_that_keeps_the_voters_does_not_depend_on_who_responds() -> None:
+def test_change_that_keeps_the_voters_does_not_need_responsive_voters() -> None:
     solo = leader()
     for peer in "bc":
         connect(solo, peer, disk="new disk")

@@ -1,5 +1,7 @@
 """Tests for linearizable reads on the leader and on followers."""
 
+from collections.abc import Callable
+
 import pytest
 from msgspec.structs import replace
 
@@ -62,8 +64,8 @@ def test_each_read_needs_its_own_confirmation_by_a_majority(peers: int, needed: 
     assert solo.raft.counters["reads"] == 3
 
 
-@pytest.mark.parametrize(("peers", "needed"), CLUSTER_SIZES)
-def test_leader_that_is_being_removed_does_not_confirm_its_own_reads(peers: int, needed: int) -> None:
+@pytest.mark.parametrize("peers", [2, 3, 4, 5])
+def test_leader_that_is_being_removed_does_not_confirm_its_own_reads(peers: int) -> None:
     solo = leader(peers)
     assert solo.raft.change(ConfChange("a", None)) == 3
     results = read(solo)
@@ -169,7 +171,7 @@ def test_leader_confirms_a_followers_read_or_reports_the_failure() -> None:
 
 
 @pytest.mark.parametrize("solo_in_role", [leader, follower])
-def test_new_read_asks_for_an_immediate_step(solo_in_role: type[SoloRaft]) -> None:
+def test_new_read_asks_for_an_immediate_step(solo_in_role: Callable[[], SoloRaft]) -> None:
     solo = solo_in_role()
     read(solo, step=False)
     assert wakes_in(solo) == 0
