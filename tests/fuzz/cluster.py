@@ -31,7 +31,7 @@ from quorate.node.transport.handshake import MAGIC, HandshakeReader, encode_hell
 from quorate.scheduling.model.task import NewTask, Task
 from tests.consensus.fsm.traffic.generator import Traffic
 from tests.fuzz.fields import Derived, Hints, Nested, describe, encode, example, tree_of
-from tests.netsim.cluster import ended_everywhere, has_session, leader_id, others, running, submit, wait_for_reply
+from tests.netsim.cluster import ended_everywhere, leader_id, others, running, start_peers, submit, wait_for_reply
 
 ROLES = ("leader", "follower", "candidate", "island", "new")
 """The situations of the receiving peer. A `new` peer has an empty disk and has not joined the cluster yet."""
@@ -51,9 +51,7 @@ class ForgedCluster:
         world.network.send = lambda source, target, frame: (  # type: ignore[method-assign]
             (source, target) in world.network.links and send(source, target, frame)
         )
-        for peer in world.ids:
-            world.start(peer)
-        assert world.run_until(lambda: all(has_session(world, peer) for peer in world.ids), 15.0)
+        start_peers(world)
         leader = leader_id(world)
         follower = others(world, leader)[0]
         self.victim_id, self.sender = (leader, follower) if role == "leader" else (follower, leader)

@@ -37,10 +37,15 @@ class ReplyRecorder:
 
 
 def cluster(seed: int = 1, peers: int = 3) -> World:
-    world = World(seed, peers)
+    return start_peers(World(seed, peers))
+
+
+def start_peers(world: World) -> World:
+    """Start every peer, and run the simulation until all voters have a session."""
     for peer in world.ids:
         world.start(peer)
-    assert world.run_until(lambda: all(has_session(world, p) for p in world.ids), 15.0), "the cluster did not come up"
+    is_up = world.run_until(lambda: all(has_session(world, peer) for peer in world.initial_voters), 15.0)
+    assert is_up, "the cluster did not come up"
     return world
 
 

@@ -13,15 +13,12 @@ from quorate.consensus.protocol.messages import AppendEntries, Hello, Message
 from quorate.consensus.protocol.revocations import Certificate, Revocation, RevocationChange
 from quorate.netsim.scenario.scenario import Conditions
 from quorate.netsim.world.world import World
-from tests.netsim.cluster import ReplyRecorder, has_session, leader_id, running, submit, wait_for_reply
+from tests.netsim.cluster import ReplyRecorder, leader_id, running, start_peers, submit, wait_for_reply
 
 
 def start(peers: int = 3, spares: int = 0) -> World:
-    world = World(5, conditions=Conditions(peers=peers, spares=spares, snapshot_entries=50_000, keep_entries=0))
-    for peer in world.ids:
-        world.start(peer)
-    assert world.run_until(lambda: all(has_session(world, peer) for peer in world.initial_voters), 15.0)
-    return world
+    conditions = Conditions(peers=peers, spares=spares, snapshot_entries=50_000, keep_entries=0)
+    return start_peers(World(5, conditions=conditions))
 
 
 def followers(world: World) -> list[str]:
