@@ -50,7 +50,7 @@ def forget_supersession_on_restart(patch: Patcher) -> None:
     patch.setattr(SupersessionDetector, "open", always(None))
 
 
-def keep_supersession_secret(patch: Patcher) -> None:
+def skip_supersession_broadcast(patch: Patcher) -> None:
     """Do not notify the connected peers of the old cluster, which continue without this peer."""
     patch.setattr(SupersessionDetector, "step", always(None))
     patch.setattr(SupersessionDetector, "wake_at", always(float("inf")))
@@ -66,6 +66,6 @@ def enter_island_when_superseded(patch: Patcher) -> None:
     patch.setattr(Island, "shut_down", always(None))
 
 
-def believe_recovery_by_removed_peer(patch: Patcher) -> None:
+def accept_recovery_by_removed_peer(patch: Patcher) -> None:
     """Stop for any recovery that a member reports, whichever peer performed it."""
     patch.setattr(SupersessionDetector, "_is_credible", always(True))

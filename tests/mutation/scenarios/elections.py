@@ -8,7 +8,7 @@ from collections.abc import Callable
 from quorate.consensus.protocol.messages import AppendEntries, Message, PreVote, RequestVote, RequestVoteReply
 from quorate.consensus.protocol.ports import PeerId, Sync
 from quorate.consensus.raft.core.log import CONFIG
-from tests.mutation.scenarios.harness import ScenarioCluster, require
+from tests.mutation.scenarios.harness import SETUP, ScenarioCluster, require
 from tests.mutation.scenarios.interceptor import HeldMessage, MessageInterceptor, pass_through
 
 
@@ -52,10 +52,10 @@ def vote_requested_during_flush() -> None:
         cluster.peer(voter.id).raft.write_durably([Sync(voter.disk.names()[0])], lambda: None)
         cluster.world.wake(voter.id)
         cluster.run(0.01)
-        require(cluster.peer(voter.id).raft.flushing, "directed", "the voter is not flushing")
+        require(cluster.peer(voter.id).raft.flushing, SETUP, "the voter is not flushing")
         interceptor.deliver(first)
         cluster.run(0.06)
-        require(cluster.peer(voter.id).raft.flushing, "directed", "the vote is already flushed")
+        require(cluster.peer(voter.id).raft.flushing, SETUP, "the vote is already flushed")
         cluster.world.lose_power(voter.id)
         voter.disk.flush_s = original_latency
         cluster.world.start(voter.id)
@@ -181,7 +181,7 @@ def candidate_with_longer_log_from_earlier_term() -> None:
         cluster.peer(voter).raft.stand_down()
         cluster.world.kill(leader)
     raft = cluster.peer(candidate).raft
-    require(raft.last_index > cluster.peer(voter).raft.last_index, "directed", "the candidate's log is not longer")
+    require(raft.last_index > cluster.peer(voter).raft.last_index, SETUP, "the candidate's log is not longer")
     cluster.run(5.0)
     require(not raft.leading, "leader_completeness", f"{candidate} was elected although it lacks committed entries")
     cluster.finish()
@@ -257,7 +257,7 @@ def two_disks_replaced_at_once() -> None:
         cluster.world.start(peer)
     cluster.run_until(_are_voters(cluster, lost), 30.0, "both wiped peers are voters again")
     cluster.world.network.delay_s = original_latency
-    require(any(configs.values()), "directed", "no configuration was changed")
+    require(any(configs.values()), SETUP, "no configuration was changed")
     cluster.finish()
 
 

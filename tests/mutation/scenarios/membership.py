@@ -5,7 +5,7 @@ from quorate.consensus.protocol.messages import AppendEntries, Message
 from quorate.consensus.protocol.ports import PeerId
 from quorate.netsim.scenario.scenario import Fault
 from quorate.netsim.world.faults.registry import inject_fault
-from tests.mutation.scenarios.harness import ScenarioCluster, require
+from tests.mutation.scenarios.harness import SETUP, ScenarioCluster, require
 from tests.mutation.scenarios.interceptor import MessageInterceptor, pass_through
 
 
@@ -27,7 +27,7 @@ def concurrent_membership_changes_across_terms() -> None:
     interceptor.rule = quiet
     removed, *_ = cluster.others(old)
     links = cluster.isolate(old)
-    require(_try_remove(cluster, old, removed), "directed", "the old leader rejected the membership change")
+    require(_try_remove(cluster, old, removed), SETUP, "the old leader rejected the membership change")
     cluster.run_until(lambda: _has_newer_leader(cluster, term), 30.0, "a new leader is elected")
     new = cluster.leader()
     unreachable = next(peer for peer in cluster.others(old, new) if peer != removed)
@@ -52,7 +52,7 @@ def leader_removes_itself() -> None:
     cluster = ScenarioCluster(72)
     old = cluster.leader()
     cluster.run(0.5)
-    require(_try_remove(cluster, old, old), "directed", "the leader could not be removed")
+    require(_try_remove(cluster, old, old), SETUP, "the leader could not be removed")
     cluster.run(0.7)
     leads = cluster.peer(old).raft.leading
     require(not leads, "leader_is_voter", f"{old} still leads, 0.7 s after it was removed")
@@ -80,7 +80,7 @@ def impostor_after_removal() -> None:
     cluster = ScenarioCluster(74)
     leader = cluster.leader()
     cluster.run(0.5)
-    require(_try_remove(cluster, leader, cluster.others(leader)[0]), "directed", "the follower could not be removed")
+    require(_try_remove(cluster, leader, cluster.others(leader)[0]), SETUP, "the follower could not be removed")
     cluster.run(3.0)
     inject_fault(cluster.world, Fault(at=cluster.world.now, do="impostor"), 0)
     _restore_all_voters(cluster)
@@ -118,7 +118,7 @@ def partition_during_voter_replacement() -> None:
 def _demote(cluster: ScenarioCluster, leader: PeerId, peer: PeerId) -> None:
     result = cluster.peer(leader).raft.change(ConfChange(peer, "nonvoter"))
     cluster.world.wake(leader)
-    require(isinstance(result, int), "directed", f"{peer} could not be demoted")
+    require(isinstance(result, int), SETUP, f"{peer} could not be demoted")
     cluster.run_until(lambda: peer not in cluster.peer(leader).raft.voters, 5.0, f"{peer} is a non-voter")
 
 

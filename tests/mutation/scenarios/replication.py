@@ -45,7 +45,7 @@ def snapshot_conflicts_with_longer_log() -> None:
     own, covered = cluster.peer(old_leader).raft, cluster.peer(cluster.leader()).raft.commit_index
     require(
         own.last_index > covered,
-        "directed",
+        SETUP,
         f"the diverged log ends at {own.last_index}, before the snapshot index {covered}",
     )
     leader_raft = cluster.peer(cluster.leader()).raft
@@ -66,7 +66,7 @@ def heartbeat_to_diverged_follower() -> None:
     with cluster.partition(old_leader, holder):
         cluster.abandon(cluster.write_without_waiting(old_leader, 5, deadline_s=1.0))
         cluster.run(0.05)
-        require(cluster.peer(holder).raft.last_index > common, "directed", "the follower's log did not diverge")
+        require(cluster.peer(holder).raft.last_index > common, SETUP, "the follower's log did not diverge")
         cluster.world.kill(old_leader)
         cluster.run(3.0)
         cluster.write(cluster.leader(), 20)
@@ -188,7 +188,7 @@ def snapshot_of_matching_log_prefix() -> None:
     index, data = snapshot_index(name), disk.read(name)
     raft = cluster.peer(holder).raft
     assert index is not None
-    require(raft.commit_index < index < raft.last_index, "directed", "the snapshot is not in the middle of the log")
+    require(raft.commit_index < index < raft.last_index, SETUP, "the snapshot is not in the middle of the log")
     term = cluster.peer(leader).raft.term
     chunk = SnapshotChunk(term, index, _term_of(cluster, holder, index), 0, len(data), data, 0, 0)
     interceptor.deliver(HeldMessage(leader, holder, chunk))
@@ -258,7 +258,7 @@ def read_from_leader_with_one_of_four_followers() -> None:
     # A delayed leadership transfer elects the successor before the old leader's check-quorum timer expires.
     interceptor.rule = lambda _source, _target, message: None if isinstance(message, TimeoutNow) else message
     raft = cluster.peer(old_leader).raft
-    require(raft.transfer(successor), "directed", "the leadership transfer did not start")
+    require(raft.transfer(successor), SETUP, "the leadership transfer did not start")
     cluster.world.wake(old_leader)
     cluster.run(0.1)
     interceptor.rule = rule
@@ -266,7 +266,7 @@ def read_from_leader_with_one_of_four_followers() -> None:
     cluster.run_until(lambda: cluster.peer(successor).raft.ready_to_serve, 0.5, "the successor leads")
     cluster.write(successor)
     written = cluster.peer(successor).raft.commit_index
-    require(raft.leading, "directed", "the old leader has already stepped down")
+    require(raft.leading, SETUP, "the old leader has already stepped down")
     indexes = cluster.read(old_leader, deadline_s=0.5)
     cluster.run(1.0)
     require(
