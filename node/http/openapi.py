@@ -203,7 +203,7 @@ _REQUIRED_QUERY: Final = frozenset({("resume", "kind")})
 _HEADERS: Final[dict[str, dict[str, Any]]] = {
     "If-Match": {
         "type": "string",
-        "pattern": r'^"?[1-9][0-9]{0,14}"?$',
+        "pattern": r'^"?[1-9][0-9]{0,15}"?$',
         "description": "Apply the change only if the current version has this ETag.",
     },
     "If-None-Match": {
