@@ -15,24 +15,14 @@ from tests.live.processes import LiveCluster
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[LiveCluster]:
     """Start three peers and wait until they are ready."""
-    cluster = LiveCluster(tmp_path)
-    cluster.start()
-    try:
-        cluster.wait_until_ready()
+    with LiveCluster(tmp_path).running() as cluster:
         yield cluster
-    finally:
-        cluster.stop()
 
 
 @pytest.fixture(scope="module")
 def module_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LiveCluster]:
-    cluster = LiveCluster(tmp_path_factory.mktemp("shared"))
-    cluster.start()
-    try:
-        cluster.wait_until_ready()
+    with LiveCluster(tmp_path_factory.mktemp("shared")).running() as cluster:
         yield cluster
-    finally:
-        cluster.stop()
 
 
 @pytest.fixture

@@ -6,10 +6,11 @@ import subprocess
 import sys
 import urllib.error
 import urllib.request
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, Self
 
 from quorate.launcher import ProcessLauncher, peer_command
 from quorate.netsim.live.network.ports import free_ports
@@ -91,6 +92,16 @@ class LiveCluster:
 
     def stop(self) -> None:
         self.processes.close()
+
+    @contextmanager
+    def running(self, env: Mapping[str, str] = {}) -> Iterator[Self]:
+        """Start all peers and wait until they are ready. Stop them when the block ends."""
+        try:
+            self.start(env=env)
+            self.wait_until_ready()
+            yield self
+        finally:
+            self.stop()
 
     def wait_for_exit(self, peer: str, within_s: float = 30.0) -> int:
         """Wait for a peer to exit and return its exit code."""

@@ -38,12 +38,8 @@ def join(pid):
 def secured(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LiveCluster]:
     cluster = TlsCluster(tmp_path_factory.mktemp("hosts"), peers="a", more=TLS)
     assert main(["certs", "create", str(cluster.file)]) == 0
-    cluster.start()
-    try:
-        cluster.wait_until_ready()
+    with cluster.running():
         yield cluster
-    finally:
-        cluster.stop()
 
 
 @pytest.fixture

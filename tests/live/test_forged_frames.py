@@ -24,12 +24,8 @@ def secured(tmp_path: Path) -> Iterator[TlsCluster]:
     cluster = TlsCluster(tmp_path, more=TLS)
     result = quorate(cluster, "certs", "create", str(cluster.file))
     assert result.returncode == 0, result.stderr
-    cluster.start()
-    try:
-        cluster.wait_until_ready()
+    with cluster.running():
         yield cluster
-    finally:
-        cluster.stop()
 
 
 def send_terms_as_c(cluster: TlsCluster, target: str) -> None:

@@ -2,8 +2,6 @@
 
 import base64
 import os
-from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
@@ -15,17 +13,6 @@ pytestmark = pytest.mark.slow
 
 MIB = 1024 * 1024
 DATA = base64.b64encode(os.urandom(150_000)).decode()
-
-
-@contextmanager
-def single_peer(directory: Path, more: str = "") -> Iterator[LiveCluster]:
-    cluster = LiveCluster(directory, "a", more)
-    try:
-        cluster.start()
-        cluster.wait_until_ready()
-        yield cluster
-    finally:
-        cluster.stop()
 
 
 def run_large_tasks(cluster: LiveCluster, count: int) -> list[str]:
@@ -52,7 +39,7 @@ def disk_bytes(cluster: LiveCluster, *patterns: str) -> int:
 
 
 def test_memory_and_log_shrink_after_large_tasks_have_finished(tmp_path: Path) -> None:
-    with single_peer(tmp_path) as cluster:
+    with LiveCluster(tmp_path, "a").running() as cluster:
         idle = resident_bytes(cluster)
         tasks = run_large_tasks(cluster, 400)
         eventually(lambda: resident_bytes(cluster) <= 3 * idle, 40.0, "the peer has released its memory")
@@ -68,7 +55,7 @@ def test_memory_and_log_shrink_after_large_tasks_have_finished(tmp_path: Path) -
 
 def test_history_drops_its_oldest_tasks_at_the_byte_limit(tmp_path: Path) -> None:
     limit = 16 * MIB
-    with single_peer(tmp_path, f"limits: {{history_bytes: {limit}}}\n") as cluster:
+    with LiveCluster(tmp_path, "a", f"limits: {{history_bytes: {limit}}}\n").running() as cluster:
         tasks = run_large_tasks(cluster, 120)
         eventually(lambda: cluster.request("a", "GET", f"/v1/tasks/{tasks[0]}")[0] == 404, 40.0, "it has expired")
         eventually(lambda: disk_bytes(cluster, "history.*") < 1.1 * limit, 40.0, "the history has shrunk")

@@ -37,12 +37,8 @@ def cluster(tmp_path: Path) -> Iterator[TlsCluster]:
     certs.create(load(cluster.file), tmp_path / "certs")
     shutil.copytree(tmp_path / "certs", tmp_path / "leaked")
     (tmp_path / "token").write_text(tokens.create(tmp_path / "tokens.yaml", "ci"))
-    cluster.start()
-    try:
-        cluster.wait_until_ready()
+    with cluster.running():
         yield cluster
-    finally:
-        cluster.stop()
 
 
 def cli(cluster: TlsCluster, *args: str) -> tuple[str, str]:

@@ -215,13 +215,8 @@ def _limit_waiting(case: Any) -> None:
 
 @pytest.fixture
 def single(tmp_path: Path) -> Iterator[LiveCluster]:
-    cluster = LiveCluster(tmp_path, "a")
-    try:
-        cluster.start()
-        cluster.wait_until_ready()
+    with LiveCluster(tmp_path, "a").running() as cluster:
         yield cluster
-    finally:
-        cluster.stop()
 
 
 @pytest.mark.slow

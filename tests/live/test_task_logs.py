@@ -26,13 +26,8 @@ limits: {{task_log_attempt_bytes: 262144, task_log_total_bytes: 524288}}
 
 @pytest.fixture(scope="module")
 def module_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LiveCluster]:
-    cluster = LiveCluster(tmp_path_factory.mktemp("logs"), more=CONFIG)
-    try:
-        cluster.start()
-        cluster.wait_until_ready()
+    with LiveCluster(tmp_path_factory.mktemp("logs"), more=CONFIG).running() as cluster:
         yield cluster
-    finally:
-        cluster.stop()
 
 
 @pytest.fixture

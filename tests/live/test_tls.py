@@ -84,12 +84,8 @@ def secured(tmp_path_factory: pytest.TempPathFactory) -> Iterator[TlsCluster]:
     cluster = TlsCluster(tmp_path_factory.mktemp("tls"), more=TLS)
     result = quorate(cluster, "certs", "create", str(cluster.file))
     assert result.returncode == 0, result.stderr
-    cluster.start()
-    try:
-        cluster.wait_until_ready()
+    with cluster.running():
         yield cluster
-    finally:
-        cluster.stop()
 
 
 @pytest.fixture(scope="module")

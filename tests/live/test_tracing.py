@@ -290,16 +290,12 @@ def run_one_task_and_stop(directory: Path, endpoint: str) -> str:
     """Run a task on a peer whose application sets a provider that exports only when flushed. Return the peer's log."""
     (directory / "own_provider.py").write_text(OWN_PROVIDER)
     cluster = LiveCluster(directory, "a", "modules: [quorate.contrib.otel, own_provider]\n")
-    cluster.start(env={"OTEL_EXPORTER_OTLP_ENDPOINT": endpoint, "OTEL_BSP_SCHEDULE_DELAY": "600000"})
-    try:
-        cluster.wait_until_ready()
+    with cluster.running({"OTEL_EXPORTER_OTLP_ENDPOINT": endpoint, "OTEL_BSP_SCHEDULE_DELAY": "600000"}):
         task = cluster.submit("a", "builtin.noop", traceparent=TRACEPARENT)
         assert cluster.wait_for_task("a", task)["state"] == "succeeded"
         cluster.signal("a", signal.SIGTERM)
         assert cluster.wait_for_exit("a") == 0
         return cluster.log("a")
-    finally:
-        cluster.stop()
 
 
 def test_stopping_worker_flushes_the_provider_of_the_application(tmp_path: Path) -> None:
