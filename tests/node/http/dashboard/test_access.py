@@ -12,6 +12,7 @@ from quorate.node.http.dashboard.sessions import MAX_SESSIONS_PER_PRINCIPAL, SES
 from quorate.node.http.settings import HttpSettings
 from quorate.node.security.authorization import Permissions
 from quorate.node.security.tokens import hash_token
+from tests.node.http.access_cases import CALLER, CASES, FOREIGN, Scene
 from tests.node.http.conftest import OpenSite, Site
 from tests.node.http.dashboard.visitor import Visitor
 
@@ -110,6 +111,30 @@ async def test_reader_gets_no_action_buttons_and_cannot_post_them(secured: Site)
         assert page.html.count('<button class="small') + page.html.count('action="change-') == 0, name
     page = await visitor.post("change-task", [("id", task), ("action", "cancel"), ("back", "tasks")])
     assert "needs 'operate'" in page.text
+
+
+@pytest.mark.parametrize(
+    ("operation", "url"),
+    [
+        ("cancel", "task?id={}"),
+        ("group", "group?id={}"),
+        ("conflict", "conflict?id={}"),
+        ("lock_release", f"lock?namespace={FOREIGN}&kind=lock&name={{}}"),
+        ("barrier", f"barrier?namespace={FOREIGN}&kind=barrier&name={{}}"),
+    ],
+)
+async def test_detail_page_is_read_only_for_a_reader_and_denied_to_another_tenant(
+    open_site: OpenSite, tokens: dict[str, str], operation: str, url: str
+) -> None:
+    tokens[hash_token(CALLER)] = "root"
+    site = await open_site(HttpSettings(requires_auth=True, tokens=tokens, principals=PRINCIPALS))
+    url = url.format((await CASES[operation](Scene(site, FOREIGN))).parameter)
+    seen = {}
+    for principal in PRINCIPALS:
+        page = await (await logged_in(site, principal)).get(url)
+        actions = set(re.findall(r'method="post" action="([\w-]+)', page.html)) - {"logout"}
+        seen[principal] = (page.status, bool(actions))
+    assert seen == {"root": (200, True), "viewer": (200, False), "shop": (403, False)}
 
 
 @pytest.mark.parametrize(
