@@ -8,13 +8,11 @@ import pytest
 
 from quorate.client.sync import Client
 from tests.live.processes import ROOT
-from tests.operations.runbook import run_runbook
+from tests.operations.runbook import BLOCK, run_runbook
 from tests.operations.supervised_cluster import SupervisedCluster
 
 PAGES = sorted(
-    page.stem
-    for page in (ROOT / "docs" / "operations").glob("*.md")
-    if page.stem not in ("index", "dashboard", "deployment", "monitoring", "overload", "stalled-tasks")
+    page.stem for page in (ROOT / "docs" / "operations").glob("*.md") if BLOCK.search(page.read_text("utf-8"))
 )
 
 
