@@ -56,5 +56,14 @@ async def eventually_async(predicate: Callable[[], Awaitable[T]], within_s: floa
         raise _timeout_error(what, within_s, last) from None
 
 
+async def wait_until(predicate: Callable[[], object], within_s: float = 10.0) -> None:
+    """Poll a synchronous predicate without blocking the event loop."""
+
+    async def check() -> object:
+        return predicate()
+
+    await eventually_async(check, within_s)
+
+
 def _timeout_error(what: str, within_s: float, last: object) -> AssertionError:
     return AssertionError(f"timed out after {within_s:g} s waiting for: {what} (last seen: {last!r})")

@@ -9,7 +9,7 @@ import subprocess
 import sys
 import threading
 import time
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Sequence
 from pathlib import Path
 
 import pytest
@@ -20,7 +20,7 @@ from quorate.node.disk.aio_fsync import AioFsync
 from quorate.node.disk.directory import AsyncFlush, DirectoryDisk, open_disk
 from quorate.node.disk.lock import DirectoryInUseError, DirectoryLock
 from quorate.node.disk.writer import OsFileSystem
-from tests.polling import eventually_async
+from tests.polling import wait_until
 
 HAS_RWF_DSYNC = hasattr(os, "RWF_DSYNC")
 """Whether `os.RWF_DSYNC` exists. It is missing from Python builds that target an old libc, such as conda's."""
@@ -122,13 +122,6 @@ class DiskHarness:
         ticket = max(self.tickets, default=0) + 1
         self.disk.submit(ticket, ops)
         await wait_until(lambda: ticket in self.tickets or self.failures)
-
-
-async def wait_until(predicate: Callable[[], object]) -> None:
-    async def check() -> object:
-        return predicate()
-
-    await eventually_async(check, 5)
 
 
 @pytest.fixture(params=["thread", "kernel"])

@@ -1,12 +1,11 @@
 """Helpers for the history tests."""
 
 import asyncio
-from collections.abc import Callable
 from pathlib import Path
 
 from quorate.node.history import FILE_NAME, HistoryError, SqliteHistory
 from quorate.scheduling.model.task import Task
-from tests.polling import eventually_async
+from tests.polling import wait_until
 
 NO_FLOOR = (0, 0)
 
@@ -31,13 +30,6 @@ class HistoryHarness:
     async def reopen(self) -> SqliteHistory:
         self.opened[-1].close()
         return self.open()
-
-
-async def wait_until(predicate: Callable[[], object], within_s: float = 5) -> None:
-    async def check() -> object:
-        return predicate()
-
-    await eventually_async(check, within_s)
 
 
 async def wait_until_durable(history: SqliteHistory) -> None:

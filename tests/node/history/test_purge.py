@@ -13,8 +13,9 @@ from quorate.consensus.fsm import SeqRange, TaskFilter
 from quorate.node.history import SqliteHistory
 from quorate.node.history.reader import HistoryReader
 from quorate.scheduling.model.task import Task
-from tests.node.history.harness import NO_FLOOR, HistoryHarness, end_seqs, wait_until, wait_until_durable
+from tests.node.history.harness import NO_FLOOR, HistoryHarness, end_seqs, wait_until_durable
 from tests.node.history.rows import row
+from tests.polling import wait_until
 
 
 def listed_end_seqs(history: SqliteHistory) -> list[int]:

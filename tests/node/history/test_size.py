@@ -10,8 +10,9 @@ from quorate.consensus.protocol.commands import Limits, SetLimits
 from quorate.node.history.store import BATCH_BYTES
 from quorate.node.history.writer import HistoryBatch, HistoryWriter
 from tests.consensus.fsm.harness import LogHarness, new
-from tests.node.history.harness import NO_FLOOR, HistoryHarness, end_seqs, wait_until, wait_until_durable
+from tests.node.history.harness import NO_FLOOR, HistoryHarness, end_seqs, wait_until_durable
 from tests.node.history.rows import row
+from tests.polling import wait_until
 
 MIB = 1024 * 1024
 LARGE = bytes(250_000)

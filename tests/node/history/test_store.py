@@ -13,8 +13,9 @@ import pytest
 from quorate.consensus.fsm import SeqRange, TaskFilter
 from quorate.node.history import FILE_NAME, HistoryError
 from quorate.scheduling.model.task import State, Task, TaskId
-from tests.node.history.harness import NO_FLOOR, HistoryHarness, end_seqs, wait_until, wait_until_durable
+from tests.node.history.harness import NO_FLOOR, HistoryHarness, end_seqs, wait_until_durable
 from tests.node.history.rows import row
+from tests.polling import wait_until
 
 
 async def test_appended_row_is_readable_immediately_and_after_restart(harness: HistoryHarness) -> None:

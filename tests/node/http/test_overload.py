@@ -2,7 +2,6 @@
 
 import asyncio
 import json
-from collections.abc import Callable
 
 import pytest
 
@@ -16,7 +15,7 @@ from quorate.node.http.overload import TimeSlice, WorkLimiter
 from quorate.node.http.route import ROUTES
 from quorate.node.http.settings import HttpLimits
 from tests.node.http.conftest import OpenSite, Site
-from tests.polling import eventually_async
+from tests.polling import wait_until
 
 NOOP = {"handler": "builtin.noop"}
 LARGE = {"handler": "builtin.echo", "args": ["x" * 100_000]}
@@ -25,18 +24,11 @@ JSON = {"Content-Type": "application/json"}
 NDJSON = {"Content-Type": "application/x-ndjson"}
 
 
-async def until(condition: Callable[[], object]) -> None:
-    async def check() -> bool:
-        return bool(condition())
-
-    await eventually_async(check, 10.0)
-
-
 async def start_stuck(site: Site, body: object) -> "asyncio.Task[object]":
     """Send a submission that the cluster does not answer, as if its leader were busy."""
     before, site.peer.silent = len(site.peer.submitted), True
     pending = asyncio.create_task(site.post("/v1/tasks", body, Quorate_Timeout="60"))
-    await until(lambda: len(site.peer.submitted) > before)
+    await wait_until(lambda: len(site.peer.submitted) > before)
     site.peer.silent = False
     return pending
 
@@ -97,7 +89,7 @@ async def test_large_bodies_in_progress_are_limited_in_bytes(open_site: OpenSite
     assert rejections(site, "body_bytes") == 1
     assert (await site.post("/v1/tasks", NOOP))[0] == 201
     pending.cancel()
-    await until(lambda: site.registry.get_sample_value("quorate_admission_body_bytes") == 0)
+    await wait_until(lambda: site.registry.get_sample_value("quorate_admission_body_bytes") == 0)
     assert (await site.post("/v1/tasks", LARGE))[0] == 201
 
 
@@ -108,7 +100,7 @@ async def test_long_polls_leave_connections_for_critical_requests(open_site: Ope
     polls = []
     for count in range(1, 37):
         polls.append(asyncio.create_task(site.get(f"/v1/tasks/{task}?wait=60")))
-        await until(lambda count=count: site.peer.reactor.waiting == count)  # type: ignore[misc]
+        await wait_until(lambda count=count: site.peer.reactor.waiting == count)  # type: ignore[misc]
     assert (await site.get(f"/v1/tasks/{task}?wait=0.01"))[0] == 429
     assert (await site.get("/v1/cluster"))[0] == 200
     assert (await site.post(f"/v1/sessions/{session['id']}/renew", {}))[0] == 200

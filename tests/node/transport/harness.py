@@ -1,13 +1,12 @@
 """Helpers that run transports on loopback."""
 
 import random
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
 from quorate.consensus.protocol.lineage import Lineage
 from quorate.consensus.protocol.messages import Hello
 from quorate.node.transport import PeerTls, Transport, TransportCallbacks, TransportSettings
-from tests.polling import eventually_async
 
 
 class TransportHarness:
@@ -50,10 +49,3 @@ async def running(*members: TransportHarness) -> AsyncIterator[None]:
     finally:
         for member in members:
             await member.transport.close()
-
-
-async def wait_until(predicate: Callable[[], object], within_s: float = 5) -> None:
-    async def check() -> object:
-        return predicate()
-
-    await eventually_async(check, within_s)

@@ -13,7 +13,8 @@ from quorate.node.transport.connection_limits import MAX_PER_PEER_ADDRESS
 from quorate.node.transport.frames import WireError, append_frame
 from quorate.node.transport.handshake import HandshakeReader, encode_hello
 from quorate.node.transport.outbound import OutboundConnection
-from tests.node.transport.harness import TransportHarness, running, wait_until
+from tests.node.transport.harness import TransportHarness, running
+from tests.polling import wait_until
 
 
 @pytest.fixture

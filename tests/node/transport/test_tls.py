@@ -16,7 +16,8 @@ from quorate.node.transport.handshake import encode_rejection
 from quorate.node.transport.outbound import OutboundConnection
 from quorate.node.transport.settings import TransportSettings
 from tests.node.security.certificates import with_certificates
-from tests.node.transport.harness import TransportHarness, running, wait_until
+from tests.node.transport.harness import TransportHarness, running
+from tests.polling import wait_until
 
 
 def peer_tls(config: ClusterConfig, me: str) -> PeerTls:

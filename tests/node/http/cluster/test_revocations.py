@@ -22,7 +22,7 @@ from quorate.node.security.tokens import hash_token
 from tests.node.http.conftest import OpenSite, Site
 from tests.node.http.fake_peer import FakeBackup, FakePeer
 from tests.node.security.certificates import with_certificates
-from tests.node.transport.harness import wait_until
+from tests.polling import wait_until
 
 PATH = "/v1/cluster/revocations"
 ROOT, LEAKED = "Bearer root-secret", "Bearer leaked-secret"

@@ -12,7 +12,7 @@ from quorate.client.sync import Client
 from quorate.errors import ConflictError, NotFoundError
 from tests.node.http.conftest import Site
 from tests.node.http.coordination.test_barriers import wait_for_arrivals
-from tests.node.http.coordination.test_locks import wait_until
+from tests.polling import wait_until
 
 
 @pytest.fixture

@@ -10,7 +10,8 @@ from quorate.consensus.protocol.commands import Arrive
 from quorate.node.http import HttpSettings
 from quorate.node.security.authorization import Permissions
 from tests.node.http.conftest import OpenSite, Site
-from tests.node.http.coordination.test_locks import open_session, post, wait_until
+from tests.node.http.coordination.test_locks import open_session, post
+from tests.polling import wait_until
 
 
 async def wait_for_arrivals(site: Site, count: int, kind: str = "barrier") -> None:

@@ -2,7 +2,6 @@
 
 import asyncio
 import json
-from collections.abc import Callable
 from hashlib import sha256
 from typing import Any
 from urllib.parse import quote
@@ -15,7 +14,7 @@ from quorate.node.http import HttpSettings
 from quorate.node.http.settings import HttpLimits
 from quorate.node.security.authorization import Permissions
 from tests.node.http.conftest import OpenSite, Site
-from tests.polling import eventually_async
+from tests.polling import eventually_async, wait_until
 
 
 async def post(site: Site, path: str, idempotency_key: str = "", /, **body: Any) -> tuple[int, Any]:
@@ -35,13 +34,6 @@ async def wait_for_waiters(site: Site, path: str, count: int) -> None:
         return bool((await site.get(f"/v1/{path}"))[1]["waiting"] == count)
 
     await eventually_async(count_reached, 5)
-
-
-async def wait_until(condition: Callable[[], bool]) -> None:
-    async def check() -> bool:
-        return condition()
-
-    await eventually_async(check, 5)
 
 
 async def test_client_can_acquire_and_release_lock_without_opening_a_session_first(site: Site) -> None:

@@ -7,7 +7,8 @@ import pytest
 from quorate.client.aio import AsyncClient
 from quorate.errors import ConflictError, LeaseLostError
 from tests.node.http.conftest import Site
-from tests.node.http.coordination.test_locks import post, wait_until
+from tests.node.http.coordination.test_locks import post
+from tests.polling import wait_until
 
 
 async def test_ring_token_alternates_between_members(site: Site) -> None:
