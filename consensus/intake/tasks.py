@@ -13,7 +13,12 @@ import msgspec
 
 from quorate.consensus.execution.attempts import AttemptManager
 from quorate.consensus.protocol.commands import Done, IdempotentCommand, Outcome, Refused, RetryTask, Submit
-from quorate.consensus.replica.lookup import look_up_ended, look_up_submission, reject_unknown_dependency
+from quorate.consensus.replica.lookup import (
+    SubmissionLookup,
+    look_up_ended,
+    look_up_submission,
+    reject_unknown_dependency,
+)
 from quorate.consensus.replica.proposer import Reply
 from quorate.consensus.replica.replica import Replica
 from quorate.scheduling.model.task import NewTask, TaskId
@@ -75,12 +80,17 @@ class TaskSubmitter:
         if isinstance(lookup, Refused) or lookup.missing or lookup.duplicates:
             # The rejection may be based on outdated data, such as the idempotency key of a purged task. Catch up with a
             # linearizable read, then repeat the lookup.
-            self.after_read(deadline, reply, lambda: self._submit_looked_up(tasks, deadline, reply))
+            self.after_read(
+                deadline,
+                reply,
+                lambda: self._submit_looked_up(tasks, look_up_submission(self._replica, tasks), deadline, reply),
+            )
         else:
-            self._submit_looked_up(tasks, deadline, reply)
+            self._submit_looked_up(tasks, lookup, deadline, reply)
 
-    def _submit_looked_up(self, tasks: tuple[NewTask, ...], deadline: float, reply: Reply) -> None:
-        lookup = look_up_submission(self._replica, tasks)
+    def _submit_looked_up(
+        self, tasks: tuple[NewTask, ...], lookup: SubmissionLookup | Refused, deadline: float, reply: Reply
+    ) -> None:
         if isinstance(lookup, Refused):
             reply(lookup, 0)
             return
@@ -97,7 +107,7 @@ class TaskSubmitter:
             if isinstance(outcome, Refused) and outcome.reason == "stale_lookup" and self._replica.now() < deadline:
                 self._look_up_and_submit(tasks, deadline, reply)
                 return
-            if isinstance(outcome, Done):
+            if isinstance(outcome, Done) and lookup.duplicates:
                 ids = dict(zip((task.id for task in lookup.new_tasks), outcome.value, strict=True))
                 outcome = Done([lookup.duplicates.get(task.id) or ids[task.id] for task in tasks])
             reply(outcome, index)

@@ -166,6 +166,12 @@ class HistoryPort(Protocol):
     def find_key(self, namespace: str, key: str) -> Task | None:
         """Look up the newest task with an idempotency key."""
 
+    def used_keys(self, namespace: str, keys: Sequence[str]) -> set[str]:
+        """Return a subset of `keys` that includes every key for which `find_key` finds a task.
+
+        For many keys, this is much faster than calling `find_key` for each.
+        """
+
     def advance(self, index: int) -> None:
         """Record that every task that finished up to log index `index` has been passed to `append`."""
 

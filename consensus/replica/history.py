@@ -45,7 +45,7 @@ def find_task(machine: StateMachine, history: HistoryPort, task: TaskId) -> Task
     if live is not None:
         return live
     tombstone = machine.tombstones.get(task)
-    if tombstone is not None and tombstone.record is not None:
+    if tombstone is not None and tombstone.packed:
         return tombstone.record
     row = history.find(task)
     if row is None:

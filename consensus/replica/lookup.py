@@ -33,15 +33,18 @@ def look_up_submission(replica: Replica, tasks: Sequence[NewTask]) -> Submission
     Every submission with dependencies passes through this function, so it also enforces `NewTask.dependency_scope`.
     """
     duplicates: dict[TaskId, TaskId] = {}
+    finished = _find_by_keys(replica, tasks)
     for task in tasks:
-        first = (_find_by_key(replica, task) or replica.machine.find_duplicate(task)) if task.key else None
+        first = (finished.get(task.id) or replica.machine.find_duplicate(task)) if task.key else None
         if first is None:
             continue
         if first.digest != task.digest:
             detail = f"idempotency key {task.key!r} was already used for a different request (task {first.id})"
             return Refused("key_reused", detail, "key")
         duplicates[task.id] = first.id
-    new_tasks = tuple(_redirect_dependencies(task, duplicates) for task in tasks if task.id not in duplicates)
+    new_tasks = tuple(tasks)
+    if duplicates:
+        new_tasks = tuple(_redirect_dependencies(task, duplicates) for task in tasks if task.id not in duplicates)
     if (rejection := check_dependency_scopes(replica, new_tasks)) is not None:
         return rejection
     submitted = {task.id for task in new_tasks}
@@ -105,6 +108,21 @@ def find_finished(replica: Replica, task: TaskId, new: NewTask | None) -> Task |
 def find_group_by_key(replica: Replica, group: NewGroup) -> Task | None:
     """Find an earlier group that used this group's idempotency key, and return its first task if that has finished."""
     return _find_by_key(replica, NewTask(group.id, "", b"", group.namespace, key=first_task_key(group.key)))
+
+
+def _find_by_keys(replica: Replica, tasks: Sequence[NewTask]) -> dict[TaskId, Task | None]:
+    """Call `_find_by_key` for the tasks whose key may be in use. One query per namespace rules out the others."""
+    by_namespace: dict[str, list[NewTask]] = {}
+    for task in tasks:
+        if task.key:
+            by_namespace.setdefault(task.namespace, []).append(task)
+    found: dict[TaskId, Task | None] = {}
+    for namespace, keyed in by_namespace.items():
+        used = replica.ports.history.used_keys(namespace, [task.key for task in keyed])
+        for task in keyed:
+            if task.key in used or replica.machine.by_key(namespace, task.key):
+                found[task.id] = _find_by_key(replica, task)
+    return found
 
 
 def _find_by_key(replica: Replica, task: NewTask) -> Task | None:

@@ -9,13 +9,13 @@ Invariants:
 - Every frame has a checksum, and the end frame has a digest of the file. Both are verified before the snapshot is used.
 """
 
-import hashlib
 import struct
 from collections import deque
 from collections.abc import Iterator
 from zlib import crc32
 
 import msgspec
+from xxhash import xxh3_128
 
 from quorate.consensus.protocol.bounds import Index, Term
 from quorate.consensus.protocol.codec import DECODE_ERRORS
@@ -64,7 +64,7 @@ class SnapshotWriter:
     """Encodes a snapshot frame by frame."""
 
     def __init__(self) -> None:
-        self._digest = hashlib.blake2b(digest_size=32)
+        self._digest = xxh3_128()
         self.size = 0
 
     def begin(self, header: SnapshotHeader) -> bytes:
@@ -102,7 +102,7 @@ class SnapshotParser:
     def __init__(self) -> None:
         self.header: SnapshotHeader | None = None
         self.complete = False
-        self._digest = hashlib.blake2b(digest_size=32)
+        self._digest = xxh3_128()
         self._buffer = bytearray()
         self._offset = 0
         self._magic_seen = False

@@ -75,6 +75,8 @@ def _mask_for(payload: bytes, offset: int) -> int:
 
     Recovery would mistake an all-zero sector for one that was never written.
     """
+    if _ZERO_SECTOR not in payload:
+        return 0
     first = -(offset + HEADER_BYTES) % SECTOR
     inner = [payload[at : at + SECTOR] for at in range(first, len(payload) - SECTOR + 1, SECTOR)]
     if _ZERO_SECTOR not in inner:

@@ -90,6 +90,9 @@ class SimHistory:
     def find_key(self, namespace: str, key: str) -> Task | None:
         return self._by_key.get((namespace, key))
 
+    def used_keys(self, namespace: str, keys: Sequence[str]) -> set[str]:
+        return {key for key in keys if (namespace, key) in self._by_key}
+
     def rows_between(self, after_end: int, upto_end: int, limit_bytes: int) -> list[Task]:
         rows: list[Task] = []
         for end in range(after_end + 1, upto_end + 1):

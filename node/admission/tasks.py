@@ -427,7 +427,7 @@ def _encode_args(args: Any, field: str, after: frozenset[str], refs: Mapping[str
                 f"{limit_bytes:,}; store the data elsewhere and pass a reference"
             ),
         )
-    if encoded.count(b"[") + encoded.count(b"{") > MAX_DEPTH:  # The bracket count is an upper bound on the depth.
+    if _count_brackets(encoded) > MAX_DEPTH:
         check_depth(args, MAX_DEPTH, field)
     if RESULT_BYTES not in encoded:
         return encoded
@@ -441,6 +441,12 @@ def _encode_args(args: Any, field: str, after: frozenset[str], refs: Mapping[str
             ),
         )
     return resolved
+
+
+def _count_brackets(encoded: bytes) -> int:
+    """Count the opening brackets in JSON, which is an upper bound on its depth."""
+    # `replace` searches with memchr, which is many times as fast as `count` on long strings.
+    return len(encoded) - len(encoded.replace(b"[", b"").replace(b"{", b""))
 
 
 def _resolve_result_refs(value: Any, field: str, after: frozenset[str], refs: Mapping[str, TaskId]) -> Any:
@@ -480,7 +486,7 @@ def _resolve_result_refs(value: Any, field: str, after: frozenset[str], refs: Ma
 
 
 def _compute_digest(request: TaskRequest, not_before_ms: int, deadline_ms: int) -> bytes:
-    """Hash the request (BLAKE2b, 16 bytes), to detect reuse of an idempotency key for a different request.
+    """Hash the request (SHA-256, truncated to 16 bytes), to detect reuse of an idempotency key for a different request.
 
     The hash excludes the key. It covers `ref` names instead of the generated task IDs, which differ on every retry.
     """
@@ -513,7 +519,7 @@ def _compute_digest(request: TaskRequest, not_before_ms: int, deadline_ms: int) 
     )
     partition_options = (request.on_partition, request.island, request.on_conflict, request.merge, request.compensate)
     encoded = _canonical((*contents, partition_options) if any(partition_options) else contents)
-    return hashlib.blake2b(encoded, digest_size=16).digest()
+    return hashlib.sha256(encoded).digest()[:16]
 
 
 def parse_resources(requested: Mapping[str, float | str]) -> dict[str, int]:

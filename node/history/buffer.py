@@ -48,6 +48,9 @@ class WriteBuffer:
     def find_key(self, namespace: str, key: str) -> Task | None:
         return self._by_key.get((namespace, key))
 
+    def used_keys(self, namespace: str, keys: Sequence[str]) -> set[str]:
+        return {key for key in keys if (namespace, key) in self._by_key}
+
     def rows(self) -> list[Task]:
         """Return the buffered tasks. For a task that finished more than once, only the latest record is returned."""
         return list(self._by_id.values())  # The copy is atomic under the GIL.

@@ -11,10 +11,12 @@ import os
 import sqlite3
 from pathlib import Path
 
+from xxhash import xxh3_64_intdigest
+
 from quorate.node.system.private_files import open_private, restrict_file
 
 FILE_NAME = "history.sqlite"
-FORMAT = 4
+FORMAT = 5
 BUSY_TIMEOUT_MS = 5_000
 WAL_BYTES = 20 * 1024 * 1024
 """The size to which SQLite's write-ahead log shrinks after a long read or a large transaction has made it grow."""
@@ -41,7 +43,7 @@ CREATE TABLE ended (
     error TEXT NOT NULL,
     reason TEXT NOT NULL,
     labelled INTEGER NOT NULL,
-    crc INTEGER NOT NULL,
+    checksum INTEGER NOT NULL,
     record BLOB NOT NULL
 );
 CREATE UNIQUE INDEX ended_by_id ON ended (id);
@@ -70,6 +72,11 @@ In the `ended` table, the `record` column holds the encoded task, and the other 
 
 class HistoryError(Exception):
     """The history database is unusable. The message names the file and explains how to recover."""
+
+
+def checksum_of(record: bytes) -> int:
+    """Return the 32-bit checksum of an encoded task."""
+    return xxh3_64_intdigest(record) >> 32
 
 
 def corruption_error(path: Path, detail: object) -> HistoryError:

@@ -17,7 +17,7 @@ _HAS_LABEL = "EXISTS (SELECT 1 FROM label WHERE name = ? AND value = ? AND label
 def build_list_query(
     task_filter: TaskFilter, window: SeqRange, floor: tuple[int, int]
 ) -> tuple[str, tuple[SqlValue, ...]]:
-    """Return the SQL and parameters that select `(crc, record)` for the matching tasks, in index order.
+    """Return the SQL and parameters that select `(checksum, record)` for the matching tasks, in index order.
 
     For a search, the query also selects tasks that have the text in other fields. The caller must filter them out.
     """
@@ -33,7 +33,7 @@ def build_list_query(
     values = [value for _, part in conditions for value in part]
     order = _ORDERS[window.order]
     # Only constants from this module are interpolated.
-    sql = f"SELECT crc, record FROM {source} WHERE {where} ORDER BY seq {order}"  # noqa: S608
+    sql = f"SELECT checksum, record FROM {source} WHERE {where} ORDER BY seq {order}"  # noqa: S608
     return sql, tuple(values)
 
 

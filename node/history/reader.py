@@ -5,8 +5,7 @@ returning.
 """
 
 import sqlite3
-import zlib
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
 from itertools import islice
 from pathlib import Path
@@ -14,7 +13,7 @@ from pathlib import Path
 import msgspec
 
 from quorate.consensus.fsm import SeqRange, TaskFilter, payload_bytes
-from quorate.node.history.database import corruption_error, open_for_reading, translate_error
+from quorate.node.history.database import checksum_of, corruption_error, open_for_reading, translate_error
 from quorate.node.history.failures import FailureGroup, FailureQuery, FailureSummary, build_failure_query
 from quorate.node.history.query import build_list_query
 from quorate.scheduling.model.task import Task, TaskId
@@ -22,12 +21,14 @@ from quorate.scheduling.model.task import Task, TaskId
 LIST_BYTES = 4 * 1024 * 1024
 """A listing ends with the task at which its payload exceeds this size."""
 
-_BY_ID = "SELECT crc, record FROM ended WHERE id = ?"
+_BY_ID = "SELECT checksum, record FROM ended WHERE id = ?"
 _BY_KEY = """
-SELECT crc, record FROM ended WHERE namespace = ? AND key = ? AND key <> '' ORDER BY seq DESC, end_seq DESC LIMIT 1
+SELECT checksum, record FROM ended WHERE namespace = ? AND key = ? AND key <> '' ORDER BY seq DESC, end_seq DESC LIMIT 1
 """
-_BY_END = "SELECT crc, record FROM ended WHERE end_seq = ?"
-_BETWEEN = "SELECT crc, record FROM ended WHERE end_seq > ? AND end_seq <= ? ORDER BY end_seq"
+_USED_KEYS = "SELECT key FROM ended WHERE namespace = ? AND key <> '' AND key IN ({})"
+_KEYS_PER_QUERY = 500
+_BY_END = "SELECT checksum, record FROM ended WHERE end_seq = ?"
+_BETWEEN = "SELECT checksum, record FROM ended WHERE end_seq > ? AND end_seq <= ? ORDER BY end_seq"
 _decode = msgspec.msgpack.Decoder(Task).decode
 
 
@@ -55,6 +56,14 @@ class HistoryReader:
     def find_key(self, namespace: str, key: str) -> Task | None:
         return next(iter(self._fetch_tasks(_BY_KEY, (namespace, key))), None)
 
+    def used_keys(self, namespace: str, keys: Sequence[str]) -> set[str]:
+        used: set[str] = set()
+        for start in range(0, len(keys), _KEYS_PER_QUERY):
+            part = keys[start : start + _KEYS_PER_QUERY]
+            sql = _USED_KEYS.format(",".join("?" * len(part)))
+            used.update([str(row[0]) for row in self._execute(sql, (namespace, *part))])
+        return used
+
     def id_at(self, end_seq: int) -> str | None:
         found = self._execute("SELECT id FROM ended WHERE end_seq = ?", (end_seq,))
         return str(found[0][0]) if found else None
@@ -66,8 +75,8 @@ class HistoryReader:
         """
         rows: list[Task] = []
         with self._cursor(_BETWEEN, (after_end, upto_end)) as cursor:
-            for crc, record in cursor:
-                rows.append(self._decode_record(crc, record))
+            for checksum, record in cursor:
+                rows.append(self._decode_record(checksum, record))
                 limit_bytes -= len(record)
                 if limit_bytes <= 0:
                     return rows, rows[-1].end_seq
@@ -76,7 +85,7 @@ class HistoryReader:
     def query(self, task_filter: TaskFilter, window: SeqRange, limit: int, floor: tuple[int, int]) -> list[Task]:
         """Return up to `limit` matching tasks that have not expired, in the sort order that `window` specifies."""
         with self._cursor(*build_list_query(task_filter, window, floor)) as cursor:
-            rows = (self._decode_record(crc, record) for crc, record in cursor)
+            rows = (self._decode_record(checksum, record) for checksum, record in cursor)
             return take_bytes(islice(filter(task_filter.matches, rows), limit), LIST_BYTES)
 
     def summarize_failures(self, query: FailureQuery) -> FailureSummary:
@@ -102,7 +111,7 @@ class HistoryReader:
         self._connection.close()
 
     def _fetch_tasks(self, sql: str, values: tuple[object, ...] | Mapping[str, object]) -> list[Task]:
-        return [self._decode_record(crc, record) for crc, record in self._execute(sql, values)]
+        return [self._decode_record(checksum, record) for checksum, record in self._execute(sql, values)]
 
     def _execute(self, sql: str, values: tuple[object, ...] | Mapping[str, object]) -> list[tuple[int, bytes]]:
         try:
@@ -119,8 +128,8 @@ class HistoryReader:
         except sqlite3.Error as error:
             raise translate_error(self._path, error) from error
 
-    def _decode_record(self, crc: int, record: bytes) -> Task:
-        if zlib.crc32(record) != crc:
+    def _decode_record(self, checksum: int, record: bytes) -> Task:
+        if checksum_of(record) != checksum:
             raise corruption_error(self._path, "a stored task does not match its checksum")
         try:
             return _decode(record)

@@ -47,6 +47,10 @@ class Spans:
         """Return the largest n such that the set contains all of 1 to n."""
         return self._spans[0][1] if self._spans and self._spans[0][0] <= 1 else 0
 
+    def highest(self) -> int:
+        """Return the largest number in the set, or 0."""
+        return self._spans[-1][1] if self._spans else 0
+
     def as_list(self) -> list[tuple[int, int]]:
         return list(self._spans)
 

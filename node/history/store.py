@@ -123,7 +123,8 @@ class SqliteHistory:
         Raises:
             HistoryError: The replay shows that the database belongs to another cluster's log.
         """
-        new = [row for row in rows if row.end_seq not in self._spans]
+        last_end = self._spans.highest()
+        new = [row for row in rows if row.end_seq > last_end or row.end_seq not in self._spans]
         if len(new) < len(rows) and not self._replay_checked:
             self._check_replay(rows[0])
         if new:
@@ -161,6 +162,10 @@ class SqliteHistory:
         if buffered is None or durable is None:
             return buffered or durable
         return buffered if (buffered.seq, buffered.end_seq) >= (durable.seq, durable.end_seq) else durable
+
+    def used_keys(self, namespace: str, keys: Sequence[str]) -> set[str]:
+        with self._report_errors():
+            return self._buffer.used_keys(namespace, keys) | self._loop_reader.used_keys(namespace, keys)
 
     def rows_between(self, after_end: int, upto_end: int, limit_bytes: int) -> list[Task]:
         with self._report_errors():

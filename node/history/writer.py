@@ -10,12 +10,11 @@ Invariants:
 """
 
 import sqlite3
-import zlib
 from collections.abc import Sequence
 
 import msgspec
 
-from quorate.node.history.database import BUSY_TIMEOUT_MS
+from quorate.node.history.database import BUSY_TIMEOUT_MS, checksum_of
 from quorate.node.history.spans import Spans
 from quorate.scheduling.model.task import Task
 
@@ -34,14 +33,14 @@ _ROW = f"({', '.join('?' * _COLUMNS)})"
 _INSERT = """
 INSERT INTO ended (
     end_seq, id, seq, namespace, queue, handler, state, key, ended_ms, submitted_ms, "group", schedule, error, reason,
-    labelled, crc, record
+    labelled, checksum, record
 ) VALUES """
 _NEWER_WINS = """
 ON CONFLICT (end_seq) DO NOTHING
 ON CONFLICT (id) DO UPDATE SET
     end_seq = excluded.end_seq, seq = excluded.seq, namespace = excluded.namespace, queue = excluded.queue,
     handler = excluded.handler, state = excluded.state, key = excluded.key, ended_ms = excluded.ended_ms,
-    error = excluded.error, reason = excluded.reason, crc = excluded.crc, record = excluded.record
+    error = excluded.error, reason = excluded.reason, checksum = excluded.checksum, record = excluded.record
 WHERE excluded.end_seq > ended.end_seq
 """
 _STATEMENTS = {count: _INSERT + ", ".join([_ROW] * count) + _NEWER_WINS for count in _ROWS_PER_CALL}
@@ -180,6 +179,6 @@ def _to_columns(row: Task) -> tuple[ColumnValue, ...]:
         "" if row.error is None else row.error.type,
         row.reason,
         1 if row.labels else 0,
-        zlib.crc32(record),
+        checksum_of(record),
         record,
     )

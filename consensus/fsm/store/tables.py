@@ -5,12 +5,11 @@ records, and a snapshot in progress can save the record's previous value.
 """
 
 from collections.abc import Callable, Hashable, Sized
-from functools import partial
-from hashlib import blake2b
 from itertools import compress
 from typing import Any, Generic, TypeVar
 
 import msgspec
+from xxhash import xxh3_64_intdigest, xxh3_128_intdigest
 
 from quorate.consensus.fsm.records.barriers import BarrierArrival, BarrierGeneration
 from quorate.consensus.fsm.records.breakers import Breaker
@@ -65,13 +64,12 @@ K = TypeVar("K", bound=Hashable)
 R = TypeVar("R", bound=msgspec.Struct)
 
 encode = levels.canonical
-from_bytes = int.from_bytes
 
 
 class StateTable(Generic[K, R]):
     """Records of one type, by key."""
 
-    __slots__ = ("_level", "_saved", "hasher", "hashes", "key_of", "kind", "name", "records", "touch", "touched")
+    __slots__ = ("_level", "_saved", "hashes", "key_of", "kind", "name", "records", "seed", "touch", "touched")
 
     def __init__(self, name: str, kind: type[R], key_of: Callable[[R], K]) -> None:
         self.name = name
@@ -87,7 +85,8 @@ class StateTable(Generic[K, R]):
 
         For speed it is normally a plain dict method. During a snapshot it also saves the record's old value.
         """
-        self.hasher = partial(blake2b, digest_size=HASH_BYTES, person=name.encode())
+        self.seed = xxh3_64_intdigest(name.encode())
+        """Makes equal records in different tables hash differently."""
         self._saved: dict[K, bytes] | None = None
         self._level = NEWEST
 
@@ -202,7 +201,7 @@ class Tables:
         self.failures = StateTable[int, PeerFailure]("failures", PeerFailure, lambda record: record.number)
         self._hash = 0
         self._touched = [table.touched for table in self.all()]
-        self._hashed = [(table.touched, table.records, table.hashes, table.hasher) for table in self.all()]
+        self._hashed = [(table.touched, table.records, table.hashes, table.seed) for table in self.all()]
         self._growing: tuple[Sized, ...] = (self.tasks.touched, self.tombstones.touched, self.proposal_results.touched)
 
     def all(self) -> tuple[AnyTable, ...]:
@@ -249,11 +248,11 @@ class Tables:
     def rehash(self) -> None:
         """Update the state hash for all records that changed since the last update."""
         total = self._hash
-        for touched, records, hashes, hasher in compress(self._hashed, self._touched):
+        for touched, records, hashes, seed in compress(self._hashed, self._touched):
             for key in touched:
                 total -= hashes.pop(key, 0)
                 if key in records:
-                    hashes[key] = new = from_bytes(hasher(encode(records[key])).digest(), "big")
+                    hashes[key] = new = xxh3_128_intdigest(encode(records[key]), seed)
                     total += new
             touched.clear()
         self._hash = total % HASH_MODULUS

@@ -8,6 +8,7 @@ snapshot install, and at the end.
 from hashlib import blake2b
 
 import msgspec
+from xxhash import xxh3_64_intdigest, xxh3_128_intdigest
 
 from quorate.consensus.fsm import StateMachine
 from quorate.netsim.checkers.core.checker import CheckTrigger
@@ -28,9 +29,8 @@ def hash_of_records(dump: bytes) -> bytes:
     """Compute the state hash of a dump: the sum of its record hashes modulo 2**128."""
     total = 0
     for name, records in _tables.decode(dump):
-        for record in records:
-            digest = blake2b(record, digest_size=HASH_BYTES, person=name.encode()).digest()
-            total += int.from_bytes(digest, "big")
+        seed = xxh3_64_intdigest(name.encode())
+        total += sum(xxh3_128_intdigest(record, seed) for record in records)
     return (total % (1 << 8 * HASH_BYTES)).to_bytes(HASH_BYTES, "big")
 
 

@@ -1,9 +1,9 @@
 """A test harness that applies commands to one state machine, and checks for the state's invariants."""
 
-from hashlib import blake2b
 from typing import Any
 
 import msgspec
+from xxhash import xxh3_64_intdigest, xxh3_128_intdigest
 
 from quorate.consensus.fsm import ApplyResult, SnapshotRestore, StateMachine
 from quorate.consensus.fsm.records.sorted_index import SortedIndex
@@ -209,7 +209,7 @@ def dump_expiry_queues(machine: StateMachine) -> Any:
 
 def hash_of(table: AnyTable, record: msgspec.Struct) -> int:
     """Compute a record's hash independently of the implementation."""
-    return int.from_bytes(blake2b(canonical(record), digest_size=16, person=table.name.encode()).digest(), "big")
+    return xxh3_128_intdigest(canonical(record), xxh3_64_intdigest(table.name.encode()))
 
 
 def hash_of_all(tables: Tables) -> bytes:

@@ -42,7 +42,7 @@ def test_simulation_trace_is_independent_of_python_hash_seed() -> None:
 @pytest.mark.parametrize("python", OTHERS)
 def test_simulation_trace_is_independent_of_python_version(python: str) -> None:
     found = shutil.which(python)
-    needed = [found or python, "-c", "import cronsim, msgspec, pysyncobj, sortedcontainers, yaml"]
+    needed = [found or python, "-c", "import cronsim, msgspec, pysyncobj, sortedcontainers, xxhash, yaml"]
     if found is None or subprocess.run(needed, capture_output=True, check=False).returncode:
         pytest.skip(f"{python} or the dependencies of the simulator are not installed")
     env = {**os.environ, "PYTHONPATH": os.getcwd()}

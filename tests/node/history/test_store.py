@@ -37,6 +37,16 @@ async def test_appended_row_is_readable_immediately_and_after_restart(harness: H
     assert history.find_key("default", "") is None
 
 
+async def test_used_keys_finds_buffered_and_durable_keys_of_one_namespace(harness: HistoryHarness) -> None:
+    history = harness.open()
+    history.append(1, [row(1, key="k1"), row(2, key="k1100")])
+    await wait_until_durable(history)
+    history.append(2, [row(3, key="k600")])
+    keys = [f"k{n}" for n in range(1_200)]  # These need several queries.
+    assert history.used_keys("default", keys) == {"k1", "k600", "k1100"}
+    assert history.used_keys("other", keys) == set()
+
+
 async def test_durable_log_index_advances_only_after_buffered_rows_are_written(harness: HistoryHarness) -> None:
     history = harness.open()
     history.advance(5)
