@@ -20,6 +20,7 @@ from quorate.consensus.execution.placement import is_distant
 from quorate.consensus.execution.planner import Planner, UrgentQueue
 from quorate.consensus.execution.plugins import RecoveryPlanner, TaskAnnotator
 from quorate.consensus.execution.proctor import Proctor
+from quorate.consensus.execution.successors import find_successors
 from quorate.consensus.fsm import StateMachine
 from quorate.consensus.protocol.commands import (
     Claim,
@@ -295,6 +296,21 @@ class AttemptManager:
         for peer, assigned in placed.items():
             self._claim(peer, [(task.id, 0, task.handler) for task in assigned], self._replica.propose)
 
+    def _claim_successors(self, task: TaskId, children: Sequence[NewTask] = ()) -> None:
+        """Claim the tasks that become ready when the `Finish` command that was just proposed for `task` is applied."""
+        machine, me = self._replica.machine, self._settings.me
+        successors = find_successors(machine, task, children)
+        if not successors or self.free_slots() <= 0:
+            return
+        # The leader is the first to learn of a commit, so a chain advances fastest there.
+        preferred = sorted([me, *self._nearby_peers()], key=lambda peer: peer != self._replica.raft.leader)
+        placed = self.planner.place_successors(machine, successors, preferred, len(self._finishing))
+        own = placed.get(me)
+        if own is not None and len(self._held) + self.planner.claiming >= self._ports.work.slots_for(own.handler):
+            return
+        for peer, successor in placed.items():
+            self._claim(peer, [(successor.id, 0, successor.handler)], self._replica.propose_reserved)
+
     def _nearby_peers(self) -> list[PeerId]:
         """Return the other peers that are expected to start a task promptly if this peer claims it for them."""
         machine, raft, me = self._replica.machine, self._replica.raft, self._settings.me
@@ -309,7 +325,7 @@ class AttemptManager:
 
     def _can_claim_immediately(self, task: NewTask) -> bool:
         waits = task.held or task.not_before_ms or task.delay_ms or task.after
-        return not waits and self.planner.can_claim_immediately(task, self._replica.machine)
+        return not waits and task.options is None and self.planner.can_claim_immediately(task, self._replica.machine)
 
     def _claim_urgent(self) -> None:
         machine, me = self._replica.machine, self._settings.me
@@ -421,6 +437,8 @@ class AttemptManager:
             self._finish_with_staged(task, fence, result)
         else:
             self._finish(task, fence, self._operations(task, result))
+            if isinstance(result, Succeeded):
+                self._claim_successors(task)
 
     def _finish_with_staged(self, task: TaskId, fence: int, result: Succeeded) -> None:
         """Propose the completion of an attempt whose handler submitted new tasks.
@@ -463,6 +481,7 @@ class AttemptManager:
         # Missing dependencies need no check here, because the state machine rejects them.
         stage = StageTasks(lookup.new_tasks, self._replica.machine.index, lookup.found)
         self._finish(task, fence, (stage, *self._operations(task, result)), on_outcome)
+        self._claim_successors(task, lookup.new_tasks)
 
     def _fail_staged(self, task: TaskId, fence: int, refused: Refused) -> None:
         """Fail an attempt with a `StagedRefused` error, because a task that its handler submitted was rejected."""

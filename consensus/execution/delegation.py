@@ -1,9 +1,10 @@
 """Confirm or withdraw the claims that one peer makes on behalf of another.
 
-The peer that accepts a task claims it for the least loaded peer in the same log entry as the submission. The chosen
-peer has not asked for the task and may be frozen or unreachable. It therefore starts the attempt only after the leader
-has confirmed the claim, which the leader does when the peer has acknowledged the log entry. The confirmation normally
-travels together with the commit index, so it adds no round trip.
+The peer that accepts a task claims it for the least loaded peer in the same log entry as the submission, and a peer
+that finishes a task does the same for its successors. The chosen peer has not asked for the task and may be frozen or
+unreachable. It therefore starts the attempt only after the leader has confirmed the claim, which the leader does when
+the peer has acknowledged the log entry. The confirmation normally travels together with the commit index, so it adds no
+round trip.
 
 Invariants:
 

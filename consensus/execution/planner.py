@@ -429,6 +429,40 @@ class Planner:
             placed.setdefault(peer, []).append(task)
         return placed
 
+    def place_successors(
+        self, machine: StateMachine, tasks: Sequence[Task | NewTask], preferred: Sequence[PeerId], finishing: int
+    ) -> dict[PeerId, Task | NewTask]:
+        """Choose a different, least loaded peer for each task that a finishing attempt is about to make ready.
+
+        If any of the tasks cannot be placed in this way, none is placed, so that the ready queue decides their order.
+
+        Args:
+            machine: The local state.
+            tasks: The tasks, most urgent first.
+            preferred: The peers for which this peer may make claims. Among equally loaded peers, the first is chosen.
+            finishing: The number of this peer's attempts that have ended, but that the state still lists as running.
+        """
+        rank = {peer: position for position, peer in enumerate(preferred)}
+        placed: dict[PeerId, Task | NewTask] = {}
+        for task in tasks:
+            serving = [
+                peer
+                for peer, session in machine.sessions.items()
+                if task.handler in self._handlers_of(peer, session.info)
+            ]
+            if not serving or not self.can_claim_immediately(task, machine):
+                return {}
+            slots = self._slot_ledger(machine, machine.is_async(task.handler, serving[0]))
+            slots.assign(self._me, -min(finishing, slots.running[self._me]))
+            for peer in placed:
+                slots.assign(peer)
+            idle = [peer for peer in serving if slots.has_idle_worker(peer)]
+            best = min(idle, key=lambda peer: (slots.load(peer), rank.get(peer, len(rank))), default="")
+            if best not in rank or best in placed:
+                return {}
+            placed[best] = task
+        return placed
+
     def _refresh_peers(self, machine: StateMachine) -> dict[PeerId, PeerDescriptor]:
         """Return the handlers and capacity that each peer advertises.
 
@@ -442,17 +476,15 @@ class Planner:
             self._seen.clear()
         return infos
 
-    def can_claim_immediately(self, task: NewTask, machine: StateMachine) -> bool:
-        """Return whether the peer that received a task may place it right away with `place_new`."""
+    def can_claim_immediately(self, task: Task | NewTask, machine: StateMachine) -> bool:
+        """Return whether only the load of the peers decides where a task runs, so it can be placed in advance."""
+        options = task.options
+        if options is not None and (options.requires or options.where or options.prefer or options.strategy):
+            return False
         in_rollout = any(
             rollout.kind == "strategy" or name == task.handler for name, rollout in machine.rollouts.items()
         )
-        return (
-            task.options is None
-            and self._policy.default == SPREAD
-            and not in_rollout
-            and not machine.router.is_mixed(task.handler)
-        )
+        return self._policy.default == SPREAD and not in_rollout and not machine.router.is_mixed(task.handler)
 
     def _handlers_of(self, peer: PeerId, info: PeerDescriptor) -> frozenset[str]:
         known = self._handler_cache.get(peer)

@@ -123,7 +123,7 @@ class StateMachine:
         store.counters.touch("")
         self._next_due = None
         store.events, store.rows, store.newly_purged = [], [], []
-        store.level = now.level
+        store.level, store.early_notifications = now.level, 0
         now.index, now.term = index, term
         results: list[tuple[str, int, int, Applied]] = []
         batch = read_entry(entry)

@@ -122,6 +122,8 @@ class Store(Tables):
         """The tasks that ended in the current log entry, to be written to history."""
         self.newly_purged: list[int] = []
         """The completion sequence numbers (`end_seq`) purged by the current log entry."""
+        self.early_notifications = 0
+        """The number of notification steps that the claims in the current log entry have performed."""
         self.stale_priorities: dict[TaskId, None] = {}
         """The tasks whose inherited priority must be recomputed once the current log entry has been applied."""
 

@@ -10,6 +10,7 @@ from quorate.consensus.fsm.resources.rollouts import override_version
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.store.versions import allowed_versions
 from quorate.consensus.fsm.tasks import transitions
+from quorate.consensus.fsm.tasks.dependencies import notify_early
 from quorate.consensus.fsm.tasks.eligibility import blocking_reason, class_blocking_reason
 from quorate.consensus.fsm.tasks.fence_check import check_fence
 from quorate.consensus.protocol.commands import (
@@ -22,6 +23,7 @@ from quorate.consensus.protocol.commands import (
 )
 from quorate.scheduling.model.task import State, Task
 
+BLOCKED = State.BLOCKED
 READY = State.READY
 
 
@@ -34,6 +36,8 @@ def claim(store: Store, command: Claim) -> Applied:
     fences = []
     for task_id, attempts in command.tasks:
         task = tasks.get(task_id)
+        if task is not None and task.state is BLOCKED:
+            notify_early(store, task)
         if task is None or task.state is not READY or task.attempt != attempts or session.running >= session.slots:
             fences.append("")
             continue

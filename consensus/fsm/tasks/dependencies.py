@@ -16,6 +16,18 @@ from quorate.scheduling.model.task import State, Task, TaskError
 
 BLOCKED = State.BLOCKED
 SUCCEEDED = State.SUCCEEDED
+MAX_EARLY_NOTIFICATIONS = 256
+"""The number of notification steps that the claims in one log entry may perform ahead of housekeeping."""
+
+
+def notify_early(store: Store, task: Task) -> None:
+    """Perform the pending notifications now, until `task` is no longer blocked.
+
+    Housekeeping runs after all commands of a log entry. That is too late for a claim that follows the completion of the
+    task's last dependency in the same entry.
+    """
+    while task.state is BLOCKED and store.early_notifications < MAX_EARLY_NOTIFICATIONS and notify_one(store):
+        store.early_notifications += 1
 
 
 def notify_one(store: Store) -> bool:

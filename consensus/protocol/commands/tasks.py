@@ -54,7 +54,8 @@ class Claim(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=
     """Claim tasks for a peer, each given as (task ID, attempts so far).
 
     Each claim is an independent compare-and-set. It succeeds if the task is ready, its attempt count matches and the
-    peer's session is open. Result: per task, the fencing token or "" if the claim failed.
+    peer's session is open. A task counts as ready if an earlier command in the same log entry has ended its last
+    dependency. Result: per task, the fencing token or "" if the claim failed.
     """
 
     peer: str

@@ -1,12 +1,16 @@
-"""Deliberate bugs in delegated claims and in routing tasks by their arguments."""
+"""Deliberate bugs in delegated claims, in claims for successors and in routing tasks by their arguments."""
 
-from quorate.consensus.execution import delegation
+from collections.abc import Sequence
+
+from quorate.consensus.execution import attempts, delegation
 from quorate.consensus.execution.attempts import AttemptManager
 from quorate.consensus.execution.delegation import DelegatedClaims
+from quorate.consensus.fsm import StateMachine
 from quorate.consensus.fsm.records.core import HandlerRecord
 from quorate.consensus.fsm.store.store import Store
-from quorate.consensus.fsm.tasks import leases
+from quorate.consensus.fsm.tasks import claims, leases, transitions
 from quorate.consensus.protocol.commands import PeerDescriptor
+from quorate.scheduling.model.task import NewTask, Task, TaskId
 from tests.mutation.mutants.replication import always
 from tests.mutation.patch import Patcher
 
@@ -29,6 +33,26 @@ def wait_forever_for_confirmation(patch: Patcher) -> None:
 def start_without_free_worker(patch: Patcher) -> None:
     """Start a delegated attempt although the peer has no slot for it."""
     patch.setattr(AttemptManager, "_start_delegated", lambda self, task: self._start(task, task.fence))
+
+
+def claim_successors_ahead_of_ready_tasks(patch: Patcher) -> None:
+    """Claim the dependents of a finished task although other tasks have been ready for longer."""
+
+    def all_dependents(machine: StateMachine, task: TaskId, _children: Sequence[NewTask]) -> list[Task]:
+        return list(machine.dependents_of(task))
+
+    patch.setattr(attempts, "find_successors", all_dependents)
+
+
+def unblock_claimed_tasks(patch: Patcher) -> None:
+    """Grant a claim for a blocked task without checking that its dependencies have succeeded."""
+
+    def unblock(store: Store, task: Task) -> None:
+        store.tasks.touch(task.id)
+        task.pending_dependencies = 0
+        transitions.unblock(store, task)
+
+    patch.setattr(claims, "notify_early", unblock)
 
 
 def keep_only_latest_declaration(patch: Patcher) -> None:

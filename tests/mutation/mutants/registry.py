@@ -243,6 +243,8 @@ _ALL = (
     ),
     Mutant(placement.wait_forever_for_confirmation, "", ("confirmation_is_lost",)),
     Mutant(placement.start_without_free_worker, "", ("chosen_peer_has_no_free_worker",)),
+    Mutant(placement.claim_successors_ahead_of_ready_tasks, "", ("chain_competes_with_ready_task",)),
+    Mutant(placement.unblock_claimed_tasks, "", ("result_is_rejected_after_successor_is_claimed",)),
     Mutant(placement.keep_only_latest_declaration, "", (), (("four", 0),)),
     Mutant(scheduler.ignore_handler_versions, "", (), (("four", 0),)),
     Mutant(scheduler.ignore_rollout_completion, "", (), (("four", 0),)),

@@ -1,11 +1,14 @@
-"""Scenarios in which a task is claimed on behalf of a peer that cannot start it."""
+"""Scenarios in which a task is claimed in advance: on behalf of another peer, or before it is ready."""
 
 from collections.abc import Callable
 
+from msgspec.structs import replace
+
 from quorate.consensus.execution.delegation import DelegatedClaims
+from quorate.consensus.protocol.commands import SetNamespace
 from quorate.consensus.protocol.ports import PeerId
-from quorate.scheduling.model.task import State, Task
-from tests.mutation.scenarios.harness import ScenarioCluster, require
+from quorate.scheduling.model.task import NewTask, State, Task
+from tests.mutation.scenarios.harness import ReplyRecorder, ScenarioCluster, require
 
 PROMPT_S = 1.0
 """The time in which a task must finish. It is far below the session TTL of five seconds."""
@@ -82,4 +85,35 @@ def confirmation_is_lost() -> None:
     delegated: DelegatedClaims = cluster.peer(leader).execution.attempts.delegated
     vars(delegated)["_confirm"] = lambda _peer, _fences: None
     _run_tasks(cluster, leader)
+    cluster.finish()
+
+
+def _chain(cluster: ScenarioCluster, via: PeerId, length: int) -> list[NewTask]:
+    chain = [cluster.new_task(via)]
+    while len(chain) < length:
+        chain.append(cluster.new_task(via, after=[chain[-1].id]))
+    return chain
+
+
+def chain_competes_with_ready_task() -> None:
+    """Allow one running task at a time. A chain must not keep that quota while an older task is ready."""
+    cluster, leader, _, _ = _cluster(137)
+    peer = cluster.peer(leader)
+    peer.propose(SetNamespace("default", running=1), peer.now() + 10.0, ReplyRecorder())
+    chain, waiting = _chain(cluster, leader, 5), cluster.new_task(leader)
+    cluster.submit(leader, chain)
+    cluster.run_until(lambda: bool(cluster.world.started_attempts), PROMPT_S, "the chain starts")
+    cluster.submit(leader, [waiting])
+    cluster.run_until(lambda: cluster.ended_everywhere(chain[-1].id), 5.0, "the chain ends")
+    order = [attempt.attempt.task for attempt in cluster.world.started_attempts]
+    require(waiting.id in order[:3], "queue_order", "a chain overtook a task that had been ready for longer")
+    cluster.finish()
+
+
+def result_is_rejected_after_successor_is_claimed() -> None:
+    """Stage an invalid child task, which fails the attempt. The claim for its dependent must fail too."""
+    cluster, leader, _, _ = _cluster(138)
+    first, second = _chain(cluster, leader, 2)
+    cluster.submit(leader, [replace(first, args=b'{"run_s":0.01,"failures":0,"stages":1,"invalid":true}'), second])
+    cluster.run_until(lambda: cluster.ended_everywhere(second.id), PROMPT_S, "the dependent ends")
     cluster.finish()

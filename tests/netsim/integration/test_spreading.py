@@ -11,7 +11,8 @@ from quorate.netsim.world.workers import HANDLER, SimWorkers
 from quorate.netsim.world.world import World
 from quorate.scheduling.cron.schedule import ScheduleSpec
 from quorate.scheduling.model.declaration import Declaration
-from quorate.scheduling.model.task import NewTask, TaskId
+from quorate.scheduling.model.options import Constraint
+from quorate.scheduling.model.task import NewTask, TaskId, TaskOptions
 from tests.netsim.cluster import ReplyRecorder, cluster, has_session, leader_id, others, running, submit, wait_for_reply
 
 QUICK = b'{"run_s":0.001,"failures":0}'
@@ -96,6 +97,68 @@ def test_new_tasks_go_to_the_least_loaded_peer() -> None:
     submit_batch(world, "a", 4, FOUR_SECONDS)
     world.run(0.1)
     assert starts(world) == {"a": 4, "b": 4, "c": 4}
+
+
+def chain_of(world: World, length: int, args: bytes = QUICK, options: TaskOptions | None = None) -> list[NewTask]:
+    ids = [running(world, "a").new_id() for _ in range(length)]
+    return [NewTask(task, HANDLER, args, after=tuple(ids[:n][-1:]), options=options) for n, task in enumerate(ids)]
+
+
+def run_until_started(world: World, tasks: list[NewTask], count: int = 0) -> int:
+    """Submit tasks and wait until they, or `count` attempts, have started. Return how many did so with no delay.
+
+    Such a task was claimed in the log entry that made it ready.
+    """
+    peer = running(world, "a")
+    peer.submit(tasks, peer.now() + 10.0, ReplyRecorder())
+    world.wake("a")
+    assert world.run_until(lambda: len(world.started_attempts) == (count or len(tasks)), 30.0)
+    world.run(0.1)
+    records = [peer.find(attempt.attempt.task) for attempt in world.started_attempts]
+    return sum(record is not None and record.started_stamp == record.ready_stamp for record in records)
+
+
+@pytest.mark.parametrize("options", [None, TaskOptions(total_timeout_ms=60_000)])
+def test_each_link_of_a_chain_is_claimed_in_the_entry_that_unblocks_it(options: TaskOptions | None) -> None:
+    world = cluster()
+    assert run_until_started(world, chain_of(world, 20, options=options)) >= 19
+    assert starts(world)[leader_id(world)] >= 19
+
+
+def test_child_tasks_are_claimed_in_the_entry_that_submits_them() -> None:
+    world = cluster()
+    assert run_until_started(world, chain_of(world, 1, b'{"run_s":0.001,"failures":0,"stages":3}'), 4) == 4
+    assert {attempt.peer for attempt in world.started_attempts[1:]} == set(world.ids)
+
+
+def test_concurrent_chains_spread_evenly() -> None:
+    world = cluster()
+    run_until_started(world, [task for _ in range(6) for task in chain_of(world, 5, b'{"run_s":0.5,"failures":0}')])
+    assert max(starts(world).values()) <= 12
+
+
+@pytest.mark.parametrize("width", [3, 12])
+def test_dependents_of_one_task_spread_evenly(width: int) -> None:
+    world = cluster()
+    [root] = chain_of(world, 1)
+    dependents = [replace(chain_of(world, 1, FOUR_SECONDS)[0], after=(root.id,)) for _ in range(width)]
+    run_until_started(world, [root, *dependents])
+    assert Counter(attempt.peer for attempt in world.started_attempts[1:]) == dict.fromkeys("abc", width // 3)
+
+
+def test_chain_avoids_a_paused_leader() -> None:
+    world = cluster()
+    propose(world, "a", Pause("peer", leader_id(world)))
+    assert run_until_started(world, chain_of(world, 10)) == 10
+    assert leader_id(world) not in starts(world)
+
+
+def test_chain_runs_on_its_preferred_peer() -> None:
+    world = cluster()
+    follower = others(world, leader_id(world))[0]
+    options = TaskOptions(prefer=(Constraint("peer", "in", (follower,)),))
+    run_until_started(world, chain_of(world, 10, options=options))
+    assert starts(world) == {follower: 10}
 
 
 def test_batch_spreads_evenly() -> None:
