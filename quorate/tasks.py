@@ -385,6 +385,8 @@ def _bind(handler: Handler, args: tuple[Any, ...], kwargs: dict[str, Any]) -> di
     Tasks that are already queued then still work if a new version of the handler reorders its parameters.
     """
     is_wrapper = hasattr(handler.function, "__wrapped__")
+    if not is_wrapper and (by_name := handler.name_arguments(args, kwargs)) is not None:
+        return by_name
     try:
         bound = handler.signature.bind(*args, **kwargs)
     except TypeError as error:

@@ -4,10 +4,10 @@ Invariants:
 
 - A handler starts only after its claim is applied locally, and only while this peer is sure that its session has not
   expired. A claim that another peer made on this peer's behalf also needs a confirmation (see `delegation.py`).
-- Each handler outcome becomes one `Finish` command with the attempt's fencing token. The state machine decides whether
-  the token is still current.
-- A worker slot counts as free as soon as the attempt's `Finish` is proposed, so that `Finish` and the next claim can
-  share one log entry.
+- Each handler outcome is proposed with the attempt's fencing token, in a `Finish` command or as part of a
+  `CommitResults` command. The state machine decides whether the token is still current.
+- A worker slot counts as free as soon as the attempt has ended, so that its outcome and the next claim can share one
+  log entry. The outcome is always proposed before that claim.
 """
 
 from collections.abc import Callable, Collection, Mapping, Sequence
@@ -25,6 +25,7 @@ from quorate.consensus.fsm import StateMachine
 from quorate.consensus.protocol.commands import (
     Claim,
     Command,
+    CommitResults,
     Done,
     Finish,
     FinishOp,
@@ -143,6 +144,9 @@ A proposal that times out is sent again, because the task stays in the running s
 TRANSIENT_REJECTIONS = frozenset({"no_quorum", "overloaded"})
 """Rejection codes meaning that the command never reached the log."""
 CLAIM_DEADLINE_S = 5.0
+MAX_BATCHED_RESULTS = 256
+MAX_BATCHED_RESULT_BYTES = 1_024
+"""A larger result gets a `Finish` command of its own, so that a `CommitResults` command stays small."""
 
 ProposeFunction = Callable[[Command, float, Reply], None]
 
@@ -151,6 +155,10 @@ def requested_priority_offset(task: NewTask) -> int:
     """Return how many milliseconds of extra waiting time a new task is credited with because of its priority."""
     offset_ms = task.options.priority_offset_ms if task.options is not None else None
     return task.priority * PRIORITY_STEP_MS if offset_ms is None else offset_ms
+
+
+def _must_resend(outcome: Outcome) -> bool:
+    return isinstance(outcome, Unknown) or (isinstance(outcome, Refused) and outcome.reason in TRANSIENT_REJECTIONS)
 
 
 def _ignore_outcome(_outcome: Outcome) -> None:
@@ -210,6 +218,8 @@ class AttemptManager:
         """The fencing token of each task that the workers have started and not yet finished."""
         self._finishing: set[tuple[TaskId, int]] = set()
         """Attempts that have finished locally and whose outcome is not yet committed."""
+        self._results: list[tuple[TaskId, int, bytes]] = []
+        """The results that arrived since the last step and will be proposed together."""
         self.busy = True
         """Whether `step` must be called even if no task is ready, for example to resend a `Finish` command."""
         self._finish_retries: list[Callable[[], None]] = []
@@ -234,6 +244,8 @@ class AttemptManager:
         return min(local, granted) - self.planner.claiming
 
     def step(self, now: float) -> None:
+        if self._results:
+            self.flush_results()
         if self.delegated.due != NEVER:
             self.delegated.step(now)
         if self._finish_retries:
@@ -297,7 +309,7 @@ class AttemptManager:
             self._claim(peer, [(task.id, 0, task.handler) for task in assigned], self._replica.propose)
 
     def _claim_successors(self, task: TaskId, children: Sequence[NewTask] = ()) -> None:
-        """Claim the tasks that become ready when the `Finish` command that was just proposed for `task` is applied."""
+        """Claim the tasks that become ready when the result of `task`, which has just finished, is committed."""
         machine, me = self._replica.machine, self._settings.me
         successors = find_successors(machine, task, children)
         if not successors or self.free_slots() <= 0:
@@ -349,6 +361,7 @@ class AttemptManager:
         overtake the submission. Other claims use reserved queue space, so that a flood of submissions cannot block
         them.
         """
+        self.flush_results()  # The claim may need the slots that these results free.
         self._hit("claim.propose")
         machine = self._replica.machine
         is_async = {handler: machine.is_async(handler, peer) for handler in {handler for _, _, handler in claims}}
@@ -435,10 +448,36 @@ class AttemptManager:
             self._finishing.add((task, fence))
         elif isinstance(result, Succeeded) and result.staged:
             self._finish_with_staged(task, fence, result)
+        elif isinstance(result, Succeeded) and not result.effects and len(result.result) <= MAX_BATCHED_RESULT_BYTES:
+            self._add_result(task, fence, result.result)
+            self._claim_successors(task)
         else:
             self._finish(task, fence, self._operations(task, result))
             if isinstance(result, Succeeded):
                 self._claim_successors(task)
+
+    def _add_result(self, task: TaskId, fence: int, result: bytes) -> None:
+        self._hit("work.finish")
+        self._finishing.add((task, fence))
+        self._results.append((task, fence, result))
+        self.busy = True
+        if len(self._results) >= MAX_BATCHED_RESULTS:
+            self.flush_results()
+
+    def flush_results(self) -> None:
+        """Propose the collected results now. Call this before proposing a command that must follow them."""
+        if self._results:
+            results, self._results = self._results, []
+            self._commit_results(CommitResults(tuple(results)))
+
+    def _commit_results(self, command: CommitResults) -> None:
+        def on_outcome(outcome: Outcome, _index: int) -> None:
+            if _must_resend(outcome):
+                self._retry_finish(partial(self._commit_results, command))
+            else:
+                self._finishing.difference_update([(task, fence) for task, fence, _ in command.results])
+
+        self._replica.propose_reserved(command, self._replica.now() + FINISH_DEADLINE_S, on_outcome)
 
     def _finish_with_staged(self, task: TaskId, fence: int, result: Succeeded) -> None:
         """Propose the completion of an attempt whose handler submitted new tasks.
@@ -518,9 +557,7 @@ class AttemptManager:
         self._finishing.add(attempt)
 
         def on_outcome(outcome: Outcome, _index: int) -> None:
-            if isinstance(outcome, Unknown) or (
-                isinstance(outcome, Refused) and outcome.reason in TRANSIENT_REJECTIONS
-            ):
+            if _must_resend(outcome):
                 self._retry_finish(partial(self._finish, task, fence, ops, then))
                 return
             self._finishing.discard(attempt)

@@ -14,7 +14,8 @@ from collections import Counter, deque
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from functools import cache
 from heapq import merge
-from typing import NamedTuple
+
+import msgspec
 
 from quorate.consensus.execution.placement import is_distant, is_spread, placement_policy_for, rank_peers
 from quorate.consensus.fsm import PeerSession, StateMachine
@@ -89,7 +90,7 @@ LOOK_AHEAD = 64
 """How many more ready tasks a peer inspects than it has free slots, since some will be left to other peers."""
 
 
-class ObservedTask(NamedTuple):
+class ObservedTask(msgspec.Struct, frozen=True, gc=False):
     """A ready task that this peer does not claim yet, because a better-ranked peer is expected to claim it."""
 
     since: float
@@ -187,7 +188,7 @@ class CapacityLedger:
             held[name] = held.get(name, 0) + amount
 
 
-class PendingClaim(NamedTuple):
+class PendingClaim(msgspec.Struct, frozen=True, gc=False):
     """The peer and the kind of slot that an uncommitted claim of this peer will use."""
 
     peer: PeerId

@@ -47,6 +47,7 @@ LEVELS: Mapping[int, FeatureLevel] = {
             commands.Claim,
             commands.WithdrawClaim,
             commands.Finish,
+            commands.CommitResults,
             commands.MakeReady,
             commands.Cancel,
             commands.RetryTask,

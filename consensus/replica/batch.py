@@ -1,7 +1,7 @@
 """Group commit: operations that reach the leader during one disk flush share the next log entry.
 
 Applying an entry blocks the event loop of every peer, so entries are limited by work as well as by size. One unit of
-work is one operation, or one task or work item that an operation creates.
+work is one operation, or one task or work item that an operation creates or ends.
 
 Invariants:
 
@@ -14,7 +14,15 @@ Invariants:
 from collections import deque
 from typing import NamedTuple
 
-from quorate.consensus.protocol.commands import AddItems, Command, Finish, StageTasks, Submit, SubmitGroup
+from quorate.consensus.protocol.commands import (
+    AddItems,
+    Command,
+    CommitResults,
+    Finish,
+    StageTasks,
+    Submit,
+    SubmitGroup,
+)
 from quorate.consensus.protocol.ports import PeerId
 
 MAX_WORK = 16_384
@@ -34,6 +42,8 @@ def count_work(command: Command) -> int:
         return len(command.tasks) or 1
     if type(command) is Finish and command.ops:
         return sum([len(op.tasks) if type(op) is StageTasks else 1 for op in command.ops]) + 1
+    if type(command) is CommitResults:
+        return len(command.results) or 1
     if type(command) is SubmitGroup:
         return len(command.tasks) + len(command.items) + 1
     if type(command) is AddItems:

@@ -24,6 +24,7 @@ def _format_second(second: int) -> str:
     return datetime.fromtimestamp(second, UTC).strftime("%Y-%m-%dT%H:%M:%S")
 
 
+@lru_cache(maxsize=1024)  # The tasks of one log entry share their timestamps.
 def format_time(at_ms: int) -> WireTime:
     second, ms = divmod(at_ms, 1000)
     return f"{_format_second(second)}.{ms:03d}Z"

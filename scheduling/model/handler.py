@@ -73,6 +73,8 @@ class Handler:
     converter: Converter = field(init=False, compare=False, repr=False)
     is_async: bool = field(init=False, compare=False, repr=False)
     signature: inspect.Signature = field(init=False, compare=False, repr=False)
+    _positional_names: tuple[str, ...] = field(init=False, compare=False, repr=False)
+    """The parameters that take positional arguments, or none if any of them cannot be passed by name."""
     _required: frozenset[str] = field(init=False, compare=False, repr=False)
     _allowed: frozenset[str] = field(init=False, compare=False, repr=False)
 
@@ -105,6 +107,10 @@ class Handler:
         object.__setattr__(self, "signature", signature)
         object.__setattr__(self, "converter", Converter(self.name, self.function, signature, self.local_types))
         object.__setattr__(self, "_allowed", frozenset(parameter.name for parameter in named))
+        kinds = {name: parameter.kind for name, parameter in signature.parameters.items()}
+        names = tuple(name for name, kind in kinds.items() if kind is inspect.Parameter.POSITIONAL_OR_KEYWORD)
+        has_unnamed = inspect.Parameter.POSITIONAL_ONLY in kinds.values()
+        object.__setattr__(self, "_positional_names", () if has_unnamed else names)
         # Required positional-only parameters count too, so that keyword arguments never pass the fast check.
         variadic = {inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.VAR_KEYWORD}
         fixed = (parameter for parameter in signature.parameters.values() if parameter.kind not in variadic)
@@ -127,6 +133,12 @@ class Handler:
         if code is None:
             return str(getattr(self.function, "__module__", "unknown location"))
         return f"{code.co_filename}:{code.co_firstlineno}"
+
+    def name_arguments(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> dict[str, Any] | None:
+        """Return the arguments of an ordinary, valid call by name, or None if the call needs `signature.bind`."""
+        named = dict(zip(self._positional_names, args, strict=False), **kwargs)
+        is_complete = len(named) == len(args) + len(kwargs)
+        return named if is_complete and self._required <= named.keys() <= self._allowed else None
 
     def check_arguments(self, arguments: Arguments) -> None:
         """Raise `BadArguments` if the function cannot be called with these arguments."""

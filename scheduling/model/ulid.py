@@ -4,6 +4,7 @@ IDs sort by time. The caller supplies the random bits, which keeps simulations d
 """
 
 import re
+from functools import lru_cache
 from hashlib import blake2b
 
 from quorate.scheduling.model.task import TaskId
@@ -15,7 +16,6 @@ RANDOM_BITS = 80
 KEY_BYTES = 16
 PAIRS = tuple([high + low for high in ALPHABET for low in ALPHABET])
 """Lookup table from ten bits to two characters."""
-SHIFTS = tuple(range(120, -1, -10))
 PATTERN = re.compile(f"[0-7][{ALPHABET}]{{25}}", re.ASCII)
 
 
@@ -23,8 +23,16 @@ def make(wall_ms: int, randomness: int) -> TaskId:
     """Build an ID from Unix milliseconds and 80 random bits. Raises `ValueError` if either is out of range."""
     if not 0 <= wall_ms < 1 << (ID_BITS - RANDOM_BITS) or not 0 <= randomness < 1 << RANDOM_BITS:
         raise ValueError(f"{wall_ms} ms and {randomness:#x} do not fit 48 and 80 bits")
-    number = wall_ms << RANDOM_BITS | randomness
-    return TaskId("".join([PAIRS[number >> shift & 1023] for shift in SHIFTS]))
+    return TaskId(_encode_time(wall_ms) + _encode_40_bits(randomness >> 40) + _encode_40_bits(randomness))
+
+
+@lru_cache(maxsize=16)
+def _encode_time(wall_ms: int) -> str:
+    return PAIRS[wall_ms >> 40] + _encode_40_bits(wall_ms)
+
+
+def _encode_40_bits(bits: int) -> str:
+    return f"{PAIRS[bits >> 30 & 1023]}{PAIRS[bits >> 20 & 1023]}{PAIRS[bits >> 10 & 1023]}{PAIRS[bits & 1023]}"
 
 
 def derive(parent: TaskId, nth: int, key: bytes = b"") -> TaskId:

@@ -11,6 +11,7 @@ from quorate.consensus.fsm.tasks.fence_check import check_fence
 from quorate.consensus.protocol.commands import (
     Applied,
     Cancel,
+    CommitResults,
     Done,
     Finish,
     MakeReady,
@@ -50,6 +51,18 @@ def finish(store: Store, command: Finish) -> Applied:
         failures.snooze(store, task, outcome)
     else:
         failures.hand_back(store, task, outcome)
+    return DONE
+
+
+def commit_results(store: Store, command: CommitResults) -> Applied:
+    """Commit the result of each attempt whose fencing token is still current."""
+    for task_id, fence, result in command.results:
+        task = check_fence(store, task_id, fence)
+        if isinstance(task, Refused):
+            continue
+        if store.lock_index.by_lease:
+            release_attempt_locks(store, task)
+        failures.succeed(store, task, result)
     return DONE
 
 

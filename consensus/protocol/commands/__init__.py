@@ -60,6 +60,7 @@ from quorate.consensus.protocol.commands.tasks import (
     MAX_PURGE,
     Cancel,
     Claim,
+    CommitResults,
     Finish,
     FinishedDependency,
     FinishOp,
@@ -81,7 +82,7 @@ from quorate.consensus.protocol.commands.work_queues import AddItems, TakeItem
 
 Command = (
     OpenSession | RenewSession | CloseSession | Submit | Claim | WithdrawClaim | Finish | MakeReady | Cancel | RetryTask
-    | SetLimits | RaiseLevel
+    | CommitResults | SetLimits | RaiseLevel
     | SetSchedule | DeleteSchedule | PauseSchedule | ResumeSchedule | FireSchedule | TriggerSchedule
     | ExpireDeclarations
     | PurgeTasks | ChangeValue | SaveCheckpoint | RejectCheckpoint | RestoreCheckpoint
@@ -116,6 +117,7 @@ __all__ = [
     "CloseSession",
     "CloseVote",
     "Command",
+    "CommitResults",
     "CreateJoinToken",
     "CreateLatch",
     "DeleteConfig",

@@ -72,10 +72,7 @@ class _TaskWaitStream:
         deadline = self._loop.time() + wait_s
         try:
             for start in range(0, len(ids), LINES_PER_BATCH):
-                missing = self._subscribe(ids[start : start + LINES_PER_BATCH])
-                for task in missing:
-                    del remaining[task]
-                await self._write([_encode_missing_task(task) for task in missing])
+                self._subscribe(ids[start : start + LINES_PER_BATCH])
                 await self._service.admission.background.yield_to_others()
             with self._service.shutdown.subscribe(self._wakeup.set):
                 while remaining and self._loop.time() < deadline and not self._service.shutdown.is_set:
@@ -90,12 +87,16 @@ class _TaskWaitStream:
         await self._response.write_eof()
         return self._response
 
-    def _subscribe(self, ids: Sequence[TaskId]) -> list[TaskId]:
-        """Subscribe to the completion of each task, and return the IDs that do not exist."""
+    def _subscribe(self, ids: Sequence[TaskId]) -> None:
+        """Subscribe to the completion of each unfinished task. The others have ended or do not exist."""
         peer = self._service.peer
-        missing = [task for task in ids if peer.find(task) is None]
-        self._unsubscribers += [peer.wait(task, self._on_task_ended) for task in ids if task not in missing]
-        return missing
+        unfinished = peer.machine.tasks
+        for task in ids:
+            if task in unfinished:
+                self._unsubscribers.append(peer.wait(task, self._on_task_ended))
+            else:
+                self._ended.append(task)
+                self._wakeup.set()
 
     def _on_task_ended(self, task: Task) -> None:
         self._ended.append(task.id)

@@ -3,7 +3,7 @@
 The client checks only that a request can be encoded as JSON. The cluster validates the fields.
 """
 
-import secrets
+import os
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import datetime
@@ -169,7 +169,7 @@ _encode = msgspec.json.Encoder().encode
 
 def new_key() -> str:
     """Generate an idempotency key with 80 random bits. Keys begin with the time, which keeps their index compact."""
-    return f"auto-{time.time_ns() // 1_000_000:011x}{secrets.token_hex(10)}"
+    return f"auto-{time.time_ns() // 1_000_000:011x}{os.urandom(10).hex()}"
 
 
 RESULT_REF = "$result"

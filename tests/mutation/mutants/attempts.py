@@ -21,7 +21,7 @@ from quorate.consensus.fsm.tasks import (
     transitions,
 )
 from quorate.consensus.leader.clock import LeaderClock
-from quorate.consensus.protocol.commands import Applied, Claim, Done, Finish, Outcome, Refused
+from quorate.consensus.protocol.commands import Applied, Claim, CommitResults, Done, Finish, Outcome, Refused, SetResult
 from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.raft.core.state import RaftState
 from quorate.consensus.raft.read_index import IndexReply, ReadIndexTracker
@@ -45,7 +45,13 @@ def skip_fence_check(patch: Patcher) -> None:
         task = store.tasks.records.get(command.task)
         return finish(store, replace(command, fence=task.fence) if task is not None else command)
 
+    def commit_any(store: Store, command: CommitResults) -> Applied:
+        for task, fence, result in command.results:
+            finish_any(store, Finish(task, fence, (SetResult(result),)))
+        return Done()
+
     patch.setitem(dispatch.APPLY, Finish, finish_any)
+    patch.setitem(dispatch.APPLY, CommitResults, commit_any)
 
 
 def quarantine_on_first_peer_failure(patch: Patcher) -> None:

@@ -8,6 +8,7 @@ from quorate.consensus.protocol.commands import (
     Claim,
     CloseSession,
     Command,
+    CommitResults,
     Finish,
     FinishedDependency,
     MakeReady,
@@ -212,7 +213,7 @@ class Traffic:
         )
         return tuple([(task.id, task.attempt + (self.rng.random() < 0.1)) for task in ready])
 
-    def finish(self) -> Finish:
+    def finish(self) -> Finish | CommitResults:
         rng = self.rng
         running = self.running()
         if not running:
@@ -231,7 +232,10 @@ class Traffic:
                 (*staged_effects(rng, self.log.machine), SetResult(b"3")),
             )
         )
-        return Finish(task.id, task.fence - (rng.random() < 0.1), outcome)
+        fence = task.fence - (rng.random() < 0.1)
+        if outcome == (SetResult(b'{"n":1}'),) and task.seq % 2:
+            return CommitResults(((task.id, fence, b'{"n":1}'), (task.id, fence, b'"duplicate"')))
+        return Finish(task.id, fence, outcome)
 
     def running(self) -> list[Task]:
         held = [task for peer in PEERS for task in self.log.machine.running_on(peer)]

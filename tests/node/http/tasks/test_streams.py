@@ -152,8 +152,8 @@ async def test_wait_streams_each_task_as_it_finishes(site: Site) -> None:
     async with site.http.post("/v1/tasks/wait", json=body) as response:
         assert response.status == 200
         lines = [json.loads(await response.content.readline()) for _ in range(2)]
-        assert (lines[0]["id"], lines[0]["status"]) == ("01J00000000000000000000000", 404)
-        assert (lines[1]["id"], lines[1]["result"]) == (second, 2)
+        assert (lines[0]["id"], lines[0]["result"]) == (second, 2)
+        assert (lines[1]["id"], lines[1]["status"]) == ("01J00000000000000000000000", 404)
         site.peer.fail(first)
         line = json.loads(await asyncio.wait_for(response.content.readline(), 0.4))
         assert (line["id"], line["state"]) == (first, "failed")
