@@ -87,7 +87,8 @@ class StateMachine:
         self._dedup = ProposalDedup(self._store)
         self._housekeeper = Housekeeper(self._store)
         self._snapshot: IncrementalSnapshot | None = None
-        self.tasks: dict[TaskId, Task] = self._store.tasks.records
+        self.tasks: Mapping[TaskId, Task] = self._store.tasks.records
+        """The unfinished tasks. Read a task again after each entry, because the object may be a copy."""
         self.tombstones: dict[TaskId, Tombstone] = self._store.tombstones.records
         self.sessions: dict[str, PeerSession] = self._store.sessions.records
         self.handlers: dict[str, HandlerRecord] = self._store.handlers.records
@@ -120,7 +121,7 @@ class StateMachine:
         now = store.now
         if index <= now.index:
             raise ValueError(f"cannot apply entry {index} after {now.index}: entries must be applied in order")
-        store.counters.touch("")
+        store.begin_entry()
         self._next_due = None
         store.events, store.rows, store.newly_purged = [], [], []
         store.level, store.early_notifications = now.level, 0
@@ -139,7 +140,7 @@ class StateMachine:
             recompute_priorities(store)
         if store.conflict_index.disputed.head:
             record_ended_tasks(store)
-        store.rehash_if_needed()
+        store.end_entry()
         self.index, self.level, self.ready_count = index, now.level, store.ready.count
         return ApplyResult(store.events, results, store.rows, store.newly_purged)
 
@@ -386,13 +387,11 @@ class StateMachine:
 
     def select(self, task_filter: TaskFilter, above: int, limit: int, scan: int = SCAN_LIMIT) -> TaskSelection:
         """Return matching unfinished tasks with `seq > above`, oldest first."""
-        return tasks.select(self._store, task_filter, self._store.seqs.irange(above + 1, None), limit, scan)
+        return tasks.select(self._store, task_filter, self._store.seqs.above(above), limit, scan)
 
     def select_newest(self, task_filter: TaskFilter, below: int, limit: int, scan: int = SCAN_LIMIT) -> TaskSelection:
         """Return matching unfinished tasks with `seq < below`, newest first."""
-        return tasks.select(
-            self._store, task_filter, self._store.seqs.irange(None, below - 1, reverse=True), limit, scan
-        )
+        return tasks.select(self._store, task_filter, self._store.seqs.below(below), limit, scan)
 
     def counts(self) -> dict[str, dict[State, int]]:
         """Count unfinished tasks by queue and state."""

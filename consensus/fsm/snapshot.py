@@ -124,7 +124,7 @@ class IncrementalSnapshot:
         table, saved = self._tables[position], self._saved[position]
         images = []
         for key in self._keys[position]:
-            image = saved.pop(key, None) or table.image(table.records[key])
+            image = saved.pop(key, None) or table.image_of(key)
             images.append(msgspec.Raw(image))
             left -= len(image)
             if left <= 0:

@@ -52,8 +52,9 @@ class QueueQueries:
         """
         store = self._store
         oldest: dict[QueueAddress, Task] = {}
-        for seq in chain((seq for seq, _ in store.ready.class_heads()), islice(store.seqs, OLDEST_SCAN)):
-            task = store.by_seq[seq]
+        heads = (store.by_seq[seq] for seq, _ in store.ready.class_heads())
+        earliest = (store.tasks.records[task] for task in islice(store.seqs.above(0), OLDEST_SCAN))
+        for task in chain(heads, earliest):
             if task.state is State.READY:
                 known = oldest.setdefault((task.namespace, task.queue), task)
                 if task.ready_stamp < known.ready_stamp:

@@ -124,15 +124,14 @@ class TaskSelection(msgspec.Struct, frozen=True):
     stopped_at: int | None
 
 
-def select(store: Store, task_filter: TaskFilter, seqs: Iterator[int], limit: int, scan: int) -> TaskSelection:
-    """Return up to `limit` matching tasks, scanning at most `scan` entries of `seqs`."""
+def select(store: Store, task_filter: TaskFilter, ids: Iterator[TaskId], limit: int, scan: int) -> TaskSelection:
+    """Return up to `limit` matching tasks, scanning at most `scan` of the `ids`."""
     chosen: list[Task] = []
-    for scanned, seq in enumerate(seqs, start=1):
-        task = store.by_seq[seq]
+    for scanned, task in enumerate(map(store.tasks.records.__getitem__, ids), start=1):
         if task_filter.matches(task) and (task_filter.reason is None or task_filter.reason == reason_of(store, task)):
             chosen.append(task)
         if len(chosen) == limit or scanned == scan:
-            return TaskSelection(chosen, seq)
+            return TaskSelection(chosen, task.seq)
     return TaskSelection(chosen, None)
 
 

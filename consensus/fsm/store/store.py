@@ -5,6 +5,7 @@ Invariants:
 - No decision depends on dictionary order. Code orders by `seq`, `end_seq` or name.
 """
 
+from array import array
 from bisect import bisect_left, insort
 from collections import deque
 from sys import intern
@@ -21,14 +22,14 @@ from quorate.consensus.fsm.records.kv import KvIndex
 from quorate.consensus.fsm.records.locks import LockIndex, LockTicket
 from quorate.consensus.fsm.records.peer_failures import PeerFailure
 from quorate.consensus.fsm.records.schedules import ScheduleIndex, ScheduleRecord
-from quorate.consensus.fsm.records.sort_keys import SortedInts
-from quorate.consensus.fsm.records.sorted_index import SortedIndex, UniqueSortedIndex
+from quorate.consensus.fsm.records.sorted_index import UniqueSortedIndex
 from quorate.consensus.fsm.records.votes import VoteIndex, VoteRecord
 from quorate.consensus.fsm.store.capacity import ResourceUsage
 from quorate.consensus.fsm.store.group_index import GroupIndex
 from quorate.consensus.fsm.store.idempotency_index import IdempotencyIndex
 from quorate.consensus.fsm.store.ready_queue import ReadyQueue
 from quorate.consensus.fsm.store.tables import Tables
+from quorate.consensus.fsm.store.task_records import TaskLookup
 from quorate.consensus.fsm.store.throttles import ThrottleIndex, key_of
 from quorate.consensus.fsm.store.timers import TaskTimers
 from quorate.consensus.protocol.commands import Limits
@@ -70,16 +71,16 @@ class Store(Tables):
         """The cluster-wide limits. This is the single record of the `limits` table."""
         self.limits.put("", self.bounds)
         # Indexes, rebuilt on restore.
-        self.by_seq: dict[int, Task] = {}
-        self.seqs: SortedInts = SortedIndex()
-        self.keys: dict[tuple[str, str], TaskId] = {}
+        self.by_seq: TaskLookup = self.tasks.records.by_seq
+        self.seqs = self.tasks.records.seqs
+        self.keys = self.tasks.keys
         self.unique_keys: dict[UniqueKey, list[int]] = {}
         """For each unique key, the sorted `seq` of the unfinished tasks that have it.
 
         A key has two tasks while a handler's result replaces its own task, or if a result from a minority partition
         revives an ended task.
         """
-        self.dependents: dict[TaskId, list[int]] = {}
+        self.dependents: dict[TaskId, array[int]] = {}
         """For each task, the sorted `seq` of the unfinished tasks that depend on it."""
         self.running: dict[str, dict[TaskId, Task]] = {}
         self.resource_usage = ResourceUsage()
@@ -156,8 +157,6 @@ class Store(Tables):
         The caller must then set the task's state and call `enter`, which updates the per-state indexes.
         """
         task.handler, task.namespace, task.queue = intern(task.handler), intern(task.namespace), intern(task.queue)
-        self.by_seq[task.seq] = task
-        self.seqs.add(task.seq)
         counts = self.namespace_counts.get(task.namespace)
         if counts is None:
             counts = self.namespace_counts[task.namespace] = NamespaceCounts()
@@ -181,16 +180,17 @@ class Store(Tables):
         for dependency in task.after:
             waiting = self.dependents.get(dependency)
             if waiting is None:
-                self.dependents[dependency] = [task.seq]
+                live = self.tasks.records.get(dependency)  # Its ID is the same string as the table's key.
+                self.dependents[dependency if live is None else live.id] = array("q", (task.seq,))
             elif waiting[-1] < task.seq:
                 waiting.append(task.seq)
             else:
                 insort(waiting, task.seq)
 
     def detach(self, task: Task) -> None:
-        """Remove an ended task from the indexes, except from the index of idempotency keys."""
-        del self.by_seq[task.seq]
-        self.seqs.remove(task.seq)
+        """Remove an ended task from the indexes, except for its idempotency key, which passes to its tombstone."""
+        if task.key:
+            self.keys.discard_hash(task)
         counts = self.namespace_counts[task.namespace]
         counts.live -= 1
         if not counts.live:

@@ -26,6 +26,7 @@ from quorate.consensus.fsm.records.core import (
     PurgedBlock,
     StateCounters,
     Tombstone,
+    unpack_task,
 )
 from quorate.consensus.fsm.records.groups import GroupMember, GroupRecord, WorkItem
 from quorate.consensus.fsm.records.join_tokens import JoinTokenRecord
@@ -45,11 +46,13 @@ from quorate.consensus.fsm.records.rollouts import RolloutRecord
 from quorate.consensus.fsm.records.schedules import Address as ScheduleAddress
 from quorate.consensus.fsm.records.schedules import ScheduleRecord
 from quorate.consensus.fsm.records.votes import VoteRecord
+from quorate.consensus.fsm.store.key_index import KeyIndex
+from quorate.consensus.fsm.store.task_records import TaskRecords
 from quorate.consensus.protocol import levels
 from quorate.consensus.protocol.commands import Limits
 from quorate.consensus.protocol.levels import NEWEST
 from quorate.scheduling.model.configs import TaskConfigRecord
-from quorate.scheduling.model.task import Task, TaskId
+from quorate.scheduling.model.task import State, Task, TaskId
 
 HASH_BYTES = 16
 HASH_MODULUS = 1 << (8 * HASH_BYTES)
@@ -59,6 +62,11 @@ MAX_UNHASHED = 1_000
 Deferring the update saves work, because a task that is created and deleted between two updates is never hashed. The
 limit keeps the backlog small, so that reading the hash stays fast.
 """
+PACK_ABOVE = 20_000
+"""Waiting tasks are packed only while there are more unfinished tasks than this, so short queues cost no extra time."""
+MAX_PACKED_BYTES = 8_192
+"""A larger task is never packed, because copying its arguments would take long and save comparatively little."""
+RUNNING = State.RUNNING
 
 K = TypeVar("K", bound=Hashable)
 R = TypeVar("R", bound=msgspec.Struct)
@@ -120,8 +128,23 @@ class StateTable(Generic[K, R]):
         """
         return levels.encode_state_record(record, self._level)
 
+    def image_of(self, key: K) -> bytes:
+        return self.image(self.records[key])
+
     def end_snapshot(self) -> None:
         self._saved, self.touch = None, self.touched.setdefault
+
+    def rehash(self) -> int:
+        """Hash the touched records, and return by how much the sum of all record hashes has changed."""
+        records, hashes, seed = self.records, self.hashes, self.seed
+        change = 0
+        for key in self.touched:
+            change -= hashes.pop(key, 0)
+            if key in records:
+                hashes[key] = new = xxh3_128_intdigest(encode(records[key]), seed)
+                change += new
+        self.touched.clear()
+        return change
 
     def _touch_and_save(self, key: K) -> None:
         if key in self.touched:
@@ -130,6 +153,62 @@ class StateTable(Generic[K, R]):
         record = self.records.get(key)
         if self._saved is not None and record is not None and key not in self._saved:
             self._saved[key] = self.image(record)
+
+
+class TaskTable(StateTable[TaskId, Task]):
+    """The unfinished tasks.
+
+    In a large backlog, a waiting task is packed when it is hashed, because it has to be encoded then anyway. The hash
+    of a packed task is not stored but computed again when the task changes.
+    """
+
+    __slots__ = ("_is_packing", "keys")
+
+    records: TaskRecords  # type: ignore[assignment]  # The other tables use a plain dict for speed.
+
+    def __init__(self) -> None:
+        super().__init__("tasks", Task, lambda record: record.id)
+        self.records = TaskRecords()
+        self.keys = KeyIndex(self.records)
+        self._is_packing = False
+
+    def image_of(self, key: TaskId) -> bytes:
+        task = self.records.stored[key]
+        if isinstance(task, bytes):
+            return task if self._level == NEWEST else self.image(unpack_task(task))
+        return self.image(task)
+
+    def rehash(self) -> int:
+        records, hashes, seed = self.records, self.hashes, self.seed
+        stored, originals = records.stored, records.originals
+        is_packing = self._update_packing()
+        change = 0
+        for key in self.touched:
+            if key in originals:
+                change -= xxh3_128_intdigest(originals.pop(key), seed)
+            else:
+                change -= hashes.pop(key, 0)
+            task = stored.get(key)
+            if isinstance(task, Task):
+                encoded = encode(task)
+                new = xxh3_128_intdigest(encoded, seed)
+                change += new
+                if is_packing and task.state is not RUNNING and len(encoded) <= MAX_PACKED_BYTES:
+                    records.pack(task, encoded)
+                    self.keys.pack(task)
+                else:
+                    hashes[key] = new
+        self.touched.clear()
+        return change
+
+    def _update_packing(self) -> bool:
+        """Return whether to pack tasks. When packing begins, touch the earlier tasks so that they are packed too."""
+        was_packing, self._is_packing = self._is_packing, len(self.records) > PACK_ABOVE
+        if self._is_packing and not was_packing:
+            for task in self.records.by_seq.values():
+                if len(task.args) <= MAX_PACKED_BYTES:
+                    self.touched[task.id] = None
+        return self._is_packing
 
 
 AnyTable = StateTable[Any, Any]
@@ -141,7 +220,7 @@ class Tables:
     def __init__(self) -> None:
         self.counters = StateTable[str, StateCounters]("counters", StateCounters, lambda _: "")
         self.limits = StateTable[str, Limits]("limits", Limits, lambda _: "")
-        self.tasks = StateTable[TaskId, Task]("tasks", Task, lambda record: record.id)
+        self.tasks = TaskTable()
         self.tombstones = StateTable[TaskId, Tombstone]("tombstones", Tombstone, lambda record: record.id)
         self.sessions = StateTable[str, PeerSession]("sessions", PeerSession, lambda record: record.peer)
         self.proposers = StateTable[str, ProposerRecord]("proposers", ProposerRecord, lambda record: record.peer)
@@ -201,7 +280,7 @@ class Tables:
         self.failures = StateTable[int, PeerFailure]("failures", PeerFailure, lambda record: record.number)
         self._hash = 0
         self._touched = [table.touched for table in self.all()]
-        self._hashed = [(table.touched, table.records, table.hashes, table.seed) for table in self.all()]
+        self._all = self.all()
         self._growing: tuple[Sized, ...] = (self.tasks.touched, self.tombstones.touched, self.proposal_results.touched)
 
     def all(self) -> tuple[AnyTable, ...]:
@@ -247,21 +326,21 @@ class Tables:
 
     def rehash(self) -> None:
         """Update the state hash for all records that changed since the last update."""
-        total = self._hash
-        for touched, records, hashes, seed in compress(self._hashed, self._touched):
-            for key in touched:
-                total -= hashes.pop(key, 0)
-                if key in records:
-                    hashes[key] = new = xxh3_128_intdigest(encode(records[key]), seed)
-                    total += new
-            touched.clear()
-        self._hash = total % HASH_MODULUS
+        change = sum([table.rehash() for table in compress(self._all, self._touched)])
+        self._hash = (self._hash + change) % HASH_MODULUS
 
-    def rehash_if_needed(self) -> None:
-        """Update the state hash if many records have changed since the last update.
+    def begin_entry(self) -> None:
+        """Prepare the tables for the changes of one log entry."""
+        self.counters.touch("")
+        self.tasks.records.is_applying = True
+
+    def end_entry(self) -> None:
+        """Pack the tasks that were only read, and update the state hash if many records have changed.
 
         Only the three busiest tables are checked, because changes accumulate fastest there.
         """
+        self.tasks.records.is_applying = False
+        self.tasks.records.trim_cache(self.tasks.touched)
         if max(map(len, self._growing)) > MAX_UNHASHED:
             self.rehash()
 

@@ -17,6 +17,7 @@ from quorate.consensus.fsm.records.sort_keys import SortedInts, order_key, seq_i
 from quorate.consensus.fsm.records.sorted_index import SortedIndex
 from quorate.consensus.fsm.store.ready_queue import ReadyQueue
 from quorate.consensus.fsm.store.tables import StateTable
+from quorate.consensus.fsm.store.task_records import TaskLookup
 from quorate.consensus.protocol.commands import Refused, reject
 from quorate.scheduling.model.options import Throttle
 from quorate.scheduling.model.task import NewTask, Task
@@ -56,9 +57,7 @@ class ThrottleQueue:
 
 
 class ThrottleIndex:
-    def __init__(
-        self, table: StateTable[ThrottleKey, ThrottleState], ready: ReadyQueue, by_seq: dict[int, Task]
-    ) -> None:
+    def __init__(self, table: StateTable[ThrottleKey, ThrottleState], ready: ReadyQueue, by_seq: TaskLookup) -> None:
         self._table = table
         self._ready = ready
         self._by_seq = by_seq

@@ -399,7 +399,7 @@ def is_plausible(store: Store, task: Task) -> bool:
     """
     now = store.now
     is_past = 0 < task.seq <= now.seq and task.attempt <= task.fence <= now.fence and task.event_count < MAX_EVENT_COUNT
-    return is_past and task.seq not in store.by_seq
+    return is_past and store.seqs.get(task.seq) is None
 
 
 def _readmit(store: Store, command: RetryTask, task: Task, tombstone: Tombstone | None) -> Applied:

@@ -6,6 +6,7 @@ import msgspec
 from xxhash import xxh3_64_intdigest, xxh3_128_intdigest
 
 from quorate.consensus.fsm import ApplyResult, SnapshotRestore, StateMachine
+from quorate.consensus.fsm.records.core import Tombstone
 from quorate.consensus.fsm.records.sorted_index import SortedIndex
 from quorate.consensus.fsm.store.tables import AnyTable, Tables
 from quorate.consensus.protocol.commands import (
@@ -224,11 +225,16 @@ def check_invariants(machine: StateMachine) -> None:
     rebuilt = copy_of(machine)
     assert rebuilt.dump() == machine.dump()
     restored = rebuilt._store
-    assert restored.by_seq.keys() == store.by_seq.keys()
+    assert list(restored.seqs.above(0)) == list(store.seqs.above(0))
     for index in ("due", "releasable"):
         assert list(getattr(restored.schedule_index, index)) == list(getattr(store.schedule_index, index)), index
     assert restored.schedule_index.live == store.schedule_index.live
-    for derived in ("keys", "unique_keys", "dependents", "namespace_counts", "live_bytes", "tombstone_bytes"):
+    records: list[Task | Tombstone] = [*machine.tasks.values(), *machine.tombstones.values()]
+    keyed = [record for record in records if record.key]
+    for keys in (store.keys, restored.keys):
+        assert len(keys) == len(keyed)
+        assert [keys.get((record.namespace, record.key)) for record in keyed] == [record.id for record in keyed]
+    for derived in ("unique_keys", "dependents", "namespace_counts", "live_bytes", "tombstone_bytes"):
         assert getattr(restored, derived) == getattr(store, derived), derived
     original, copied = dump_index(store.value_index), dump_index(restored.value_index)
     for values in ("size", "by_lease", "expiring", "orphans"):

@@ -17,6 +17,7 @@ from quorate.netsim.scenario.trace import Trace
 from quorate.netsim.scenario.violation import Violation
 from quorate.netsim.world.host import SimHost
 from quorate.netsim.world.world import World
+from tests.consensus.fsm.store.test_task_records import pack_after_every_entry
 
 SHORT = with_duration(PROFILES["all-faults"], 3.0)
 PROGRAM = """
@@ -37,6 +38,15 @@ def digest_in(python: str, hash_seed: str) -> str:
 def test_simulation_trace_is_independent_of_python_hash_seed() -> None:
     digests = {digest_in(sys.executable, hash_seed) for hash_seed in ("0", "1", "4711")}
     assert digests == {run(7, SHORT).digest}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(3))
+def test_simulation_trace_is_independent_of_task_packing(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Simulated backlogs are too small to be packed, so this finds code that keeps an outdated copy of a task."""
+    expected = run(seed, SHORT).digest
+    pack_after_every_entry(monkeypatch)
+    assert run(seed, SHORT).digest == expected
 
 
 @pytest.mark.parametrize("python", OTHERS)

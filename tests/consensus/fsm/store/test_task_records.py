@@ -1,0 +1,151 @@
+"""Checks that packing saves memory and changes nothing else."""
+
+import tracemalloc
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from typing import Any
+
+import pytest
+
+from quorate.consensus.fsm import SnapshotRestore, StateMachine
+from quorate.consensus.fsm.store import key_index, tables, task_records
+from quorate.scheduling.model.task import NewTask, Retry, TaskOptions
+from tests.consensus.fsm.harness import START_MS, LogHarness, check_invariants, copy_of, id_of, new
+from tests.consensus.fsm.test_determinism import encode_result
+from tests.consensus.fsm.traffic.generator import Traffic
+
+STEPS = 300
+BACKLOG = 10_000
+BATCH = 1_250
+
+WAITING: dict[str, tuple[Callable[[int], dict[str, Any]], int]] = {
+    "ready": (lambda _: {}, 520),
+    "scheduled": (lambda number: {"not_before_ms": 2 * START_MS + number}, 540),
+    "held": (lambda _: {"held": True}, 480),
+    "blocked by one task": (lambda _: {"after": (0,)}, 520),
+    "blocked in a chain": (lambda number: {"after": (number - 1,)}, 620),
+    "with options": (lambda _: {"labels": {"a": "b"}, "retry": Retry(3), "options": TaskOptions(strategy="s")}, 560),
+}
+"""The options of each kind of waiting task, and the bytes that it may take. A real peer adds 100 to 250 bytes."""
+
+
+@pytest.fixture
+def _always_pack(monkeypatch: pytest.MonkeyPatch) -> None:
+    pack_after_every_entry(monkeypatch)
+
+
+def pack_after_every_entry(monkeypatch: pytest.MonkeyPatch, cached: int = 0) -> None:
+    monkeypatch.setattr(tables, "PACK_ABOVE", 0)
+    monkeypatch.setattr(tables, "MAX_UNHASHED", 0)
+    monkeypatch.setattr(task_records, "MAX_CACHED", cached)
+
+
+def count_packed(machine: StateMachine) -> int:
+    return sum(isinstance(task, bytes) for task in machine._store.tasks.records.stored.values())
+
+
+@pytest.mark.parametrize(("seed", "cached", "unhashed"), [(0, 0, 0), (1, 3, 0), (2, 3, 10), (3, 1_000, 5)])
+def test_packing_does_not_change_results(
+    seed: int, cached: int, unhashed: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    traffic = Traffic(seed)
+    expected = []
+    for _ in range(STEPS):
+        traffic.step()
+        expected.append((encode_result(traffic.log.changes[-1]), traffic.log.machine.state_hash))
+    assert not count_packed(traffic.log.machine)
+    pack_after_every_entry(monkeypatch, cached)
+    monkeypatch.setattr(tables, "MAX_UNHASHED", unhashed)
+    machine, packed = LogHarness().machine, 0
+    for index, (entry, (result, state_hash)) in enumerate(zip(traffic.log.entries, expected, strict=True), start=1):
+        assert encode_result(machine.apply(index, 1, entry)) == result
+        packed += count_packed(machine)
+        if index % 50 == 0:
+            assert machine.state_hash == state_hash
+            check_invariants(machine)
+    assert packed
+    assert machine.dump() == traffic.log.machine.dump()
+
+
+@pytest.mark.usefixtures("_always_pack")
+def test_snapshot_keeps_packed_tasks_that_change_while_it_is_written() -> None:
+    log = LogHarness()
+    log.open()
+    log.submit(new(1), new(2), new(3, after=(1,)), new(4))
+    assert count_packed(log.machine) == 4
+    before, snapshot, restore = log.machine.dump(), log.machine.begin_snapshot(), SnapshotRestore()
+    log.run(1)
+    log.cancel(2)
+    while (chunk := snapshot.chunk(1)) is not None:
+        restore.feed(chunk)
+    assert restore.finish().dump() == before
+
+
+@pytest.mark.usefixtures("_always_pack")
+def test_running_and_large_tasks_are_not_packed() -> None:
+    log = LogHarness()
+    log.open()
+    log.submit(new(1), new(2, args=b"1" * tables.MAX_PACKED_BYTES), new(3))
+    log.claim(1)
+    assert count_packed(log.machine) == 1
+    assert next(iter(log.machine.running_on("a"))) is log.task(1)
+
+
+def test_reading_all_tasks_unpacks_a_bounded_number(monkeypatch: pytest.MonkeyPatch) -> None:
+    pack_after_every_entry(monkeypatch, cached=5)
+    log = LogHarness()
+    log.submit(*[new(number) for number in range(20)])
+    assert [task.id for task in log.machine.tasks.values()] == [id_of(number) for number in range(20)]
+    assert count_packed(log.machine) == 15
+    log.entry([])
+    assert count_packed(log.machine) == 20
+
+
+@pytest.mark.usefixtures("_always_pack")
+def test_idempotency_keys_with_equal_hashes_stay_distinct(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(key_index, "hash", lambda _: 7, raising=False)
+    log = LogHarness()
+    for number in (1, 2, 3):
+        assert log.submit(new(number, key=f"k{number}")) == [id_of(number)]
+    log.cancel(2)
+    assert log.submit(new(4, key="k1"), new(5, key="k2"), new(6, key="k3")) == [id_of(1), id_of(2), id_of(3)]
+    assert log.machine.by_key("other", "k1") is None
+    log.cancel(1)
+    log.wait(60_000)
+    assert [log.machine.by_key("default", key) for key in ("k1", "k2", "k3")] == [None, None, id_of(3)]
+    check_invariants(log.machine)
+
+
+@contextmanager
+def trace_memory() -> Iterator[None]:
+    tracemalloc.start()
+    try:
+        yield
+    finally:
+        tracemalloc.stop()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", WAITING)
+def test_memory_per_waiting_task_is_bounded(kind: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    assert tables.PACK_ABOVE <= 20_000, "a backlog of 100,000 tasks must consist of packed tasks"
+    monkeypatch.setattr(tables, "PACK_ABOVE", BATCH)  # Tracing is too slow for a backlog of the real size.
+    options_of, limit_bytes = WAITING[kind]
+    log = LogHarness()
+    log.submit(new(0, held=True))
+    with trace_memory():
+        for first in range(1, BACKLOG, BATCH):
+            log.submit(*[client_task(number, options_of(number)) for number in range(first, first + BATCH)])
+            log.entries[-1] = b""
+            log.changes.clear()
+        log.entry([])  # The events of the latest entry refer to its tasks.
+        assert tracemalloc.get_traced_memory()[0] / len(log.machine.tasks) <= limit_bytes
+    with trace_memory():
+        restored = copy_of(log.machine, 64 * 1024)
+        assert tracemalloc.get_traced_memory()[0] / len(restored.tasks) <= limit_bytes
+
+
+def client_task(number: int, options: dict[str, Any]) -> NewTask:
+    """Build a task as a peer does for the Python client, which gives every task an idempotency key."""
+    identity = {"key": f"auto-{number:031x}", "digest": number.to_bytes(16), "principal": "anonymous"}
+    return new(number, handler="app.send_email", args=b'{"user":%d}' % number, **identity, **options)
