@@ -18,6 +18,7 @@ from bench.cases.bulk import bulk
 from bench.cases.contention import contention
 from bench.cases.cpu_bound import cpu_bound
 from bench.cases.dashboard import dashboard_history, dashboard_load
+from bench.cases.edge import slow_disk, slow_link
 from bench.cases.failover import failover
 from bench.cases.http64 import http64
 from bench.cases.islands import islands
@@ -39,6 +40,8 @@ CASES: dict[str, Case] = {
     "bulk": bulk,
     "latency": latency,
     "chain": chain,
+    "slow-disk": slow_disk,
+    "slow-link": slow_link,
     "log-throughput": log_throughput,
     "http64": http64,
     "failover": failover,

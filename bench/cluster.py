@@ -16,6 +16,7 @@ import msgspec
 
 from quorate.api.join_tokens import NewJoinTokenInfo
 from quorate.launcher import QUORATE_COMMAND, ProcessLauncher
+from quorate.netsim.live.network.loopback import LoopbackNetwork
 from quorate.netsim.live.network.ports import free_ports
 
 IDS = ("a", "b", "c")
@@ -31,9 +32,23 @@ INSTRUMENTED = ("bench.peer",)
 
 
 class BenchCluster:
-    """A context manager that starts three peers and waits until they are ready. `module` is PLAIN or INSTRUMENTED."""
+    """A context manager that starts three peers and waits until they are ready.
 
-    def __init__(self, parent: Path, module: Sequence[str] = PLAIN, modules: Sequence[str] = ()) -> None:
+    Args:
+        parent: Directory in which to create the cluster's temporary directory.
+        module: Python module and arguments that start a peer, such as PLAIN or INSTRUMENTED.
+        modules: Handler modules.
+        network: Proxies through which the peers connect to each other. By default, they connect directly.
+    """
+
+    def __init__(
+        self,
+        parent: Path,
+        module: Sequence[str] = PLAIN,
+        modules: Sequence[str] = (),
+        network: LoopbackNetwork | None = None,
+    ) -> None:
+        self._network = network
         self._parent = parent
         self._module = module
         self._modules = modules
@@ -43,16 +58,7 @@ class BenchCluster:
     def __enter__(self) -> "BenchCluster":
         self.directory = Path(tempfile.mkdtemp(prefix="quorate-bench-", dir=self._parent))
         self.processes = ProcessLauncher(self.directory)
-        free = free_ports(2 * len(IDS))
-        self.ports = dict(zip(IDS, free, strict=False))
-        raft = dict(zip(IDS, free[len(IDS) :], strict=True))
-        peers = [
-            {"id": name, "raft": f"127.0.0.1:{raft[name]}", "http": f"127.0.0.1:{self.ports[name]}", "data": name}
-            for name in IDS
-        ]
-        self.file = self.directory / "cluster.yaml"
-        config = {"cluster": "bench", "peers": peers, "modules": list(self._modules)}
-        self.file.write_bytes(msgspec.json.encode(config))  # JSON is valid YAML.
+        self._write_cluster_files()
         try:
             for name in IDS:
                 self.start(name)
@@ -71,10 +77,27 @@ class BenchCluster:
         self.processes.close()
         shutil.rmtree(self.directory)
 
+    def _write_cluster_files(self) -> None:
+        """Write one file per peer, because each peer reaches the others through its own proxies, if there are any."""
+        free = free_ports(2 * len(IDS))
+        self.ports = dict(zip(IDS, free, strict=False))
+        raft = dict(zip(IDS, free[len(IDS) :], strict=True))
+        network = self._network
+        if network is not None:
+            self.ports = {name: int(network.http(name).rpartition(":")[2]) for name in IDS}
+        for me in IDS:
+            peers = [
+                {"id": name, "raft": f"127.0.0.1:{raft[name]}", "http": f"127.0.0.1:{self.ports[name]}", "data": name}
+                | ({"raft": network.raft(me, name), "bind": network.bind} if network else {})
+                for name in IDS
+            ]
+            config = {"cluster": "bench", "peers": peers, "modules": list(self._modules)}
+            (self.directory / f"{me}.yaml").write_bytes(msgspec.json.encode(config))  # JSON is valid YAML.
+
     # --- processes
 
     def start(self, name: str) -> None:
-        command = [sys.executable, "-m", *self._module, str(self.file), name]
+        command = [sys.executable, "-m", *self._module, str(self.directory / f"{name}.yaml"), name]
         process = self.processes.start(name, command, interactive=self._module is INSTRUMENTED)
         if self._module is INSTRUMENTED:
             self._instrumented[name] = process

@@ -21,3 +21,8 @@ def hog(seconds: float) -> int:
 def timestamp() -> float:
     """Return the Unix time at which the handler started."""
     return time.time()
+
+
+@quorate.task("bench.echo")
+def echo(number: int) -> int:
+    return number
