@@ -1,5 +1,6 @@
 """The `quorate netsim soak` command."""
 
+import sys
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -17,7 +18,6 @@ if TYPE_CHECKING:
     from quorate.netsim.runner.soak import SoakTable
 
 SECONDS = 600.0
-SEEDS = 10_000
 CRASH_STATES = 10_000
 PROGRESS_INTERVAL = 100
 COLUMNS = ("commit", "profile", "seeds", "failed", "first_failed", "virtual_s")
@@ -34,9 +34,10 @@ COLUMNS = ("commit", "profile", "seeds", "failed", "first_failed", "virtual_s")
 @click.option(
     "--seeds",
     type=click.IntRange(1),
-    default=SEEDS,
-    show_default=True,
-    help=("Total number of seeds to simulate per workload profile, counting earlier soak tests of this Git commit."),
+    help=(
+        "Stop when each workload profile has this many seeds, counting earlier soak tests of this Git commit "
+        "(default: no limit)."
+    ),
 )
 @click.option(
     "--table",
@@ -63,7 +64,7 @@ COLUMNS = ("commit", "profile", "seeds", "failed", "first_failed", "virtual_s")
 def soak(
     *,
     seconds: float,
-    seeds: int,
+    seeds: int | None,
     table: Path | None,
     commit: str | None,
     crash_states: int,
@@ -87,11 +88,12 @@ def soak(
     commit_id = commit or code_revision()
     until = time.monotonic() + seconds
     failed = None
-    runs = runner_soak.soak(path, commit_id, jobs, lambda: time.monotonic() < until, names, goal=seeds)
+    runs = runner_soak.soak(path, commit_id, jobs, lambda: time.monotonic() < until, names, goal=seeds or sys.maxsize)
     for number, (result, stats) in enumerate(runs, 1):
         failed = result if result.failed else None
         if number % PROGRESS_INTERVAL == 0:
-            click.echo(f"{number:,} seeds simulated. {_describe_remaining(stats, names, seeds, jobs)}", err=True)
+            remaining = f" {_describe_remaining(stats, names, seeds, jobs)}" if seeds else ""
+            click.echo(f"{number:,} seeds simulated.{remaining}", err=True)
     if failed is None:
         _check_crash_states(path, commit_id, crash_states)
     results = runner_soak.load(path)
@@ -105,7 +107,8 @@ def soak(
         click.echo()
         counts = results.crashes.get(commit_id, {})
         printer.rows(("crash states", "number"), ({"crash states": n, "number": c} for n, c in counts.items()))
-        click.echo(f"\n{_describe_remaining(results.commits[commit_id], names, seeds, jobs)}")
+        if seeds:
+            click.echo(f"\n{_describe_remaining(results.commits[commit_id], names, seeds, jobs)}")
     if failed is not None:
         raise _violation_error(failed)
     _require_no_violations(results.commits[commit_id], commit_id)

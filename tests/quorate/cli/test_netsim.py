@@ -245,11 +245,14 @@ def test_soak_stops_at_first_violation_and_saves_scenario(
     assert "An earlier soak test of abc found violations: single-0." in again.error
 
 
-def test_soak_command_reports_how_many_seeds_remain_to_be_simulated(
+def test_soak_command_reports_remaining_seeds_only_if_a_limit_is_given(
     workspace: Workspace, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(campaign, "generate_scenario", lambda _seed, _profile: GOOD)
-    assert "9,999 seeds remain to reach 10,000 per profile" in workspace.run(*SOAK).out
+    unlimited = workspace.run(*SOAK)
+    assert "single" in unlimited.out
+    assert "remain" not in unlimited.out
+    assert "48 seeds remain to reach 50 per profile" in workspace.run(*SOAK, "--seeds", "50").out
     assert "Every profile has reached 3 seeds." in workspace.run(*SOAK, "--seconds", "inf", "--seeds", "3").out
 
 
