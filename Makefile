@@ -1,9 +1,10 @@
 # Every target runs from .venv and creates it if necessary.
 SHELL := /bin/sh
 .DEFAULT_GOAL := help
-.PHONY: help venv upgrade check test test-slow docs docs-serve bench demo explore up soak fuzz mutants mutate-raft stock formats clean
+.PHONY: help venv upgrade check test test-slow docs docs-serve bench bench-rivals demo explore up soak fuzz mutants mutate-raft stock formats clean
 
 BIN := .venv/bin
+RIVALS := build/rivals
 SOAK_S ?= 600
 FUZZ_S ?= 60
 FUZZ_TARGETS ?= frames commands wal snapshot backup
@@ -45,6 +46,16 @@ docs-serve: venv ## serve the documentation site locally
 
 bench: venv ## run the benchmarks
 	@$(BIN)/python -m bench
+
+bench-rivals: $(RIVALS)/.installed ## compare Quorate with Celery and Dramatiq (ARGS=--help lists the options)
+	@redis=$$(.ci/redis) && PATH="$$PATH:$$redis" exec $(RIVALS)/bin/python -m bench.rivals $(ARGS)
+
+# All three systems run from this environment. It is separate because Celery's pins conflict with the development tools.
+$(RIVALS)/.installed: .venv/.installed bench/rivals/requirements.txt
+	@$(BIN)/python -m venv --clear $(RIVALS)
+	@$(RIVALS)/bin/python -m pip install --quiet --disable-pip-version-check --constraint .ci/constraints.txt --editable .
+	@$(RIVALS)/bin/python -m pip install --quiet --disable-pip-version-check --requirement bench/rivals/requirements.txt
+	@touch $@
 
 demo: venv ## process 5,000 orders while peers fail, then audit the results
 	@$(BIN)/python -m examples.orders

@@ -1,8 +1,8 @@
 """Benchmark measurements and their targets.
 
 Targets assume two idle cores and an fsync latency of 0.3 ms. On a slower host, "rate" and "time" targets scale with the
-available CPU or the fsync latency, whichever is worse. "cpu" targets scale with CPU only. "fixed" targets, such
-as memory sizes and timer-driven delays, do not scale.
+available CPU or the fsync latency, whichever is worse. "fixed" targets, such as memory sizes and timer-driven delays,
+do not scale.
 """
 
 from typing import Literal
@@ -12,8 +12,7 @@ import msgspec
 FLUSH_MS = 0.3
 CORES = 2.0
 
-TargetScaling = Literal["rate", "cpu", "time", "fixed"]
-RATES = ("rate", "cpu")
+TargetScaling = Literal["rate", "time", "fixed"]
 
 
 class HostCapacity(msgspec.Struct, frozen=True):
@@ -44,8 +43,6 @@ class Measurement(msgspec.Struct, frozen=True):
     def scaled_target(self) -> float | None:
         if self.target is None or self.kind == "fixed":
             return self.target
-        if self.kind == "cpu":
-            return self.target * min(1.0, self.host.available_cores / CORES)
         return self.target * self.host.share if self.kind == "rate" else self.target / self.host.share
 
     @property
@@ -53,7 +50,7 @@ class Measurement(msgspec.Struct, frozen=True):
         target = self.scaled_target
         if target is None:
             return ""
-        met = self.value >= target if self.kind in RATES else self.value <= target
+        met = self.value >= target if self.kind == "rate" else self.value <= target
         return "ok" if met else "missed"
 
 
@@ -64,7 +61,7 @@ def format_number(value: float | None) -> str:
 
 
 def format_row(measurement: Measurement) -> str:
-    bound = "" if measurement.target is None else (">= " if measurement.kind in RATES else "<= ")
+    bound = "" if measurement.target is None else (">= " if measurement.kind == "rate" else "<= ")
     return (
         f"{measurement.case:17} {measurement.name:62} {format_number(measurement.value):>8} {measurement.unit:8}"
         f"{bound + format_number(measurement.target):>11} {format_number(measurement.scaled_target):>8}"

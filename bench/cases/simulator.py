@@ -61,15 +61,7 @@ def simulator(options: BenchOptions) -> Iterator[Measurement]:
     virtual_s = SECONDS * seeds
     per_core = virtual_s / sum(seed.duration_s for seed in results)
     host = monitor.host
-    yield Measurement(
-        "simulator",
-        f"virtual seconds per second on {cores} cores",
-        per_core * cores,
-        "",
-        host,
-        100,
-        "cpu",
-    )
+    yield Measurement("simulator", f"virtual seconds per second on {cores} cores", per_core * cores, "", host)
     yield Measurement("simulator", "  per core", per_core, "", host)
     for label, count in (
         ("operations completed", sum(seed.operations for seed in results)),

@@ -1,0 +1,8 @@
+"""Definitions that the applications share."""
+
+REDIS_URL_VARIABLE = "BENCH_REDIS_URL"
+SQUARES = 200_000
+
+
+def sum_squares() -> int:
+    return sum(i * i for i in range(SQUARES))

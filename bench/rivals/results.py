@@ -1,0 +1,85 @@
+"""The rows of the comparison, their targets, and the measured results."""
+
+import math
+import statistics
+from typing import Literal
+
+import msgspec
+
+Verdict = Literal["goal met", "met", "missed", ""]
+
+
+class Target(msgspec.Struct, frozen=True):
+    """A limit on Quorate's median: a multiple of a rival's median, or an absolute value if `rival` is None."""
+
+    limit: float
+    rival: str | None = None
+
+
+class Row(msgspec.Struct, frozen=True):
+    """One measured quantity. A row without targets is informational."""
+
+    title: str
+    unit: str
+    better: Literal["higher", "lower"]
+    required: Target | None = None
+    goal: Target | None = None
+
+
+ROWS = {
+    "latency": Row("`submit(f).result()`, p50", "ms", "lower", Target(1.0, "celery"), Target(0.7, "celery")),
+    "loop": Row("`submit` in a loop, then results", "tasks/s", "higher", Target(1, "celery"), Target(1, "dramatiq")),
+    "cpu": Row("CPU-bound tasks", "tasks/s", "higher", Target(0.8, "celery"), Target(1.0, "celery")),
+    "arguments": Row("50 KB arguments", "tasks/s", "higher", Target(0.7, "celery"), Target(1.0, "celery")),
+    "chain": Row("Chain of 100 tasks", "s", "lower", Target(0.6, "celery"), Target(0.4, "celery")),
+    "bulk": Row("Bulk submission", "tasks/s", "higher", Target(7, "dramatiq"), Target(15, "dramatiq")),
+    "idle-writes": Row("Idle disk writes", "KB/s", "lower", Target(1), Target(0)),
+    "idle-cpu": Row("Idle CPU", "% of a core", "lower"),
+    "idle-memory": Row("Idle memory (PSS)", "MB", "lower"),
+}
+
+
+class Results(msgspec.Struct, frozen=True):
+    """The contents of the JSON output.
+
+    Attributes:
+        environment: A description of the machine and the software versions.
+        quick: Whether the workloads were shortened.
+        samples: The value of each run, by row and then by system.
+    """
+
+    environment: str
+    quick: bool
+    samples: dict[str, dict[str, list[float]]]
+
+    @property
+    def systems(self) -> list[str]:
+        return list(next(iter(self.samples.values())))
+
+    def median(self, row: str, system: str) -> float | None:
+        values = self.samples[row].get(system)
+        return statistics.median(values) if values else None
+
+    def ratio(self, row: str, rival: str) -> float | None:
+        """Return Quorate's median divided by the rival's, or None if either system was not measured."""
+        ours, theirs = self.median(row, "quorate"), self.median(row, rival)
+        if ours is None or theirs is None:
+            return None
+        return ours / theirs if theirs else math.inf
+
+    def verdict(self, row: str) -> Verdict:
+        """Return the verdict, which is empty if the row has no target or a system that it needs was not measured."""
+        is_met = self._meets(row, ROWS[row].required)
+        if is_met is None:
+            return ""
+        if not is_met:
+            return "missed"
+        return "goal met" if self._meets(row, ROWS[row].goal) else "met"
+
+    def _meets(self, row: str, target: Target | None) -> bool | None:
+        if target is None:
+            return None
+        value = self.ratio(row, target.rival) if target.rival else self.median(row, "quorate")
+        if value is None:
+            return None
+        return value >= target.limit if ROWS[row].better == "higher" else value <= target.limit

@@ -1,0 +1,149 @@
+"""Start each system with its default settings, and drive it through the calls that its users would write.
+
+Celery and Dramatiq are imported only when they start, so this module can be imported without them.
+"""
+
+import os
+import signal
+import sys
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager, suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import quorate
+from bench.cluster import LOG_TAIL_CHARS, READY_TIMEOUT_S, BenchCluster, wait_until
+from bench.rivals.apps.work import REDIS_URL_VARIABLE
+from quorate.launcher import ProcessLauncher
+from quorate.netsim.live.network.ports import free_ports
+
+WORKER_PROCESSES = 2
+RESULT_TIMEOUT_MS = 120_000
+
+
+@dataclass(frozen=True)
+class System:
+    """A running task queue.
+
+    Attributes:
+        servers: Every process except the client. Their descendants also belong to the system.
+        noop: The task that returns 1.
+        cpu: The CPU-bound task.
+        submit: Submits a task with one argument and returns a handle.
+        result: Waits for the result of a handle.
+        run_bulk: Runs a number of no-ops through the bulk interface and returns their results.
+        run_chain: Runs a number of no-ops that each wait for the previous one, and returns the last result.
+    """
+
+    servers: ProcessLauncher
+    noop: Any
+    cpu: Any
+    submit: Callable[[Any, object], Any]
+    result: Callable[[Any], object]
+    run_bulk: Callable[[int], Sequence[object]]
+    run_chain: Callable[[int], object]
+
+
+@contextmanager
+def start_quorate(directory: Path) -> Iterator[System]:
+    from bench.rivals.apps import quorate_app as app
+
+    with BenchCluster(directory, modules=[app.__name__]) as cluster, quorate.Client(cluster.urls) as client:
+
+        def run_chain(length: int) -> object:
+            tasks = [
+                {"handler": "bench.noop", "ref": f"t{n}", "after": [f"t{n - 1}"] if n else []} for n in range(length)
+            ]
+            return client.submit_many(tasks)[-1].result()
+
+        yield System(
+            cluster.processes,
+            app.noop,
+            app.cpu,
+            submit=client.submit,
+            result=lambda handle: handle.result(),
+            run_bulk=lambda count: list(client.map(app.noop, range(count))),
+            run_chain=run_chain,
+        )
+
+
+@contextmanager
+def start_celery(directory: Path) -> Iterator[System]:
+    with _start_redis(directory) as servers:
+        import celery
+
+        from bench.rivals.apps import celery_app as app
+
+        command = [sys.executable, "-m", "celery", "-A", app.__name__, "worker", "-c", str(WORKER_PROCESSES)]
+        servers.start("celery", command, cwd=directory)
+        _wait_until_ready(servers, "celery", app.noop.delay().ready)
+        yield System(
+            servers,
+            app.noop,
+            app.cpu,
+            submit=lambda task, argument: task.delay(argument),
+            result=lambda handle: handle.get(),
+            run_bulk=lambda count: celery.group(app.noop.s() for _ in range(count))().get(),
+            run_chain=lambda length: celery.chain(*[app.noop.si() for _ in range(length)])().get(),
+        )
+
+
+@contextmanager
+def start_dramatiq(directory: Path) -> Iterator[System]:
+    with _start_redis(directory) as servers:
+        import dramatiq
+
+        from bench.rivals.apps import dramatiq_app as app
+
+        def noops(count: int) -> list[Any]:
+            return [app.noop.message() for _ in range(count)]
+
+        command = [sys.executable, "-m", "dramatiq", app.__name__, "-p", str(WORKER_PROCESSES)]
+        servers.start("dramatiq", command, cwd=directory)
+        _wait_until_ready(
+            servers,
+            "dramatiq",
+            lambda: servers.read_log("dramatiq").count("Worker process is ready") == WORKER_PROCESSES,
+        )
+        wait = {"block": True, "timeout": RESULT_TIMEOUT_MS}
+        yield System(
+            servers,
+            app.noop,
+            app.cpu,
+            submit=lambda task, argument: task.send(argument),
+            result=lambda handle: handle.get_result(**wait),
+            run_bulk=lambda count: list(dramatiq.group(noops(count)).run().get_results(**wait)),
+            run_chain=lambda length: dramatiq.pipeline(noops(length)).run().get_result(**wait),
+        )
+
+
+SYSTEMS: dict[str, Callable[[Path], AbstractContextManager[System]]] = {
+    "quorate": start_quorate,
+    "celery": start_celery,
+    "dramatiq": start_dramatiq,
+}
+
+
+@contextmanager
+def _start_redis(directory: Path) -> Iterator[ProcessLauncher]:
+    """Start a Redis server that flushes every write, and yield the launcher so that the caller can add workers."""
+    [port] = free_ports(1)
+    os.environ[REDIS_URL_VARIABLE] = f"redis://127.0.0.1:{port}"
+    options = ["--port", str(port), "--bind", "127.0.0.1", "--appendonly", "yes", "--appendfsync", "always"]
+    with ProcessLauncher(directory) as servers:
+        try:
+            servers.start("redis", ["redis-server", *options], cwd=directory)
+            _wait_until_ready(servers, "redis", lambda: "Ready to accept connections" in servers.read_log("redis"))
+            yield servers
+        finally:
+            # The launcher kills only its own children, and the worker processes would survive that.
+            for server in servers.values():
+                with suppress(ProcessLookupError):
+                    os.killpg(server.pid, signal.SIGKILL)
+
+
+def _wait_until_ready(servers: ProcessLauncher, name: str, is_ready: Callable[[], bool]) -> None:
+    wait_until(lambda: servers.exit_code(name) is not None or is_ready(), READY_TIMEOUT_S, f"{name} to start")
+    if (code := servers.exit_code(name)) is not None:
+        raise RuntimeError(f"{name} exited with code {code}:\n{servers.read_log(name)[-LOG_TAIL_CHARS:]}")
