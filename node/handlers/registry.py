@@ -96,7 +96,10 @@ class HandlerManifest(msgspec.Struct, frozen=True):
 
 
 def _find_version(versions: Mapping[str, T] | None, version: str) -> T | None:
-    return None if versions is None else versions.get(version or oldest_version(versions))
+    if versions is None:
+        return None
+    # Every attempt looks up its handler several times, and comparing versions is slow.
+    return versions.get(version or (next(iter(versions)) if len(versions) == 1 else oldest_version(versions)))
 
 
 class HandlerRegistry:

@@ -62,6 +62,12 @@ def measure_usage(host: HostResources, root: Path = ROOT) -> HostUsage:
     return HostUsage(min(1.0, busy), min(1.0, used / host.memory_bytes) if host.memory_bytes else 0.0)
 
 
+def host_idle_s(root: Path = ROOT) -> float:
+    """Return the total time for which the host's cores have been idle since it booted, or 0 if that is unknown."""
+    idle_and_iowait = _read_text(root / "proc/stat").partition("\n")[0].split()[4:6]
+    return sum(map(int, idle_and_iowait)) / os.sysconf("SC_CLK_TCK")
+
+
 def process_cpu_s(pid: int) -> float:
     """Return the CPU time that a process has used, or 0 if it has exited. This is more precise than /proc."""
     clock = ctypes.c_int()

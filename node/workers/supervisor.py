@@ -16,7 +16,7 @@ from typing import Protocol
 import structlog
 
 from quorate.node.handlers.registry import HandlerManifest, HandlerModuleError, HandlerRegistry, HandlerSources
-from quorate.node.system.host import is_process_stopped, process_memory_bytes
+from quorate.node.system.host import host_idle_s, is_process_stopped, process_memory_bytes
 from quorate.node.workers.ipc import (
     AttemptFinished,
     FromWorker,
@@ -28,6 +28,7 @@ from quorate.node.workers.ipc import (
     WorkerReady,
     WorkerSettings,
 )
+from quorate.node.workers.scaling import ScaleUpTimer
 from quorate.node.workers.worker import STALL_S, LocalWorker, ProcessWorker, Worker
 
 KILL_AFTER_S = 1.0
@@ -89,6 +90,7 @@ class WorkerSupervisor:
         self._settings = settings
         self._listener = listener
         self._max_shared = settings.max_processes if local_registry is None else 1
+        self._scale_up = ScaleUpTimer(host_idle_s)
         self._lease_until = float("-inf")
         self._started = asyncio.Event()
         self._start_timeout_s = float("inf")
@@ -166,18 +168,19 @@ class WorkerSupervisor:
         for _ in range(min(count, self._settings.max_processes) - self._count_starting(isolated=True)):
             self._spawn(isolated=True)
 
-    def _scale_shared(self, waiting: int) -> None:
-        """Ensure one shared worker, and add more while all are CPU-bound and have attempts to share."""
+    def _ensure_shared(self) -> None:
+        if not self.serving(isolated=False) and not self._count_starting(isolated=False):
+            self._spawn(isolated=False)
+
+    def _add_shared(self, now: float, elapsed_s: float, waiting: int) -> None:
+        """Add shared workers if all are CPU-bound and have attempts to share, and `ScaleUpTimer` agrees."""
         serving = self.serving(isolated=False)
         excess = waiting + sum([max(0, len(worker.jobs) - 1) for worker in serving])
-        if not serving:
-            wanted = 1
-        elif all(worker.saturated for worker in serving):
-            wanted = min(excess, len(serving), self._max_shared - len(serving))
-        else:
-            wanted = 0
-        for _ in range(wanted - self._count_starting(isolated=False)):
-            self._spawn(isolated=False)
+        wanted = min(excess, len(serving), self._max_shared - len(serving)) - self._count_starting(isolated=False)
+        has_demand = wanted > 0 and all(worker.saturated for worker in serving)
+        if self._scale_up.update(now, elapsed_s, has_demand=has_demand):
+            for _ in range(wanted):
+                self._spawn(isolated=False)
 
     def _count_starting(self, *, isolated: bool) -> int:
         return sum([not worker.ready and worker.isolated == isolated for worker in self.workers])
@@ -211,7 +214,8 @@ class WorkerSupervisor:
         for worker in (*shared[1:], *self.serving(isolated=True)):
             if not worker.jobs and now - worker.active_at >= IDLE_TIMEOUT_S:
                 worker.retired = True
-        self._scale_shared(waiting_for_core)
+        self._ensure_shared()
+        self._add_shared(now, elapsed_s, waiting_for_core)
 
     def _check_process(self, worker: Worker, now: float, elapsed_s: float) -> None:
         if not worker.ready:
@@ -336,7 +340,7 @@ class WorkerSupervisor:
                 self._restart_delay_s = 0.0 if worker.assigned_count else RESTART_DELAY_S[0]
         self._listener.on_worker_lost(worker, description)
         if self._started.is_set():
-            self._scale_shared(0)
+            self._ensure_shared()
         self._listener.on_workers_changed()
 
     def on_attempt_finished(self) -> None:

@@ -1,10 +1,11 @@
 """Detection of host resources and container limits."""
 
+import os
 from pathlib import Path
 
 import pytest
 
-from quorate.node.system.host import HostResources, default_max_threads, detect_resources, measure_usage
+from quorate.node.system.host import HostResources, default_max_threads, detect_resources, host_idle_s, measure_usage
 
 GIB = 1024**3
 MEMINFO = "MemTotal:       8388608 kB\nMemAvailable:   6291456 kB\n"
@@ -24,6 +25,12 @@ CGROUP = "sys__fs__cgroup__"
 
 def test_host_memory_is_used_without_cgroup(tmp_path: Path) -> None:
     assert detect_resources(fake_root(tmp_path)).memory_bytes == 8 * GIB
+
+
+def test_idle_time_includes_waiting_for_io_and_is_zero_if_unknown(tmp_path: Path) -> None:
+    assert host_idle_s(tmp_path) == 0
+    root = fake_root(tmp_path, proc__stat="cpu  1 2 3 400 50 6 7 0 0 0\ncpu0 1 2 3 200 25 6 7 0 0 0\n")
+    assert host_idle_s(root) == 450 / os.sysconf("SC_CLK_TCK")
 
 
 def test_cgroup_v2_limits_apply(tmp_path: Path) -> None:
