@@ -1,14 +1,15 @@
-"""Frame encoding for peer connections: a 4-byte big-endian length, a compression flag and the payload.
+"""Frame encoding for peer connections: a 4-byte big-endian length, a Zstandard compression flag and the payload.
 
 Invariants:
 
 - An oversized frame is rejected from its header, and decompression stops at the same size limit.
 - A payload expands by a factor of at most `MAX_EXPANSION`, which bounds the memory and time that one socket read can
-  cost. The sender pads a payload that compresses better with zero bytes.
+  cost. The sender prepends zero bytes to a payload that compresses better.
 """
 
 import struct
-import zlib
+
+import zstandard
 
 from quorate.consensus.protocol.ports import MAX_FRAME_BYTES
 
@@ -16,9 +17,8 @@ HEADER = struct.Struct("!IB")
 MAX_EXPANSION = 64
 
 _PLAIN = 0
-_DEFLATED = 1
+_ZSTD = 1
 _MAX_COMPRESSED_RATIO = 0.9  # Payloads that compress worse than this are sent uncompressed.
-_SAMPLE_BYTES = 4096
 _LEVEL = 1  # Higher levels use several times the CPU to save a few percent.
 
 
@@ -37,9 +37,9 @@ def append_frame(chunks: list[bytes], frame: bytes, compress_above_bytes: int) -
         raise ValueError(f"frame too large: {size} bytes, expected at most {MAX_FRAME_BYTES}")
     flag = _PLAIN
     if size > compress_above_bytes:
-        deflated = _compress(frame)
-        if deflated is not None:
-            frame, size, flag = deflated, len(deflated), _DEFLATED
+        compressed = _compress(frame)
+        if compressed is not None:
+            frame, size, flag = compressed, len(compressed), _ZSTD
     chunks.append(HEADER.pack(size, flag))
     chunks.append(frame)
     return HEADER.size + size
@@ -73,38 +73,33 @@ class FrameReader:
         with memoryview(data) as view:
             while end - start >= HEADER.size:
                 size, flag = HEADER.unpack_from(view, start)
-                if size > MAX_FRAME_BYTES or flag > _DEFLATED:
+                if size > MAX_FRAME_BYTES or flag > _ZSTD:
                     raise WireError("bad_frame", f"invalid frame header: size {size}, flag {flag}")
                 body = start + HEADER.size
                 if body + size > end:
                     self._needed_bytes = HEADER.size + size
                     break
                 payload = bytes(view[body : body + size])
-                frames.append(_decompress(payload) if flag == _DEFLATED else payload)
+                frames.append(_decompress(payload) if flag == _ZSTD else payload)
                 start = body + size
         return frames, start
 
 
 def _compress(frame: bytes) -> bytes | None:
-    """Compress a payload, or return None if that saves too little space.
-
-    For a large payload, a small sample is compressed first to see whether compressing the rest is worthwhile.
-    """
-    if len(frame) > 4 * _SAMPLE_BYTES:
-        sample = frame[_SAMPLE_BYTES : 2 * _SAMPLE_BYTES]
-        if len(zlib.compress(sample, _LEVEL)) > _MAX_COMPRESSED_RATIO * len(sample):
-            return None
-    deflated = zlib.compress(frame, _LEVEL).ljust(len(frame) // MAX_EXPANSION + 1, b"\0")
-    return deflated if len(deflated) <= _MAX_COMPRESSED_RATIO * len(frame) else None
+    """Compress a payload, or return None if that saves too little space."""
+    # Contexts are not shared, because several embedded peers may run in different threads.
+    compressed = zstandard.ZstdCompressor(_LEVEL, write_checksum=True).compress(frame)
+    padded = compressed.rjust(len(frame) // MAX_EXPANSION + 1, b"\0")
+    return padded if len(padded) <= _MAX_COMPRESSED_RATIO * len(frame) else None
 
 
 def _decompress(payload: bytes) -> bytes:
-    inflater = zlib.decompressobj()
     limit = min(MAX_FRAME_BYTES, MAX_EXPANSION * len(payload))
+    compressed = payload.lstrip(b"\0")
     try:
-        frame = inflater.decompress(payload, limit)
-    except zlib.error as error:
+        # `decompress` allocates the declared size and fails if the data is longer. An undeclared size is -1.
+        if not 0 < zstandard.frame_content_size(compressed) <= limit:
+            raise WireError("bad_frame", f"the compressed frame is malformed or expands to more than {limit} bytes")
+        return zstandard.ZstdDecompressor().decompress(compressed, allow_extra_data=False)
+    except zstandard.ZstdError as error:
         raise WireError("bad_frame", f"cannot decompress frame: {error}") from None
-    if not inflater.eof or inflater.unused_data.strip(b"\0"):
-        raise WireError("bad_frame", f"the compressed frame is malformed or decompresses to more than {limit} bytes")
-    return frame

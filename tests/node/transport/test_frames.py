@@ -1,9 +1,9 @@
 """Frame encoding, compression and size limits."""
 
 import random
-import zlib
 
 import pytest
+import zstandard
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -11,6 +11,8 @@ from quorate.consensus.protocol.ports import MAX_FRAME_BYTES
 from quorate.node.transport.frames import HEADER, FrameReader, WireError, append_frame
 
 NEVER = 1 << 60
+UNDECLARED_SIZE = zstandard.ZstdCompressor(write_content_size=False).compress(bytes(1_000_000))
+UNDERSTATED_SIZE = zstandard.compress(bytes(200)).replace(bytes([200]), bytes([100]), 1)
 
 
 @given(st.lists(st.binary(max_size=300), max_size=20), st.lists(st.integers(1, 200), max_size=30), st.integers(0, 100))
@@ -50,8 +52,11 @@ def test_only_compressible_frames_are_compressed() -> None:
         HEADER.pack(MAX_FRAME_BYTES + 1, 0),
         HEADER.pack(10, 2),
         HEADER.pack(4, 1) + b"junk",
-        HEADER.pack(5, 1) + zlib.compress(b"x" * 100)[:5],
-        HEADER.pack(len(zlib.compress(b"x")) + 1, 1) + zlib.compress(b"x") + b"y",
+        HEADER.pack(4, 1) + bytes(4),
+        HEADER.pack(len(UNDECLARED_SIZE), 1) + UNDECLARED_SIZE,
+        HEADER.pack(len(UNDERSTATED_SIZE), 1) + UNDERSTATED_SIZE,
+        HEADER.pack(5, 1) + zstandard.compress(b"x" * 100)[:5],
+        HEADER.pack(len(zstandard.compress(b"x")) + 1, 1) + zstandard.compress(b"x") + b"y",
     ],
 )
 def test_malformed_frame_is_rejected(stream: bytes) -> None:
@@ -62,7 +67,7 @@ def test_malformed_frame_is_rejected(stream: bytes) -> None:
 
 def test_small_frame_cannot_expand_to_the_frame_limit() -> None:
     """Otherwise, one socket read with many such frames would allocate hundreds of megabytes."""
-    bomb = zlib.compress(bytes(MAX_FRAME_BYTES))
+    bomb = zstandard.compress(bytes(MAX_FRAME_BYTES))
     with pytest.raises(WireError, match="more than"):
         FrameReader().feed(HEADER.pack(len(bomb), 1) + bomb)
 
@@ -74,6 +79,6 @@ def test_highly_compressible_frame_round_trips() -> None:
 
 
 def test_decompression_bomb_is_rejected() -> None:
-    bomb = zlib.compress(bytes(MAX_FRAME_BYTES + 1))
+    bomb = zstandard.compress(bytes(MAX_FRAME_BYTES + 1))
     with pytest.raises(WireError, match="more than"):
         FrameReader().feed(HEADER.pack(len(bomb), 1) + bomb)
