@@ -14,6 +14,7 @@ import structlog
 from quorate.node.admission.errors import ProblemError
 from quorate.node.http.connection_limits import TOO_MANY_FILES, ConnectionLimiter, ConnectionSlot
 from quorate.node.http.response import serialize_problem
+from quorate.node.system.accepted_socket import AcceptedSocket
 
 TLS_SHUTDOWN_TIMEOUT_S: Final = 1.0
 BACKLOG: Final = 1024
@@ -138,33 +139,25 @@ class HttpListener:
         except ProblemError as problem:
             self._reject(connected, problem)
             return
-        task = self._loop.create_task(self._handshake(connected, slot))
+        accepted = AcceptedSocket(connected)
+        task = self._loop.create_task(self._handshake(accepted, slot))
         slot.close = lambda _problem: _cancel(task)
         self._handshakes.add(task)
-        task.add_done_callback(lambda _task: self._on_handshake_done(task, connected, slot))
+        task.add_done_callback(lambda _task: self._on_handshake_done(task, accepted, slot))
 
-    def _on_handshake_done(self, task: asyncio.Task[None], connected: socket.socket, slot: ConnectionSlot) -> None:
+    def _on_handshake_done(self, task: asyncio.Task[None], accepted: AcceptedSocket, slot: ConnectionSlot) -> None:
         self._handshakes.discard(task)
-        if task.cancelled():  # The connection was evicted before `_handshake` started.
-            connected.close()
+        accepted.close_if_unused()
+        if task.cancelled():  # The connection was evicted.
             self._limiter.release(slot)
 
-    async def _handshake(self, connected: socket.socket, slot: ConnectionSlot) -> None:
+    async def _handshake(self, accepted: AcceptedSocket, slot: ConnectionSlot) -> None:
         """Perform the TLS handshake, if any, and hand the socket to its protocol."""
-        secured = self._tls is not None
         try:
-            await self._loop.connect_accepted_socket(
-                lambda: self._protocol_factory(slot),
-                connected,
-                ssl=self._tls,
-                ssl_handshake_timeout=self._handshake_s if secured else None,
-                ssl_shutdown_timeout=TLS_SHUTDOWN_TIMEOUT_S if secured else None,
+            await accepted.connect(
+                lambda: self._protocol_factory(slot), self._tls, self._handshake_s, TLS_SHUTDOWN_TIMEOUT_S
             )
-        except (
-            OSError,
-            asyncio.CancelledError,
-        ):  # Failed handshakes are routine and are not logged. `ssl.SSLError` is an `OSError`.
-            connected.close()
+        except OSError:  # Failed handshakes are routine and are not logged. `ssl.SSLError` is an `OSError`.
             self._limiter.release(slot)
 
     def _pause(self, listening: socket.socket) -> None:

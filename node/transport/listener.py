@@ -17,6 +17,7 @@ import structlog
 from quorate.consensus.protocol.messages import Hello
 from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.protocol.revocations import Certificate
+from quorate.node.system.accepted_socket import AcceptedSocket
 from quorate.node.transport import handshake
 from quorate.node.transport.connection_limits import HandshakeLimiter
 from quorate.node.transport.frames import WireError
@@ -129,24 +130,25 @@ class PeerListener:
         detail = f"the remote side sent no handshake within {timeout_s:g} s"
         deadline = self._loop.call_later(timeout_s, self.reject, connection, "handshake_timeout", detail)
         self._pending[connection] = (slot, deadline)
-        connection.setup_task = self._loop.create_task(self._open(connection, sock))
-        connection.setup_task.add_done_callback(lambda setup_task: self._on_opened(setup_task, connection, sock))
+        accepted = AcceptedSocket(sock)
+        connection.setup_task = self._loop.create_task(self._open(connection, accepted))
+        connection.setup_task.add_done_callback(lambda setup_task: self._on_opened(setup_task, connection, accepted))
 
-    async def _open(self, connection: InboundConnection, sock: socket.socket) -> None:
+    async def _open(self, connection: InboundConnection, accepted: AcceptedSocket) -> None:
         if self._tls is None:
-            await self._loop.connect_accepted_socket(lambda: connection, sock)
+            await accepted.connect(lambda: connection)
             return
         try:
-            await self._loop.connect_accepted_socket(
-                lambda: connection, sock, ssl=self._tls.server, ssl_handshake_timeout=self._settings.handshake_timeout_s
-            )
+            await accepted.connect(lambda: connection, self._tls.server, self._settings.handshake_timeout_s)
         except (OSError, TimeoutError) as error:  # Includes ssl.SSLError.
             self.reject(connection, "tls_failed", f"TLS handshake failed: {error}")
 
-    def _on_opened(self, setup_task: asyncio.Task[None], connection: InboundConnection, sock: socket.socket) -> None:
+    def _on_opened(
+        self, setup_task: asyncio.Task[None], connection: InboundConnection, accepted: AcceptedSocket
+    ) -> None:
         if not setup_task.cancelled() and setup_task.exception() is None:
             return
-        sock.close()
+        accepted.close_if_unused()
         self.on_closed(connection)
 
     # --- ConnectionOwner ---

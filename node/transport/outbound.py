@@ -115,6 +115,8 @@ class OutboundLink:
                 )
                 self._log_error(f"{type(error).__name__}: {error}")
                 self._addresses = (*self._addresses[1:], self._addresses[0])
+            except Exception:  # Otherwise the link would stay down, without any message, until the peer restarts.
+                log.exception("transport.internal_error", peer=self.peer)
             if self._loop.time() - started > STABLE_AFTER_S + self._settings.connect_timeout_s:
                 backoff_s = MIN_BACKOFF_S
             backoff_s = await self._back_off(backoff_s)

@@ -1,6 +1,7 @@
 """Mutual TLS between peer transports."""
 
 import asyncio
+import ssl
 from contextlib import suppress
 from pathlib import Path
 
@@ -12,7 +13,7 @@ from quorate.node.config import ClusterConfig
 from quorate.node.security.tls import ReloadableTls
 from quorate.node.transport import PeerTls
 from quorate.node.transport.frames import WireError
-from quorate.node.transport.handshake import encode_rejection
+from quorate.node.transport.handshake import encode_hello, encode_rejection
 from quorate.node.transport.outbound import OutboundConnection
 from quorate.node.transport.settings import TransportSettings
 from tests.node.security.certificates import with_certificates
@@ -93,3 +94,42 @@ async def test_lineage_in_rejection_counts_only_with_certificate_of_dialled_peer
         with suppress(OSError):
             await writer.wait_closed()
     assert a.lineages == ({"b": lineage} if is_believed else {})
+
+
+async def test_rejection_right_after_the_tls_handshake_leaves_later_connections_working(
+    tmp_path: Path, ports: dict[str, int]
+) -> None:
+    config = with_certificates(tmp_path)
+    a, b = TransportHarness("a", ports, peer_tls(config, "a")), TransportHarness("b", ports, peer_tls(config, "b"))
+    incoming, outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+    session = peer_tls(config, "a").client().wrap_bio(incoming, outgoing)
+    b.reject_with = "the certificate is revoked"
+    async with running(b):
+        reader, writer = await asyncio.open_connection("127.0.0.1", ports["b"])
+        while session.version() is None:
+            try:
+                session.do_handshake()
+            except ssl.SSLWantReadError:
+                writer.write(outgoing.read())
+                incoming.write(await reader.read(65_536))
+        session.write(encode_hello(a.hello))
+        writer.write(outgoing.read())  # The hello arrives in the same read as the end of the TLS handshake.
+        await wait_until(lambda: b.transport.rejections["rejected"] == 1)
+        b.reject_with = None
+        async with running(a):
+            await wait_until(lambda: a.sends_to("b") and b.sends_to("a"))
+        writer.close()
+
+
+async def test_link_reconnects_after_an_unexpected_error(tmp_path: Path, ports: dict[str, int]) -> None:
+    config, errors = with_certificates(tmp_path), [RuntimeError("unexpected")]
+    tls = peer_tls(config, "a")
+
+    def client_context() -> ssl.SSLContext:
+        if errors:
+            raise errors.pop()
+        return tls.client()
+
+    a = TransportHarness("a", ports, PeerTls(tls.server, client_context, tls.verify))
+    async with running(TransportHarness("b", ports, peer_tls(config, "b")), a):
+        await wait_until(lambda: a.sends_to("b"))
