@@ -14,8 +14,8 @@ from collections.abc import Callable, Sequence
 from quorate.consensus.peer import Peer
 from quorate.consensus.protocol.ports import PeerId
 
-MIN_SLEEP_S = 0.0005
-"""Minimum timer delay, which prevents busy looping when the peer requests an immediate step."""
+MIN_SLEEP_S = 0.001
+"""Minimum timer delay, which prevents busy looping. It is the resolution of uvloop's timers."""
 STALL_GRACE_FACTOR = 4
 """Timeouts are deferred by this multiple of a stall, because the same work can take longer on the other peers."""
 GRACE_BYTES = 256 * 1024

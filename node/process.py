@@ -14,6 +14,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 import structlog
+import uvloop
 
 from quorate.consensus.fsm.snapshot import CorruptStateError
 from quorate.consensus.raft.core.identity import ForeignDataDirError
@@ -82,7 +83,7 @@ def run(
     """
     _raise_open_file_limit(config, peer_id)
     try:
-        with asyncio.Runner(loop_factory=_loop_factory()) as runner:
+        with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
             return runner.run(_run(config, peer_id, logging, bootstrap, on_loaded))
     except DATA_DIRECTORY_ERRORS as error:
         hint = f"The log and snapshots in {config.peer(peer_id).data} were not modified."
@@ -92,16 +93,6 @@ def run(
         if isinstance(error, HandlerModuleError):
             hint += f" The cluster file is {Path(config.source.file).absolute()}."
         raise StartupError(peer_id, _format_error(error), hint) from error
-
-
-def _loop_factory() -> Callable[[], asyncio.AbstractEventLoop]:
-    """Return uvloop's loop factory if uvloop is installed, otherwise asyncio's."""
-    try:
-        import uvloop
-    except ImportError:
-        return asyncio.new_event_loop
-    factory: Callable[[], asyncio.AbstractEventLoop] = uvloop.new_event_loop
-    return factory
 
 
 async def _run(

@@ -291,7 +291,8 @@ class _Response:
 
     async def read(self) -> bytes:
         connection = self.connection
-        return b"" if connection.is_complete else await self._backend._use(connection, connection.read)
+        buffered = connection.read_buffered()
+        return await self._backend._use(connection, connection.read) if buffered is None else buffered
 
     def close(self) -> None:
         # The garbage collector may finalize an abandoned stream in any thread.

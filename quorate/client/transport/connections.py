@@ -1,4 +1,4 @@
-"""Blocking HTTP connections, based on `http.client`.
+"""Blocking HTTP connections.
 
 Invariants:
 - Every send and receive observes the caller's deadline, so a peer that responds slowly cannot extend it.
@@ -7,8 +7,6 @@ Invariants:
 """
 
 import contextlib
-import http.client
-import io
 import os
 import socket
 import ssl
@@ -16,14 +14,17 @@ import threading
 import time
 from collections import defaultdict, deque
 from collections.abc import Callable
-from typing import Any
+from typing import Any, TypeVar
 from urllib.parse import urlsplit
 
 from quorate.client.protocol.messages import ClientRequest
 from quorate.client.protocol.settings import ConnectionSettings
 from quorate.client.transport.backend import CONNECT_S, IDLE_CONNECTION_S, MAX_CONNECTIONS, UnreachableError
+from quorate.client.transport.wire import ResponseParser, encode_request
 
-READ_BYTES = 256 * 1024
+T = TypeVar("T")
+
+READ_BYTES = 64 * 1024
 MAX_SOCKET_TIMEOUT_S = 3600.0
 """Longer waits are split, because a socket rejects very large timeouts."""
 
@@ -34,57 +35,47 @@ class Connection:
     Attributes:
         status: Status code of the current response.
         headers: Headers of the current response, with names in title case.
-        is_complete: Whether the current response has been read to its end.
     """
 
     def __init__(self, endpoint: str, tls: ssl.SSLContext | None) -> None:
         self.endpoint = endpoint
         self.status = 0
         self.headers: dict[str, str] = {}
-        self.is_complete = False
         self.idle_since = 0.0
-        url = urlsplit(endpoint)
-        self._prefix = url.path
-        self._http = (
-            http.client.HTTPSConnection(url.netloc, context=tls)
-            if url.scheme == "https"
-            else http.client.HTTPConnection(url.netloc)
-        )
+        self._url = urlsplit(endpoint)
+        self._tls = tls
+        self._host_header = ""
         self._socket = _DeadlineSocket()
         self._native_thread = 0
-        self._response: http.client.HTTPResponse | None = None
+        self._response: ResponseParser | None = None
 
     def send(self, request: ClientRequest, deadline: float) -> None:
         """Send a request and read the response headers. Raise `UnreachableError` if the request was not sent."""
-        self.is_complete = False
         self._socket.deadline = deadline
         if self._socket.raw is None:
             self._connect()
-        headers = {name: value.encode() for name, value in request.headers.items()}
-        try:
-            self._http.request(request.method, self._prefix + request.target, request.body or None, headers)
-            # A server may respond to a large request and disconnect without reading all of it.
-            with contextlib.suppress(ConnectionError, ssl.SSLEOFError):
-                self._socket.flush()
-            response = self._response = self._http.getresponse()
-        except http.client.HTTPException as error:
-            raise ConnectionError(f"invalid or missing HTTP response: {error!r:.200}") from error
-        self.status = response.status
-        self.headers = {name.title(): value for name, value in response.headers.raw_items()}
-        self.is_complete = response.length == 0
+        response = self._response = ResponseParser(request.method)
+        # A server may respond to a large request and disconnect without reading all of it.
+        with contextlib.suppress(ConnectionError, ssl.SSLEOFError):
+            self._socket.send_all(encode_request(request, self._host_header, self._url.path))
+        while not response.status:
+            response.feed(self._socket.receive())
+        self.status, self.headers = response.status, response.headers
+
+    def read_buffered(self) -> bytes | None:
+        """Return the next part of the response body or b"" at its end, or None if that would block."""
+        response = self._response
+        if response is None:
+            return b""
+        return response.take_body() or (b"" if response.is_complete else None)
 
     def read(self, deadline: float) -> bytes:
         """Return the next part of the response body, or b"" at its end."""
         response = self._response
         assert response is not None
         self._socket.deadline = deadline
-        try:
-            chunk = response.read1(READ_BYTES)
-        except http.client.HTTPException as error:
-            raise ConnectionError("the connection was closed before the end of the response") from error
-        if not chunk and response.length:
-            raise ConnectionError("the connection was closed before the end of the response")
-        self.is_complete = not chunk or response.length == 0
+        while not (chunk := response.take_body()) and not response.is_complete:
+            response.feed(self._socket.receive())
         return chunk
 
     def finish(self) -> bool:
@@ -93,7 +84,7 @@ class Connection:
         if response is None:
             return False
         response.close()
-        return self.is_complete and not response.will_close and not self._socket.is_interrupted
+        return response.is_complete and response.keep_alive and not self._socket.is_interrupted
 
     def is_reusable(self) -> bool:
         """Return whether this idle connection is still open at both ends."""
@@ -138,28 +129,38 @@ class Connection:
             self._socket.raw.close()
 
     def _connect(self) -> None:
-        self._http.timeout = min(CONNECT_S, self._socket.remaining_s())
+        timeout_s = min(CONNECT_S, self._socket.remaining_s())
         try:
-            self._http.connect()
-        except BaseException as error:
-            self._http.close()
-            if isinstance(error, TimeoutError):
-                raise UnreachableError(f"no connection within {self._http.timeout:.2g} s") from error
-            if isinstance(error, OSError | UnicodeError):
-                raise UnreachableError(getattr(error, "strerror", None) or str(error)) from error
-            raise
-        self._socket.raw, self._http.sock = self._http.sock, self._socket
+            self._host_header = (
+                self._url.netloc if self._url.netloc.isascii() else self._url.netloc.encode("idna").decode()
+            )
+            self._socket.raw = self._open_socket(timeout_s)
+        except TimeoutError as error:
+            raise UnreachableError(f"no connection within {timeout_s:.2g} s") from error
+        except (OSError, UnicodeError) as error:
+            raise UnreachableError(getattr(error, "strerror", None) or str(error)) from error
         self._native_thread = threading.get_native_id()
+
+    def _open_socket(self, timeout_s: float) -> socket.socket:
+        host, is_secure = self._url.hostname, self._url.scheme == "https"
+        plain = socket.create_connection((host, self._url.port or (443 if is_secure else 80)), timeout_s)
+        try:
+            plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            if not is_secure:
+                return plain
+            return (self._tls or ssl.create_default_context()).wrap_socket(plain, server_hostname=host)
+        except BaseException:
+            plain.close()
+            raise
 
 
 class _DeadlineSocket:
-    """The socket as `http.client` sees it. It applies one deadline to all operations, and combines writes."""
+    """A socket that applies one deadline to all operations."""
 
     def __init__(self) -> None:
         self.raw: socket.socket | None = None
         self.deadline = 0.0
         self.is_interrupted = False
-        self._unsent: list[bytes] = []
 
     def remaining_s(self) -> float:
         if self.is_interrupted:
@@ -169,46 +170,25 @@ class _DeadlineSocket:
             raise TimeoutError
         return min(remaining_s, MAX_SOCKET_TIMEOUT_S)
 
-    def sendall(self, data: bytes) -> None:
-        self._unsent.append(data)
-
-    def flush(self) -> None:
-        """Send the headers and the body together, so that the server does not have to wake up twice."""
+    def send_all(self, data: bytes) -> None:
         assert self.raw is not None
-        data, self._unsent = memoryview(b"".join(self._unsent)), []
-        while data:
-            data = data[self._transfer(self.raw.send, data) :]
+        remaining = memoryview(data)
+        while remaining:
+            remaining = remaining[self._transfer(self.raw.send, remaining) :]
 
-    def recv_into(self, buffer: Any) -> int:
+    def receive(self) -> bytes:
         assert self.raw is not None
-        count = self._transfer(self.raw.recv_into, buffer)
-        if not count and self.is_interrupted:
+        data = self._transfer(self.raw.recv, READ_BYTES)
+        if not data and self.is_interrupted:
             raise ConnectionAbortedError("the client closed the connection")
-        return count
+        return data
 
-    def makefile(self, _mode: str) -> io.BufferedReader:
-        return io.BufferedReader(_Reader(self))
-
-    def close(self) -> None:
-        """Do nothing. `http.client` calls this before the body of a `Connection: close` response has been read."""
-
-    def _transfer(self, operation: Callable[[Any], int], buffer: Any) -> int:
+    def _transfer(self, operation: Callable[[Any], T], argument: object) -> T:
         assert self.raw is not None
         while True:
             self.raw.settimeout(self.remaining_s())
             with contextlib.suppress(TimeoutError):
-                return operation(buffer)
-
-
-class _Reader(io.RawIOBase):
-    def __init__(self, source: _DeadlineSocket) -> None:
-        self._source = source
-
-    def readable(self) -> bool:
-        return True
-
-    def readinto(self, buffer: Any) -> int:
-        return self._source.recv_into(buffer)
+                return operation(argument)
 
 
 class ConnectionPool:
