@@ -143,6 +143,8 @@ class AppendEntriesReply(msgspec.Struct, frozen=True, array_like=True, tag="ar")
     hash_index: Index
     """The log index at which `state_hash` was computed, or 0 if there is none yet."""
     state_hash: StateHash
+    is_waiting: bool = True
+    """Whether the follower's clients are waiting for commits. If not, the leader may briefly defer its updates."""
 
 
 class SnapshotChunk(msgspec.Struct, frozen=True, array_like=True, tag="sc"):

@@ -40,6 +40,8 @@ class RaftFollower:
         self._counters = core.counters
         self._failpoints = core.failpoints
         self._state_hash = state_hash
+        self.is_waiting: Callable[[], bool] = lambda: True
+        """Returns whether this peer needs to learn of each commit at once."""
         self._term = 0
         self._verified = 0
         self._epoch = 0
@@ -47,6 +49,8 @@ class RaftFollower:
         self._acked_probe = 0
         self._acked_epoch = -1
         self._acked_at = float("-inf")
+        self.leader_commit = float("inf")
+        """The commit index in the leader's last append, or infinity if it is unknown."""
         self.ack_pending = False
         """Whether the leader is owed an acknowledgement."""
         self._keepalive_due = False
@@ -56,6 +60,7 @@ class RaftFollower:
         """Return whether the sender of a snapshot chunk is the valid leader of `term`, and follow it if so."""
         if not self._admit(sender, term):
             return False
+        self.leader_commit = float("inf")
         self._engine.on_leader_message(sender, term)
         return True
 
@@ -82,7 +87,7 @@ class RaftFollower:
         entries = message.entries
         if not self._admit(sender, message.term):
             return
-        self._epoch = message.epoch
+        self._epoch, self.leader_commit = message.epoch, message.commit
         fresh_probe = message.probe > self._probe
         if fresh_probe:
             self._probe = message.probe
@@ -153,4 +158,5 @@ class RaftFollower:
             applied=self._state.applied_index,
             hash_index=index,
             state_hash=state_hash,
+            is_waiting=self.is_waiting(),
         )

@@ -57,6 +57,13 @@ class RaftView(RaftState):
             return max(components.replication.majority_heard_at(self.clock.monotonic()), self._campaigned_at)
         return max(components.elections.heard_leader_at, self._led_until)
 
+    @property
+    def is_caught_up(self) -> bool:
+        """Whether this peer has applied all entries that were committed when it last heard from the leader."""
+        if self.leading:
+            return self.applied_index >= max(self.commit_index, self.first_of_term)
+        return self.applied_index >= self._components.follower.leader_commit
+
     def replication_lag(self) -> dict[PeerId, int]:
         """Return the number of entries by which each member trails this leader. Empty on other peers."""
         last, progress = self.last_index, self._components.replication.progress

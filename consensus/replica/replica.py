@@ -195,6 +195,16 @@ class Replica:
             return
         self.reads.add(deadline, reply)
 
+    def is_current(self) -> bool:
+        """Return whether this replica heard from a leader recently and has applied what that leader had committed."""
+        raft = self.raft
+        return (
+            self.now() - raft.leader_contact < raft.settings.election_min_s
+            and raft.is_caught_up
+            and self.backfill.complete
+            and not (self.divergence.quarantined or self.superseded)
+        )
+
     def step_reads(self, leader: PeerId | None, now: float) -> None:
         """Answer the linearizable reads that the leader has confirmed.
 

@@ -186,6 +186,14 @@ _QUERY: Final[dict[str, dict[str, Any]]] = {
     "exclude": {"type": "string", "description": "Name of a readiness check to ignore."},
 }
 _QUERY_OVERRIDES: Final[dict[tuple[str, str], dict[str, Any]]] = {
+    ("get", "consistency"): {
+        **_QUERY["consistency"],
+        "enum": ["linearizable", "stale", "final"],
+        "description": (
+            f"{_QUERY['consistency']['description']} `final` is linearizable, except that a peer that is following the "
+            "leader reports a succeeded task without asking the leader."
+        ),
+    },
     ("schedules", "limit"): {
         "type": "integer",
         "minimum": 1,

@@ -9,9 +9,10 @@ from quorate.api import explain as explain_api
 from quorate.api import tasks as tasks_api
 from quorate.api.explain import PlacementInfo
 from quorate.api.tasks import CancelRequest, TaskInfo
-from quorate.client.core import ClientCore
+from quorate.client.core import MIN_DIRECT_WAIT_S, ClientCore
 from quorate.client.protocol import completion_token
 from quorate.client.protocol.responses import task_error, task_result
+from quorate.client.read_ahead import ResultSlot
 from quorate.conversion.converter import Converter
 from quorate.conversion.durations import Duration, to_seconds
 from quorate.conversion.requests import find_converter
@@ -29,7 +30,7 @@ class AsyncHandle(Generic[R]):
         key: Idempotency key of the submission.
     """
 
-    __slots__ = ("__weakref__", "_batch", "_converter", "_core", "_future", "_pid", "id", "key")
+    __slots__ = ("__weakref__", "_batch", "_converter", "_core", "_future", "_pid", "_slot", "id", "key")
 
     def __init__(self, core: ClientCore, task: str, key: str, converter: Converter | None = None) -> None:
         self.id = task
@@ -40,6 +41,7 @@ class AsyncHandle(Generic[R]):
         self._pid = 0
         """The process that polls for `_future`."""
         self._batch: Sequence[weakref.ref[AsyncHandle[Any]]] = ()
+        self._slot: ResultSlot | None = None
 
     @property
     def token(self) -> str:
@@ -132,12 +134,20 @@ class AsyncHandle(Generic[R]):
         limit = asyncio.timeout(timeout)
         try:
             async with limit:
+                if not self._batch and (timeout is None or timeout >= MIN_DIRECT_WAIT_S) and _needs_watch(self):
+                    await self._wait_directly()
                 # The future is shared, so one caller's cancellation must not affect the others.
                 return await asyncio.shield(self.future())
         except TimeoutError:
             if not limit.expired():
                 raise
             raise TimeoutError(f"task {self.id} did not finish within {timeout} s") from None
+
+    async def _wait_directly(self) -> None:
+        info = await self._core.wait_directly(self.id, self._slot, None)
+        if info is not None and _needs_watch(self):
+            self._future, self._pid = asyncio.get_running_loop().create_future(), self._core.pid
+            self._future.set_result(info)
 
     def __repr__(self) -> str:
         return f"<handle of task {self.id}>"
@@ -154,6 +164,9 @@ def make_batch_handles(
         AsyncHandle[Any](core, task, request["key"], find_converter(request))
         for task, request in zip(tasks, requests, strict=True)
     ]
+    if len(handles) == 1:
+        handles[0]._slot = core.read_ahead.add(handles[0].id)
+        return handles
     batch = [weakref.ref(handle) for handle in handles]
     for handle in handles:
         handle._batch = batch

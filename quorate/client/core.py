@@ -22,6 +22,7 @@ from quorate.client.protocol.messages import build_request, format_seconds
 from quorate.client.protocol.responses import decode_submit_line, line_error
 from quorate.client.protocol.settings import ConnectionSettings
 from quorate.client.protocol.tasks import encode_tasks, ensure_key, resolve_refs
+from quorate.client.read_ahead import ReadAhead, ResultSlot
 from quorate.client.sessions.session import SessionPool
 from quorate.client.transport.backend import Backend
 from quorate.client.transport.http import LONG_POLL_S, REOPEN_PAUSE_S, HttpTransport
@@ -35,6 +36,8 @@ STREAM_BATCH_SIZE = 1_000
 """Tasks per request in a streamed submission."""
 MAX_BATCH_SIZE = 10_000
 """Maximum number of tasks in an atomic submission."""
+MIN_DIRECT_WAIT_S = 1.0
+"""Shorter waits use a poll that continues in the background, so that a caller who repeats them eventually succeeds."""
 
 AnyFuture = Future[TaskInfo] | asyncio.Future[TaskInfo]
 
@@ -62,6 +65,7 @@ class ClientCore:
     def _reset(self) -> None:
         self.pid = os.getpid()
         self.waiter = TaskWaiter(self.transport)
+        self.read_ahead = ReadAhead(self.transport)
         self.sessions = SessionPool(self.transport)
         self._direct_waits = 0
 
@@ -182,8 +186,10 @@ class ClientCore:
         headers = {"Prefer": f"wait={format_seconds(LONG_POLL_S)}"}
         return await self.transport.call(tasks_api.SUBMIT, body=prepared.bodies[0], headers=headers, wait_s=LONG_POLL_S)
 
-    async def wait_directly(self, task: str, timeout_s: float | None) -> TaskInfo | None:
+    async def wait_directly(self, task: str, slot: ResultSlot | None, timeout_s: float | None) -> TaskInfo | None:
         """Wait for one task with a long poll of its own, which avoids the cost of a background task.
+
+        If the task has a `slot`, its result may instead arrive in a batch with those of later submissions.
 
         Returns:
             The finished task, or None at once if too many callers are doing this. They should use `watch` instead.
@@ -196,13 +202,13 @@ class ClientCore:
         self._direct_waits += 1
         try:
             async with self.backend.timeout(timeout_s):
-                return await self.wait(task)
+                return (slot and await self.read_ahead.fetch(slot)) or await self.wait(task)
         finally:
             self._direct_waits -= 1
 
     async def wait(self, task: str) -> TaskInfo:
         """Wait indefinitely for one task to finish."""
-        query = {"wait": format_seconds(LONG_POLL_S)}
+        query = {"wait": format_seconds(LONG_POLL_S), "consistency": "final"}
         while True:
             info = await self.transport.call(tasks_api.GET, task, query=query, wait_s=LONG_POLL_S)
             if info.has_ended:

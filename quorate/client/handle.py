@@ -13,8 +13,10 @@ from typing import Any, Generic, TypeVar, cast
 
 from quorate.api.explain import PlacementInfo
 from quorate.api.tasks import TaskInfo
+from quorate.client.core import MIN_DIRECT_WAIT_S
 from quorate.client.protocol import completion_token
 from quorate.client.protocol.responses import task_error, task_result
+from quorate.client.read_ahead import ResultSlot
 from quorate.client.resources.tasks import AsyncTaskMethods
 from quorate.client.runner import BlockingRunner
 from quorate.conversion.converter import Converter
@@ -25,9 +27,6 @@ from quorate.scheduling.model.task import State
 
 R = TypeVar("R")
 
-MIN_DIRECT_WAIT_S = 1.0
-"""Shorter waits use a poll that continues in the background, so that a caller who repeats them eventually succeeds."""
-
 
 class Handle(Generic[R]):
     """A thread-safe reference to a task submitted through a `Client`.
@@ -37,7 +36,7 @@ class Handle(Generic[R]):
         key: Idempotency key of the submission.
     """
 
-    __slots__ = ("__weakref__", "_batch", "_converter", "_future", "_info", "_pid", "_runner", "id", "key")
+    __slots__ = ("__weakref__", "_batch", "_converter", "_future", "_info", "_pid", "_runner", "_slot", "id", "key")
 
     def __init__(self, runner: BlockingRunner, task: str, key: str, converter: Converter | None = None) -> None:
         self.id = task
@@ -49,6 +48,7 @@ class Handle(Generic[R]):
         """The process that polls for `_future`."""
         self._info: TaskInfo | None = None
         self._batch: Sequence[weakref.ref[Handle[Any]]] = ()
+        self._slot: ResultSlot | None = None
 
     @property
     def token(self) -> str:
@@ -137,7 +137,7 @@ class Handle(Generic[R]):
     def _wait(self, timeout: float | None) -> TaskInfo:
         try:
             if self._info is None and self._can_wait_directly(timeout):
-                self._info = self._runner.run(lambda core: core.wait_directly(self.id, timeout))
+                self._info = self._runner.run(lambda core: core.wait_directly(self.id, self._slot, timeout))
             if self._info is None:
                 self._info = self.future().result(timeout)
             return self._info
@@ -145,7 +145,7 @@ class Handle(Generic[R]):
             raise TimeoutError(f"task {self.id} did not finish within {timeout} s") from None
 
     def _can_wait_directly(self, timeout: float | None) -> bool:
-        return len(self._batch) <= 1 and (timeout is None or timeout >= MIN_DIRECT_WAIT_S) and _needs_watch(self)
+        return not self._batch and (timeout is None or timeout >= MIN_DIRECT_WAIT_S) and _needs_watch(self)
 
     def _cached_info(self) -> TaskInfo | None:
         future = self._future
@@ -168,6 +168,9 @@ def make_batch_handles(
         Handle[Any](runner, task, request["key"], find_converter(request))
         for task, request in zip(tasks, requests, strict=True)
     ]
+    if len(handles) == 1:
+        handles[0]._slot = runner.core.read_ahead.add(handles[0].id)
+        return handles
     batch = [weakref.ref(handle) for handle in handles]
     for handle in handles:
         handle._batch = batch

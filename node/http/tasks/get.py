@@ -1,5 +1,7 @@
 """HTTP handlers that report whether a task exists, its state, its past events and why it is in that state."""
 
+from typing import Final
+
 from aiohttp import web
 
 from quorate.api import explain as explain_api
@@ -14,7 +16,12 @@ from quorate.node.http.serialization import encode
 from quorate.node.http.service import HttpService
 from quorate.node.http.task_info import has_ended, render_timeline
 from quorate.node.http.tasks.explain import explain_task
+from quorate.scheduling.model.task import State, Task
 from quorate.scheduling.model.ulid import is_task_id
+
+FINAL: Final = "final"
+LOCAL_WAIT_S: Final = 1.0
+"""How long a read with `consistency=final` waits for the task before it checks that this peer still has a quorum."""
 
 
 def check_task_id(request: HttpRequest) -> None:
@@ -27,7 +34,13 @@ async def get_task(service: HttpService, request: HttpRequest) -> web.StreamResp
     query = request.query
     wait_s = parse_seconds(query["wait"], "wait", 0.0, MAX_WAIT_S) if "wait" in query else request.preferred_wait_s()
     check_task_id(request)
-    index, headers = await prepare_read(service, request, query.get("consistency"))
+    consistency = query.get("consistency")
+    if consistency == FINAL:
+        started = service.peer.now()
+        if task := await _find_succeeded(service, request, min(wait_s, LOCAL_WAIT_S)):
+            return service.task_response(task, request, service.peer.machine.index)
+        consistency, wait_s = None, max(0.0, wait_s - (service.peer.now() - started))
+    index, headers = await prepare_read(service, request, consistency)
     task = service.require_task(request)
     if wait_s and not has_ended(task):
         service.waiters.require_capacity(1)
@@ -35,6 +48,26 @@ async def get_task(service: HttpService, request: HttpRequest) -> web.StreamResp
         task = service.require_task(request)
         index = service.peer.machine.index
     return service.task_response(task, request, index, headers=headers)
+
+
+async def _find_succeeded(service: HttpService, request: HttpRequest, wait_s: float) -> Task | None:
+    """Return the task from the local replica if it succeeds within `wait_s`, or None if the leader must be asked.
+
+    A committed success is final, so it needs no confirmation from the leader. The exceptions are a purge and the
+    resolution of a conflict, which is why the replica must be following a leader.
+    """
+    request.timeout_s()
+    peer = service.peer
+    task = peer.find(request.task_id) if peer.replica.is_current() else None
+    if task is None or not request.caller.allows("read", task.namespace):
+        return None
+    if wait_s and not has_ended(task):
+        service.waiters.require_capacity(1)
+        await service.waiters.wait_for_tasks([task.id], request.clamp_wait_s(wait_s))
+        task = peer.find(task.id)
+    if task is None or task.state is not State.SUCCEEDED:
+        return None
+    return task if task.options is None or task.options.island is None else None
 
 
 @route(api.EXISTS)
