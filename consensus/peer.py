@@ -44,6 +44,8 @@ MAX_ROUNDS = 4
 
 Raft runs more than once because applying a log entry can produce new proposals, which should be sent immediately.
 """
+WAITING_LINGER_S = 0.1
+"""How long a peer continues to ask for immediate commits after a client has waited for one."""
 
 
 class Peer:
@@ -63,6 +65,7 @@ class Peer:
         self.ports = ports
         self.now = ports.clock.monotonic
         self._hit = ports.failpoints.hit
+        self._waiting_until = -NEVER
         self.replica = Replica(settings, ports, bootstrap=bootstrap, apply=self.apply, can_apply=self.can_apply)
         self.raft = self.replica.raft
         self.on_superseded: Callable[[], None] = lambda: None
@@ -96,6 +99,7 @@ class Peer:
         self.replica.proposer.wait_for_level = self.admin.upgrades.wait_for_level
         self.replica.on_snapshot_installed = attempts.resync
         self.execution.proctor.on_lease_lost = attempts.on_lease_lost
+        self.raft.set_waiting_check(self._is_waiting)
         attempts.island = self.islands.island
         self.islands.outbox.island = self.islands.island
         self.admin.supersession.on_superseded = self._stop_work
@@ -400,8 +404,18 @@ class Peer:
         self.ports.history.advance(index)
         replica.divergence.on_applied(before, index, machine)
         replica.compact_if_state_shrank()
+        if machine.ready_count:
+            self.raft.expedite()  # Any peer may claim the ready tasks.
         if machine.pauses:
             enforce_drain_deadline(replica, self.execution.attempts)
+
+    def _is_waiting(self) -> bool:
+        """Return whether anything on this peer is waiting for a commit, other than the completion of an attempt."""
+        replica, now = self.replica, self.now()
+        has_requests = len(replica.proposer.pending) > self.execution.attempts.finishing or replica.reads.open
+        if has_requests or replica.reactor.waiting or replica.waiters.waiting:
+            self._waiting_until = now + WAITING_LINGER_S
+        return now < self._waiting_until
 
     def can_apply(self) -> bool:
         """Return whether this peer can apply more log entries now.

@@ -229,6 +229,11 @@ class AttemptManager:
     def held(self) -> int:
         return len(self._held)
 
+    @property
+    def finishing(self) -> int:
+        """The number of attempts whose outcome is not yet committed."""
+        return len(self._finishing)
+
     def free_slots(self) -> int:
         """Return the number of tasks that this peer can claim now.
 

@@ -80,6 +80,7 @@ class DelegatedClaims:
             deadline = replica.now() + ACK_HEARTBEATS * self._heartbeat_s
             self._unacknowledged[fence] = DelegatedClaim(task.id, peer, incarnation, replica.machine.index, deadline)
             self.due = min(self.due, deadline)
+            replica.raft.expedite(peer)
 
     def await_confirmation(self, task: TaskId, fence: int) -> None:
         """Wait for the leader to confirm a claim that was made for this peer."""

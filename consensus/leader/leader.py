@@ -12,7 +12,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from itertools import chain, repeat
 
 from quorate.consensus.leader.clock import LeaderClock, SkewTracker
-from quorate.consensus.leader.pacing import BulkPacer
+from quorate.consensus.leader.pacing import BulkPacer, CommitDelay
 from quorate.consensus.leader.transfer import TransferPolicy
 from quorate.consensus.protocol import codec
 from quorate.consensus.protocol.commands import Limits, Outcome, SetLimits
@@ -36,6 +36,7 @@ class Leader:
         self._hit = replica.ports.failpoints.hit
         self._batch = OpBatch()
         self._bulk = BulkPacer()
+        self._delay = CommitDelay()
         self.leader_id: PeerId | None = None
         self.term = -1
         """The term in which `leader_id` was last observed."""
@@ -67,7 +68,7 @@ class Leader:
         self.due = NEVER
         self.transfer_policy.reset()
         if self._clock is not None:
-            self._clock, self._bulk = None, BulkPacer()
+            self._clock, self._bulk, self._delay = None, BulkPacer(), CommitDelay()
             self._reject(self._batch.drain(), "not_leader")
 
     def on_connection_change(self) -> None:
@@ -151,11 +152,12 @@ class Leader:
 
         Nothing is appended until the previous entry is flushed to disk. Writing a snapshot does not prevent appending.
         """
-        clock, raft = self._clock, self._replica.raft
+        clock, raft, batch = self._clock, self._replica.raft, self._batch
         self.due = NEVER  # A pending flush or leadership transfer triggers a step when it completes.
+        if len(batch) > batch.reserved_count:
+            self._delay.on_request(raft.commit_index)
         if clock is None or not raft.accepting or raft.flushed_index != raft.last_index:
             return False
-        batch = self._batch
         bulk_count = batch.bulk_count if batch.waiting else 0
         bulk_at = self._bulk.next_at if bulk_count else NEVER
         is_bulk = now >= bulk_at
@@ -163,16 +165,22 @@ class Leader:
         if not has_ops and not (raft.applied_index == raft.last_index and self._is_due(clock, now)):
             self.due = min(self.due, bulk_at)
             return False
+        if has_ops and not is_bulk and self._delay.should_wait(len(batch) - bulk_count, batch.reserved_count, now):
+            self.due = min(self._delay.until, bulk_at)
+            return False
         if self._transfer_if_skewed():
             return False
+        only_completions = len(batch) == batch.reserved_count > 0
         if is_bulk:
             op = batch.take_bulk()
             self._bulk.on_appended(raft.last_index + 1, op.work, now)
             ops = [op.data]
         else:
+            self._delay.on_appended(raft.last_index + 1, len(batch) - bulk_count, batch.reserved_count)
             ops = batch.take()
         self._hit("batch.propose")
-        return raft.propose(codec.encode_entry(clock.elapsed(now), clock.stamp(self._ahead_ms), False, ops))
+        entry = codec.encode_entry(clock.elapsed(now), clock.stamp(self._ahead_ms), False, ops)
+        return raft.propose(entry, is_deferrable=only_completions)
 
     def _is_due(self, clock: LeaderClock, now: float) -> bool:
         """Return whether a state machine timer is due. If none is, set `due` to the next one."""

@@ -36,3 +36,47 @@ class BulkPacer:
         self.index, self.next_at = 0, now + pause_s
         work_in_time = self._work * MAX_WAIT_S / (apply_s + pause_s) if apply_s > 0 else MAX_BULK_WORK
         self.max_queued_work = int(min(MAX_BULK_WORK, work_in_time))
+
+
+COMMIT_DELAY_S = 0.005
+MAX_DELAYED_OPS = 8
+"""A batch with more operations than this already shares the cost of its entry well enough."""
+DELAY_BACKOFF_S = 0.1
+
+
+class CommitDelay:
+    """Lets task completions wait briefly for the next client request, so that both share a log entry.
+
+    A client that submits in a loop would otherwise need two entries per task, and each submission would wait for the
+    flush of the previous completion. Like PostgreSQL's `commit_siblings`, the delay applies only under concurrent load:
+    after a request has arrived while a completion was uncommitted. A client that awaits each result never causes that.
+    """
+
+    def __init__(self) -> None:
+        self.until = float("inf")
+        """The end of the current delay."""
+        self._is_expecting = False
+        self._resume_at = float("-inf")
+        self._completions_index = 0
+        """The last log entry that contained only operations from the reserved queue."""
+
+    def on_request(self, commit_index: int) -> None:
+        """Record that a client request is waiting for the next entry."""
+        self._is_expecting |= commit_index < self._completions_index
+
+    def should_wait(self, ops: int, reserved_ops: int, now: float) -> bool:
+        """Return whether to delay an entry with `ops` operations, of which `reserved_ops` are in the reserved queue."""
+        if not self._is_expecting or ops > min(reserved_ops, MAX_DELAYED_OPS) or now < self._resume_at:
+            return False
+        self.until = min(self.until, now + COMMIT_DELAY_S)
+        if now < self.until:
+            return True
+        self._is_expecting, self._resume_at = False, now + DELAY_BACKOFF_S
+        return False
+
+    def on_appended(self, index: int, ops: int, reserved_ops: int) -> None:
+        self.until = float("inf")
+        if ops == reserved_ops > 0:
+            self._completions_index = index
+        elif reserved_ops:
+            self._is_expecting = True

@@ -14,6 +14,7 @@ class FollowerProgress:
             ignored (see defect L1 in `consensus/DESIGN.md`).
         floor: The first epoch of this connection and term. All older replies are dropped.
         confirmed: Whether the follower has accepted an append in this epoch, which enables pipelining.
+        is_waiting: Whether the follower needs every update at once.
     """
 
     __slots__ = (
@@ -28,6 +29,7 @@ class FollowerProgress:
         "identity",
         "inflight",
         "inflight_bytes",
+        "is_waiting",
         "probe_echoed",
         "probe_sent",
         "transfer",
@@ -41,6 +43,7 @@ class FollowerProgress:
         self.confirmed = False
         self.connected = False
         self.voter = False
+        self.is_waiting = True
         self.inflight: deque[tuple[int, int]] = deque()
         """The last index and the size of each unacknowledged append."""
         self.inflight_bytes = 0

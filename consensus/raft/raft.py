@@ -233,10 +233,11 @@ class Raft(RaftView):
             if self._components.follower.ack_pending:
                 self._components.follower.send_ack(self.clock.monotonic())
 
-    def propose(self, entry: bytes) -> bool:
+    def propose(self, entry: bytes, *, is_deferrable: bool = False) -> bool:
         """Append an entry to the log. On success, `last_index` is the index of the new entry.
 
-        Return False if this peer is not the leader or is transferring leadership.
+        Return False if this peer is not the leader or is transferring leadership. An entry that `is_deferrable` goes to
+        a quorum at once, and may reach the other followers slightly later.
 
         Raises:
             ValueError: The entry exceeds `MAX_ENTRY_BYTES`.
@@ -248,7 +249,18 @@ class Raft(RaftView):
             return False
         components.core.engine.propose(entry)
         components.core.counters.proposed += 1
+        if is_deferrable:
+            components.replication.deferrable_index = self.last_index
         return True
+
+    def expedite(self, peer: PeerId | None = None) -> None:
+        """While applying an entry, make the leader send the commit index at once to one follower, or to all of them."""
+        if self.leading:
+            self._components.replication.expedite(peer)
+
+    def set_waiting_check(self, is_waiting: Callable[[], bool]) -> None:
+        """Set the function that tells the leader whether this peer needs to learn of each commit at once."""
+        self._components.follower.is_waiting = is_waiting
 
     @property
     def accepting(self) -> bool:
@@ -389,7 +401,12 @@ class Raft(RaftView):
         components = self._components
         if self._core.gate.ready_to_flush or (self.applied_index < self.commit_index and self.can_apply()):
             return self.clock.monotonic()
-        wake = components.replication.heartbeat_at if self.leading else components.elections.wake_at()
+        replication = components.replication
+        wake = (
+            min(replication.heartbeat_at, replication.deferred_until)
+            if self.leading
+            else components.elections.wake_at()
+        )
         if components.read_index.busy:
             wake = min(wake, components.read_index.wake_at())
         return min(wake, components.wake_at()) if self.busy else wake

@@ -11,8 +11,10 @@ Invariants:
   rejections of earlier messages are ignored.
 - A reply is ignored if it is from an earlier term or connection, or if the follower has since restarted or replaced its
   disk.
+- An update that a follower is not waiting for is deferred by at most `defer_s`, so that it can share a message with the
+  next one. Enough followers to form a quorum always get new entries at once.
 
-The last two rules correct PySyncObj's defects L1 and S14, which `consensus/DESIGN.md` describes.
+The rules on rejections and replies correct PySyncObj's defects L1 and S14, which `consensus/DESIGN.md` describes.
 """
 
 from typing import TypeVar
@@ -26,6 +28,8 @@ from quorate.consensus.raft.progress import FollowerProgress
 from quorate.consensus.raft.snapshot_send import SnapshotSender
 
 T = TypeVar("T", int, float)
+
+NEVER = float("inf")
 
 
 class Replication:
@@ -47,6 +51,12 @@ class Replication:
         """The progress of every member and of recently removed peers."""
         self.heartbeat_at = float("-inf")
         """The time of the next heartbeat."""
+        self.deferred_until = NEVER
+        """The time at which deferred updates must be sent."""
+        self.deferrable_index = 0
+        """The last entry that only a quorum needs at once."""
+        self._urgent_index = 0
+        """The last entry that every follower needs at once."""
         self.probe = 0
         """The number of the latest ReadIndex round, which followers echo."""
         self.learners = False
@@ -99,15 +109,26 @@ class Replication:
 
     # --- sending
 
+    def expedite(self, peer: PeerId | None) -> None:
+        """Send the pending updates of one follower, or of all followers, in the next call of `send`."""
+        if peer is None:
+            self.deferred_until = -NEVER
+        elif progress := self.progress.get(peer):
+            progress.is_waiting, self._last_broadcast = True, None
+
     def send(self, now: float) -> None:
         """Send pending entries, commit updates, read probes and heartbeats."""
         latest, heartbeat = (self._state.last_index, self._state.commit_index, self.probe), now >= self.heartbeat_at
-        if latest == self._last_broadcast and not heartbeat:
+        is_overdue = now >= self.deferred_until
+        if latest == self._last_broadcast and not heartbeat and not is_overdue:
             return
+        if latest[0] != self.deferrable_index:
+            self._urgent_index = latest[0]
         if heartbeat:
             self.heartbeat_at = now + self._settings.heartbeat_s
         self._last_broadcast = latest
-        due = []
+        due: list[PeerId] = []
+        deferred: list[PeerId] = []
         for peer, progress in self.progress.items():
             if not progress.connected:
                 continue
@@ -116,12 +137,33 @@ class Replication:
             if progress.transfer is not None:
                 self._snapshots.send(peer, progress, now, self._state.term, self.probe, heartbeat=heartbeat)
             elif heartbeat or self._has_update(progress):
-                due.append(peer)
+                (due if heartbeat or is_overdue or self._is_urgent(progress) else deferred).append(peer)
+        self._complete_quorum(due, deferred)
+        self.deferred_until = min(self.deferred_until, now + self._settings.defer_s) if deferred else NEVER
         if due:
             self._engine.send_appends(due, self._send_append)
-        for progress in self.progress.values():
-            if progress.connected and (progress.next <= latest[0] or progress.transfer is not None):
+        for peer, progress in self.progress.items():
+            is_behind = progress.next <= latest[0] and peer not in deferred
+            if progress.connected and (is_behind or progress.transfer is not None):
                 self._last_broadcast = None
+
+    def _is_urgent(self, progress: FollowerProgress) -> bool:
+        return progress.is_waiting or progress.next <= self._urgent_index or progress.probe_sent < self.probe
+
+    def _complete_quorum(self, due: list[PeerId], deferred: list[PeerId]) -> None:
+        """Move followers from `deferred` to `due`, most up to date first, until a quorum gets the last entry."""
+        progress, last_index = self.progress, self._state.last_index
+        if not deferred or self._state.commit_index == last_index:
+            return
+        voters = [peer for peer in self._roster.others if self.counts(peer) and progress[peer].connected]
+        covered = [peer for peer in voters if peer in due or progress[peer].next > last_index]
+        missing = self._roster.majority - self._roster.is_voter - len(covered)
+        if missing <= 0:
+            return
+        candidates = [peer for peer in voters if peer in deferred and peer not in covered]
+        for peer in sorted(candidates, key=lambda peer: -progress[peer].match)[:missing]:
+            deferred.remove(peer)
+            due.append(peer)
 
     def _has_update(self, progress: FollowerProgress) -> bool:
         state = self._state
@@ -177,6 +219,9 @@ class Replication:
             return False
         progress.confirmed = progress.confirmed or current
         progress.applied = message.applied
+        if message.is_waiting and not progress.is_waiting:
+            self._last_broadcast = None
+        progress.is_waiting = message.is_waiting
         self._deliver(sender, message, message.match, matched=True)
         return True
 

@@ -96,6 +96,11 @@ class OpBatch:
         """The number of queued bulk operations."""
         return len(self._bulk.ops)
 
+    @property
+    def reserved_count(self) -> int:
+        """The number of queued operations that use the reserved capacity."""
+        return len(self._reserved.ops)
+
     def add(self, op: QueuedOp) -> bool:
         """Queue an operation. Return False if the queue is full."""
         queue, max_work = (self._bulk, self.max_bulk_work) if op.work > ENTRY_WORK else (self._regular, MAX_WORK)

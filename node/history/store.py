@@ -41,7 +41,8 @@ BATCH_ROWS = 2_000
 BATCH_BYTES = 2 * 1024 * 1024
 LIST_READERS = 2
 """The number of listings that can run at once. They compete with the event loop for the interpreter lock."""
-BATCH_WAIT_S = 0.1
+BATCH_WAIT_S = 0.5
+"""How long rows wait to share a transaction. They are already durable in the Raft log, and readable from memory."""
 MAX_BACKLOG_ROWS = 500_000
 """Having this many unwritten rows is treated as a disk failure. The peer applies backpressure much earlier."""
 PRUNE_PAUSE_S = 0.02
