@@ -64,6 +64,8 @@ limit keeps the backlog small, so that reading the hash stays fast.
 """
 PACK_ABOVE = 20_000
 """Waiting tasks are packed only while there are more unfinished tasks than this, so short queues cost no extra time."""
+PACK_STEP = 2_000
+"""Number of earlier tasks to pack with each update of the state hash, which takes a few milliseconds."""
 MAX_PACKED_BYTES = 8_192
 """A larger task is never packed, because copying its arguments would take long and save comparatively little."""
 RUNNING = State.RUNNING
@@ -162,7 +164,7 @@ class TaskTable(StateTable[TaskId, Task]):
     of a packed task is not stored but computed again when the task changes.
     """
 
-    __slots__ = ("_is_packing", "keys")
+    __slots__ = ("_earlier", "keys")
 
     records: TaskRecords  # type: ignore[assignment]  # The other tables use a plain dict for speed.
 
@@ -170,7 +172,8 @@ class TaskTable(StateTable[TaskId, Task]):
         super().__init__("tasks", Task, lambda record: record.id)
         self.records = TaskRecords()
         self.keys = KeyIndex(self.records)
-        self._is_packing = False
+        self._earlier: list[TaskId] | None = None
+        """The tasks from before packing began that are still to be packed, or None if the table is not packing."""
 
     def image_of(self, key: TaskId) -> bytes:
         task = self.records.stored[key]
@@ -194,7 +197,7 @@ class TaskTable(StateTable[TaskId, Task]):
                 new = xxh3_128_intdigest(encoded, seed)
                 change += new
                 if is_packing and task.state is not RUNNING and len(encoded) <= MAX_PACKED_BYTES:
-                    records.pack(task, encoded)
+                    records.pack(task, bytes(memoryview(encoded)))  # msgspec leaves spare capacity in its result.
                     self.keys.pack(task)
                 else:
                     hashes[key] = new
@@ -202,13 +205,15 @@ class TaskTable(StateTable[TaskId, Task]):
         return change
 
     def _update_packing(self) -> bool:
-        """Return whether to pack tasks. When packing begins, touch the earlier tasks so that they are packed too."""
-        was_packing, self._is_packing = self._is_packing, len(self.records) > PACK_ABOVE
-        if self._is_packing and not was_packing:
-            for task in self.records.by_seq.values():
-                if len(task.args) <= MAX_PACKED_BYTES:
-                    self.touched[task.id] = None
-        return self._is_packing
+        """Return whether to pack tasks. If so, touch some of the tasks from before packing began, to pack them too."""
+        if len(self.records) <= PACK_ABOVE:
+            self._earlier = None
+            return False
+        if self._earlier is None:
+            self._earlier = [task.id for task in self.records.by_seq.values() if len(task.args) <= MAX_PACKED_BYTES]
+        self.touched.update(dict.fromkeys(self._earlier[-PACK_STEP:]))
+        del self._earlier[-PACK_STEP:]
+        return True
 
 
 AnyTable = StateTable[Any, Any]
