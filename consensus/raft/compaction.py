@@ -30,6 +30,11 @@ snapshot for much longer.
 """
 CHUNKS_PER_WRITE = 4
 """The number of chunks per disk write. Log flushes wait for these writes, so they must be few and small."""
+SNAPSHOT_BYTES_PER_ENTRY = 1_024
+"""A snapshot above `snapshot_bytes` postpones the next one by one entry for every this many bytes.
+
+A stream of small entries would otherwise rewrite a large state every `snapshot_entries` entries.
+"""
 NEVER = float("inf")
 
 
@@ -132,7 +137,8 @@ class Compaction:
 
     def _plan(self) -> None:
         index, _, size = self.newest
-        self._due_index = 0 if self._requested else (index or 1) + self._settings.snapshot_entries
+        extra_entries = max(0, size - self._settings.snapshot_bytes) // SNAPSHOT_BYTES_PER_ENTRY
+        self._due_index = 0 if self._requested else (index or 1) + self._settings.snapshot_entries + extra_entries
         self._due_bytes = self._written_before + max(size, self._settings.snapshot_bytes)
 
     def _start_if_advanced(self) -> None:

@@ -17,6 +17,7 @@ class RaftSettings(msgspec.Struct, frozen=True, kw_only=True):
     """
 
     snapshot_entries: int = 50_000
+    """The number of entries that triggers a snapshot. The threshold is higher after a large snapshot."""
     snapshot_bytes: int = 16 * MIB
     """The log growth that triggers a snapshot. The threshold is at least the size of the previous snapshot."""
     keep_entries: int = 10_000

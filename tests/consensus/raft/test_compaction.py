@@ -6,8 +6,9 @@ import pytest
 from msgspec.structs import replace
 
 from quorate.consensus.protocol.messages import SnapshotChunk
+from quorate.consensus.raft.compaction import SNAPSHOT_BYTES_PER_ENTRY
 from tests.consensus.raft import solo
-from tests.consensus.raft.lab import LabCluster
+from tests.consensus.raft.lab import SMALL, LabCluster
 from tests.consensus.raft.solo import SoloRaft
 from tests.consensus.raft.toy import ToySnapshot
 
@@ -69,3 +70,19 @@ def test_stalled_snapshot_transfer_does_not_keep_the_leader_from_compacting() ->
     assert compaction._log.base_index > sending
     world.filter = lambda _sender, _to, _message: True
     world.until(lambda: len(world.nodes[stalled].toy.items) == 600, 20.0)
+
+
+def test_large_snapshot_postpones_the_next_one() -> None:
+    node = SoloRaft(peers=1)
+    assert node.raft.propose(bytes(SMALL.snapshot_bytes + 100 * SNAPSHOT_BYTES_PER_ENTRY))
+    entries_at_snapshot: list[int] = []
+    for entries in range(250):
+        assert node.raft.propose(b"small")
+        for _ in range(30):
+            node.step()
+            node.flush()
+            node.now += 0.001
+        if node.raft.counters["snapshots_taken"] > len(entries_at_snapshot):
+            entries_at_snapshot.append(entries)
+    first, second = entries_at_snapshot[-2:]
+    assert second - first == pytest.approx(SMALL.snapshot_entries + 100, abs=5)
