@@ -29,7 +29,7 @@ from quorate.node.handlers.registry import HandlerModuleError
 from quorate.node.history.database import HistoryError
 from quorate.node.server import Node
 from quorate.node.settings import file_budget
-from quorate.node.system.gc import tune_gc
+from quorate.node.system.gc import collect_replaced_state, tune_gc
 from quorate.node.system.heap import start_heap_trimmer
 from quorate.node.system.logs import DEFAULT_LOGGING, LogSettings
 from quorate.node.system.plugins import PluginError
@@ -101,6 +101,7 @@ async def _run(
     stop_requested = asyncio.ensure_future(_wait_for_stop_signal())
     await asyncio.sleep(0)  # Let that task install the signal handlers.
     node = Node(config, peer_id, logging=logging, bootstrap=bootstrap)
+    node.on_state_replaced = collect_replaced_state
     starting = asyncio.ensure_future(node.start(on_loaded))
     await asyncio.wait([starting, stop_requested], return_when=FIRST_COMPLETED)
     if stop_requested.done() and starting.cancel():

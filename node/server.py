@@ -148,6 +148,9 @@ class Node:
         self._cleanups: list[Callable[[], object]] = []
         self._stopping = False
         self._quarantine_logged = False
+        self._snapshots_installed = 0
+        self.on_state_replaced: Callable[[], None] = lambda: None
+        """Called soon after a snapshot from the leader has replaced the state machine."""
 
     async def start(self, on_loaded: Callable[[], None] = lambda: None) -> StartupRecovery:
         """Recover from disk and start serving. On failure, stop all started components and re-raise.
@@ -218,6 +221,7 @@ class Node:
         self._call_every(PRUNE_INTERVAL_S, self._prune_history)
         self._call_every(JOIN_POLL_INTERVAL_S, self._update_join_access)
         self._call_every(POLL_INTERVAL_S, self._log_quarantine)
+        self._call_every(POLL_INTERVAL_S, self._report_replaced_state)
         self._lag.start(loop)
         for warning in self.config.warnings:
             log.warning("config_warning", problem=str(warning))
@@ -392,6 +396,12 @@ class Node:
     def _catch_up_progress(self) -> CatchUpProgress:
         raft = self.peer.raft
         return CatchUpProgress(self.peer.isolated_s if raft.bootstrapped else None, raft.snapshot_download)
+
+    def _report_replaced_state(self) -> None:
+        installed = self.peer.raft.counters["snapshots_installed"]
+        if installed > self._snapshots_installed:
+            self._snapshots_installed = installed
+            self.on_state_replaced()
 
     def _log_quarantine(self) -> None:
         reason = self.peer.replica.divergence.quarantined

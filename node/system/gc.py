@@ -18,3 +18,12 @@ def tune_gc() -> None:
     gc.collect()
     gc.freeze()
     gc.set_threshold(*GC_THRESHOLDS)
+
+
+def collect_replaced_state() -> None:
+    """Free the state machine that a snapshot from the leader has replaced.
+
+    It contains reference cycles, and `tune_gc` has frozen it or made full collections too rare to free it.
+    """
+    gc.unfreeze()
+    tune_gc()
