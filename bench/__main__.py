@@ -27,6 +27,7 @@ from bench.cases.large_tasks import large_tasks
 from bench.cases.latency import chain, latency
 from bench.cases.locks import locks
 from bench.cases.log_throughput import log_throughput
+from bench.cases.million import million
 from bench.cases.ready_queue import ready_queue
 from bench.cases.replacement import replacement
 from bench.cases.rolling_restart import measure_rolling_restart
@@ -51,6 +52,7 @@ CASES: dict[str, Case] = {
     "replacement": replacement,
     "join": join,
     "backlog": backlog,
+    "million": million,
     "large-tasks": large_tasks,
     "cpu-bound": cpu_bound,
     "ready-queue": ready_queue,

@@ -39,6 +39,7 @@ class BenchCluster:
         module: Python module and arguments that start a peer, such as PLAIN or INSTRUMENTED.
         modules: Handler modules.
         network: Proxies through which the peers connect to each other. By default, they connect directly.
+        limits: The `limits` section of the cluster file. Defaults to the default limits.
     """
 
     def __init__(
@@ -47,7 +48,9 @@ class BenchCluster:
         module: Sequence[str] = PLAIN,
         modules: Sequence[str] = (),
         network: LoopbackNetwork | None = None,
+        limits: Mapping[str, int] | None = None,
     ) -> None:
+        self._limits = dict(limits or {})
         self._network = network
         self._parent = parent
         self._module = module
@@ -91,7 +94,7 @@ class BenchCluster:
                 | ({"raft": network.raft(me, name), "bind": network.bind} if network else {})
                 for name in IDS
             ]
-            config = {"cluster": "bench", "peers": peers, "modules": list(self._modules)}
+            config = {"cluster": "bench", "peers": peers, "modules": list(self._modules), "limits": self._limits}
             (self.directory / f"{me}.yaml").write_bytes(msgspec.json.encode(config))  # JSON is valid YAML.
 
     # --- processes

@@ -23,6 +23,7 @@ from quorate.consensus.protocol.commands import Cancel, Outcome, Refused
 from quorate.node.config import load
 from quorate.node.server import Node
 from quorate.node.system.gc import tune_gc
+from quorate.node.system.heap import start_heap_trimmer
 from quorate.scheduling.model.task import TaskId
 
 PROBE_S = 0.005
@@ -153,6 +154,7 @@ async def serve(file: Path, peer_id: str) -> None:
     loop = asyncio.get_running_loop()
     node = Node(load(file, peer_id), peer_id)
     await node.start(tune_gc)
+    start_heap_trimmer()
     commands = ControlCommands(node, loop)
     reader = asyncio.StreamReader()
     await loop.connect_read_pipe(lambda: asyncio.StreamReaderProtocol(reader), sys.stdin)

@@ -138,12 +138,13 @@ def _is_descendant(process: int, root: int, parents: dict[int, int]) -> bool:
     return process == root
 
 
-def resident_mb(process: int) -> float:
-    """Return a process's resident memory (VmRSS) in decimal megabytes."""
+def resident_mb(process: int, *, peak: bool = False) -> float:
+    """Return a process's current or highest resident memory in decimal megabytes."""
+    field = "VmHWM" if peak else "VmRSS"
     for line in Path(f"/proc/{process}/status").read_text().splitlines():
-        if line.startswith("VmRSS:"):
+        if line.startswith(f"{field}:"):
             return int(line.split()[1]) * 1024 / 1e6
-    raise ValueError(f"process {process} has no VmRSS in /proc")
+    raise ValueError(f"process {process} has no {field} in /proc")
 
 
 def resident_mb_of_tree(process: int) -> float:

@@ -22,16 +22,16 @@ def backlog(options: BenchOptions) -> Iterator[Measurement]:
     with BenchCluster(options.directory, INSTRUMENTED) as cluster, quorate.Client(cluster.urls) as client:
         with monitor_host(options.directory) as monitor:
             client.submit_stream(HELD for _ in range(LIVE))
-            yield from _measure_lag(cluster, monitor, f"event-loop lag while submitting {LIVE:,} tasks")
+            yield from measure_lag("backlog", cluster, monitor, f"event-loop lag while submitting {LIVE:,} tasks")
         time.sleep(SETTLE_S)
         memory = max(resident_mb(process.pid) for process in cluster.processes.values())
         yield Measurement("backlog", f"{LIVE:,} live tasks, largest peer (RSS)", memory, "MB", monitor.host, 200)
         with monitor_host(options.directory) as monitor:
-            _snapshot_everywhere(cluster)
-            yield from _measure_lag(cluster, monitor, "event-loop lag during snapshots")
+            snapshot_everywhere(cluster, TIMEOUT_S)
+            yield from measure_lag("backlog", cluster, monitor, "event-loop lag during snapshots")
         with monitor_host(options.directory) as monitor:
             _run_simultaneous_timers(client, due)
-            yield from _measure_lag(cluster, monitor, f"event-loop lag while {due:,} timers fire")
+            yield from measure_lag("backlog", cluster, monitor, f"event-loop lag while {due:,} timers fire")
         with monitor_host(options.directory) as monitor:
             follower = cluster.follower()
             cluster.kill(follower)
@@ -43,15 +43,15 @@ def backlog(options: BenchOptions) -> Iterator[Measurement]:
             yield Measurement("backlog", "time until ready after kill -9", duration, "s", monitor.host, 10, "time")
 
 
-def _measure_lag(cluster: BenchCluster, monitor: HostMonitor, name: str) -> Iterator[Measurement]:
+def measure_lag(case: str, cluster: BenchCluster, monitor: HostMonitor, name: str) -> Iterator[Measurement]:
     lags = [cluster.control(peer, "lag") for peer in IDS]
     monitor.close()
-    yield Measurement("backlog", f"{name}, max", max(lag["max"] for lag in lags), "ms", monitor.host, 100, "time")
-    yield Measurement("backlog", "  longest CPU burst", max(lag["busy_max"] for lag in lags), "ms", monitor.host)
-    yield Measurement("backlog", "  longest garbage collection", max(lag["gc_max"] for lag in lags), "ms", monitor.host)
+    yield Measurement(case, f"{name}, max", max(lag["max"] for lag in lags), "ms", monitor.host, 100, "time")
+    yield Measurement(case, "  longest CPU burst", max(lag["busy_max"] for lag in lags), "ms", monitor.host)
+    yield Measurement(case, "  longest garbage collection", max(lag["gc_max"] for lag in lags), "ms", monitor.host)
 
 
-def _snapshot_everywhere(cluster: BenchCluster) -> None:
+def snapshot_everywhere(cluster: BenchCluster, timeout_s: float) -> None:
     for peer in IDS:
         cluster.control(peer, "lag")
     before = {peer: cluster.control(peer, "state")["snapshots"] for peer in IDS}
@@ -60,7 +60,7 @@ def _snapshot_everywhere(cluster: BenchCluster) -> None:
     for peer in IDS:
         wait_until(
             lambda peer=peer: cluster.control(peer, "state")["snapshots"] > before[peer],  # type: ignore[misc]
-            TIMEOUT_S,
+            timeout_s,
             "a snapshot",
         )
 
