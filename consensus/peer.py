@@ -14,7 +14,6 @@ from msgspec.structs import replace
 
 from quorate.consensus.admin.admin import Admin
 from quorate.consensus.admin.validation import MessageValidator
-from quorate.consensus.execution.drain import enforce_drain_deadline
 from quorate.consensus.execution.execution import Execution
 from quorate.consensus.fsm import StateMachine
 from quorate.consensus.intake.intake import Intake
@@ -79,7 +78,7 @@ class Peer:
         recovery = replica.open()
         self.execution = Execution(replica)
         self.intake = Intake(replica, self.execution)
-        self.leadership = Leadership(replica, self.execution.annotator.priority_offsets)
+        self.leadership = Leadership(replica, self.execution.annotator.priority_offsets, self.execution.meter)
         self.admin = Admin(replica, self.execution)
         self.islands = Islands(replica, self.execution, self.intake)
         self._validator = MessageValidator(replica)
@@ -96,6 +95,7 @@ class Peer:
         """
         attempts = self.execution.attempts
         self.replica.forwarder.send_to_local_leader = self.leadership.leader.accept_local
+        self.replica.keepalives.send_to_local_leader = self.leadership.leader.leases.on_keepalive
         self.replica.proposer.wait_for_level = self.admin.upgrades.wait_for_level
         self.replica.on_snapshot_installed = attempts.resync
         self.execution.proctor.on_lease_lost = attempts.on_lease_lost
@@ -115,12 +115,14 @@ class Peer:
         self.replica.ticker.register(
             first=(
                 self.execution.proctor,
+                self.execution.drain,
                 self.execution.attempts,
                 self.intake.submitter,
                 self.islands.outbox,
                 self.execution.handler_rpc,
                 self.replica.backfill,
                 self.intake.keepalives,
+                self.replica.keepalives,
             ),
             last=(
                 self.islands.island,
@@ -143,7 +145,7 @@ class Peer:
 
         def on_status_reply(sender: PeerId, message: messages.StatusReportReply) -> None:
             self.execution.meter.record_round_trip(sender, self.now() - message.report_sent_at)
-            leader.on_status_reply(message)
+            leader.on_status_reply(sender, message)
 
         def on_telemetry(sender: PeerId, message: messages.TelemetryMessage) -> None:
             self.on_telemetry(sender, message)
@@ -152,6 +154,8 @@ class Peer:
             **dict.fromkeys(get_args(messages.TelemetryMessage), on_telemetry),
             messages.Forward: leader.on_forward,
             messages.ForwardRejected: on_forward_rejected,
+            messages.Keepalive: leader.leases.on_keepalive,
+            messages.KeepaliveReply: replica.keepalives.on_reply,
             messages.HistoryRequest: replica.backfill.on_request,
             messages.HistoryReply: replica.backfill.on_reply,
             messages.StatusReport: leader.on_status_report,
@@ -251,7 +255,7 @@ class Peer:
     def set_slots(self, slots: int) -> None:
         """Set the number of attempts that this peer can hold, including prefetched ones."""
         self.execution.attempts.slots = slots
-        self.execution.proctor.resize(slots, self.now())
+        self.execution.proctor.resize(slots)
 
     def stop(self, deadline: float, reply: Reply) -> None:
         """Stop claiming tasks and close the session, which requeues the attempts that this peer still holds."""
@@ -394,6 +398,9 @@ class Peer:
             replica.backfill.on_rows_appended(index, machine.elapsed)
         if applied.purged:
             replica.backfill.purge(index, applied.purged)
+        if applied.changed_peers or applied.changed_clients:
+            replica.renewals.forget(applied.changed_clients)
+            self.leadership.leader.on_applied(applied)
         self.execution.attempts.on_events(applied.events)
         replica.waiters.on_events(applied.events)
         for peer, peer_incarnation, number, outcome in applied.results:
@@ -407,7 +414,7 @@ class Peer:
         if machine.ready_count:
             self.raft.expedite()  # Any peer may claim the ready tasks.
         if machine.pauses:
-            enforce_drain_deadline(replica, self.execution.attempts)
+            self.execution.drain.step(self.now())
 
     def _is_waiting(self) -> bool:
         """Return whether anything on this peer is waiting for a commit, other than the completion of an attempt."""

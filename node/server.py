@@ -382,7 +382,7 @@ class Node:
         self.peer.execution.meter.record_host_usage(used.cpu, used.memory)
 
     def _prune_history(self) -> None:
-        self.history.shrink(self.peer.machine.history_floor())
+        self.history.shrink(self.peer.replica.history_floor())
 
     def _call_every(self, seconds: float, call: Callable[[], None]) -> None:
         def tick() -> None:

@@ -1,12 +1,10 @@
-"""Lock latency with and without contention, and keepalive cost. Compares with etcd if it is installed."""
+"""Lock latency with and without contention. Compares with etcd if it is installed."""
 
 import asyncio
 import time
 from base64 import b64encode
 from collections.abc import Callable, Iterator
 from statistics import median
-
-import msgspec
 
 from bench.cases import BenchOptions
 from bench.cases.lock_contention import lock_contention
@@ -15,11 +13,8 @@ from bench.etcd import etcd, is_installed
 from bench.http_client import JsonClient
 from bench.measurement import Measurement
 from bench.probes import monitor_host
-from quorate.consensus.fsm import StateMachine
-from quorate.consensus.protocol.commands import Acquire, Command, LogEntry, Op, OpenClientSession, RenewClientSessions
 
 WARM_UP = 50
-SESSIONS = 1_000
 
 
 def locks(options: BenchOptions) -> Iterator[Measurement]:
@@ -28,7 +23,6 @@ def locks(options: BenchOptions) -> Iterator[Measurement]:
         yield from asyncio.run(lock_contention(options, cluster))
     if is_installed():
         yield from _measure_etcd(options)
-    yield from _measure_keepalive(options)
 
 
 def _measure_uncontended(options: BenchOptions, cluster: BenchCluster) -> Iterator[Measurement]:
@@ -87,40 +81,3 @@ def _measure_etcd(options: BenchOptions) -> Iterator[Measurement]:
             acquired, released = _time_interleaved(options.choose(1_000, 200), acquire, release)
     yield Measurement("locks", "etcd: acquire an uncontended lock, p50", acquired, "ms", monitor.host)
     yield Measurement("locks", "  release, p50", released, "ms", monitor.host)
-
-
-def _measure_keepalive(options: BenchOptions) -> Iterator[Measurement]:
-    """Measure whether the state machine takes longer to renew a session that holds more locks."""
-    with monitor_host(options.directory) as monitor:
-        few, many = (_make_keepalive_timer(held) for held in (1, 100))
-        # Alternate the measurements so that background load affects both equally.
-        ratios = [many() / few() for _ in range(options.choose(100, 20))]
-    name = f"keepalive of {SESSIONS:,} sessions, 100 locks each relative to 1"
-    yield Measurement("locks", name, median(ratios), "x", monitor.host, 1.5)
-
-
-def _make_keepalive_timer(held: int) -> Callable[[], float]:
-    """Return a function that measures the CPU seconds to renew all sessions, each holding `held` locks."""
-    machine, number = StateMachine(), 0
-
-    def apply(command: Command) -> None:
-        nonlocal number
-        number += 1
-        op = msgspec.Raw(_encode(Op("c", 1, number, number, _encode(command))))
-        machine.apply(number, 1, _encode(LogEntry(number, number << 16, False, [op])))
-
-    sessions = tuple(f"s{number}" for number in range(SESSIONS))
-    for session in sessions:
-        apply(OpenClientSession(session, 3_600_000))
-        for lock in range(held):
-            apply(Acquire("lock", "default", (f"{session}/{lock}",), session, "", "k"))
-
-    def renew() -> float:
-        started = time.process_time()
-        apply(RenewClientSessions(sessions))
-        return time.process_time() - started
-
-    return renew
-
-
-_encode = msgspec.msgpack.encode

@@ -22,7 +22,6 @@ from quorate.consensus.protocol.commands import (
     Op,
     OpenSession,
     PeerDescriptor,
-    RenewSession,
     SetResult,
     Submit,
 )
@@ -91,7 +90,8 @@ def measure_with_backlog(waiting: int) -> tuple[float, float, float]:
     gc.collect()
     gc.freeze()
     claims, submissions, loads = [], [], []
-    planner = Planner("a", 0.0, PlacementPolicy(default="load"), lambda _handler: CLAIM_BATCH)
+    reported: dict[str, PeerLoad] = {}
+    planner = Planner("a", 0.0, PlacementPolicy(default="load"), lambda _handler: CLAIM_BATCH, reported)
     for cpu in range(ROUNDS):
         started = time.perf_counter()
         head = driver.machine.ready_for(driver.machine.sessions["a"], CLAIM_BATCH)
@@ -101,10 +101,10 @@ def measure_with_backlog(waiting: int) -> tuple[float, float, float]:
         )
         driver.finish_all([task.id for task in head])
         submissions.append(driver.apply(Submit(tuple(driver.new_task() for _ in range(CLAIM_BATCH)))) / CLAIM_BATCH)
-        update_s = driver.apply(RenewSession("a", 1, 999, PeerLoad(cpu=cpu)))
+        reported["a"] = PeerLoad(cpu=cpu)
         started = time.perf_counter()
         planner.choose(driver.machine, (), CLAIM_BATCH, float(cpu))
-        loads.append(update_s + time.perf_counter() - started)
+        loads.append(time.perf_counter() - started)
     gc.unfreeze()
     claim, submission, load = [sorted(samples)[ROUNDS // 2] * 1e6 for samples in (claims, submissions, loads)]
     return claim, submission, load

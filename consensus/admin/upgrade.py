@@ -105,7 +105,7 @@ class UpgradeManager:
             return False
         if not self._proctor.had_session:
             return True  # This peer has not caught up with the log yet.
-        is_new = replica.machine.elapsed < NEW_CLUSTER_MS
+        is_new = replica.cluster_time.elapsed() < NEW_CLUSTER_MS
         return replica.settings.auto_raise_level and (is_new or self.highest_common_level() >= level)
 
     def _resume_waiting(self, now: float) -> None:

@@ -50,6 +50,7 @@ class MessageValidator:
             messages.BootstrapStatus: self._check_bootstrap,
             messages.Hello: self._check_hello,
             messages.Forward: self._check_forward,
+            messages.StatusReportReply: self._check_status_reply,
             messages.HistoryReply: self._check_history,
             messages.IslandResult: self._check_island_result,
             messages.AssignTask: self._check_assignment,
@@ -94,6 +95,9 @@ class MessageValidator:
                 continue  # The state machine ignores an entry that it cannot decode.
             self._check_time("entries", max(entry.elapsed, wall_ms_of(entry.stamp)))
             self._check_ops("entries", entry.ops)
+
+    def _check_status_reply(self, _sender: PeerId, message: messages.StatusReportReply) -> None:
+        self._check_time("elapsed", message.elapsed)
 
     # --- operations
 

@@ -16,7 +16,7 @@ from typing import Protocol
 
 from quorate.consensus.execution.delegation import NEVER, DelegatedClaims
 from quorate.consensus.execution.load import LoadMeter
-from quorate.consensus.execution.placement import is_distant
+from quorate.consensus.execution.placement import NO_LOAD, is_distant
 from quorate.consensus.execution.planner import Planner, UrgentQueue
 from quorate.consensus.execution.plugins import RecoveryPlanner, TaskAnnotator
 from quorate.consensus.execution.proctor import Proctor
@@ -208,7 +208,9 @@ class AttemptManager:
         self._proctor = proctor
         self._meter = meter
         self._annotator = annotator
-        self.planner = Planner(settings.me, settings.steal_delay_s, settings.placement, ports.work.slots_for)
+        self.planner = Planner(
+            settings.me, settings.steal_delay_s, settings.placement, ports.work.slots_for, replica.peer_loads
+        )
         self.delegated = DelegatedClaims(replica, self._start_delegated)
         self._urgent = UrgentQueue()
         self._claim_in_flight = False
@@ -331,12 +333,13 @@ class AttemptManager:
     def _nearby_peers(self) -> list[PeerId]:
         """Return the other peers that are expected to start a task promptly if this peer claims it for them."""
         machine, raft, me = self._replica.machine, self._replica.raft, self._settings.me
+        loads = self._replica.peer_loads
         return [
             peer
             for peer, session in sorted(machine.sessions.items())
             if peer != me
             and not session.missed_claim
-            and (not is_distant(session) or peer == raft.leader)
+            and (not is_distant(loads.get(peer, NO_LOAD)) or peer == raft.leader)
             and raft.is_reachable(peer)
         ]
 

@@ -18,11 +18,23 @@ def is_drained(machine: StateMachine, peer: PeerId) -> bool:
     return paused is not None and paused.drain_deadline is not None
 
 
-def enforce_drain_deadline(replica: Replica, attempts: AttemptManager) -> None:
-    """Requeue this peer's attempts if its drain deadline has passed."""
-    paused = replica.machine.pauses.get(("peer", replica.settings.me))
-    if paused is not None and paused.drain_deadline is not None and replica.machine.elapsed >= paused.drain_deadline:
-        attempts.requeue_all("the peer is drained")
+class DrainDeadline:
+    """Requeues this peer's attempts once its drain deadline has passed."""
+
+    def __init__(self, replica: Replica, attempts: AttemptManager) -> None:
+        self._replica = replica
+        self._attempts = attempts
+
+    def step(self, _now: float) -> None:
+        replica = self._replica
+        paused = replica.machine.pauses.get(("peer", replica.settings.me))
+        deadline = None if paused is None else paused.drain_deadline
+        if deadline is not None and replica.cluster_time.elapsed() >= deadline:
+            self._attempts.requeue_all("the peer is drained")
+
+    def wake_at(self) -> float:
+        """Return no timer, because the status reports cause a tick every second."""
+        return float("inf")
 
 
 def peer_state(machine: StateMachine, peer: PeerId, leader: PeerId | None) -> str:

@@ -1,6 +1,7 @@
 """The component of a peer that runs tasks."""
 
 from quorate.consensus.execution.attempts import AttemptManager
+from quorate.consensus.execution.drain import DrainDeadline
 from quorate.consensus.execution.handler_rpc import HandlerRpcService
 from quorate.consensus.execution.load import LoadMeter
 from quorate.consensus.execution.plugins import TaskAnnotator
@@ -14,6 +15,7 @@ class Execution:
     def __init__(self, replica: Replica) -> None:
         self.annotator = TaskAnnotator(replica)
         self.meter = LoadMeter(replica.now())
-        self.proctor = Proctor(replica, self.meter)
+        self.proctor = Proctor(replica)
         self.attempts = AttemptManager(replica, self.proctor, self.meter, self.annotator)
+        self.drain = DrainDeadline(replica, self.attempts)
         self.handler_rpc = HandlerRpcService(replica)

@@ -1,4 +1,4 @@
-"""Measure the load that a peer reports with each session renewal.
+"""Measure the load that a peer reports to the leader every second.
 
 The statistics are exponential moving averages over about one minute, so nothing is stored per attempt.
 

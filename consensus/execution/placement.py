@@ -1,6 +1,6 @@
 """Rank the peers that could run a task, and explain that ranking to users.
 
-Invariant: these functions only read the replicated state. The explanation is computed by the same code that chooses and
+Invariant: these functions only read their arguments. The explanation is computed by the same code that chooses and
 validates claims, so it matches what the peers actually do.
 """
 
@@ -18,18 +18,20 @@ from quorate.consensus.fsm.store.slots import SlotUsage
 from quorate.scheduling.model.rollout import select_variant
 from quorate.scheduling.model.task import State, Task
 from quorate.scheduling.placement.affinity import by_affinity
-from quorate.scheduling.placement.candidate import Candidate, PlacementRequest
+from quorate.scheduling.placement.candidate import Candidate, PeerLoad, PlacementRequest
 from quorate.scheduling.placement.resources import free_resources
 from quorate.scheduling.placement.score import Score, score_candidates
 from quorate.scheduling.placement.strategies import SPREAD, PlacementPolicy
 
 NEARBY_RTT_MS = 10
 """The longest round trip to the leader at which a peer counts as nearby."""
+NO_LOAD = PeerLoad()
+"""The load of a peer that has not reported yet."""
 
 
-def is_distant(session: PeerSession) -> bool:
+def is_distant(load: PeerLoad) -> bool:
     """Return whether moving a task to this peer would add wide-area round trips to the task's latency."""
-    return session.load.leader_rtt_ms > NEARBY_RTT_MS
+    return load.leader_rtt_ms > NEARBY_RTT_MS
 
 
 def strategy_of(task: Task, policy: PlacementPolicy) -> str:
@@ -61,6 +63,7 @@ def rank_peers(
     held: Mapping[str, Mapping[str, int]],
     usage: Mapping[str, SlotUsage],
     policy: PlacementPolicy,
+    loads: Mapping[str, PeerLoad],
 ) -> tuple[str, ...]:
     """Rank the peers that can run a task, best first.
 
@@ -70,15 +73,18 @@ def rank_peers(
         held: The resources in use on each peer.
         usage: The slots of each peer for the task's kind of handler.
         policy: The installed placement strategies and the name of the default one.
+        loads: The load that each peer last reported.
     """
     suitable = [session for session in sessions.values() if is_suitable(session, task)]
     if is_spread(task, policy):
         return by_affinity(task.id, [session.peer for session in suitable])
-    candidates = [candidate_of(session, held.get(session.peer, {}), usage[session.peer]) for session in suitable]
+    candidates = [candidate_of(session, held.get(session.peer, {}), usage[session.peer], loads) for session in suitable]
     return policy.rank(strategy_of(task, policy), placement_request_of(task), candidates)
 
 
-def candidate_of(session: PeerSession, held: Mapping[str, int], usage: SlotUsage) -> Candidate:
+def candidate_of(
+    session: PeerSession, held: Mapping[str, int], usage: SlotUsage, loads: Mapping[str, PeerLoad]
+) -> Candidate:
     """Build the summary of a peer that a placement strategy uses to rank it."""
     info = session.info
     return Candidate(
@@ -91,7 +97,7 @@ def candidate_of(session: PeerSession, held: Mapping[str, int], usage: SlotUsage
         cost=info.cost,
         slots=usage.total,
         running=usage.running,
-        load=session.load,
+        load=loads.get(session.peer, NO_LOAD),
     )
 
 
@@ -161,7 +167,9 @@ class PlacementAdvice(msgspec.Struct, frozen=True):
     """The estimated wait if no other task overtakes this one, or None if it is unknown."""
 
 
-def explain_placement(machine: PlacementState, task: Task, policy: PlacementPolicy) -> PlacementAdvice:
+def explain_placement(
+    machine: PlacementState, task: Task, policy: PlacementPolicy, loads: Mapping[str, PeerLoad]
+) -> PlacementAdvice:
     policy = placement_policy_for(task, machine.rollouts, policy)
     eligibility = {entry.peer: entry for entry in machine.peer_eligibility(task)}
     suitable = {
@@ -172,9 +180,9 @@ def explain_placement(machine: PlacementState, task: Task, policy: PlacementPoli
     handler = task.current_handler
     usage = {peer: machine.slot_usage(session, machine.is_async(handler, peer)) for peer, session in suitable.items()}
     held = {peer: machine.held_by(peer) for peer in suitable}
-    candidates = [candidate_of(session, held[peer], usage[peer]) for peer, session in suitable.items()]
+    candidates = [candidate_of(session, held[peer], usage[peer], loads) for peer, session in suitable.items()]
     score = score_candidates(placement_request_of(task), candidates, policy.weights)
-    ranked = rank_peers(task, suitable, held, usage, policy)
+    ranked = rank_peers(task, suitable, held, usage, policy, loads)
     if is_spread(task, policy):
         ranked = tuple(sorted(ranked, key=lambda peer: usage[peer].running / max(1, usage[peer].workers)))
     recommended = [

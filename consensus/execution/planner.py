@@ -27,6 +27,7 @@ from quorate.scheduling.model.hlc import wall_ms_of
 from quorate.scheduling.model.task import NewTask, State, Task, TaskId
 from quorate.scheduling.placement.affinity import by_affinity
 from quorate.scheduling.placement.balance import load_bound
+from quorate.scheduling.placement.candidate import PeerLoad
 from quorate.scheduling.placement.strategies import SPREAD, PlacementPolicy
 from quorate.scheduling.policy.priority import PRIORITY_STEP_MS
 
@@ -104,13 +105,13 @@ class ObservedTask(msgspec.Struct, frozen=True, gc=False):
 class SlotLedger:
     """Tracks the slots of each peer for one kind of handler, sync or async, while tasks are assigned."""
 
-    def __init__(self, machine: StateMachine, for_async: bool) -> None:
+    def __init__(self, machine: StateMachine, for_async: bool, loads: Mapping[PeerId, PeerLoad]) -> None:
         usage = {peer: machine.slot_usage(session, for_async) for peer, session in machine.sessions.items()}
         self.free = {peer: slots.free if machine.takes_tasks(peer) else 0 for peer, slots in usage.items()}
         self.running = {peer: slots.running for peer, slots in usage.items()}
         self.workers = {peer: slots.workers for peer, slots in usage.items()}
         self._avoided = {peer for peer, session in machine.sessions.items() if session.missed_claim}
-        self._distant = {peer for peer, session in machine.sessions.items() if is_distant(session)}
+        self._distant = {peer for peer, load in loads.items() if is_distant(load)}
         self.bound = NEVER
         """A peer whose load exceeds this value gets a task only if no other peer can take it."""
 
@@ -197,12 +198,18 @@ class PendingClaim(msgspec.Struct, frozen=True, gc=False):
 
 class Planner:
     def __init__(
-        self, me: PeerId, steal_delay_s: float, policy: PlacementPolicy, slots_for: Callable[[str], int]
+        self,
+        me: PeerId,
+        steal_delay_s: float,
+        policy: PlacementPolicy,
+        slots_for: Callable[[str], int],
+        loads: Mapping[PeerId, PeerLoad],
     ) -> None:
         self._me = me
         self._steal_delay_s = steal_delay_s
         self._policy = policy
         self._slots_for = slots_for
+        self._loads = loads
         self._seen: dict[TaskId, ObservedTask] = {}
         self._infos: dict[PeerId, PeerDescriptor] = {}
         """The handlers and capacity that each peer advertised when the cached peer rankings were computed."""
@@ -221,7 +228,7 @@ class Planner:
         self._kinds: tuple[PeerDescriptor, dict[bool, frozenset[str]]] | None = None
         self.due = NEVER
         """The earliest time at which this peer may claim a task that a better-ranked peer has left unclaimed."""
-        self._last_empty_plan: tuple[int, int, int] | None = None
+        self._last_empty_plan: tuple[int, int, int, int] | None = None
         """The inputs of the last planning pass that found nothing to claim.
 
         While the inputs stay the same, planning is skipped until the time `due`.
@@ -246,7 +253,8 @@ class Planner:
         Tasks in `held` are skipped because an earlier attempt still occupies a worker. The caller reports each claim
         through `on_claim_sent` and `on_claim_resolved`.
         """
-        inputs = (machine.index, free, len(held))
+        # Plan at least once per second, because the workers' capacity for a handler can change without a log entry.
+        inputs = (machine.index, free, len(held), int(now))
         if inputs == self._last_empty_plan and now < self.due:
             return []
         self.due = NEVER
@@ -361,7 +369,7 @@ class Planner:
 
     def _slot_ledger(self, machine: StateMachine, kind: bool) -> SlotLedger:
         """Return the slots of all peers for one kind of handler, after the claims that this peer has sent."""
-        slots = SlotLedger(machine, kind)
+        slots = SlotLedger(machine, kind, self._loads)
         if self._claiming:
             for claim, count in self._claim_counts.items():
                 if claim.is_async == kind and claim.peer in slots.free:
@@ -387,7 +395,7 @@ class Planner:
         spread = is_spread(task, policy)
         usage = {} if spread else slots.usage()
         sessions = machine.router.sessions_for(task)
-        return ObservedTask(now, rank_peers(task, sessions, capacity.held, usage, policy), spread)
+        return ObservedTask(now, rank_peers(task, sessions, capacity.held, usage, policy, self._loads), spread)
 
     def place_new(
         self, machine: StateMachine, tasks: Iterable[NewTask], others: Sequence[PeerId], held: int, free: int

@@ -2,9 +2,11 @@
 
 Invariants:
 
-- The peer considers its session valid for its TTL minus the clock drift bound, counted from when the renewal was sent.
-  The cluster counts from the later time at which the leader timestamped the renewal, so the peer stops relying on the
+- The peer considers its session valid for its TTL minus the clock drift bound, counted from when the keepalive was
+  sent. The leader counts from the later time at which it received the keepalive, so the peer stops relying on the
   session before the cluster can reassign the peer's tasks.
+- The peer sends the next keepalive only after it has applied the log up to the leader's answer to the previous one. A
+  peer that cannot flush or apply the log therefore loses its session.
 - Wall clocks are never compared.
 """
 
@@ -12,7 +14,7 @@ from collections.abc import Callable
 
 from msgspec.structs import replace
 
-from quorate.consensus.execution.load import LoadMeter
+from quorate.consensus.fsm.records.core import PeerSession
 from quorate.consensus.protocol.commands import (
     CloseSession,
     Command,
@@ -21,13 +23,16 @@ from quorate.consensus.protocol.commands import (
     Outcome,
     PeerDescriptor,
     Refused,
-    RenewSession,
+    UpdateSession,
 )
+from quorate.consensus.replica.keepalives import KeepaliveResult
 from quorate.consensus.replica.proposer import Reply
 from quorate.consensus.replica.replica import Replica
 
 RETRY_S = 0.1
 """The delay before retrying a failed attempt to open the session."""
+TIMEOUT_TTLS = 2
+"""The timeout of a keepalive or command, in TTLs. It exceeds one TTL so that retries cannot keep a stuck peer alive."""
 
 
 class Proctor:
@@ -36,9 +41,8 @@ class Proctor:
     on_lease_lost: Callable[[], None]
     """Called when this peer's session may have expired. `Peer` sets the callback after construction."""
 
-    def __init__(self, replica: Replica, meter: LoadMeter) -> None:
+    def __init__(self, replica: Replica) -> None:
         self._replica = replica
-        self._meter = meter
         self._settings = replica.settings
         self.on_lease_changed: Callable[[float], None] = lambda _valid_until: None
         """Called with the monotonic time until which the lease can be relied on, so that workers can watch it too."""
@@ -53,6 +57,9 @@ class Proctor:
         self._next_at = float("-inf")
         self._info: PeerDescriptor | None = None
         self._slots = 0
+        self._updating = False
+        self._has_grown = False
+        """Whether the number of slots has increased since the session was last compared with it."""
 
     def trusted(self, now: float) -> bool:
         return now < self._trusted_until
@@ -73,7 +80,7 @@ class Proctor:
         The previous proposal omitted any fields that the old feature level did not support.
         """
         if self._info is not None and (self._info.declared or self._info.versions or self._info.threads):
-            # Copy the descriptor, so that `_on_outcome` sees a different object and sends it again even if a proposal
+            # Copy the descriptor, so that `_on_renewal` sees a different object and sends it again even if a proposal
             # is already in flight.
             self._info = replace(self._info)
             self._open = False
@@ -95,13 +102,13 @@ class Proctor:
     def slots(self) -> int:
         return self._slots
 
-    def resize(self, slots: int, now: float) -> None:
+    def resize(self, slots: int) -> None:
         """Set how many tasks this peer can hold at once.
 
-        The cluster is informed of an increase immediately, and of a decrease with the next session renewal.
+        The cluster is informed of an increase immediately, and of a decrease at the time of the next keepalive.
         """
         if slots > self._slots:
-            self._next_at = min(self._next_at, now)
+            self._has_grown = True
             self._replica.ticker.request_tick()
         self._slots = slots
 
@@ -109,22 +116,62 @@ class Proctor:
         if self._was_trusted and now >= self._trusted_until:
             self._was_trusted = False
             self._notify_lease_lost()
-        if now < self._next_at or self._in_flight or self._closing or self._info is None:
+        if self._closing or self._info is None:
+            return
+        is_due = now >= self._next_at and not self._in_flight
+        deadline = now + TIMEOUT_TTLS * self._settings.session_ttl_s
+        if self._open and (is_due or self._has_grown):
+            self._update_session(deadline)
+        if not is_due:
             return
         self._in_flight = True
         self._next_at = now + self._settings.session_renew_s
-        sent_info = self._info
-        deadline = now + self._settings.session_ttl_s
-        self._propose(self._command(now), deadline, lambda outcome, _: self._on_outcome(outcome, now, sent_info))
-
-    def _command(self, now: float) -> Command:
-        assert self._info is not None
-        me, ttl_ms = self._settings.me, int(self._settings.session_ttl_s * 1000)
         if self._open:
-            load = self._meter.load(now, self._replica.raft.leader)
-            return RenewSession(me, self._replica.proposer.incarnation, self._slots, load)
-        id_key = b"" if self._replica.machine.id_key else self._replica.ports.id_key
-        return OpenSession(me, self._replica.proposer.incarnation, ttl_ms, self._info, id_key)
+            self._send_keepalive(now, deadline)
+        else:
+            self._open_session(self._info, now, deadline)
+
+    def _open_session(self, info: PeerDescriptor, now: float, deadline: float) -> None:
+        replica = self._replica
+        id_key = b"" if replica.machine.id_key else replica.ports.id_key
+        ttl_ms = int(self._settings.session_ttl_s * 1000)
+        command = OpenSession(self._settings.me, replica.proposer.incarnation, ttl_ms, info, id_key)
+
+        def on_outcome(outcome: Outcome, _index: int) -> None:
+            self._on_renewal(now, info, is_renewed=isinstance(outcome, Done))
+            if isinstance(outcome, Refused) and outcome.reason == "superseded" and not self.had_session:
+                self._incarnation.advance()
+
+        self._propose(command, deadline, on_outcome)
+
+    def _send_keepalive(self, now: float, deadline: float) -> None:
+        info = self._info
+
+        def on_done(result: KeepaliveResult) -> None:
+            self._on_renewal(now, info, is_renewed=result == "confirmed" and self._session() is not None)
+
+        self._replica.ports.failpoints.hit("session.renew")
+        self._replica.keepalives.send(self._replica.proposer.incarnation, (), deadline, on_done)
+
+    def _session(self) -> PeerSession | None:
+        """Return the session of this process in the local state."""
+        session = self._replica.machine.sessions.get(self._settings.me)
+        return session if session is not None and session.incarnation == self._replica.proposer.incarnation else None
+
+    def _update_session(self, deadline: float) -> None:
+        """Propose an update if the number of slots has changed or the cluster doubts that this peer is responsive."""
+        session = self._session()
+        if session is None or self._updating:
+            return
+        self._has_grown = False
+        if session.slots != self._slots or session.missed_claim or self._replica.machine.awaits_activity(session.peer):
+            self._updating = True
+            self._propose(UpdateSession(session.peer, session.incarnation, self._slots), deadline, self._on_updated)
+
+    def _on_updated(self, _outcome: Outcome, _index: int) -> None:
+        self._updating = False
+        if self._has_grown:
+            self._replica.ticker.request_tick()
 
     def _propose(self, command: Command, deadline: float, reply: Reply) -> None:
         self._replica.ports.failpoints.hit("session.renew")
@@ -134,9 +181,9 @@ class Proctor:
         self._replica.ports.failpoints.hit("session.lost")
         self.on_lease_lost()
 
-    def _on_outcome(self, outcome: Outcome, sent_at: float, sent_info: PeerDescriptor | None) -> None:
+    def _on_renewal(self, sent_at: float, sent_info: PeerDescriptor | None, *, is_renewed: bool) -> None:
         self._in_flight = False
-        if isinstance(outcome, Done):
+        if is_renewed:
             self._open = sent_info is self._info  # Reopen if the descriptor has changed in the meantime.
             lease_s = self._settings.session_ttl_s * (1.0 - self._settings.clock_rate_bound)
             self._trusted_until = max(self._trusted_until, sent_at + lease_s)
@@ -145,8 +192,6 @@ class Proctor:
         else:
             self._open = False
             self._next_at = sent_at + RETRY_S
-            if isinstance(outcome, Refused) and outcome.reason == "superseded" and not self.had_session:
-                self._incarnation.advance()
         self._replica.ticker.request_tick_at(self.wake_at())
 
     def close(self, deadline: float, reply: Reply) -> None:

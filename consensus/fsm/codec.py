@@ -12,7 +12,7 @@ import msgspec
 from quorate.consensus.fsm.store.msgpack_depth import is_shallow
 from quorate.consensus.protocol.bounds import MAX_ITEMS
 from quorate.consensus.protocol.commands import Command, LogEntry, Op
-from quorate.consensus.protocol.commands.entry import RecoveryEntry
+from quorate.consensus.protocol.commands.entry import Expiry, RecoveryEntry
 from quorate.scheduling.model.task import HlcTimestamp, Ms
 
 MAX_SALVAGED_BYTES = 256 * 1024
@@ -26,6 +26,7 @@ class DecodedEntry(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_
     stamp: HlcTimestamp
     first_of_term: bool
     ops: Annotated[list[Op], msgspec.Meta(max_length=MAX_ITEMS)]
+    expiry: Expiry | None = None
 
 
 _decode_batch = msgspec.msgpack.Decoder(DecodedEntry).decode
@@ -66,9 +67,8 @@ def _read_valid_ops(entry: bytes) -> DecodedEntry | None:
         envelope = _decode_entry(entry)
     except _DECODE_ERRORS:
         return None
-    return DecodedEntry(
-        envelope.elapsed, envelope.stamp, envelope.first_of_term, list(chain.from_iterable(map(_read_op, envelope.ops)))
-    )
+    ops = list(chain.from_iterable(map(_read_op, envelope.ops)))
+    return DecodedEntry(envelope.elapsed, envelope.stamp, envelope.first_of_term, ops, envelope.expiry)
 
 
 def _read_op(raw: msgspec.Raw) -> list[Op]:

@@ -15,7 +15,6 @@ from quorate.consensus.fsm.coordination.limiters import expire_one as expire_one
 from quorate.consensus.fsm.coordination.limiters import next_expiry as next_limiter_expiry
 from quorate.consensus.fsm.coordination.locks import end_one_lock_delay, expire_one_break
 from quorate.consensus.fsm.coordination.locks import time_out_one as time_out_one_ticket
-from quorate.consensus.fsm.coordination.sessions import expire_one as expire_one_client_session
 from quorate.consensus.fsm.coordination.sessions import remove_one_orphan
 from quorate.consensus.fsm.coordination.votes import expire_one as expire_one_vote
 from quorate.consensus.fsm.coordination.wait_queues import grant_one
@@ -37,13 +36,13 @@ from quorate.consensus.fsm.tasks.dependencies import notify_one
 from quorate.consensus.fsm.tasks.failures import time_out
 from quorate.consensus.fsm.tasks.groups import advance_one, next_purge
 from quorate.consensus.fsm.tasks.groups import purge_one as purge_one_group
-from quorate.consensus.fsm.tasks.leases import HOUSEKEEPING_BUDGET, expire_one, first_to_expire
 from quorate.consensus.fsm.tasks.schedules import release_one
 from quorate.consensus.fsm.tasks.tombstones import expire_one as expire_one_tombstone
-from quorate.consensus.fsm.tasks.tombstones import next_expiry
+from quorate.consensus.fsm.tasks.tombstones import idle_expiry, next_expiry
 from quorate.consensus.fsm.tasks.transitions import make_ready
 
-BUDGET = HOUSEKEEPING_BUDGET
+BUDGET = 1_000
+"""The number of housekeeping steps per log entry."""
 FOREVER = 1 << 62
 
 NextDue = Callable[[Store, Any], int | None]
@@ -64,26 +63,23 @@ class Housekeeper:
 
         They are usually empty, and holding direct references lets `run` skip them without a function call.
         """
-        self._jobs = [(job.next_due, queue) for job, queue in zip(JOBS, self._queues, strict=True)]
-        self._tracked = [pair for job, pair in zip(JOBS, self._jobs, strict=True) if job.queue in TRACKED_QUEUES]
-        self._untracked = [
-            queue for job, queue in zip(JOBS, self._queues, strict=True) if job.queue not in TRACKED_QUEUES
-        ]
+        jobs = list(zip(JOBS, self._queues, strict=True))
+        self._jobs = [(job.idle_due or job.next_due, queue) for job, queue in jobs]
+        self._timeouts = [(job.next_due, queue) for job, queue in jobs if not job.is_cleanup]
+        self._tracked = [(job.next_due, queue) for job, queue in jobs if job.queue in TRACKED_QUEUES]
+        self._untracked = [queue for job, queue in jobs if job.queue not in TRACKED_QUEUES]
 
-    def run(self) -> None:
-        """Run the housekeeping jobs that are due.
+    def run(self, spent: int) -> None:
+        """Run the housekeeping jobs that are due. `spent` is the number of steps that expiring sessions has used.
 
-        Expired peer sessions and task timeouts come first, then tasks and lock requests that can proceed, and finally
-        the deletion of old records.
+        Task timeouts come first, then tasks and lock requests that can proceed, and finally the deletion of old
+        records.
         """
         store, timers = self._store, self._store.timers
         is_quiet = store.now.elapsed < timers.quiet_until
         if is_quiet and not any(self._untracked):
             return
-        left = BUDGET
-        if not is_quiet:
-            while left and (cost := expire_one(store, left)):
-                left -= cost
+        left = max(0, BUDGET - spent)
         for step in compress(self._steps, self._queues):
             while left and step(store):
                 left -= 1
@@ -100,13 +96,14 @@ class Housekeeper:
         by_wall = [queue.head[0] >> SEQ_BITS for queue in (timers.starts, timers.deadlines) if queue.head]
         return self._earliest_due(compress(self._jobs, self._queues)), min(by_wall, default=None)
 
+    def has_timeouts(self) -> bool:
+        """Return whether a job other than the deletion of old records has a timer on cluster monotonic time."""
+        return self._earliest_due(self._timeouts) is not None
+
     def _earliest_due(self, jobs: Iterable[tuple[NextDue, Any]]) -> int | None:
-        """Return the earliest cluster monotonic time at which one of `jobs` is due or a peer session expires."""
+        """Return the earliest cluster monotonic time at which one of `jobs` is due."""
         store = self._store
         times = [time for first, queue in jobs if queue and (time := first(store, queue)) is not None]
-        session = first_to_expire(store)
-        if session is not None:
-            times.append(session.expires_elapsed)
         return min(times, default=None)
 
 
@@ -168,6 +165,10 @@ class HousekeepingJob(NamedTuple):
     next_due: NextDue
     step: Callable[[Store], bool]
     """Performs one step, and returns False if nothing was due."""
+    is_cleanup: bool = False
+    """Whether the job only deletes old records."""
+    idle_due: NextDue | None = None
+    """Returns when the job needs a log entry of its own, if that is later than `next_due`."""
 
 
 JOBS: tuple[HousekeepingJob, ...] = (
@@ -178,7 +179,6 @@ JOBS: tuple[HousekeepingJob, ...] = (
     HousekeepingJob("schedule_index.releasable.head", _due_now, release_one),
     HousekeepingJob("group_index.due.head", _due_now, advance_one),
     HousekeepingJob("conflict_index.due.head", _due_now, advance_one_conflict),
-    HousekeepingJob("lock_index.expiring.head", _due_from_tuple, expire_one_client_session),
     HousekeepingJob("lock_index.orphans.head", _due_now, remove_one_orphan),
     HousekeepingJob("lock_index.timeouts.head", _due_from_tuple, time_out_one_ticket),
     HousekeepingJob("barrier_index.timers.head", _due_from_tuple, expire_one_barrier),
@@ -190,15 +190,25 @@ JOBS: tuple[HousekeepingJob, ...] = (
     HousekeepingJob("throttle_index.timers.head", _due_from_tuple, _wake_one),
     HousekeepingJob("timers.retries.head", _due_from_packed, _retry_one),
     HousekeepingJob("timers.starts.head", _due_by_wall_clock, _start_one),
-    HousekeepingJob("tombstone_expiry", _due_from(next_expiry), expire_one_tombstone),
-    HousekeepingJob("checkpoint_index.ended.head", _due_from_tuple, expire_one_checkpoint),
-    HousekeepingJob("group_index.ended.head", _due_from(next_purge), purge_one_group),
+    HousekeepingJob(
+        "tombstone_expiry",
+        _due_from(next_expiry),
+        expire_one_tombstone,
+        is_cleanup=True,
+        idle_due=_due_from(idle_expiry),
+    ),
+    HousekeepingJob("checkpoint_index.ended.head", _due_from_tuple, expire_one_checkpoint, is_cleanup=True),
+    HousekeepingJob("group_index.ended.head", _due_from(next_purge), purge_one_group, is_cleanup=True),
     HousekeepingJob("breaker_index.timers.head", _due_from_tuple, advance_one_breaker),
-    HousekeepingJob("lock_index.break_expiry.head", _due_from_tuple, expire_one_break),
-    HousekeepingJob("idempotency_index.by_age", _due_from(next_record_expiry), expire_one_record),
-    HousekeepingJob("limiter_expiry.head", _due_from(next_limiter_expiry), expire_one_limiter),
-    HousekeepingJob("conflict_index.settled.head", _due_from(next_conflict_expiry), expire_one_conflict),
-    HousekeepingJob("conflict_index.closed_episodes.head", _due_from(next_episode_expiry), expire_one_episode),
+    HousekeepingJob("lock_index.break_expiry.head", _due_from_tuple, expire_one_break, is_cleanup=True),
+    HousekeepingJob("idempotency_index.by_age", _due_from(next_record_expiry), expire_one_record, is_cleanup=True),
+    HousekeepingJob("limiter_expiry.head", _due_from(next_limiter_expiry), expire_one_limiter, is_cleanup=True),
+    HousekeepingJob(
+        "conflict_index.settled.head", _due_from(next_conflict_expiry), expire_one_conflict, is_cleanup=True
+    ),
+    HousekeepingJob(
+        "conflict_index.closed_episodes.head", _due_from(next_episode_expiry), expire_one_episode, is_cleanup=True
+    ),
 )
 TRACKED_QUEUES = frozenset(
     (
@@ -211,6 +221,6 @@ TRACKED_QUEUES = frozenset(
 )
 """The housekeeping queues whose earliest due time is cached in `TaskTimers.quiet_until`.
 
-Housekeeping may skip them until that time. Code that adds a timer to one of these queues, or sets the expiry of a peer
-session, must therefore call `TaskTimers.expect` to update the cached time.
+Housekeeping may skip them until that time. Code that adds a timer to one of these queues must therefore call
+`TaskTimers.expect` to update the cached time.
 """

@@ -76,6 +76,10 @@ class ApplyResult(msgspec.Struct):
     """Final records of the tasks that ended, in order, to be written to history."""
     purged: list[int]
     """The completion sequence numbers (`end_seq`) of the tasks to delete from the task history."""
+    changed_peers: list[str]
+    """The peers whose sessions were opened, opened again or ended."""
+    changed_clients: list[str]
+    """The client sessions that were opened, opened again or ended."""
 
 
 class StateMachine:
@@ -124,25 +128,31 @@ class StateMachine:
         store.begin_entry()
         self._next_due = None
         store.events, store.rows, store.newly_purged = [], [], []
+        store.changed_peers, store.changed_clients = [], []
         store.level, store.early_notifications = now.level, 0
         now.index, now.term = index, term
         results: list[tuple[str, int, int, Applied]] = []
+        steps = 0
         batch = read_entry(entry)
         if batch is not None:
             now.elapsed, now.stamp = max(now.elapsed, batch.elapsed), max(now.stamp, batch.stamp)
             if batch.first_of_term:
-                leases.renew_all(store)
+                now.clients_renewed = now.elapsed
+            if batch.expiry is not None:
+                steps = leases.expire(store, batch.expiry)
             self._apply_all(batch.ops, results)
         elif (recovery := read_recovery_entry(entry)) is not None:
             start_recovered_cluster(store, recovery)
-        self._housekeeper.run()
+        self._housekeeper.run(steps)
         if store.stale_priorities:
             recompute_priorities(store)
         if store.conflict_index.disputed.head:
             record_ended_tasks(store)
         store.end_entry()
         self.index, self.level, self.ready_count = index, now.level, store.ready.count
-        return ApplyResult(store.events, results, store.rows, store.newly_purged)
+        return ApplyResult(
+            store.events, results, store.rows, store.newly_purged, store.changed_peers, store.changed_clients
+        )
 
     def _apply_all(self, ops: list[Op], results: list[tuple[str, int, int, Applied]]) -> None:
         apply_once, apply_op = self._dedup.apply_once, self._apply_op
@@ -171,6 +181,14 @@ class StateMachine:
         if self._next_due is None:
             self._next_due = self._housekeeper.next_due()
         return self._next_due
+
+    def has_timeouts(self) -> bool:
+        """Return whether a timeout or delay is running on cluster monotonic time. Retention periods do not count."""
+        return self._housekeeper.has_timeouts()
+
+    def awaits_activity(self, peer: str) -> bool:
+        """Return whether an operation from `peer` is needed to show that it has survived another peer's failure."""
+        return any(peer in loss.awaited for loss in self._store.peer_losses.records.values())
 
     @property
     def term(self) -> int:
@@ -252,13 +270,14 @@ class StateMachine:
         """A 16-byte hash that is equal on peers that have applied the same entries."""
         return self._store.state_hash
 
-    def history_floor(self) -> tuple[int, int]:
+    def history_floor(self, wall_ms: int = 0) -> tuple[int, int]:
         """Return the retention limits of the task history, as (completion sequence number, Unix ms).
 
-        A task that ended at or before either limit counts as deleted.
+        A task that ended at or before either limit counts as deleted. `wall_ms` is the current Unix time, which
+        is used if it is later than the last log entry.
         """
         now, bounds = self._store.now, self._store.bounds
-        return expired_end_seq(self._store), max(0, wall_ms_of(now.stamp) - bounds.history_ms)
+        return expired_end_seq(self._store), max(0, max(wall_ms, wall_ms_of(now.stamp)) - bounds.history_ms)
 
     def is_purged(self, end_seq: int) -> bool:
         """Return whether the task history record numbered `end_seq` was deleted by a purge or a manual retry."""

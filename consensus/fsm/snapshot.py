@@ -28,7 +28,7 @@ from quorate.consensus.fsm.records.conflicts import ConflictRecord, Reconciliati
 from quorate.consensus.fsm.records.core import IdempotencyRecord, Tombstone
 from quorate.consensus.fsm.records.groups import GroupMember, GroupRecord, WorkItem
 from quorate.consensus.fsm.records.kv import KvRecord
-from quorate.consensus.fsm.records.locks import ClientSession, LimiterRecord, LockTicket, Primitive
+from quorate.consensus.fsm.records.locks import LimiterRecord, LockTicket, Primitive
 from quorate.consensus.fsm.records.peer_failures import PeerFailure
 from quorate.consensus.fsm.records.schedules import ScheduleRecord
 from quorate.consensus.fsm.records.votes import VoteRecord
@@ -235,7 +235,6 @@ _INDEXERS: dict[type, Callable[[Store, Any], None]] = {
     GroupRecord: lambda store, record: store.group_index.attach(record),
     GroupMember: Store.attach_member,
     WorkItem: Store.attach_item,
-    ClientSession: lambda store, record: store.lock_index.add_session(record),
     Primitive: lambda store, record: store.lock_index.add_primitive(record),
     LockTicket: restore_ticket,
     IdempotencyRecord: Store.attach_idempotency_record,

@@ -1,22 +1,27 @@
-"""Batch the keepalives of client sessions into few log operations.
+"""Batch the keepalives of client sessions into few messages to the leader.
 
 Invariants:
 
-- Keepalives that arrive while one operation is in flight share the next one, so a thousand clients cost no more
-  operations than one busy client.
-- Each keepalive is answered by its own deadline. The shared operation uses the latest deadline, so a short timeout does
+- Keepalives that arrive while one message is in flight share the next one, so a thousand clients cost no more messages
+  than one busy client.
+- Each keepalive is answered by its own deadline. The shared message uses the latest deadline, so a short timeout does
   not affect other clients.
 """
 
+from functools import partial
 from heapq import heappop, heappush
 from itertools import count, islice
 from typing import NamedTuple
 
-from quorate.consensus.protocol.commands import Done, Outcome, Refused, RenewClientSessions, Unknown
+import msgspec
+
+from quorate.consensus.protocol.commands import Done, Refused, Unknown
+from quorate.consensus.protocol.commands.coordination import SessionId
+from quorate.consensus.protocol.messages import MAX_KEEPALIVES
+from quorate.consensus.replica.keepalives import KeepaliveResult
 from quorate.consensus.replica.proposer import Reply
 from quorate.consensus.replica.replica import Replica
 
-MAX_BATCH = 1_000
 NOT_SENT = Refused("no_quorum", "no quorum before the timeout; the session was not renewed")
 UNANSWERED = Unknown("the cluster did not respond before the timeout")
 
@@ -33,15 +38,18 @@ class KeepaliveBatcher:
         self._hit = replica.ports.failpoints.hit
         self._numbers = count()
         self._waiting: dict[int, PendingKeepalive] = {}
-        """The keepalives that will be sent in the next renewal command, in arrival order."""
+        """The keepalives that will be sent in the next message, in arrival order."""
         self._in_flight: dict[int, PendingKeepalive] = {}
-        """The keepalives whose renewal command has been proposed and has no outcome yet."""
+        """The keepalives whose message has not been confirmed yet."""
         self._in_flight_deadline = 0.0
         self._deadlines: list[tuple[float, int]] = []
 
     def renew(self, session: str, deadline: float, reply: Reply) -> None:
         """Renew a client session. The request is rejected with `no_session` if the session has ended."""
         if self._replica.reject_write_if_unavailable(reply):
+            return
+        if not _is_session_id(session):
+            reply(_no_session(session), 0)  # The leader would reject the whole message.
             return
         number = next(self._numbers)
         self._waiting[number] = PendingKeepalive(session, deadline, reply)
@@ -53,7 +61,7 @@ class KeepaliveBatcher:
     def step(self, now: float) -> None:
         """Answer the keepalives whose deadline has passed.
 
-        A keepalive that was never proposed is rejected. One that was proposed is reported as having an unknown outcome.
+        A keepalive that was never sent is rejected. One that was sent is reported as having an unknown outcome.
         """
         while self.wake_at() <= now:
             deadline, number = heappop(self._deadlines)
@@ -66,20 +74,36 @@ class KeepaliveBatcher:
         return self._deadlines[0][0] if self._deadlines else float("inf")
 
     def _send(self) -> None:
-        self._hit("keepalive.propose")
-        self._in_flight = {number: self._waiting.pop(number) for number in list(islice(self._waiting, MAX_BATCH))}
+        self._hit("keepalive.send")
+        replica = self._replica
+        self._in_flight = {number: self._waiting.pop(number) for number in list(islice(self._waiting, MAX_KEEPALIVES))}
         self._in_flight_deadline = max(keepalive.deadline for keepalive in self._in_flight.values())
         sessions = tuple(dict.fromkeys(keepalive.session for keepalive in self._in_flight.values()))
-        self._replica.propose_reserved(RenewClientSessions(sessions), self._in_flight_deadline, self._on_outcome)
+        on_done = partial(self._on_done, replica.cluster_time.elapsed())
+        replica.keepalives.send(replica.proposer.incarnation, sessions, self._in_flight_deadline, on_done)
 
-    def _on_outcome(self, outcome: Outcome, index: int) -> None:
+    def _on_done(self, sent_elapsed: int, result: KeepaliveResult) -> None:
         sent, self._in_flight = self._in_flight, {}
         self._deadlines = sorted((keepalive.deadline, number) for number, keepalive in self._waiting.items())
         if self._waiting:
             self._send()
-        expired = frozenset(outcome.value) if isinstance(outcome, Done) else frozenset[str]()
+        if result != "confirmed":
+            for keepalive in sent.values():
+                keepalive.reply(UNANSWERED if result == "unanswered" else NOT_SENT, 0)
+            return
+        replica = self._replica
+        replica.renewals.record({keepalive.session: sent_elapsed for keepalive in sent.values()})
         for keepalive in sent.values():
-            keepalive.reply(_no_session(keepalive.session) if keepalive.session in expired else outcome, index)
+            is_live = replica.machine.coordination.renewable_session(keepalive.session) is not None
+            keepalive.reply(Done() if is_live else _no_session(keepalive.session), replica.raft.applied_index)
+
+
+def _is_session_id(name: str) -> bool:
+    try:
+        msgspec.convert(name, SessionId)
+    except msgspec.ValidationError:
+        return False
+    return True
 
 
 def _no_session(session: str) -> Refused:

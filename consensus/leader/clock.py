@@ -2,8 +2,8 @@
 
 Invariants:
 
-- `elapsed` is the cluster's monotonic time. Each leader continues it from the last entry using its own monotonic clock,
-  so it never runs faster than real time.
+- `elapsed` is the cluster's monotonic time. Each leader uses its own monotonic clock to continue it from the last
+  value that the previous leader logged or reported, so it never runs faster than real time.
 - `stamp` is a hybrid logical clock (HLC). It never goes backwards and otherwise follows the wall clock.
 - A leader whose wall clock is more than `max_skew_ms` from the voters' median transfers leadership. If no peer can take
   over, a leader whose clock is ahead uses the median instead.

@@ -11,7 +11,9 @@ Invariants:
 from collections.abc import Iterable, Mapping, Sequence
 from itertools import chain, repeat
 
+from quorate.consensus.fsm.machine import ApplyResult
 from quorate.consensus.leader.clock import LeaderClock, SkewTracker
+from quorate.consensus.leader.leases import LeaseTracker
 from quorate.consensus.leader.pacing import BulkPacer, CommitDelay
 from quorate.consensus.leader.transfer import TransferPolicy
 from quorate.consensus.protocol import codec
@@ -22,8 +24,14 @@ from quorate.consensus.replica.batch import OpBatch, QueuedOp
 from quorate.consensus.replica.health import LeaderHealth
 from quorate.consensus.replica.proposer import PendingOp
 from quorate.consensus.replica.replica import Replica
+from quorate.scheduling.placement.candidate import PeerLoad
 
 SET_LIMITS_TIMEOUT_S = 60.0
+CLOCK_CHECKPOINT_MS = 300_000
+"""How often an idle leader logs the cluster monotonic time while a timeout or delay is running.
+
+This limits the time that such a timer loses if all peers restart.
+"""
 NEVER = float("inf")
 
 
@@ -37,16 +45,18 @@ class Leader:
         self._batch = OpBatch()
         self._bulk = BulkPacer()
         self._delay = CommitDelay()
+        self.leases = LeaseTracker(replica)
         self.leader_id: PeerId | None = None
         self.term = -1
         """The term in which `leader_id` was last observed."""
         self.due = NEVER
-        """The time of the next state machine timer.
+        """The time of the next state machine timer or session expiry.
 
         Timers fire only when a log entry is applied, so an idle leader appends an empty entry at this time.
         """
         self._clock: LeaderClock | None = None
         """The clock of this term, or None unless this peer is a confirmed leader."""
+        self._clock_term = 0
         self._skew = SkewTracker()
         self.skew_ms = 0
         """This peer's wall clock minus the voters' median, as measured by the leader."""
@@ -63,12 +73,13 @@ class Leader:
         # Do not poll an unreachable leader. Reconnecting triggers this method again.
         reached = leader is not None and self._replica.raft.is_reachable(leader)
         self._replica.proposer.set_leader(leader if reached else None, term)
-        if self._replica.raft.leading:
+        if self._replica.raft.leading and (self._clock is None or self._clock_term == term):
             return
         self.due = NEVER
         self.transfer_policy.reset()
         if self._clock is not None:
             self._clock, self._bulk, self._delay = None, BulkPacer(), CommitDelay()
+            self.leases.end_term()
             self._reject(self._batch.drain(), "not_leader")
 
     def on_connection_change(self) -> None:
@@ -91,10 +102,16 @@ class Leader:
         if not raft.ready_to_serve or raft.applied_index < raft.last_index or not self._can_stamp(now):
             return
         # All earlier log entries are applied, so the state machine holds the latest timestamps in the log.
-        clock = LeaderClock(self._replica.ports.clock, machine.elapsed, machine.stamp, now)
+        clock = LeaderClock(self._replica.ports.clock, self._replica.cluster_time.last_known(), machine.stamp, now)
         self._hit("lead.stamp")
         if raft.propose(codec.encode_entry(clock.elapsed(now), clock.stamp(self._ahead_ms), True, [])):
-            self._clock, self._limits = clock, None
+            self._clock, self._clock_term, self._limits = clock, raft.term, None
+            self.leases.begin_term(now)
+
+    def on_applied(self, applied: ApplyResult) -> None:
+        """React to a log entry that opened or ended sessions."""
+        if self._clock is not None:
+            self.leases.on_sessions_changed(applied.changed_peers, applied.changed_clients)
 
     def _sync_limits(self, now: float) -> None:
         """Propose the limits in the leader's configuration file for the whole cluster, at most once per term."""
@@ -148,7 +165,7 @@ class Leader:
     # --- appending entries
 
     def append_batch(self, now: float) -> bool:
-        """Append a log entry if operations are queued or a timer is due, and return whether one was appended.
+        """Append a log entry if operations are queued, a timer is due or a session expires. Return whether it did.
 
         Nothing is appended until the previous entry is flushed to disk. Writing a snapshot does not prevent appending.
         """
@@ -156,14 +173,15 @@ class Leader:
         self.due = NEVER  # A pending flush or leadership transfer triggers a step when it completes.
         if len(batch) > batch.reserved_count:
             self._delay.on_request(raft.commit_index)
+        expiry_at = self.leases.next_expiry(now)
         if clock is None or not raft.accepting or raft.flushed_index != raft.last_index:
             return False
         bulk_count = batch.bulk_count if batch.waiting else 0
         bulk_at = self._bulk.next_at if bulk_count else NEVER
         is_bulk = now >= bulk_at
         has_ops = is_bulk or len(batch.waiting) > bulk_count
-        if not has_ops and not (raft.applied_index == raft.last_index and self._is_due(clock, now)):
-            self.due = min(self.due, bulk_at)
+        if not has_ops and now < expiry_at and not (raft.applied_index == raft.last_index and self._is_due(clock, now)):
+            self.due = min(self.due, bulk_at, expiry_at)
             return False
         if has_ops and not is_bulk and self._delay.should_wait(len(batch) - bulk_count, batch.reserved_count, now):
             self.due = min(self._delay.until, bulk_at)
@@ -178,13 +196,21 @@ class Leader:
         else:
             self._delay.on_appended(raft.last_index + 1, len(batch) - bulk_count, batch.reserved_count)
             ops = batch.take()
+        expiry = self.leases.take_expiry(now, raft.last_index + 1) if now >= expiry_at else None
         self._hit("batch.propose")
-        entry = codec.encode_entry(clock.elapsed(now), clock.stamp(self._ahead_ms), False, ops)
-        return raft.propose(entry, is_deferrable=only_completions)
+        entry = codec.encode_entry(clock.elapsed(now), clock.stamp(self._ahead_ms), False, ops, expiry)
+        return raft.propose(entry, is_deferrable=only_completions and expiry is None)
 
     def _is_due(self, clock: LeaderClock, now: float) -> bool:
         """Return whether a state machine timer is due. If none is, set `due` to the next one."""
-        elapsed_due, wall_due = self._replica.machine.next_due()
+        machine = self._replica.machine
+        elapsed_due, wall_due = machine.next_due()
+        if (
+            elapsed_due is not None
+            and clock.elapsed(now) - machine.elapsed >= CLOCK_CHECKPOINT_MS
+            and machine.has_timeouts()
+        ):
+            return True
         wait_ms = NEVER if elapsed_due is None else elapsed_due - clock.elapsed(now)
         if wall_due is not None:
             wait_ms = min(wait_ms, wall_due - self.wall_ms())
@@ -230,6 +256,32 @@ class Leader:
         """
         return self._skew.is_known(now, len(self._replica.raft.voters)) and not self._transfer_if_skewed()
 
+    # --- status reports
+
+    def on_own_report(self, health: LeaderHealth, load: PeerLoad, now: float) -> None:
+        """Record this leader's own status, and check its wall clock, which an idle leader does not otherwise use."""
+        self.transfer_policy.record_health(self._me, health, now)
+        self._record_load(self._me, load)
+        self._observe_own_clock(now)
+        if self._clock is not None and self._replica.raft.accepting:
+            self._transfer_if_skewed()
+
+    def _observe_own_clock(self, now: float) -> tuple[int, int]:
+        """Update the local estimate of the cluster time. Return the term and the time, or zeros without a clock."""
+        if self._clock is None:
+            return 0, 0
+        elapsed = self._clock.elapsed(now)
+        self._replica.cluster_time.observe(self._clock_term, elapsed)
+        return self._clock_term, elapsed
+
+    def _record_load(self, peer: PeerId, load: PeerLoad) -> None:
+        self._set_loads({**self._replica.peer_loads, peer: load})
+
+    def _set_loads(self, loads: Mapping[PeerId, PeerLoad]) -> None:
+        members, known = self._replica.raft.config.members, self._replica.peer_loads
+        known.clear()
+        known.update({peer: load for peer, load in loads.items() if peer in members})
+
     def on_status_report(self, peer: PeerId, message: StatusReport) -> None:
         own = self._replica.ports.clock.wall_ms()
         now = self._replica.now()
@@ -241,13 +293,23 @@ class Leader:
         self._unreachable = self.known_links()
         broken = {member: peers for member, peers in self._unreachable.items() if peers}
         lag = self._replica.raft.replication_lag()
-        self._replica.send(peer, StatusReportReply(skew_ms, lag, message.sent_at, broken))
+        self._record_load(peer, message.load)
+        term, elapsed = self._observe_own_clock(now)
+        loads, renewals = self._replica.peer_loads, self._replica.renewals.since(message.renewals_since)
+        reply = StatusReportReply(skew_ms, lag, message.sent_at, broken, loads, term, elapsed, renewals)
+        self._replica.send(peer, reply)
 
-    def on_status_reply(self, message: StatusReportReply) -> None:
-        if not self._replica.raft.leading:
-            self.skew_ms = message.median_skew_ms
-            self._replication_lag = message.replication_lag
-            self._unreachable = message.unreachable
+    def on_status_reply(self, sender: PeerId, message: StatusReportReply) -> None:
+        replica = self._replica
+        if replica.raft.leading:
+            return
+        self.skew_ms = message.median_skew_ms
+        self._replication_lag = message.replication_lag
+        self._unreachable = message.unreachable
+        if sender == replica.raft.leader and message.term == replica.raft.term:
+            self._set_loads({**replica.peer_loads, **message.loads})
+            replica.cluster_time.observe(message.term, message.elapsed)
+            replica.renewals.record(message.renewals)
 
     def known_links(self) -> dict[PeerId, tuple[PeerId, ...]]:
         """Return the members that each peer cannot reach, for this peer and those that can report to the leader."""

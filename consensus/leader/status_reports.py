@@ -1,6 +1,7 @@
-"""Report this peer's wall clock, disk latency, event-loop lag and broken links to the leader once per second."""
+"""Report this peer's wall clock, disk latency, event-loop lag, load and broken links to the leader once per second."""
 
-from quorate.consensus.leader.transfer import TransferPolicy
+from quorate.consensus.execution.load import LoadMeter
+from quorate.consensus.leader.leader import Leader
 from quorate.consensus.protocol.messages import StatusReport
 from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.replica.health import LeaderHealth
@@ -10,10 +11,11 @@ REPORT_INTERVAL_S = 1.0
 
 
 class StatusReporter:
-    def __init__(self, replica: Replica, transfer_policy: TransferPolicy) -> None:
+    def __init__(self, replica: Replica, local_leader: Leader, meter: LoadMeter) -> None:
         self._replica = replica
         self._disk = replica.disk
-        self._transfer_policy = transfer_policy
+        self._local_leader = local_leader
+        self._meter = meter
         self._leader: PeerId | None = None
         self._due = float("-inf")
         self._next_at = float("-inf")
@@ -31,11 +33,14 @@ class StatusReporter:
         if leader is None:
             return
         health = LeaderHealth(self._disk.take_flush_ms(now), int(lag_s * 1000))
+        load = self._meter.load(now, leader)
         if leader == self._replica.settings.me:
-            self._transfer_policy.record_health(leader, health, now)
+            self._local_leader.on_own_report(health, load, now)
             return
         wall_ms, unreachable = self._replica.ports.clock.wall_ms(), self._replica.raft.unreachable_members()
-        if not self._replica.send(leader, StatusReport(wall_ms, health.flush_ms, health.loop_lag_ms, now, unreachable)):
+        since = self._replica.cluster_time.last_reported()
+        report = StatusReport(wall_ms, health.flush_ms, health.loop_lag_ms, now, unreachable, load, since)
+        if not self._replica.send(leader, report):
             self._next_at = now + self._replica.settings.heartbeat_s
 
     def wake_at(self) -> float:

@@ -9,7 +9,7 @@ import msgspec
 
 from quorate.consensus.protocol import levels
 from quorate.consensus.protocol.commands import Command, LogEntry, Op
-from quorate.consensus.protocol.commands.entry import RecoveryEntry
+from quorate.consensus.protocol.commands.entry import Expiry, RecoveryEntry
 from quorate.consensus.protocol.messages import Message
 
 
@@ -57,5 +57,7 @@ def encode_recovery_entry(wall_ms: int) -> bytes:
     return _encoder.encode(RecoveryEntry(wall_ms))
 
 
-def encode_entry(elapsed: int, stamp: int, first_of_term: bool, ops: Sequence[bytes]) -> bytes:
-    return _encoder.encode(LogEntry(elapsed, stamp, first_of_term, [msgspec.Raw(op) for op in ops]))
+def encode_entry(
+    elapsed: int, stamp: int, first_of_term: bool, ops: Sequence[bytes], expiry: Expiry | None = None
+) -> bytes:
+    return _encoder.encode(LogEntry(elapsed, stamp, first_of_term, [msgspec.Raw(op) for op in ops], expiry))

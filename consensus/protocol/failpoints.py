@@ -95,7 +95,8 @@ FAILPOINTS: Mapping[str, str] = MappingProxyType(
         "work.done": "a handler's outcome exists only in memory",
         "work.finish": "a completion is about to be proposed",
         # coordination
-        "keepalive.propose": "client keepalives are received but not proposed",
+        "keepalive.send": "client keepalives are received but not sent to the leader",
+        "keepalive.accept": "the leader has received a keepalive but not confirmed its leadership",
         "waiter.wake": "a wait has ended, but the local waiter is not notified",
         # minority partitions
         "outbox.write": "an outbox entry is about to be written",

@@ -41,7 +41,7 @@ LEVELS: Mapping[int, FeatureLevel] = {
     1: FeatureLevel(
         (
             commands.OpenSession,
-            commands.RenewSession,
+            commands.UpdateSession,
             commands.CloseSession,
             commands.Submit,
             commands.Claim,
@@ -80,7 +80,6 @@ LEVELS: Mapping[int, FeatureLevel] = {
             commands.Resume,
             commands.SetPriority,
             commands.OpenClientSession,
-            commands.RenewClientSessions,
             commands.CloseClientSession,
             commands.Acquire,
             commands.Release,

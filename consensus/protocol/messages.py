@@ -30,6 +30,7 @@ from quorate.consensus.protocol.bounds import (
     StateHash,
     Term,
 )
+from quorate.consensus.protocol.commands.coordination import SessionId
 from quorate.consensus.protocol.commands.reconciliation import OfflineResult
 from quorate.consensus.protocol.lineage import Lineage
 from quorate.consensus.protocol.members import ConfChange, ConfChangeRejection
@@ -37,10 +38,15 @@ from quorate.consensus.protocol.revocations import RevocationChange
 from quorate.consensus.protocol.telemetry import MAX_PAGE_BYTES, MAX_PAGE_LINES, LogPage, Progress
 from quorate.scheduling.model.task import Count, Ms, NewTask, TaskId
 from quorate.scheduling.model.types import FencingToken
+from quorate.scheduling.placement.candidate import PeerLoad
 
 MAX_CHUNK_BYTES = 4 * 1024 * 1024
 MAX_UNASSIGNED = 128
 """The maximum number of tasks in one assignment request."""
+MAX_KEEPALIVES = 1_000
+"""The maximum number of client sessions in one `Keepalive`."""
+MAX_RENEWALS = 10_000
+"""The maximum number of client session renewals in one `StatusReportReply`."""
 
 BoundedTaskId = Annotated[TaskId, Meta(max_length=64)]
 Disks = Annotated[dict[PeerName, Identifier], Meta(max_length=MAX_MEMBERS)]
@@ -201,7 +207,7 @@ class ReadIndexReply(msgspec.Struct, frozen=True, array_like=True, tag="rir"):
 class Forward(msgspec.Struct, frozen=True, array_like=True, tag="f"):
     """Encoded operations that a peer forwards to the leader to append.
 
-    `reserved` marks session renewals, task completions and lock releases, which use reserved space in the leader's
+    `reserved` marks session commands, task completions and lock releases, which use reserved space in the leader's
     queue. `work` holds the cost of applying each operation (see `replica/batch.py`). A missing value counts as 1.
     """
 
@@ -215,6 +221,22 @@ class ForwardRejected(msgspec.Struct, frozen=True, array_like=True, tag="nt"):
 
     numbers: Annotated[list[Count], Meta(max_length=MAX_ITEMS)]
     reason: Explanation
+
+
+class Keepalive(msgspec.Struct, frozen=True, array_like=True, tag="ka"):
+    """Ask the leader to renew client sessions or, if `clients` is empty, the sender's own session."""
+
+    incarnation: Count
+    number: RequestId
+    clients: Annotated[tuple[SessionId, ...], Meta(max_length=MAX_KEEPALIVES)] = ()
+
+
+class KeepaliveReply(msgspec.Struct, frozen=True, array_like=True, tag="kar"):
+    """The reply to `Keepalive`. The sessions that exist after the log is applied up to `index` have been renewed."""
+
+    incarnation: Count
+    number: RequestId
+    index: Index
 
 
 class HistoryRequest(msgspec.Struct, frozen=True, array_like=True, tag="ah"):
@@ -238,7 +260,7 @@ PeerNames = Annotated[tuple[PeerName, ...], Meta(max_length=MAX_MEMBERS)]
 
 
 class StatusReport(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, tag="b"):
-    """A peer's wall clock, disk latency and event-loop lag, sent to the leader once per second."""
+    """A peer's wall clock, disk latency, event-loop lag and load, sent to the leader once per second."""
 
     wall_ms: Ms
     flush_ms: Ms = 0
@@ -247,6 +269,9 @@ class StatusReport(msgspec.Struct, frozen=True, array_like=True, omit_defaults=T
     """The sender's monotonic time. The reply repeats it, so that the sender can measure the round trip."""
     unreachable: PeerNames = ()
     """The members to which the sender has no connection."""
+    load: PeerLoad = PeerLoad()
+    renewals_since: Ms = 0
+    """The cluster monotonic time from which the sender needs `StatusReportReply.renewals`."""
 
 
 class StatusReportReply(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, tag="br"):
@@ -258,6 +283,13 @@ class StatusReportReply(msgspec.Struct, frozen=True, array_like=True, omit_defau
     report_sent_at: MonotonicTime = 0.0
     unreachable: Annotated[dict[PeerName, PeerNames], Meta(max_length=MAX_MEMBERS)] = {}
     """The broken links of each peer that the leader can reach, if it has any."""
+    loads: Annotated[dict[PeerName, PeerLoad], Meta(max_length=MAX_MEMBERS)] = {}
+    """The load that each member last reported."""
+    term: Term = 0
+    elapsed: Ms = 0
+    """The cluster monotonic time of the leader of `term`. Both are 0 until that leader has begun its term."""
+    renewals: Annotated[dict[SessionId, Ms], Meta(max_length=MAX_RENEWALS)] = {}
+    """The cluster monotonic time of the last keepalive of each recently renewed client session."""
 
 
 class ConfirmClaims(msgspec.Struct, frozen=True, array_like=True, tag="cc"):
@@ -430,6 +462,8 @@ Message = (
     RaftMessage
     | Forward
     | ForwardRejected
+    | Keepalive
+    | KeepaliveReply
     | HistoryRequest
     | HistoryReply
     | StatusReport

@@ -15,9 +15,11 @@ from quorate.consensus.protocol.messages import Message
 from quorate.consensus.protocol.ports import MAX_FRAME_BYTES, PeerId, Ports
 from quorate.consensus.raft import Raft, StartupRecovery
 from quorate.consensus.raft.snapshot_install import SnapshotSink
+from quorate.consensus.replica.cluster_time import ClusterTime
 from quorate.consensus.replica.divergence import DivergenceDetector
 from quorate.consensus.replica.health import TimedDisk
 from quorate.consensus.replica.history import HistoryBackfill, HistoryGatedSnapshot, find_task
+from quorate.consensus.replica.keepalives import ClientRenewals, KeepaliveSender
 from quorate.consensus.replica.proposer import Forwarder, Proposer, Reply
 from quorate.consensus.replica.reactor import Reactor
 from quorate.consensus.replica.reads import LinearizableReads, ReadReply
@@ -28,6 +30,7 @@ from quorate.consensus.storage.snapshot import InvalidSnapshotError, SnapshotHea
 from quorate.scheduling.model import hlc, ulid
 from quorate.scheduling.model.task import TERMINAL_STATES, Task, TaskId
 from quorate.scheduling.model.types import Count, FencingToken
+from quorate.scheduling.placement.candidate import PeerLoad
 
 MAX_REASON_LENGTH = 300
 """The reason for rejecting a frame can quote its contents, so it is shortened."""
@@ -62,6 +65,10 @@ class Replica:
         self.ticker = Ticker()
         self.machine = StateMachine()
         """The replicated state. Do not store a reference, because installing a snapshot replaces the object."""
+        self.cluster_time = ClusterTime(lambda: self.machine, self.now)
+        self.renewals = ClientRenewals(lambda: self.machine)
+        self.peer_loads: dict[PeerId, PeerLoad] = {}
+        """The load that each member last reported. It is not replicated, so peers can briefly disagree."""
         self.reactor = Reactor(settings.events_kept, settings.events_kept_bytes)
         self.waiters = CoordinationWaiters(lambda: self.machine, ports.failpoints.hit)
         self.rejected_frames = 0
@@ -102,6 +109,7 @@ class Replica:
         )
         self.divergence: DivergenceDetector = DivergenceDetector(settings, self.raft, self.send, ports.failpoints)
         self.reads = LinearizableReads(self.raft.read_index, settings.waiting_reads)
+        self.keepalives = KeepaliveSender(self.raft, self.ticker, self.send)
 
     def open(self) -> StartupRecovery:
         """Load the data directory and restore the latest snapshot. See `Raft.open` for the exceptions."""
@@ -152,6 +160,7 @@ class Replica:
         for peer in self.raft.connected_peers():
             self.raft.disconnected(peer)
         self.proposer.abandon_all()
+        self.keepalives.abandon_all()
         self.reads.expire(float("inf"))
 
     # --- writes
@@ -161,7 +170,7 @@ class Replica:
         self.proposer.propose(command, deadline, reply)
 
     def propose_reserved(self, command: Command, deadline: float, reply: Reply) -> None:
-        """Replicate a session renewal, task completion or lock release, even if submissions have filled the queue."""
+        """Replicate a session command, task completion or lock release, even if submissions have filled the queue."""
         self.proposer.propose_reserved(command, deadline, reply)
 
     def reject_submission_if_unavailable(self, reply: Reply) -> bool:
@@ -215,7 +224,11 @@ class Replica:
 
     def find(self, task: TaskId) -> Task | None:
         """Look up an active or finished task in the local state and history."""
-        return find_task(self.machine, self.ports.history, task)
+        return find_task(self.machine, self.ports.history, task, self.cluster_time.wall_ms())
+
+    def history_floor(self) -> tuple[int, int]:
+        """Return the current retention limits of the task history. See `StateMachine.history_floor`."""
+        return self.machine.history_floor(self.cluster_time.wall_ms())
 
     @property
     def history_complete(self) -> bool:
@@ -294,6 +307,7 @@ class Replica:
             if found is not None and found.state in TERMINAL_STATES:
                 self.reactor.wake(found)
         self.waiters.resync()
+        self.renewals.forget_ended()
         self.on_snapshot_installed(self.machine)
         self.backfill.refresh()
         self.ticker.request_tick()

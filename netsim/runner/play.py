@@ -13,6 +13,7 @@ from contextlib import contextmanager
 
 import msgspec
 
+from quorate.consensus.protocol.commands import Claim
 from quorate.netsim.checkers import SETTLE_WITHIN_S, InvariantMonitor, all_checkers
 from quorate.netsim.runner.profiles import Profile
 from quorate.netsim.runner.swarm import expand_load, generate_scenario
@@ -24,6 +25,7 @@ from quorate.netsim.world.world import World
 
 TOMBSTONES_EXPIRED_S = 17.0
 """Time after which a finished task has been removed from the state machine and exists only in the task history."""
+LAST_ENTRY_S = 1.0
 LEADER_WITHIN_S = 10.0
 POLL_S = 0.1
 TRACEBACK_LINES = 6
@@ -116,7 +118,18 @@ def _play(world: World, scenario: Scenario, clients: SimClients, monitor: Invari
     world.trace.record(world.now, "settled")
     monitor.end()
     world.run(TOMBSTONES_EXPIRED_S)
+    _append_entry(world)
     monitor.end()
+
+
+def _append_entry(world: World) -> None:
+    """Commit a command without effect, because an idle cluster keeps its expired tombstones until the next entry."""
+    leader = world.leader()
+    if leader is not None:
+        claim = Claim(leader.id, leader.replica.proposer.incarnation, ())
+        leader.replica.propose(claim, leader.now() + LAST_ENTRY_S, lambda _outcome, _index: None)
+        world.wake(leader.id)
+        world.run(LAST_ENTRY_S)
 
 
 def _report(world: World, scenario: Scenario, clients: SimClients, monitor: InvariantMonitor) -> RunReport:

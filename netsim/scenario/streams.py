@@ -63,7 +63,7 @@ FAILPOINT_ORDER = (
     "bootstrap.join", "backfill.request", "backfill.write", "backfill.rewrite", "transfer.begin", "transfer.receive",
     "transfer.send", "identity.save", "install.begin", "install.done", "install.feed", "install.finish",
     "install.receive", "install.rename", "wal.append", "wal.truncate", "wal.preallocate", "wal.reset", "wal.rotate",
-    "wal.trim", "lead.begin", "lead.end", "lead.stamp", "outbox.write", "outbox.delivered", "keepalive.propose",
+    "wal.trim", "lead.begin", "lead.end", "lead.stamp", "outbox.write", "outbox.delivered", "keepalive.send",
     "member.promote", "member.change", "op.send", "read.confirm", "recover.replay", "recover.restore", "send.ack",
     "send.append", "send.reject", "send.snapshot_chunk", "session.lost", "session.renew", "snapshot.begin",
     "snapshot.chunk", "snapshot.drop", "snapshot.rename", "snapshot.taken", "term.adopt", "term.save", "waiter.wake",

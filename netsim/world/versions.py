@@ -42,7 +42,13 @@ def downgrade_entry(entry: bytes, newest: int) -> bytes:
         op if _is_known(op.command, newest) else msgspec.structs.replace(op, command=UNDECODABLE) for op in decoded.ops
     ]
     return _encode(
-        LogEntry(decoded.elapsed, decoded.stamp, decoded.first_of_term, [msgspec.Raw(_encode(op)) for op in ops])
+        LogEntry(
+            decoded.elapsed,
+            decoded.stamp,
+            decoded.first_of_term,
+            [msgspec.Raw(_encode(op)) for op in ops],
+            decoded.expiry,
+        )
     )
 
 

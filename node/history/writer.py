@@ -86,6 +86,8 @@ class HistoryWriter:
     def __init__(self, connection: sqlite3.Connection) -> None:
         self._connection = connection
         self._spans = Spans(self.stored_spans())
+        self._has_deleted = False
+        """Whether rows were deleted since SQLite's write-ahead log was emptied. If not, it is left alone."""
 
     def stored_spans(self) -> list[tuple[int, int]]:
         return [(int(first), int(last)) for first, last in self._connection.execute("SELECT first, last FROM span")]
@@ -103,7 +105,9 @@ class HistoryWriter:
         self._connection.execute("COMMIT")
         if batch.is_idle:
             batch.is_pruned = not has_pruned and not self._vacuum()
-        if batch.is_pruned:
+        if has_pruned or batch.purge or (batch.is_idle and not batch.is_pruned):
+            self._has_deleted = True
+        if batch.is_pruned and self._has_deleted:
             self._truncate_wal()
 
     def close(self) -> None:
@@ -132,9 +136,10 @@ class HistoryWriter:
 
     def _truncate_wal(self) -> None:
         """Empty SQLite's write-ahead log, unless a reader is using it."""
-        self._connection.executescript(
-            f"PRAGMA busy_timeout = 0; PRAGMA wal_checkpoint(TRUNCATE); PRAGMA busy_timeout = {BUSY_TIMEOUT_MS}"
-        )
+        self._connection.execute("PRAGMA busy_timeout = 0")
+        [(is_busy, _, _)] = self._connection.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
+        self._connection.execute(f"PRAGMA busy_timeout = {BUSY_TIMEOUT_MS}")
+        self._has_deleted = bool(is_busy)
 
     def _write(self, batch: HistoryBatch) -> None:
         self._insert([cell for row in batch.rows for cell in _to_columns(row)])

@@ -1,7 +1,8 @@
 """The inputs of a placement strategy: the task's requirements and the peers that can run it.
 
-Invariant: all inputs come from replicated state, so strategies see the same data on every peer. A ranking is only
-advisory. The claim in the Raft log decides which peer runs the task.
+Invariant: all inputs except the load come from replicated state and are the same on every peer. The leader passes on
+each peer's load once per second, so peers can briefly disagree about it. A ranking is only advisory.
+The claim in the Raft log decides which peer runs the task.
 """
 
 from typing import Annotated
@@ -15,7 +16,7 @@ Permille = Annotated[int, msgspec.Meta(ge=0, le=1_000)]
 
 
 class PeerLoad(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, forbid_unknown_fields=True, gc=False):
-    """The load that a peer reports with each session renewal. Attempt statistics cover roughly the last minute."""
+    """The load that a peer reports every second. Attempt statistics cover roughly the last minute."""
 
     cpu: Permille = 0
     """CPU usage of the whole host, in thousandths."""

@@ -16,8 +16,8 @@ from quorate.consensus.protocol.commands import (
     LogEntry,
     Op,
     OpenSession,
-    RenewSession,
     Submit,
+    UpdateSession,
 )
 from quorate.consensus.protocol.members import Members
 from quorate.consensus.protocol.messages import Hello, Message, PreVoteReply
@@ -247,7 +247,9 @@ def accepted_commands() -> dict[type, Any]:
         for op in entry.ops if entry else ():
             if (op.peer, op.number) in accepted:
                 found.setdefault(type(read_command(op.command)), msgspec.msgpack.decode(op.command))
-    return {kind: tree for kind, tree in found.items() if kind not in (Submit, OpenSession, RenewSession, CloseSession)}
+    return {
+        kind: tree for kind, tree in found.items() if kind not in (Submit, OpenSession, UpdateSession, CloseSession)
+    }
 
 
 _split_snapshot = msgspec.msgpack.Decoder(tuple[msgspec.Raw, list[bytes]]).decode

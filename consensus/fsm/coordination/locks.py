@@ -39,7 +39,6 @@ from quorate.consensus.protocol.commands.coordination import (
     OpenClientSession,
     Proclaim,
     Release,
-    RenewClientSessions,
     Withdraw,
 )
 
@@ -344,7 +343,6 @@ def expire_one_break(store: Store) -> bool:
 
 APPLY: dict[type, Callable[[Store, Any], Applied]] = {
     OpenClientSession: sessions.open_session,
-    RenewClientSessions: sessions.keep_alive,
     CloseClientSession: sessions.close_session,
     Acquire: acquire,
     Release: release,

@@ -1,8 +1,7 @@
 """Client sessions, and the release of locks when a session or attempt ends.
 
 Invariants:
-- Sessions expire by cluster monotonic time only. A new leader's first log entry renews all of them by storing one
-  timestamp, so the cost does not depend on their number.
+- The leader decides when a session expires (`leader/leases.py`). Keepalives do not change the replicated state.
 - Housekeeping releases the locks and lock requests of an ended session one at a time. The session record remains until
   then, so its ID cannot be reused early.
 - An attempt that reports its outcome releases its locks in the same log entry. The locks of an interrupted attempt are
@@ -14,7 +13,8 @@ from quorate.consensus.fsm.coordination.wait_queues import remove_ticket
 from quorate.consensus.fsm.records.locks import ClientSession, SessionState, attempt_lease
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.protocol.commands import Applied, Done, reject
-from quorate.consensus.protocol.commands.coordination import CloseClientSession, OpenClientSession, RenewClientSessions
+from quorate.consensus.protocol.commands.coordination import CloseClientSession, OpenClientSession
+from quorate.consensus.protocol.commands.entry import SessionRef
 from quorate.consensus.protocol.events import ClientSessionEvent
 from quorate.scheduling.model.task import Task
 
@@ -33,42 +33,27 @@ def open_session(store: Store, command: OpenClientSession) -> Applied:
         if len(store.client_sessions.records) >= MAX_CLIENT_SESSIONS:
             return reject("too_many_sessions.client", limit=MAX_CLIENT_SESSIONS)
         now = store.now
-        session = ClientSession(command.id, command.ttl_ms, 0, command.label, command.principal, now.stamp)
+        session = ClientSession(command.id, command.ttl_ms, 0, 0, command.label, command.principal, now.stamp)
         store.client_sessions.put(session.id, session)
         _emit(store, "opened", session)
     # The client's locks and key-value entries rely on the current TTL, so reopening the session must not shorten it.
     minimum_ttl_ms = session.ttl_ms if store.lease_in_use(session.id) else 0
-    _renew(store, session, max(command.ttl_ms, minimum_ttl_ms))
+    store.client_sessions.touch(session.id)
+    session.ttl_ms = max(command.ttl_ms, minimum_ttl_ms)
+    session.opened_index, session.opened_elapsed = store.now.index, store.now.elapsed
+    store.changed_clients.append(session.id)
     return DONE
 
 
-def keep_alive(store: Store, command: RenewClientSessions) -> Applied:
-    """Renew sessions, and return the IDs of those that no longer exist."""
-    missing = []
-    for name in command.ids:
-        session = store.client_sessions.records.get(name)
-        if session is None or session.state != "live" or _predates_recovery(store, session):
-            missing.append(name)
-        else:
-            _renew(store, session, session.ttl_ms)
-    return Done(missing)
+def renewable(store: Store, name: str) -> ClientSession | None:
+    """Return a session if a keepalive may renew it."""
+    session = store.client_sessions.records.get(name)
+    return None if session is None or session.state != "live" or _predates_recovery(store, session) else session
 
 
 def _predates_recovery(store: Store, session: ClientSession) -> bool:
     """Return whether a session must be left to expire. Ending it at once could reassign locks that are in use."""
     return session.since < store.now.recovered_stamp
-
-
-def _renew(store: Store, session: ClientSession, ttl_ms: int) -> None:
-    _set_expiry(store, session, store.now.elapsed + ttl_ms)
-    session.ttl_ms = ttl_ms
-
-
-def _set_expiry(store: Store, session: ClientSession, until: int) -> None:
-    store.client_sessions.touch(session.id)
-    store.lock_index.remove_session(session)
-    session.expires_elapsed = until
-    store.lock_index.add_session(session)
 
 
 def close_session(store: Store, command: CloseClientSession) -> Applied:
@@ -81,32 +66,16 @@ def close_session(store: Store, command: CloseClientSession) -> Applied:
     return DONE
 
 
-def renew_all(store: Store) -> None:
-    """Renew all client sessions after a Raft election, because clients cannot renew while there is no leader."""
-    store.now.clients_renewed = store.now.elapsed
-
-
-def expires_at(store: Store, session: ClientSession) -> int:
-    """Return the cluster monotonic time (ms) at which a session expires unless it is renewed."""
-    return max(session.expires_elapsed, store.now.clients_renewed + session.ttl_ms)
-
-
-def expire_one(store: Store) -> bool:
-    expiring = store.lock_index.expiring.head
-    if not expiring or expiring[0][0] > store.now.elapsed:
-        return False
-    session = store.client_sessions.records[expiring[0][1]]
-    until = expires_at(store, session)
-    if until > store.now.elapsed:
-        _set_expiry(store, session, until)
-    else:
+def expire(store: Store, expired: SessionRef) -> None:
+    """End a session whose keepalives have stopped, unless it has been closed or opened again in the meantime."""
+    session = store.client_sessions.records.get(expired.id)
+    if session is not None and session.state == "live" and session.opened_index == expired.opened_index:
         _end(store, session, "expired")
-    return True
 
 
 def _end(store: Store, session: ClientSession, state: SessionState) -> None:
     store.client_sessions.touch(session.id)
-    store.lock_index.remove_session(session)
+    store.changed_clients.append(session.id)
     session.state = state
     _emit(store, state, session)
     if not store.orphan(session.id):

@@ -20,9 +20,13 @@ class CoordinationQueries:
         self.sessions: dict[str, ClientSession] = store.client_sessions.records
         self.votes: dict[int, VoteRecord] = store.votes.records
 
-    def expires_at(self, session: ClientSession) -> int:
-        """Return the cluster monotonic time (ms) at which a session expires unless it is renewed."""
-        return sessions.expires_at(self._store, session)
+    def renewable_session(self, name: str) -> ClientSession | None:
+        """Return a session if a keepalive may renew it."""
+        return sessions.renewable(self._store, name)
+
+    def granted_at(self, session: ClientSession) -> int:
+        """Return the cluster monotonic time (ms) at which opening a session or a new leader last gave it a full TTL."""
+        return max(session.opened_elapsed, self._store.now.clients_renewed)
 
     def primitive(self, address: Address) -> Primitive | None:
         return self._store.primitives.records.get(address)

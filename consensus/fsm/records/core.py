@@ -12,7 +12,6 @@ from quorate.consensus.protocol.commands import Applied, Done, PeerDescriptor, S
 from quorate.scheduling.model.declaration import Declaration
 from quorate.scheduling.model.task import Count, HlcTimestamp, Instant, Ms, State, Task, TaskId
 from quorate.scheduling.model.types import FencingToken, KvVersion
-from quorate.scheduling.placement.candidate import PeerLoad
 
 
 class HistoryUsage(msgspec.Struct, array_like=True, gc=False):
@@ -76,15 +75,14 @@ class PeerSession(msgspec.Struct, array_like=True):
     peer: str
     incarnation: Count
     ttl_ms: Ms
-    expires_elapsed: Instant
+    opened_index: Count
+    """The index of the log entry that last opened the session. An expiry must name it."""
     info: PeerDescriptor
     slots: Slots
     running: Count = 0
     """Number of attempts running on the peer."""
-    load: PeerLoad = PeerLoad()
-    """The load that the peer reported when it last renewed its session."""
     missed_claim: bool = False
-    """Whether a claim made on the peer's behalf was withdrawn since its last renewal. Placement then avoids it."""
+    """Whether a claim made on the peer's behalf was withdrawn since its last update. Placement then avoids it."""
 
 
 class NotifyState(IntEnum):

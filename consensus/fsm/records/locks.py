@@ -37,11 +37,9 @@ class ClientSession(msgspec.Struct, array_like=True, gc=False):
 
     id: str
     ttl_ms: Ms
-    expires_elapsed: Instant
-    """Expiry time set by the last keepalive.
-
-    A new Raft leader extends all sessions without updating this field. `sessions.expires_at` returns the actual time.
-    """
+    opened_index: Count
+    """The index of the log entry that last opened the session. An expiry must name it."""
+    opened_elapsed: Ms
     label: str
     principal: str
     since: HlcTimestamp
@@ -182,22 +180,12 @@ class LockIndex:
         self.lock_delays: UniqueSortedIndex[tuple[int, Address]] = UniqueSortedIndex()
         self.break_expiry: UniqueSortedIndex[tuple[int, Address]] = UniqueSortedIndex()
         """(expiry time, address) for each record of a forced release."""
-        self.expiring: UniqueSortedIndex[tuple[int, str]] = UniqueSortedIndex()
-        """(expiry time, session ID) for each live client session."""
         self.orphans: UniqueSortedIndex[int] = UniqueSortedIndex()
         """Lock holders, lock waiters and barrier arrivals whose lease has ended and that await removal."""
         self.ticket_counts: Counter[tuple[str, bool]] = Counter()
         """Number of holders and waiters, keyed by (kind of lock, True for holders or False for waiters)."""
         self.grantable: UniqueSortedIndex[Address] = UniqueSortedIndex()
         """The locks, semaphores and elections that their next waiter can acquire now."""
-
-    def add_session(self, session: ClientSession) -> None:
-        if session.state == "live":
-            self.expiring.add((session.expires_elapsed, session.id))
-
-    def remove_session(self, session: ClientSession) -> None:
-        """Remove a session from the index. Call this before changing the record."""
-        self.expiring.discard((session.expires_elapsed, session.id))
 
     def add_primitive(self, primitive: Primitive) -> None:
         if primitive.delayed_until:

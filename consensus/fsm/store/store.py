@@ -125,6 +125,10 @@ class Store(Tables):
         """The completion sequence numbers (`end_seq`) purged by the current log entry."""
         self.early_notifications = 0
         """The number of notification steps that the claims in the current log entry have performed."""
+        self.changed_peers: list[str] = []
+        """The peers whose sessions the current log entry opened, opened again or ended."""
+        self.changed_clients: list[str] = []
+        """The same for client sessions."""
         self.stale_priorities: dict[TaskId, None] = {}
         """The tasks whose inherited priority must be recomputed once the current log entry has been applied."""
 

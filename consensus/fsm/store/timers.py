@@ -29,8 +29,8 @@ class TaskTimers:
         self.quiet_until = 0
         """Cluster monotonic time (ms) before which no timer is due, so that housekeeping can skip its checks.
 
-        It covers task timers, the removal of ended tasks, circuit breakers and peer sessions. It may be earlier than
-        necessary, because removing a timer does not update it.
+        It covers task timers, the removal of ended tasks and circuit breakers. It may be earlier than necessary,
+        because removing a timer does not update it.
         """
 
     def expect(self, elapsed: int) -> None:

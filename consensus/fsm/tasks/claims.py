@@ -30,7 +30,7 @@ READY = State.READY
 def claim(store: Store, command: Claim) -> Applied:
     """Grant ready tasks to a peer. The result has one fencing token per task, or "" if that task was not granted."""
     session = store.sessions.records.get(command.peer)
-    if session is None or session.incarnation != command.incarnation or session.expires_elapsed <= store.now.elapsed:
+    if session is None or session.incarnation != command.incarnation:
         return reject("no_session.peer", peer=command.peer, incarnation=command.incarnation)
     tasks = store.tasks.records
     fences = []
@@ -60,7 +60,7 @@ def _is_blocked(store: Store, task: Task, session: PeerSession, version: str) ->
 
 
 def withdraw(store: Store, command: WithdrawClaim) -> Applied:
-    """Undo a delegated claim, and make placement avoid its peer until that peer renews its session."""
+    """Undo a delegated claim, and make placement avoid its peer until that peer updates its session."""
     task = check_fence(store, command.task, command.fence)
     if isinstance(task, Refused):
         return task

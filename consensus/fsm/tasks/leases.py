@@ -1,17 +1,16 @@
 """Peer sessions and lease expiry. A peer's session is the lease for all of its running attempts.
 
 Invariants:
-- Sessions expire by cluster monotonic time only, and a new leader's first log entry renews all of them for a full TTL.
+- The leader decides when a session expires (`leader/leases.py`). Keepalives do not change the replicated state.
 - When a session ends, its attempts are requeued in the same log entry. A peer's number of attempts is limited so that
   this work always fits in one log entry.
 """
 
-from operator import attrgetter
 from typing import NamedTuple
 
 import msgspec
 
-from quorate.consensus.fsm.coordination.sessions import renew_all as renew_clients
+from quorate.consensus.fsm.coordination.sessions import expire as expire_client
 from quorate.consensus.fsm.records.core import HandlerRecord, PeerSession
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks import declared_schedules
@@ -25,16 +24,15 @@ from quorate.consensus.protocol.commands import (
     OpenSession,
     PeerDescriptor,
     Refused,
-    RenewSession,
+    UpdateSession,
     reject,
 )
+from quorate.consensus.protocol.commands.entry import Expiry
 from quorate.consensus.protocol.events import SessionEvent
 from quorate.scheduling.model.task import Task
 
 MAX_SESSIONS = 1_000
 MAX_HANDLERS = 10_000
-HOUSEKEEPING_BUDGET = 1_000
-"""The number of housekeeping steps per log entry."""
 
 DONE = Done()
 
@@ -50,6 +48,7 @@ def open_session(store: Store, command: OpenSession) -> Applied:
         return reject("too_many_handlers", field="handlers", limit=MAX_HANDLERS)
     if (rejection := declared_schedules.check_capacity(store, command.info.schedules)) is not None:
         return rejection
+    store.changed_peers.append(command.peer)
     store.now.id_key = store.now.id_key or command.id_key
     declared_schedules.declare(store, command.peer, command.info.schedules)
     for name in new_handlers:
@@ -61,10 +60,8 @@ def open_session(store: Store, command: OpenSession) -> Applied:
         _update(store, session, command, info)
         return DONE
     loss = None if session is None else _lose_session(store, session, "replaced")
-    expires = store.now.elapsed + command.ttl_ms
-    store.timers.expect(expires)
     store.sessions.put(
-        command.peer, PeerSession(command.peer, command.incarnation, command.ttl_ms, expires, info, info.slots)
+        command.peer, PeerSession(command.peer, command.incarnation, command.ttl_ms, store.now.index, info, info.slots)
     )
     _emit(store, "opened", command.peer, command.incarnation)
     if session is not None and loss is not None:
@@ -107,25 +104,24 @@ def _forget_declarations(store: Store, session: PeerSession) -> None:
 def _drop_session(store: Store, session: PeerSession) -> None:
     _forget_declarations(store, session)
     store.sessions.drop(session.peer)
+    store.changed_peers.append(session.peer)
 
 
 def _update(store: Store, session: PeerSession, command: OpenSession, info: PeerDescriptor) -> None:
     store.sessions.touch(session.peer)
     changed = session.info != info
     session.ttl_ms, session.info, session.slots = command.ttl_ms, info, info.slots
-    session.expires_elapsed = store.now.elapsed + session.ttl_ms
-    store.timers.expect(session.expires_elapsed)
+    session.opened_index = store.now.index
     if changed:
         _emit(store, "renewed", session.peer, session.incarnation)
 
 
-def renew(store: Store, command: RenewSession) -> Applied:
+def update(store: Store, command: UpdateSession) -> Applied:
     session = store.sessions.records.get(command.peer)
     if session is None or session.incarnation != command.incarnation:
         return _no_session(command)
     store.sessions.touch(session.peer)
-    session.slots, session.load, session.missed_claim = command.slots, command.load, False
-    session.expires_elapsed = store.now.elapsed + session.ttl_ms
+    session.slots, session.missed_claim = command.slots, False
     return DONE
 
 
@@ -141,37 +137,22 @@ def close(store: Store, command: CloseSession) -> Applied:
     return DONE
 
 
-def renew_all(store: Store) -> None:
-    """Renew all peer and client sessions after a Raft election, because nobody can renew while there is no leader."""
-    for peer, session in store.sessions.records.items():
-        store.sessions.touch(peer)
-        session.expires_elapsed = store.now.elapsed + session.ttl_ms
-    renew_clients(store)
+def expire(store: Store, expiry: Expiry) -> int:
+    """End the sessions that the leader found overdue, except those that were opened again in the meantime.
 
-
-_expiry_and_name = attrgetter("expires_elapsed", "peer")
-
-
-def first_to_expire(store: Store) -> PeerSession | None:
-    """Return the session that expires first, breaking ties by peer ID. There are few, so a scan is enough."""
-    return min(store.sessions.records.values(), key=_expiry_and_name, default=None)
-
-
-def expire_one(store: Store, budget: int) -> int:
-    """Expire one overdue peer session, and return the work done: one step, plus one per running attempt.
-
-    `budget` is the number of steps left for the current log entry. Do nothing and return 0 if it is too small or if no
-    session is overdue. A session with more attempts than a whole budget gets a log entry to itself.
+    Return the number of housekeeping steps that this counts as: one per session, plus one per running attempt.
     """
-    session = first_to_expire(store)
-    if session is None or session.expires_elapsed > store.now.elapsed:
-        return 0
-    cost = min(1 + session.running, HOUSEKEEPING_BUDGET)
-    if cost > budget:
-        return 0
+    for client in expiry.clients:
+        expire_client(store, client)
+    steps = len(expiry.clients)
+    if expiry.peer is None:
+        return steps
+    session = store.sessions.records.get(expiry.peer.id)
+    if session is None or session.opened_index != expiry.peer.opened_index:
+        return steps
     loss = _lose_session(store, session, "expired")
     assess(store, session, "silent", loss.lost, correlated=loss.correlated)
-    return cost
+    return steps + 1 + len(loss.lost)
 
 
 class _SessionLoss(NamedTuple):
@@ -198,5 +179,5 @@ def _emit(store: Store, kind: str, peer: str, incarnation: int) -> None:
     store.events.append(SessionEvent(kind, peer, incarnation, store.now.stamp))
 
 
-def _no_session(command: RenewSession | CloseSession) -> Refused:
+def _no_session(command: UpdateSession | CloseSession) -> Refused:
     return reject("no_session.peer", peer=command.peer, incarnation=command.incarnation)

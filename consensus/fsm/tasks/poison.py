@@ -4,7 +4,7 @@ When a peer fails, each task that it was running is blamed. A task that is blame
 
 Invariant: tasks are not blamed when several peers fail together, as in a power loss. Two peers count as failing
 together if the log contains no operation from the second peer between the two failures. The blame for the first failure
-is then withdrawn.
+is then withdrawn. An idle peer proposes `UpdateSession` after another peer's failure to show that it has survived.
 
 The rule uses log order instead of a time window, because detection times vary: a restart is noticed within a second,
 but a session takes five seconds to expire. A task that crashes two peers in turn is still blamed twice, because the

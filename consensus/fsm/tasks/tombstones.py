@@ -18,6 +18,8 @@ This is longer than the default request timeout, so a request in flight rarely h
 """
 MIN_TOMBSTONE_MS = 2_000
 """How long an ended task stays in the replicated state while the tombstones exceed `Limits.tombstone_bytes`."""
+IDLE_DELAY_MS = 300_000
+"""How long an expired tombstone waits for another log entry before the leader appends one only to delete it."""
 
 
 def _lifetime_reduction_ms(store: Store) -> int:
@@ -60,6 +62,18 @@ def next_expiry(store: Store) -> int | None:
             return max(0, until - _lifetime_reduction_ms(store))
         store.tombstone_expiry.popleft()
     return None
+
+
+def idle_expiry(store: Store) -> int | None:
+    """Return the cluster monotonic time (ms) at which an idle leader appends an entry to delete tombstones.
+
+    The delay keeps a cluster from writing to disk after every burst of tasks. It does not apply while the tombstones
+    exceed their size limit, and it does not keep a task visible beyond the retention period of the history.
+    """
+    due = next_expiry(store)
+    if due is None or _lifetime_reduction_ms(store):
+        return due
+    return due + min(IDLE_DELAY_MS, max(0, store.bounds.history_ms - TOMBSTONE_MS))
 
 
 def drop_if_unused(store: Store, task: TaskId) -> None:

@@ -21,7 +21,6 @@ from quorate.consensus.protocol.commands.coordination import (
     OpenClientSession,
     Proclaim,
     Release,
-    RenewClientSessions,
     Withdraw,
 )
 from quorate.consensus.protocol.commands.entry import LogEntry, Op
@@ -53,8 +52,8 @@ from quorate.consensus.protocol.commands.sessions import (
     CloseSession,
     OpenSession,
     PeerDescriptor,
-    RenewSession,
     Slots,
+    UpdateSession,
 )
 from quorate.consensus.protocol.commands.tasks import (
     MAX_PURGE,
@@ -81,8 +80,8 @@ from quorate.consensus.protocol.commands.votes import CastVote, CloseVote, OpenV
 from quorate.consensus.protocol.commands.work_queues import AddItems, TakeItem
 
 Command = (
-    OpenSession | RenewSession | CloseSession | Submit | Claim | WithdrawClaim | Finish | MakeReady | Cancel | RetryTask
-    | CommitResults | SetLimits | RaiseLevel
+    OpenSession | UpdateSession | CloseSession | Submit | Claim | WithdrawClaim | Finish | MakeReady | Cancel
+    | RetryTask | CommitResults | SetLimits | RaiseLevel
     | SetSchedule | DeleteSchedule | PauseSchedule | ResumeSchedule | FireSchedule | TriggerSchedule
     | ExpireDeclarations
     | PurgeTasks | ChangeValue | SaveCheckpoint | RejectCheckpoint | RestoreCheckpoint
@@ -90,7 +89,7 @@ Command = (
     | SubmitGroup | CancelGroup | CloseGroup | RetryGroup | ResumeSaga
     | ResetBreaker
     | SetNamespace | Pause | Resume | SetPriority
-    | OpenClientSession | RenewClientSessions | CloseClientSession
+    | OpenClientSession | CloseClientSession
     | Acquire | Release | Withdraw | Proclaim | ForceRelease
     | IdempotentCommand | ReservePermits
     | Arrive | Depart | CreateLatch | ResolveBarrier | OpenVote | CastVote | CloseVote
@@ -158,8 +157,6 @@ __all__ = [
     "Refused",
     "RejectCheckpoint",
     "Release",
-    "RenewClientSessions",
-    "RenewSession",
     "Requeue",
     "ReservePermits",
     "ResetBreaker",
@@ -188,6 +185,7 @@ __all__ = [
     "TakeItem",
     "TriggerSchedule",
     "Unknown",
+    "UpdateSession",
     "Withdraw",
     "WithdrawClaim",
     "reject",

@@ -41,12 +41,6 @@ class OpenClientSession(msgspec.Struct, frozen=True, array_like=True, forbid_unk
     principal: Text = ""
 
 
-class RenewClientSessions(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="keepalive"):
-    """Renew client sessions. Result: the IDs of the sessions that do not exist."""
-
-    ids: Annotated[tuple[SessionId, ...], msgspec.Meta(max_length=10_000)]
-
-
 class CloseClientSession(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="close_client"):
     """Close a client session and release its locks. With `only_idle`, do so only if the session is not in use."""
 

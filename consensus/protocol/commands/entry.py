@@ -1,8 +1,13 @@
 """The format of a log entry and of the operations in it."""
 
+from typing import Annotated
+
 import msgspec
 
 from quorate.scheduling.model.task import Count, HlcTimestamp, Ms
+
+MAX_EXPIRED_CLIENTS = 500
+"""The maximum number of client sessions that one log entry expires. It is half of the housekeeping budget."""
 
 
 class Op(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
@@ -19,6 +24,20 @@ class Op(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=Tru
     command: bytes
 
 
+class SessionRef(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+    """A session as it was last opened. The reference does not match a session that has been opened again since."""
+
+    id: str
+    opened_index: Count
+
+
+class Expiry(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+    """The sessions whose keepalives have stopped. This is not a command, so only the leader can put it in the log."""
+
+    peer: SessionRef | None = None
+    clients: Annotated[tuple[SessionRef, ...], msgspec.Meta(max_length=MAX_EXPIRED_CLIENTS)] = ()
+
+
 class LogEntry(msgspec.Struct, frozen=True, array_like=True):
     """A batch of operations with two timestamps.
 
@@ -29,6 +48,7 @@ class LogEntry(msgspec.Struct, frozen=True, array_like=True):
     stamp: HlcTimestamp
     first_of_term: bool
     ops: list[msgspec.Raw]
+    expiry: Expiry | None = None
 
 
 class RecoveryEntry(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="recovery"):

@@ -1,4 +1,4 @@
-"""Commands that open, renew and close the session of a peer."""
+"""Commands that open, update and close the session of a peer."""
 
 from typing import Annotated
 
@@ -10,7 +10,6 @@ from quorate.scheduling.model.options import Amount
 from quorate.scheduling.model.schedules import MAX_DECLARED
 from quorate.scheduling.model.task import Count, Ms
 from quorate.scheduling.model.ulid import KEY_BYTES
-from quorate.scheduling.placement.candidate import PeerLoad
 from quorate.scheduling.placement.resources import MAX_RESOURCES
 
 MAX_SLOTS = 12_000
@@ -77,11 +76,12 @@ class OpenSession(
     """The secret from which IDs are derived. It is ignored if the cluster already has one."""
 
 
-class RenewSession(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="renew"):
+class UpdateSession(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="update"):
+    """Set a peer's number of slots and record that the peer is responsive. This does not renew the session."""
+
     peer: str
     incarnation: Count
     slots: Slots
-    load: PeerLoad = PeerLoad()
 
 
 class CloseSession(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="close"):

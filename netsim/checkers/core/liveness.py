@@ -14,6 +14,7 @@ SETTLE_WITHIN_S = 60.0
 """Virtual seconds that the cluster may take to settle after the last fault ends."""
 MAX_LAG_MS = 3_000
 """How far one replica of an idle cluster may lag behind another, measured by the time of its last applied entry."""
+MAX_LAG_ENTRIES = 3
 
 
 class LivenessChecker:
@@ -57,11 +58,19 @@ class ReplicasConverge(LivenessChecker):
     def end(self) -> None:
         """Check that the replicas have converged.
 
-        A small lag is allowed, because even an idle cluster keeps appending session renewals to its log.
+        A small lag is allowed, because timers and schedules can append entries at any moment.
         """
         peers = [host.peer for host in self._world.live() if host.peer is not None]
-        elapsed_ms = [peer.machine.elapsed for peer in peers]
-        if len(peers) != len(self._world.ids) or max(elapsed_ms) - min(elapsed_ms) > MAX_LAG_MS:
+        if len(peers) != len(self._world.ids):
+            super().end()
+        behind = min(peers, key=lambda peer: peer.machine.index).machine
+        ahead = max(peers, key=lambda peer: peer.machine.index)
+        age_ms = ahead.replica.cluster_time.elapsed() - ahead.machine.elapsed
+        # The entries of an idle cluster are far apart, so a lag of a few entries can span a long time.
+        is_far_behind = (
+            ahead.machine.index - behind.index > MAX_LAG_ENTRIES and ahead.machine.elapsed - behind.elapsed > MAX_LAG_MS
+        )
+        if is_far_behind or age_ms > MAX_LAG_MS:
             super().end()
 
 

@@ -18,6 +18,7 @@ from prometheus_client.exposition import choose_encoder
 from prometheus_client.registry import Collector
 
 from quorate.api import cluster as api
+from quorate.consensus.execution.placement import NO_LOAD
 from quorate.consensus.peer import Peer
 from quorate.node.http.cluster.task_metrics import OTHER
 from quorate.node.http.connection_limits import ConnectionLimiter
@@ -291,8 +292,9 @@ class PeerCollector(Collector):
         mean = GaugeMetricFamily(
             "quorate_peer_mean_run_seconds", "Mean run time of recent attempts on each peer", labels=["peer"]
         )
+        loads = self._peer.replica.peer_loads
         for peer, session in machine.sessions.items():
-            load, holds = session.load, machine.held_by(peer)
+            load, holds = loads.get(peer, NO_LOAD), machine.held_by(peer)
             for name, amount in session.info.resources.items():
                 capacity.add_metric([peer, name], amount / SCALE)
                 held.add_metric([peer, name], holds.get(name, 0) / SCALE)

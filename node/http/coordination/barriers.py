@@ -72,7 +72,7 @@ def _render_barrier(service: HttpService, address: Address, max_arrivals: int) -
         current.parties,
         current.on_death,
         current.style,
-        max(0, current.until - machine.elapsed) / 1000,
+        max(0, current.until - service.peer.replica.cluster_time.elapsed()) / 1000,
         [_render_arrival(arrival) for arrival in machine.coordination.arrivals(current.number, max_arrivals)],
     )
 

@@ -37,6 +37,6 @@ async def acquire_permits(service: HttpService, request: HttpRequest) -> web.Str
     if not isinstance(outcome, Done):
         raise problem_from_outcome(outcome)
     machine = service.peer.machine
-    wait_s = max(0, int(outcome.value[0]) - machine.elapsed) / 1_000
+    wait_s = max(0, int(outcome.value[0]) - service.peer.replica.cluster_time.elapsed()) / 1_000
     await asyncio.sleep(wait_s)
     return service.responses.json(encode(RateLimitInfo(name, wait_s)), index=machine.index)

@@ -48,8 +48,7 @@ async def list_primitives(kind: PrimitiveKind, service: HttpService, request: Ht
 
 
 def _render_primitive(service: HttpService, address: Address, max_holders: int, max_waiters: int) -> PrimitiveInfo:
-    machine = service.peer.machine
-    coordination = machine.coordination
+    coordination = service.peer.machine.coordination
     record = coordination.primitive(address)
     limit, delay_until, broken = (0, 0, None) if record is None else (record.limit, record.delayed_until, record.broken)
     holders = coordination.holders(address)
@@ -61,7 +60,7 @@ def _render_primitive(service: HttpService, address: Address, max_holders: int, 
         coordination.waiting_count(address),
         [_render_holder(coordination, ticket) for ticket in coordination.waiting(address, max_waiters)],
         limit if 0 < limit < UNLIMITED else None,
-        max(0, delay_until - machine.elapsed) / 1000,
+        max(0, delay_until - service.peer.replica.cluster_time.elapsed()) / 1000,
         None
         if broken is None
         else BreakInfo(format_hlc(broken.stamp), broken.principal, broken.reason, broken.owner, broken.fence),

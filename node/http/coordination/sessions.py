@@ -112,6 +112,6 @@ def _render_session(service: HttpService, session: str) -> SessionInfo:
 
 def expires_in(service: HttpService, session: ClientSession, held: Sequence[LockTicket] = ()) -> float:
     """Return the seconds until the session expires or, if sooner, a lock in `held` reaches its maximum hold time."""
-    machine = service.peer.machine
-    deadlines = [machine.coordination.expires_at(session), *[ticket.until for ticket in held if ticket.hold_ms]]
-    return max(0, min(deadlines) - machine.elapsed) / 1000
+    replica = service.peer.replica
+    deadlines = [replica.renewals.expires_at(session), *[ticket.until for ticket in held if ticket.hold_ms]]
+    return max(0, min(deadlines) - replica.cluster_time.elapsed()) / 1000

@@ -128,6 +128,6 @@ def _render_vote(service: HttpService, vote: VoteRecord | None) -> VoteInfo:
         {voter.name: voter.weight for voter in vote.voters},
         [voter.name for voter in vote.voters if voter.may_veto],
         dict(vote.cast),
-        max(0, vote.until - service.peer.machine.elapsed) / 1000,
+        max(0, vote.until - service.peer.replica.cluster_time.elapsed()) / 1000,
         vote.principal,
     )

@@ -42,7 +42,7 @@ async def get_statistics(service: HttpService, request: HttpRequest) -> web.Stre
 async def summarize_failures(service: HttpService, request: HttpRequest) -> web.StreamResponse:
     namespace = parse_namespace_filter(request)
     await request.permit.wait_for_read()
-    expired_seq, expired_ms = service.peer.machine.history_floor()
+    expired_seq, expired_ms = service.peer.replica.history_floor()
     floor = expired_seq, max(expired_ms, service.peer.wall_ms() - FAILURE_WINDOW_MS)
     summary = await service.failures(FailureQuery(namespace, floor, MAX_COUNTED_FAILURES, MAX_FAILURE_GROUPS))
     groups = [_render_group(group) for group in summary.groups]

@@ -20,9 +20,9 @@ CLOSED = "closed"
 @route(api.LIST)
 async def list_breakers(service: HttpService, request: HttpRequest) -> web.StreamResponse:
     index, headers = await prepare_read(service, request, request.query.get("consistency"))
-    machine = service.peer.machine
+    machine, elapsed = service.peer.machine, service.peer.replica.cluster_time.elapsed()
     breakers = [breaker for _, breaker in sorted(machine.breakers.items()) if breaker.kind != "peers"]
-    info = BreakerListInfo([render_breaker(breaker, machine.elapsed) for breaker in breakers])
+    info = BreakerListInfo([render_breaker(breaker, elapsed) for breaker in breakers])
     return service.responses.json(encode(info), index=index, headers=headers)
 
 

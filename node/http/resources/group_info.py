@@ -28,7 +28,6 @@ from quorate.consensus.protocol.rejections import expand_message
 from quorate.node.http.serialization import WireTime, format_hlc, format_time
 from quorate.node.security.authorization import Caller
 from quorate.scheduling.model.group import GroupVerdict, verdict_of
-from quorate.scheduling.model.hlc import wall_ms_of
 from quorate.scheduling.model.task import State
 
 MAX_LISTED_STEPS: Final = 100
@@ -42,9 +41,9 @@ _STYLES: Final = {
 }
 
 
-def render_group(group: GroupRecord, machine: StateMachine, caller: Caller) -> GroupInfo:
+def render_group(group: GroupRecord, machine: StateMachine, now_ms: int, caller: Caller) -> GroupInfo:
     """Render a group. A caller that may change it but not read it gets none of its members' errors."""
-    info = _render_group(group, machine)
+    info = _render_group(group, machine, now_ms)
     if not caller.allows("read", group.namespace):
         info.cause = None
         if info.saga is not None:
@@ -54,7 +53,7 @@ def render_group(group: GroupRecord, machine: StateMachine, caller: Caller) -> G
     return info
 
 
-def _render_group(group: GroupRecord, machine: StateMachine) -> GroupInfo:
+def _render_group(group: GroupRecord, machine: StateMachine, now_ms: int) -> GroupInfo:
     groups = machine.groups
     states = groups.live_counts(group.id)
     counts = {str(state): count for state, count in sorted(states.items())}
@@ -75,7 +74,7 @@ def _render_group(group: GroupRecord, machine: StateMachine) -> GroupInfo:
         peers=_count_by_peer(group, groups),
         failovers=group.failovers,
         mean_run_s=_mean_run_ms(group) / 1000 if group.succeeded else None,
-        estimated_end_at=_estimated_end(group, states.get(State.RUNNING, 0), machine),
+        estimated_end_at=_estimated_end(group, states.get(State.RUNNING, 0), now_ms),
         max_parallel=group.max_parallel or None,
         failure_tolerance=group.tolerance_percent,
         open=group.open,
@@ -115,13 +114,13 @@ def _mean_run_ms(group: GroupRecord) -> float:
     return group.ran_ms / group.succeeded
 
 
-def _estimated_end(group: GroupRecord, running: int, machine: StateMachine) -> WireTime:
+def _estimated_end(group: GroupRecord, running: int, now_ms: int) -> WireTime:
     """Estimate the completion time from the mean run time and the current concurrency."""
     remaining = group.members - group.succeeded - group.failed - group.cancelled
     if group.phase != "running" or not group.succeeded or not remaining:
         return None
     waves = -(-remaining // max(1, running))
-    return format_time(wall_ms_of(machine.stamp) + round(waves * _mean_run_ms(group)))
+    return format_time(now_ms + round(waves * _mean_run_ms(group)))
 
 
 def _render_saga(group: GroupRecord, groups: GroupQueries) -> SagaInfo:

@@ -175,7 +175,8 @@ async def list_groups(service: HttpService, request: HttpRequest) -> web.StreamR
             break
     page = matching[:limit]
     cursor = str(page[-1].seq) if len(matching) > limit else None
-    body = encode(GroupListInfo([render_group(group, machine, request.caller) for group in page], cursor))
+    now_ms = service.peer.replica.cluster_time.wall_ms()
+    body = encode(GroupListInfo([render_group(group, machine, now_ms, request.caller) for group in page], cursor))
     return service.responses.json(body, index=index, headers=headers)
 
 
@@ -293,7 +294,8 @@ def _respond(
 ) -> web.Response:
     if request.applied_preference:
         headers = {**(headers or {}), "Preference-Applied": request.applied_preference}
-    body = encode(render_group(group, service.peer.machine, request.caller))
+    now_ms = service.peer.replica.cluster_time.wall_ms()
+    body = encode(render_group(group, service.peer.machine, now_ms, request.caller))
     return service.responses.json(body, status=status, index=index, headers=headers)
 
 

@@ -17,6 +17,7 @@ from quorate.api.explain import (
 )
 from quorate.consensus.fsm import StateMachine
 from quorate.consensus.protocol.rejections import expand_message
+from quorate.consensus.replica.cluster_time import ClusterNow
 from quorate.node.http.serialization import format_hlc, format_time
 from quorate.node.http.task_info import current_reason, has_ended, read_timeline, render_recovery
 from quorate.node.http.tasks.explain_ready import explain_ready
@@ -27,17 +28,17 @@ from quorate.scheduling.model.task import Ms, State, Task, TaskError, TaskId
 MAX_LISTED_DEPENDENCIES: Final = 20
 
 
-def explain_task(task: Task, machine: StateMachine, caller: Caller) -> ExplanationInfo:
+def explain_task(task: Task, machine: StateMachine, now: ClusterNow, caller: Caller) -> ExplanationInfo:
     info = ExplanationInfo(task.id, task.state, current_reason(task, machine), "")
     info.plan, info.group = next(reversed(render_recovery(task)), None), _render_group(task, machine)
     info.retry = _render_retry_progress(task) if not has_ended(task) else None
     explain = partial(_explain_blocked, caller) if task.state is State.BLOCKED else _EXPLAINERS[task.state]
-    sentences = [*explain(task, machine, info), *_explain_time_limits(task, machine)]
+    sentences = [*explain(task, machine, now, info), *_explain_time_limits(task, now)]
     info.explanation = " ".join(f"{sentence[0].upper()}{sentence[1:]}." for sentence in sentences if sentence)
     return info
 
 
-def _explain_held(task: Task, _machine: StateMachine, info: ExplanationInfo) -> Sequence[str]:
+def _explain_held(task: Task, _machine: StateMachine, _now: ClusterNow, info: ExplanationInfo) -> Sequence[str]:
     if task.reason == "quarantined":
         summary = f"the task is quarantined because {task.peer_failures} peers failed while running it"
         return summary, f"investigate, then release it with POST /v1/tasks/{task.id}/ready or cancel it"
@@ -50,12 +51,12 @@ def _explain_held(task: Task, _machine: StateMachine, info: ExplanationInfo) -> 
     return f"the task was submitted{by} as held", f"release it with POST /v1/tasks/{task.id}/ready"
 
 
-def _explain_scheduled(task: Task, machine: StateMachine, info: ExplanationInfo) -> Sequence[str]:
+def _explain_scheduled(task: Task, _machine: StateMachine, now: ClusterNow, info: ExplanationInfo) -> Sequence[str]:
     if not task.due_by_elapsed:
         info.until = info.expected_start = format_time(task.due_ms)
         return (f"the task is scheduled to start no earlier than {info.until}",)
-    left_s = max(0, task.due_ms - machine.elapsed) / 1000
-    info.until = info.expected_start = format_time(wall_ms_of(machine.stamp) + max(0, task.due_ms - machine.elapsed))
+    left_s = max(0, task.due_ms - now.elapsed) / 1000
+    info.until = info.expected_start = format_time(now.wall_ms + max(0, task.due_ms - now.elapsed))
     last = read_timeline(task)[-1].kind
     if last == "requeued":
         return (f"attempt {task.attempt} was lost with its peer; the next attempt starts in {left_s:.1f} s",)
@@ -66,10 +67,14 @@ def _explain_scheduled(task: Task, machine: StateMachine, info: ExplanationInfo)
     return summary, f"retry {retry.number} of {retry.max} starts in {left_s:.1f} s"
 
 
-def _explain_blocked(caller: Caller, task: Task, machine: StateMachine, info: ExplanationInfo) -> Sequence[str]:
+def _explain_blocked(
+    caller: Caller, task: Task, machine: StateMachine, now: ClusterNow, info: ExplanationInfo
+) -> Sequence[str]:
     unfinished = [machine.tasks[dependency] for dependency in task.after if dependency in machine.tasks]
     dependencies = [dependency for dependency in unfinished if caller.allows("read", dependency.namespace)]
-    info.waits_for = [_render_dependency(dependency, machine) for dependency in dependencies[:MAX_LISTED_DEPENDENCIES]]
+    info.waits_for = [
+        _render_dependency(dependency, machine, now) for dependency in dependencies[:MAX_LISTED_DEPENDENCIES]
+    ]
     states: dict[str, int] = {}
     for dependency in dependencies:
         states[dependency.state] = states.get(dependency.state, 0) + 1
@@ -85,10 +90,10 @@ def _explain_blocked(caller: Caller, task: Task, machine: StateMachine, info: Ex
     return summary, f"the first is {first.id} ({first.handler}); run `quorate task why {first.id}` for details"
 
 
-def _explain_running(task: Task, machine: StateMachine, info: ExplanationInfo) -> Sequence[str]:
-    elapsed_ms = max(0, wall_ms_of(machine.stamp) - wall_ms_of(task.started_stamp))
+def _explain_running(task: Task, machine: StateMachine, now: ClusterNow, info: ExplanationInfo) -> Sequence[str]:
+    elapsed_ms = max(0, now.wall_ms - wall_ms_of(task.started_stamp))
     expected_ms = machine.expected_ms(task.current_handler)
-    left_ms = max(0, task.due_ms - machine.limits.attempt_grace_ms - machine.elapsed) if task.due_ms else None
+    left_ms = max(0, task.due_ms - machine.limits.attempt_grace_ms - now.elapsed) if task.due_ms else None
     checkpoints = machine.kv.checkpoints(task.id)
     phase = "failure" if task.runtime is not None and task.runtime.failing else "main"
     run = info.run = RunningAttemptInfo(
@@ -114,12 +119,12 @@ def _explain_running(task: Task, machine: StateMachine, info: ExplanationInfo) -
     return summary, failure_handler, typical, limit, checkpoint, session_lost
 
 
-def _explain_succeeded(task: Task, _machine: StateMachine, _info: ExplanationInfo) -> Sequence[str]:
+def _explain_succeeded(task: Task, _machine: StateMachine, _now: ClusterNow, _info: ExplanationInfo) -> Sequence[str]:
     peer = f" on peer {task.peer}" if task.peer else ""
     return (f"attempt {task.attempt} succeeded{peer} at {format_hlc(task.ended_stamp)}",)
 
 
-def _explain_failed(task: Task, _machine: StateMachine, info: ExplanationInfo) -> Sequence[str]:
+def _explain_failed(task: Task, _machine: StateMachine, _now: ClusterNow, info: ExplanationInfo) -> Sequence[str]:
     summary = f"the task failed permanently at {format_hlc(task.ended_stamp)}{_error_suffix(task.error)}"
     plan = (
         (
@@ -146,12 +151,12 @@ def _explain_failure_handler(task: Task) -> str:
     return f"its failure handler {task.current_handler} succeeded" if runtime.handled is not None else ""
 
 
-def _explain_cancelled(task: Task, _machine: StateMachine, _info: ExplanationInfo) -> Sequence[str]:
+def _explain_cancelled(task: Task, _machine: StateMachine, _now: ClusterNow, _info: ExplanationInfo) -> Sequence[str]:
     reason = f": {expand_message(task.reason)}" if task.reason else ""
     return (f"the task was cancelled at {format_hlc(task.ended_stamp)}{reason}",)
 
 
-def _explain_time_limits(task: Task, machine: StateMachine) -> Sequence[str]:
+def _explain_time_limits(task: Task, now: ClusterNow) -> Sequence[str]:
     if has_ended(task):
         return ()
     sentences = []
@@ -160,7 +165,7 @@ def _explain_time_limits(task: Task, machine: StateMachine) -> Sequence[str]:
         sentences.append(f"its deadline is {format_time(task.deadline_ms)}{_AT_DEADLINE[action]}")
     due = task.runtime.total_due if task.runtime is not None else 0
     if due:
-        sentences.append(f"its total timeout expires in {max(0, due - machine.elapsed) / 1000:.1f} s")
+        sentences.append(f"its total timeout expires in {max(0, due - now.elapsed) / 1000:.1f} s")
     return sentences
 
 
@@ -171,11 +176,11 @@ _AT_DEADLINE: Final = {
 }
 
 
-def _render_dependency(dependency: Task, machine: StateMachine) -> DependencyInfo:
+def _render_dependency(dependency: Task, machine: StateMachine, now: ClusterNow) -> DependencyInfo:
     remaining_ms: Ms | None = None
     expected_ms = machine.expected_ms(dependency.current_handler)
     if dependency.state is State.RUNNING and expected_ms:
-        remaining_ms = max(0, expected_ms - (wall_ms_of(machine.stamp) - wall_ms_of(dependency.started_stamp)))
+        remaining_ms = max(0, expected_ms - (now.wall_ms - wall_ms_of(dependency.started_stamp)))
     reason = current_reason(dependency, machine)
     return DependencyInfo(
         dependency.id,
@@ -211,7 +216,7 @@ def _error_suffix(error: TaskError | None) -> str:
     return f": {error.type}: {expand_message(error.message)}".rstrip(". ") if error is not None else ""
 
 
-_EXPLAINERS: Final[Mapping[State, Callable[[Task, StateMachine, ExplanationInfo], Sequence[str]]]] = {
+_EXPLAINERS: Final[Mapping[State, Callable[[Task, StateMachine, ClusterNow, ExplanationInfo], Sequence[str]]]] = {
     State.HELD: _explain_held,
     State.SCHEDULED: _explain_scheduled,
     State.READY: explain_ready,

@@ -6,6 +6,7 @@ from typing import Final
 from quorate.api.explain import BlockerInfo, ExplanationInfo, PeerEligibilityInfo, QueuePositionInfo
 from quorate.api.pauses import PauseInfo
 from quorate.consensus.fsm import StateMachine, TaskExplanation
+from quorate.consensus.replica.cluster_time import ClusterNow
 from quorate.node.http.serialization import format_hlc, format_time
 from quorate.scheduling.model.hlc import wall_ms_of
 from quorate.scheduling.model.task import Task
@@ -14,10 +15,9 @@ MAX_NAMED_PEERS: Final = 5
 """Maximum number of peers named in the text. The structured fields list all of them."""
 
 
-def explain_ready(task: Task, machine: StateMachine, info: ExplanationInfo) -> Sequence[str]:
+def explain_ready(task: Task, machine: StateMachine, now: ClusterNow, info: ExplanationInfo) -> Sequence[str]:
     """Fill in the fields of `info` for a ready task and return the sentences of the explanation."""
     eligibility = machine.explain(task)
-    now_ms = wall_ms_of(machine.stamp)
     info.position = QueuePositionInfo(
         eligibility.ahead,
         task.namespace,
@@ -25,19 +25,19 @@ def explain_ready(task: Task, machine: StateMachine, info: ExplanationInfo) -> S
         task.priority,
         task.runtime.inherited_priority if task.runtime is not None else None,
         eligibility.priority_offset_ms / 1000,
-        max(0, now_ms - wall_ms_of(task.ready_stamp)) / 1000,
+        max(0, now.wall_ms - wall_ms_of(task.ready_stamp)) / 1000,
         format_time(task.deadline_ms) if task.deadline_ms else None,
     )
     info.peers = [
         PeerEligibilityInfo(peer.peer, peer.blocking_reason or None, peer.missing) for peer in eligibility.peers
     ]
     if info.reason is not None:
-        parts = _EXPLAINERS.get(info.reason, _explain_other)(task, machine, eligibility, info)
+        parts = _EXPLAINERS.get(info.reason, _explain_other)(task, machine, now, eligibility, info)
         return *parts, _describe_position(info.position, eligibility)
     if eligibility.run_ms and eligibility.slots:
         waves = eligibility.ahead // eligibility.slots
         busy = all(peer.blocking_reason for peer in eligibility.peers)
-        info.expected_start = format_time(now_ms + (waves + busy) * eligibility.run_ms)
+        info.expected_start = format_time(now.wall_ms + (waves + busy) * eligibility.run_ms)
     return (
         _describe_availability(eligibility),
         _describe_position(info.position, eligibility),
@@ -77,7 +77,7 @@ def _describe_expected_start(info: ExplanationInfo, eligibility: TaskExplanation
 
 
 def _explain_paused(
-    _task: Task, _machine: StateMachine, eligibility: TaskExplanation, info: ExplanationInfo
+    _task: Task, _machine: StateMachine, _now: ClusterNow, eligibility: TaskExplanation, info: ExplanationInfo
 ) -> Sequence[str]:
     info.blocked_by = BlockerInfo(
         "paused",
@@ -96,7 +96,7 @@ def _explain_paused(
 
 
 def _explain_quota(
-    task: Task, _machine: StateMachine, eligibility: TaskExplanation, info: ExplanationInfo
+    task: Task, _machine: StateMachine, _now: ClusterNow, eligibility: TaskExplanation, info: ExplanationInfo
 ) -> Sequence[str]:
     running, allowed = eligibility.quota or (0, 0)
     info.blocked_by = BlockerInfo("quota", running=running, allowed=allowed)
@@ -104,11 +104,11 @@ def _explain_quota(
 
 
 def _explain_throttled(
-    task: Task, machine: StateMachine, eligibility: TaskExplanation, info: ExplanationInfo
+    task: Task, machine: StateMachine, now: ClusterNow, eligibility: TaskExplanation, info: ExplanationInfo
 ) -> Sequence[str]:
     throttle = eligibility.throttle
     if throttle is None:
-        return _explain_other(task, machine, eligibility, info)
+        return _explain_other(task, machine, now, eligibility, info)
     info.blocked_by = BlockerInfo(
         "throttled",
         key=throttle.key,
@@ -128,13 +128,13 @@ def _explain_throttled(
 
 
 def _explain_circuit_open(
-    task: Task, machine: StateMachine, eligibility: TaskExplanation, info: ExplanationInfo
+    task: Task, machine: StateMachine, now: ClusterNow, eligibility: TaskExplanation, info: ExplanationInfo
 ) -> Sequence[str]:
     breaker = eligibility.breaker
     if breaker is None:
-        return _explain_other(task, machine, eligibility, info)
-    left_ms = max(0, breaker.due - machine.elapsed)
-    until = format_time(wall_ms_of(machine.stamp) + left_ms) if breaker.state == "open" else None
+        return _explain_other(task, machine, now, eligibility, info)
+    left_ms = max(0, breaker.due - now.elapsed)
+    until = format_time(now.wall_ms + left_ms) if breaker.state == "open" else None
     info.blocked_by = BlockerInfo("circuit_open", key=breaker.name, since=format_hlc(breaker.since), until=until)
     next_step = f"trial attempts start at {until}" if until else "trial attempts are in progress"
     return [
@@ -146,7 +146,7 @@ def _explain_circuit_open(
 
 
 def _explain_no_suitable_peer(
-    task: Task, _machine: StateMachine, eligibility: TaskExplanation, info: ExplanationInfo
+    task: Task, _machine: StateMachine, _now: ClusterNow, eligibility: TaskExplanation, info: ExplanationInfo
 ) -> Sequence[str]:
     info.blocked_by = BlockerInfo("no_suitable_peer")
     with_handler = [peer for peer in eligibility.peers if peer.blocking_reason != "no_handler"]
@@ -156,7 +156,7 @@ def _explain_no_suitable_peer(
 
 
 def _explain_no_free_peer(
-    task: Task, machine: StateMachine, eligibility: TaskExplanation, info: ExplanationInfo
+    task: Task, machine: StateMachine, _now: ClusterNow, eligibility: TaskExplanation, info: ExplanationInfo
 ) -> Sequence[str]:
     reserving_peer = machine.reserving_peer(task)
     info.blocked_by = BlockerInfo("no_free_peer", reserved_on=reserving_peer)
@@ -167,13 +167,15 @@ def _explain_no_free_peer(
 
 
 def _explain_other(
-    _task: Task, _machine: StateMachine, eligibility: TaskExplanation, info: ExplanationInfo
+    _task: Task, _machine: StateMachine, _now: ClusterNow, eligibility: TaskExplanation, info: ExplanationInfo
 ) -> Sequence[str]:
     info.blocked_by = BlockerInfo(info.reason or "")
     return [f"the task is blocked ({info.reason}): {_describe_blocked_peers(eligibility)}"]
 
 
-_EXPLAINERS: Final[Mapping[str, Callable[[Task, StateMachine, TaskExplanation, ExplanationInfo], Sequence[str]]]] = {
+_EXPLAINERS: Final[
+    Mapping[str, Callable[[Task, StateMachine, ClusterNow, TaskExplanation, ExplanationInfo], Sequence[str]]]
+] = {
     "paused": _explain_paused,
     "quota": _explain_quota,
     "throttled": _explain_throttled,

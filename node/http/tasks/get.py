@@ -93,5 +93,6 @@ async def get_timeline(service: HttpService, request: HttpRequest) -> web.Stream
 async def get_why(service: HttpService, request: HttpRequest) -> web.StreamResponse:
     check_task_id(request)
     index, headers = await prepare_read(service, request, request.query.get("consistency"))
-    info = explain_task(service.require_task(request), service.peer.machine, request.caller)
+    now = service.peer.replica.cluster_time.now()
+    info = explain_task(service.require_task(request), service.peer.machine, now, request.caller)
     return service.responses.json(encode(info), index=index, headers=headers)

@@ -12,7 +12,6 @@ from quorate.node.http.serialization import encode, format_time
 from quorate.node.http.service import HttpService
 from quorate.node.http.task_info import current_reason
 from quorate.node.http.tasks.get import check_task_id
-from quorate.scheduling.model.hlc import wall_ms_of
 from quorate.scheduling.model.options import TaskOptions
 from quorate.scheduling.model.task import Task
 from quorate.scheduling.placement.constraints import dump_constraints
@@ -33,8 +32,11 @@ async def get_placement(service: HttpService, request: HttpRequest) -> web.Strea
 
 def render_placement(service: HttpService, task: Task) -> PlacementInfo:
     machine, options = service.peer.machine, task.options or TaskOptions()
-    placement = explain_placement(machine, task, service.settings.placement)
-    start = None if placement.starts_in_ms is None else format_time(wall_ms_of(machine.stamp) + placement.starts_in_ms)
+    replica = service.peer.replica
+    placement = explain_placement(machine, task, service.settings.placement, replica.peer_loads)
+    start = (
+        None if placement.starts_in_ms is None else format_time(replica.cluster_time.wall_ms() + placement.starts_in_ms)
+    )
     return PlacementInfo(
         task.id,
         task.state,

@@ -107,10 +107,9 @@ async def find_ended_tasks(service: HttpService, task_filter: TaskFilter, window
 
     The list also ends once it is larger than two pages, so a short list does not mean that no more tasks match.
     """
-    machine = service.peer.machine
     found: list[Task] = []
     while len(found) < limit and sum(map(payload_bytes, found)) <= 2 * service.settings.limits.page_bytes:
-        rows = await service.history(task_filter, window, limit, machine.history_floor())
+        rows = await service.history(task_filter, window, limit, service.peer.replica.history_floor())
         await service.admission.background.enter()  # The caller renders the rows on the event loop.
         found += [row for row in rows if row.id not in service.peer.machine.tasks]
         if len(rows) < limit and sum(map(payload_bytes, rows)) <= LIST_BYTES:

@@ -14,7 +14,6 @@ from quorate.consensus.protocol.commands import (
     OpenSession,
     Pause,
     PeerDescriptor,
-    RenewSession,
     SetRollout,
     Submit,
 )
@@ -94,12 +93,16 @@ def test_paused_peer_does_not_delay_tasks_although_it_is_the_least_loaded() -> N
 
 def test_distant_peer_gets_only_the_tasks_that_hash_to_it() -> None:
     log = cluster(a={}, b={}, c={})
-    log.done(RenewSession("c", 1, 10, PeerLoad(leader_rtt_ms=80)), "c")
+    loads = {"c": PeerLoad(leader_rtt_ms=80)}
     tasks = submit(log, 16)
     for number, peer in enumerate("aaaaabbbbb", 1):
         log.claim(number, peer)
-    assert chosen(log.machine, "c") == [task for task in tasks[10:] if by_affinity(task, "abc")[0] == "c"]
-    assert sum(len(chosen(log.machine, peer)) for peer in "abc") == 6
+    claimed = {
+        peer: [task.id for task in make_planner(peer, PATIENCE_S, loads=loads).choose(log.machine, (), 10, 0.0)]
+        for peer in "abc"
+    }
+    assert claimed["c"] == [task for task in tasks[10:] if by_affinity(task, "abc")[0] == "c"]
+    assert sum(map(len, claimed.values())) == 6
 
 
 def test_assignment_is_unchanged_after_one_peer_has_claimed_its_share() -> None:
@@ -154,7 +157,7 @@ def test_cheapest_peer_claims_task_first_and_other_peers_only_after_a_delay() ->
 def test_peer_claims_no_more_tasks_for_a_handler_than_it_has_worker_slots_for_that_handler() -> None:
     log = cluster(a={})
     slots = {"h": 10}
-    planner = Planner("a", PATIENCE_S, PlacementPolicy(), lambda handler: slots[handler])
+    planner = Planner("a", PATIENCE_S, PlacementPolicy(), lambda handler: slots[handler], {})
     tasks = submit(log, 12)
     assert [task.id for task in planner.choose(log.machine, (), 10, 0.0)] == tasks[:10]
     slots["h"] = 2
@@ -166,7 +169,7 @@ def test_peer_claims_no_more_tasks_for_a_handler_than_it_has_worker_slots_for_th
 
 def test_peer_claims_no_more_suspects_than_it_can_isolate_and_fills_its_other_slots() -> None:
     log = cluster(a={})
-    planner = Planner("a", PATIENCE_S, PlacementPolicy(), {"h": 10, ISOLATED_TASK: 2}.__getitem__)
+    planner = Planner("a", PATIENCE_S, PlacementPolicy(), {"h": 10, ISOLATED_TASK: 2}.__getitem__, {})
     tasks = submit(log, 8)
     for number in range(1, 7):
         log.task(number).runtime = TaskRuntime(isolated=True)
@@ -254,7 +257,7 @@ def test_new_placement_strategy_applies_to_rollout_percentage_of_tasks_until_rol
     assert 0 < len(by_affinity_a) < 10
     log.done(SetRollout("cheap", "strategy", "", "cost", 10_000))
     assert (chosen(log.machine, "a"), chosen(log.machine, "b")) == ([], tasks)
-    assert explain_placement(log.machine, log.task(1), PlacementPolicy()).strategy == "cost"
+    assert explain_placement(log.machine, log.task(1), PlacementPolicy(), {}).strategy == "cost"
     assert not make_planner("a", PATIENCE_S).can_claim_immediately(new(11), log.machine)
     log.done(SetRollout("cheap", "strategy", "", "cost", 7_000))
     assert 0 < len(chosen(log.machine, "a")) < len(by_affinity_a)
@@ -279,7 +282,7 @@ def test_placement_ranks_peers_and_lists_unmet_requirements() -> None:
         c={"resources": {"gpu": 500}, "region": "us"},
     )
     submit(log, 1, strategy="cost", requires={"gpu": 1_000}, where=IN_EU)
-    advice = explain_placement(log.machine, log.task(1), PlacementPolicy())
+    advice = explain_placement(log.machine, log.task(1), PlacementPolicy(), {})
     assert [item.peer for item in advice.recommended] == ["b", "a"]
     assert advice.strategy == "cost"
     assert [(item.peer, item.missing) for item in advice.unsuitable] == [
@@ -291,7 +294,7 @@ def test_placement_ranks_peers_and_lists_unmet_requirements() -> None:
 def test_task_has_no_estimated_start_time_if_no_peer_can_run_it() -> None:
     log = cluster(a={})
     log.submit(new(1, handler="other"))
-    advice = explain_placement(log.machine, log.task(1), PlacementPolicy())
+    advice = explain_placement(log.machine, log.task(1), PlacementPolicy(), {})
     assert advice.recommended == ()
     assert advice.starts_in_ms is None
     assert [item.missing for item in advice.unsuitable] == [("handler other",)]

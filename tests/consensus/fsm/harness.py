@@ -29,6 +29,7 @@ from quorate.consensus.protocol.events import TaskEvent
 from quorate.consensus.protocol.levels import NEWEST, canonical
 from quorate.scheduling.model import ulid
 from quorate.scheduling.model.task import NewTask, Task, TaskError, TaskId
+from tests.consensus.fsm.expiry import FakeLeases
 
 encode = msgspec.msgpack.encode
 
@@ -57,6 +58,9 @@ class LogHarness:
         self.machine = StateMachine()
         self.machine._store.counters.touch("")
         self.machine._store.now.level = level
+        self.leases = FakeLeases()
+        self.expires_with_commands = True
+        """If false, only entries without commands expire sessions."""
         self.elapsed = 0
         self.wall_ms = START_MS
         self.entries: list[bytes] = []
@@ -75,12 +79,16 @@ class LogHarness:
     def entry(self, ops: list[msgspec.Raw], first_of_term: bool = False) -> ApplyResult:
         self.elapsed += 1
         self.wall_ms += 1
-        return self.raw(encode(LogEntry(self.elapsed, self.wall_ms << 16, first_of_term, ops)))
+        if first_of_term:
+            self.leases.begin_term(self.elapsed)
+        expiry = self.leases.expiry(self.machine, self.elapsed) if self.expires_with_commands or not ops else None
+        return self.raw(encode(LogEntry(self.elapsed, self.wall_ms << 16, first_of_term, ops, expiry)))
 
     def raw(self, entry: bytes) -> ApplyResult:
         self.entries.append(entry)
         change = self.machine.apply(len(self.entries), 1, entry)
         self.changes.append(change)
+        self.leases.on_applied(self.machine, change)
         return change
 
     def do(self, command: Command, peer: str = "client", incarnation: int = 1) -> Applied:
@@ -113,6 +121,14 @@ class LogHarness:
     def open(self, peer: str = "a", incarnation: int = 1, slots: int = 10) -> None:
         info = PeerDescriptor("", slots, ("h",))
         self.done(OpenSession(peer, incarnation, TTL_MS, info), peer, incarnation)
+
+    def renew(self, *peers: str) -> None:
+        """Act as a leader that has received a keepalive from each of `peers`."""
+        self.leases.peers.update(dict.fromkeys(peers, self.elapsed))
+
+    def renew_clients(self, *sessions: str) -> None:
+        """Act as a leader that has received a keepalive for each client session."""
+        self.leases.clients.update(dict.fromkeys(sessions, self.elapsed))
 
     def submit(self, *tasks: NewTask) -> list[str]:
         return self.done(Submit(tasks, self.machine.index))

@@ -160,11 +160,14 @@ class Model:
                 other.waits.add(task.number)
         self.begin(task, held=False)
 
-    def pass_time(self) -> None:
-        """Expire sessions and fire timers, as the state machine does at the end of each log entry."""
+    def expire_session(self) -> None:
+        """Expire the most overdue session, as the leader does in one log entry."""
         due = sorted((s.expires, peer) for peer, s in self.sessions.items() if s.expires <= self.elapsed)
-        for _, peer in due:
+        for _, peer in due[:1]:
             self.lose(peer)
+
+    def pass_time(self) -> None:
+        """Fire timers, as the state machine does at the end of each log entry."""
         for task in list(self.tasks.values()):
             if task.state == "running" and task.timeout_ms and task.due <= self.elapsed:
                 self.fail(task, 1_000)

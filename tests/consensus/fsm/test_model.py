@@ -19,13 +19,13 @@ from quorate.consensus.protocol.commands import (
     OpenSession,
     PeerDescriptor,
     Refused,
-    RenewSession,
     Requeue,
     RetryTask,
     SetError,
     SetLimits,
     SetResult,
     Submit,
+    UpdateSession,
 )
 from quorate.scheduling.model.task import TERMINAL_STATES, Retry, Task, TaskError
 from tests.consensus.fsm.harness import LogHarness, check_invariants, encode, id_of, new
@@ -46,6 +46,7 @@ class ModelComparison(RuleBasedStateMachine):
     def __init__(self) -> None:
         super().__init__()
         self.log = LogHarness()
+        self.log.expires_with_commands = False
         self.model = Model(POISON_LIMIT)
         self.incarnations = dict.fromkeys("abc", 1)
         self.history: dict[str, Task] = {}
@@ -132,7 +133,7 @@ class ModelComparison(RuleBasedStateMachine):
     @rule(peer=PEERS, leave=st.sampled_from((False, False, True)))
     def renew_or_leave(self, peer: str, leave: bool) -> None:
         incarnation = self.incarnations[peer]
-        command = CloseSession(peer, incarnation) if leave else RenewSession(peer, incarnation, 3)
+        command = CloseSession(peer, incarnation) if leave else UpdateSession(peer, incarnation, 3)
         if peer not in self.model.sessions:
             self.rejected(command, peer)
             return
@@ -140,6 +141,7 @@ class ModelComparison(RuleBasedStateMachine):
         if leave:
             self.model.close(peer)
         else:
+            self.log.renew(peer)
             self.model.renew(peer)
             self.model.sessions[peer].slots = 3
         self.model.pass_time()
@@ -151,7 +153,7 @@ class ModelComparison(RuleBasedStateMachine):
             return
         session = self.model.sessions.get(peer)
         command = Claim(peer, self.incarnations[peer], ((id_of(task.number), task.attempt + wrong),))
-        if session is None or session.expires <= self.log.elapsed + 1:
+        if session is None:
             self.rejected(command, peer)
             return
         (fence,) = self.done(command, peer)
@@ -233,6 +235,7 @@ class ModelComparison(RuleBasedStateMachine):
         self.log.elapsed += ms
         self.log.wall_ms += ms
         self.entry(None)
+        self.model.expire_session()
         self.model.pass_time()
 
     @rule()

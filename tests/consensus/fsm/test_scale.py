@@ -7,6 +7,7 @@ from collections.abc import Callable
 
 import pytest
 
+from quorate.consensus.fsm.tasks.tombstones import IDLE_DELAY_MS
 from quorate.consensus.protocol.commands import Claim, Submit
 from quorate.scheduling.model.task import Retry
 from tests.consensus.fsm.harness import TTL_MS, LogHarness, id_of, new
@@ -25,7 +26,7 @@ def test_cleanup_work_per_log_entry_is_bounded(kind: str) -> None:
         "tombstones": lambda: create_tombstones(log, count),
     }
     prepare[kind]()
-    log.wait(60_000)
+    log.wait(60_000 + (IDLE_DELAY_MS if kind == "tombstones" else 0))
     entries = 1
     while log.machine.due(log.elapsed, log.wall_ms):
         tasks, tombstones = len(log.machine.tasks), len(log.machine.tombstones)

@@ -3,12 +3,13 @@
 from types import SimpleNamespace
 from typing import cast
 
-from quorate.consensus.intake.keepalive import MAX_BATCH, KeepaliveBatcher
+from quorate.consensus.intake.keepalive import KeepaliveBatcher
 from quorate.consensus.protocol.commands import Done, Outcome, Refused, Unknown
 from quorate.consensus.protocol.failpoints import NO_FAILPOINTS
-from quorate.consensus.protocol.levels import NEWEST
-from quorate.consensus.protocol.ports import PeerId
-from quorate.consensus.replica.proposer import Proposer, Reply
+from quorate.consensus.protocol.messages import MAX_KEEPALIVES, Keepalive, KeepaliveReply, Message
+from quorate.consensus.raft import Raft
+from quorate.consensus.replica.keepalives import KeepaliveSender
+from quorate.consensus.replica.proposer import Reply
 from quorate.consensus.replica.replica import Replica
 from quorate.consensus.replica.ticker import Ticker
 
@@ -17,17 +18,28 @@ TIMEOUT_S = 5.0
 
 
 class IsolatedReplica:
-    """A replica stub whose proposals stay pending until `apply_pending` is called."""
+    """A replica stub whose keepalives stay unanswered until `confirm` is called."""
 
-    def __init__(self) -> None:
+    def __init__(self, leader: str | None = "b") -> None:
         self.at = 0.0
         self.ticker = Ticker()
-        self.proposer = Proposer(PeerId("a"), 1, 100, lambda: NEWEST)
-        self.propose_reserved = self.proposer.propose_reserved
+        self.raft = SimpleNamespace(me="a", leader=leader, term=1, applied_index=7, is_reachable=lambda _peer: True)
+        self.proposer = SimpleNamespace(incarnation=1)
         self.ports = SimpleNamespace(failpoints=NO_FAILPOINTS)
-        self.keepalives = KeepaliveBatcher(cast(Replica, self))
+        self.cluster_time = SimpleNamespace(elapsed=lambda: 0)
+        self.renewals = SimpleNamespace(record=lambda _renewals: None)
+        self.expired: set[str] = set()
+        coordination = SimpleNamespace(renewable_session=lambda name: None if name in self.expired else name)
+        self.machine = SimpleNamespace(coordination=coordination)
+        self.keepalives = KeepaliveSender(cast(Raft, self.raft), self.ticker, self._send)
+        self.batcher = KeepaliveBatcher(cast(Replica, self))
         self.outcomes: dict[str, tuple[float, Outcome]] = {}
-        self.operations = 0
+        self.sent: dict[int, Keepalive] = {}
+
+    def _send(self, _to: str, message: Message) -> bool:
+        assert isinstance(message, Keepalive)
+        self.sent[message.number] = message
+        return True
 
     def reject_write_if_unavailable(self, _reply: Reply) -> bool:
         return False
@@ -37,20 +49,20 @@ class IsolatedReplica:
             assert session not in self.outcomes
             self.outcomes[session] = (self.at, outcome)
 
-        self.keepalives.renew(session, self.at + timeout_s, on_outcome)
+        self.batcher.renew(session, self.at + timeout_s, on_outcome)
 
     def run(self, seconds: float) -> None:
         until = self.at + seconds
         while self.at < until:
             self.at += STEP_S
+            self.batcher.step(self.at)
             self.keepalives.step(self.at)
-            self.proposer.expire(self.at)
 
-    def apply_pending(self, *expired: str) -> None:
-        """Apply all pending proposals, reporting the given sessions as expired."""
-        for number in self.proposer.numbers():
-            self.operations += 1
-            self.proposer.on_applied(number, Done(list(expired)), 7)
+    def confirm(self, index: int = 7, incarnation: int = 1) -> None:
+        """Answer the latest message as the leader."""
+        self.run(STEP_S)
+        self.keepalives.on_reply(self.raft.leader, KeepaliveReply(incarnation, max(self.sent), index))
+        self.run(STEP_S)
 
 
 def test_each_keepalive_times_out_at_its_own_deadline() -> None:
@@ -69,37 +81,65 @@ def test_each_keepalive_times_out_at_its_own_deadline() -> None:
         assert arrived[f"s{number}"] + timeout_s <= at <= arrived[f"s{number}"] + timeout_s + 2 * STEP_S
 
 
-def test_concurrent_keepalives_are_batched_into_one_proposal() -> None:
+def test_concurrent_keepalives_share_one_message() -> None:
     peer = IsolatedReplica()
-    for number in range(MAX_BATCH + 1):
+    for number in range(MAX_KEEPALIVES + 1):
         peer.renew(f"s{number}")
-    assert len(peer.proposer) == 1
-    peer.apply_pending()
-    assert len(peer.proposer) == 1
-    peer.apply_pending("s7")
-    assert peer.operations == 2
+    peer.expired.add("s7")
+    peer.confirm()
+    peer.confirm()
+    assert [len(message.clients) for message in peer.sent.values()] == [1, MAX_KEEPALIVES]
     ended = [session for session, (_, outcome) in peer.outcomes.items() if isinstance(outcome, Refused)]
-    assert (len(peer.outcomes), ended) == (MAX_BATCH + 1, ["s7"])
+    assert (len(peer.outcomes), ended) == (MAX_KEEPALIVES + 1, ["s7"])
 
 
 def test_keepalives_stay_batched_without_quorum() -> None:
     peer = IsolatedReplica()
     for number in range(300):
         peer.renew(f"s{number}", TIMEOUT_S + number / 1_000)
-    operations = peer.proposer._next
     peer.run(TIMEOUT_S + 1.0)
     assert len(peer.outcomes) == 300
-    assert peer.proposer._next - operations <= 3
+    assert len(peer.sent) <= 3
 
 
-def test_timed_out_keepalive_has_unknown_outcome_if_it_may_commit_and_is_rejected_otherwise() -> None:
+def test_timed_out_keepalive_has_unknown_outcome_if_it_was_sent_and_is_rejected_otherwise() -> None:
     peer = IsolatedReplica()
-    for session, timeout_s in {"first": 1.0, "never sent": 0.5, "hasty": 2.0, "patient": 5.0}.items():
+    for session, timeout_s in {"first": 1.0, "unsent": 0.5, "hasty": 2.0, "patient": 5.0}.items():
         peer.renew(session, timeout_s)
     peer.run(3.0)
-    (in_flight,) = peer.proposer.pending.values()
-    assert b"hasty" in in_flight.data
-    assert b"never sent" not in in_flight.data
-    peer.apply_pending()
+    assert [message.clients for message in peer.sent.values()] == [("first",), ("hasty", "patient")]
+    peer.confirm()
     outcomes = {session: type(outcome) for session, (_, outcome) in peer.outcomes.items()}
-    assert outcomes == {"first": Refused, "never sent": Refused, "hasty": Unknown, "patient": Done}
+    assert outcomes == {"first": Unknown, "unsent": Refused, "hasty": Unknown, "patient": Done}
+
+
+def test_keepalive_is_rejected_if_no_leader_was_reachable() -> None:
+    peer = IsolatedReplica(leader=None)
+    peer.renew("s", 1.0)
+    peer.run(1.5)
+    assert isinstance(peer.outcomes["s"][1], Refused)
+
+
+def test_keepalive_waits_until_the_index_in_the_reply_is_applied() -> None:
+    peer = IsolatedReplica()
+    peer.renew("s")
+    peer.confirm(index=8)
+    assert not peer.outcomes
+    peer.expired.add("s")
+    peer.raft.applied_index = 8
+    peer.run(STEP_S)
+    assert isinstance(peer.outcomes["s"][1], Refused)
+
+
+def test_reply_to_an_earlier_process_of_the_peer_is_ignored() -> None:
+    peer = IsolatedReplica()
+    peer.renew("s")
+    peer.confirm(incarnation=0)
+    assert not peer.outcomes
+
+
+def test_invalid_session_id_does_not_spoil_the_shared_message() -> None:
+    peer = IsolatedReplica()
+    peer.renew("not an ID")
+    peer.run(STEP_S)
+    assert (type(peer.outcomes["not an ID"][1]), peer.sent) == (Refused, {})

@@ -36,7 +36,7 @@ class _State:
             TaskId(f"t{end}"): tombstone_of(row(end), end, 0) for end in tombstones
         }
 
-    def history_floor(self) -> tuple[int, int]:
+    def history_floor(self, _wall_ms: int = 0) -> tuple[int, int]:
         return 0, -1
 
     def purged_spans(self) -> list[tuple[int, int]]:

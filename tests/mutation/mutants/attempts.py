@@ -6,7 +6,7 @@ from msgspec.structs import replace
 
 from quorate.consensus.execution.attempts import AttemptManager
 from quorate.consensus.execution.proctor import Proctor
-from quorate.consensus.fsm import StateMachine, dispatch, housekeeping
+from quorate.consensus.fsm import StateMachine, dispatch
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.store.timers import TaskTimers
 from quorate.consensus.fsm.tasks import (
@@ -15,13 +15,11 @@ from quorate.consensus.fsm.tasks import (
     dependencies,
     effects,
     failures,
-    leases,
     poison,
     submit,
     transitions,
 )
-from quorate.consensus.leader.clock import LeaderClock
-from quorate.consensus.protocol.commands import Applied, Claim, CommitResults, Done, Finish, Outcome, Refused, SetResult
+from quorate.consensus.protocol.commands import Applied, Claim, CommitResults, Done, Finish, Refused, SetResult
 from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.raft.core.state import RaftState
 from quorate.consensus.raft.read_index import IndexReply, ReadIndexTracker
@@ -187,63 +185,36 @@ def let_a_claim_overtake_its_submission(patch: Patcher) -> None:
 
 def trust_the_session_twice_as_long(patch: Patcher) -> None:
     """Treat each session renewal as valid for twice the TTL."""
-    original = Proctor._on_outcome
+    original = Proctor._on_renewal
 
-    def mutated(self: Proctor, outcome: Outcome, sent_at: float, *rest: Any) -> None:
-        original(self, outcome, sent_at, *rest)
-        if isinstance(outcome, Done):
+    def mutated(self: Proctor, sent_at: float, info: Any, *, is_renewed: bool) -> None:
+        original(self, sent_at, info, is_renewed=is_renewed)
+        if is_renewed:
             self._trusted_until += self._settings.session_ttl_s
 
-    patch.setattr(Proctor, "_on_outcome", mutated)
+    patch.setattr(Proctor, "_on_renewal", mutated)
 
 
 def ignore_the_clock_rate_bound(patch: Patcher) -> None:
     """Compute the local lease expiry without a margin for clock drift."""
-    original = Proctor._on_outcome
+    original = Proctor._on_renewal
 
-    def exact(self: Proctor, outcome: Outcome, sent_at: float, *rest: Any) -> None:
-        original(self, outcome, sent_at, *rest)
-        if isinstance(outcome, Done):
+    def exact(self: Proctor, sent_at: float, info: Any, *, is_renewed: bool) -> None:
+        original(self, sent_at, info, is_renewed=is_renewed)
+        if is_renewed:
             self._trusted_until = sent_at + self._settings.session_ttl_s
 
-    patch.setattr(Proctor, "_on_outcome", exact)
+    patch.setattr(Proctor, "_on_renewal", exact)
 
 
 def start_lease_at_renewal_reply(patch: Patcher) -> None:
     """Start a lease's TTL when the reply to a renewal arrives, instead of when the renewal request was sent."""
-    original = Proctor._on_outcome
+    original = Proctor._on_renewal
 
-    def late(self: Proctor, outcome: Outcome, _sent_at: float, *rest: Any) -> None:
-        original(self, outcome, self._replica.ports.clock.monotonic(), *rest)
+    def late(self: Proctor, _sent_at: float, info: Any, *, is_renewed: bool) -> None:
+        original(self, self._replica.ports.clock.monotonic(), info, is_renewed=is_renewed)
 
-    patch.setattr(Proctor, "_on_outcome", late)
-
-
-def count_leases_by_the_wall_clock(patch: Patcher) -> None:
-    """Drive leases and timers with the leader's wall clock."""
-
-    def elapsed(self: LeaderClock, _now: float) -> int:
-        since: int = vars(self).setdefault("_since_wall", self._clock.wall_ms())
-        return self._elapsed + max(0, self._clock.wall_ms() - since)
-
-    patch.setattr(LeaderClock, "elapsed", elapsed)
-
-
-def expire_sessions_early(patch: Patcher) -> None:
-    """Expire a session after three quarters of its TTL."""
-    first = leases.first_to_expire
-
-    def mutated(store: Store) -> Any:
-        session = first(store)
-        return session and replace(session, expires_elapsed=session.expires_elapsed - session.ttl_ms // 4)
-
-    patch.setattr(leases, "first_to_expire", mutated)
-    patch.setattr(housekeeping, "first_to_expire", mutated)
-
-
-def never_expire_a_session(patch: Patcher) -> None:
-    """Never expire the session of a dead peer."""
-    patch.setattr(leases, "first_to_expire", always(None))
+    patch.setattr(Proctor, "_on_renewal", late)
 
 
 # --- reads ---

@@ -4,12 +4,11 @@ from collections.abc import Callable
 
 import msgspec
 
-from quorate.consensus.fsm import housekeeping, idempotency, snapshot
+from quorate.consensus.fsm import housekeeping, idempotency
 from quorate.consensus.fsm.coordination import barriers, limiters, locks, sessions, votes, wait_queues
 from quorate.consensus.fsm.records.barriers import BarrierArrival, BarrierGeneration
-from quorate.consensus.fsm.records.locks import Address, ClientSession, LockTicket, Primitive
+from quorate.consensus.fsm.records.locks import Address, LockTicket, Primitive
 from quorate.consensus.fsm.store.store import Store
-from quorate.consensus.fsm.tasks import leases
 from quorate.consensus.intake import keepalive
 from quorate.consensus.protocol.commands import Applied, Refused, Release
 from quorate.consensus.protocol.commands.coordination import Proclaim
@@ -48,32 +47,6 @@ def wrap_lock_fencing_tokens(patch: Patcher) -> None:
         store.now.fence = fence + 1
 
     patch.setattr(wait_queues, "grant", grant_low)
-
-
-def expire_client_sessions_by_wall_clock(patch: Patcher) -> None:
-    """Expire client sessions by the wall clock instead of monotonic time."""
-    expire_one = sessions.expire_one
-
-    def renew(store: Store, session: ClientSession, ttl_ms: int) -> None:
-        store.client_sessions.touch(session.id)
-        store.lock_index.remove_session(session)
-        session.ttl_ms, session.expires_elapsed = ttl_ms, store.wall_ms + ttl_ms
-        store.lock_index.add_session(session)
-
-    def expire(store: Store) -> bool:
-        expiring = store.lock_index.expiring
-        if not expiring or expiring[0][0] > store.wall_ms:
-            return False
-        sessions._end(store, store.client_sessions.records[expiring[0][1]], "expired")
-        return True
-
-    patch.setattr(sessions, "_renew", renew)
-    _replace_housekeeping_step(patch, expire_one, expire)
-
-
-def skip_client_renewal_after_election(patch: Patcher) -> None:
-    """Renew only peer sessions, not client sessions, when a new leader takes over."""
-    patch.setattr(leases, "renew_clients", lambda _store: None)
 
 
 def release_without_fence_check(patch: Patcher) -> None:
@@ -127,11 +100,6 @@ def keep_locks_of_expired_sessions(patch: Patcher) -> None:
 def ignore_lock_capacity(patch: Patcher) -> None:
     """Grant a lock or semaphore however many holders it has."""
     patch.setattr(wait_queues, "_fits", lambda _primitive, _queue, _share: True)
-
-
-def drop_session_timers_on_restore(patch: Patcher) -> None:
-    """Do not rebuild client session timers when a snapshot is restored."""
-    patch.setitem(snapshot._INDEXERS, ClientSession, lambda _store, _session: None)
 
 
 def skip_idempotency_record(patch: Patcher) -> None:

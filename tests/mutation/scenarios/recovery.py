@@ -6,7 +6,7 @@ from msgspec.structs import replace
 
 from quorate.consensus.admin.backup import BackupStream, verify_backup
 from quorate.consensus.admin.restore import force_new_cluster, restore_from_backup
-from quorate.consensus.protocol.commands import Command, Done, OpenClientSession, RenewClientSessions
+from quorate.consensus.protocol.commands import Command, OpenClientSession
 from quorate.consensus.protocol.members import ConfChange
 from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.raft.core.identity import DiskIdentity, read_identity
@@ -247,7 +247,12 @@ def client_session_outlives_recovery() -> None:
     cluster.world.kill("c")
     _start_new_cluster(cluster, "a")
     require(_propose(cluster, "a", OpenClientSession(new, 60_000)).done, SETUP, "the session was not opened")
-    lost = _propose(cluster, "a", RenewClientSessions((old, new))).outcome
-    require(lost == Done([old]), OLD_CLUSTER_CHECK, f"renewing an old and a new session gave {lost}")
+    replies = {session: ReplyRecorder() for session in (old, new)}
+    for session, reply in replies.items():
+        cluster.peer("a").intake.keepalives.renew(session, cluster.peer("a").now() + 5.0, reply)
+    cluster.world.wake("a")
+    cluster.run(1.0)
+    require(replies[new].done, SETUP, "the new session was not renewed")
+    require(replies[old].rejected, OLD_CLUSTER_CHECK, f"renewing an old session gave {replies[old].outcome}")
     reopened = _propose(cluster, "a", OpenClientSession(old, 60_000))
     require(reopened.rejected, OLD_CLUSTER_CHECK, "a session of the old cluster was reopened")

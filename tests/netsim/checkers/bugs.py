@@ -17,7 +17,7 @@ from quorate.consensus.fsm.store import fair_share, tables
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks import attempts, leases, submit, transitions
 from quorate.consensus.peer import Peer
-from quorate.consensus.protocol.commands import Applied, Cancel, Done, RenewSession
+from quorate.consensus.protocol.commands import Applied, Cancel, Done, Submit
 from quorate.consensus.protocol.events import Event
 from quorate.consensus.protocol.messages import AppendEntries
 from quorate.consensus.raft.core import pysyncobj_adapter
@@ -130,16 +130,16 @@ def reverse_events_on_one_peer(patch: Patch) -> None:
 
 
 def requeue_from_live_session(patch: Patch) -> None:
-    """Make a session renewal requeue a running task as if the session had expired."""
-    renew = leases.renew
+    """Make every submission requeue a running task as if its session had expired."""
+    submit = dispatch.APPLY[Submit]
 
-    def renew_emptied(store: Store, command: RenewSession) -> Applied:
-        session = store.sessions.records.get(command.peer)
-        for task in leases.held_by(store, session)[:1] if session else ():
-            transitions.requeue(store, task, "requeued", "")
-        return renew(store, command)
+    def submit_and_requeue(store: Store, command: Submit) -> Applied:
+        for session in list(store.sessions.records.values())[:1]:
+            for task in leases.held_by(store, session)[:1]:
+                transitions.requeue(store, task, "requeued", "")
+        return submit(store, command)
 
-    patch.setitem(dispatch.APPLY, RenewSession, renew_emptied)
+    patch.setitem(dispatch.APPLY, Submit, submit_and_requeue)
 
 
 def report_false_divergence(patch: Patch) -> None:

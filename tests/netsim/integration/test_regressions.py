@@ -151,8 +151,9 @@ class FakePeer:
         self.ports = ports
         self.proposer = Proposer("a", 1, 100, lambda: NEWEST)
         self.meter = LoadMeter(0.0)
+        self.peer_loads: dict[str, object] = {}
         self.propose_reserved = self.proposer.propose_reserved
-        self.proctor = Proctor(cast(Replica, self), self.meter)
+        self.proctor = Proctor(cast(Replica, self))
         self.proctor.describe(PeerDescriptor("", 10, ("h",)))
         self.proctor.step(self.now())
         self.proposer.on_applied(1, Done(), 1)

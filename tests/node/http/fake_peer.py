@@ -46,6 +46,8 @@ from quorate.consensus.protocol.levels import NEWEST
 from quorate.consensus.protocol.members import ConfChange, ConfChangeRejection, RaftConfig, apply_change, initial_config
 from quorate.consensus.protocol.ports import DiskOp
 from quorate.consensus.protocol.revocations import RevocationChange, with_change
+from quorate.consensus.replica.cluster_time import ClusterTime
+from quorate.consensus.replica.keepalives import ClientRenewals, Confirmation
 from quorate.consensus.replica.reactor import EventSink, Reactor, Subscription
 from quorate.consensus.replica.replica import Replica
 from quorate.consensus.replica.ticker import Ticker
@@ -57,6 +59,8 @@ from quorate.node.system.zones import load_zone
 from quorate.scheduling.model import ulid
 from quorate.scheduling.model.group import NewGroup, attach_group_key
 from quorate.scheduling.model.task import TERMINAL_STATES, NewTask, Task, TaskError, TaskId
+from quorate.scheduling.placement.candidate import PeerLoad
+from tests.consensus.fsm.expiry import FakeLeases
 from tests.consensus.fsm.harness import LogHarness
 
 ME = "a"
@@ -88,6 +92,25 @@ class FakeGroups:
             RetryTask(task, b"", index) for task in self._peer.machine.groups.unsuccessful(group, 1_000)
         )
         self._peer.propose(RetryGroup(group, retry_command), deadline, reply)
+
+
+class FakeKeepalives:
+    """Confirms keepalives at once while the peer has a quorum."""
+
+    def __init__(self, peer: "FakePeer") -> None:
+        self._peer = peer
+        self.sent: list[tuple[str, ...]] = []
+
+    def send(self, _incarnation: int, clients: tuple[str, ...], deadline: float, on_done: Confirmation) -> None:
+        peer, loop = self._peer, asyncio.get_running_loop()
+        self.sent.append(clients)
+        if peer.silent:
+            return
+        if peer.lossy or not peer.quorum:
+            loop.call_later(deadline - peer.now(), on_done, "unanswered" if peer.lossy else "not_sent")
+            return
+        peer.leases.clients.update(dict.fromkeys(clients, peer.machine.elapsed))
+        loop.call_soon(on_done, "confirmed")
 
 
 class FakeTransfers:
@@ -199,6 +222,7 @@ class FakeRaft:
 
     leader = None
     leader_contact = 0.0
+    applied_index = 0
 
     def __init__(self, membership: FakeMembership) -> None:
         self._membership = membership
@@ -276,6 +300,12 @@ class FakePeer:
         self._number = 0
         self._ids = 0
         self._loop = asyncio.get_running_loop()
+        self.leases = FakeLeases()
+        self.keepalives = FakeKeepalives(self)
+        self.proposer = SimpleNamespace(incarnation=1)
+        self.cluster_time = ClusterTime(lambda: self.machine, self.now)
+        self.renewals = ClientRenewals(lambda: self.machine)
+        self.peer_loads: dict[str, PeerLoad] = {}
         self.groups = FakeGroups(self)
         self.waiters = CoordinationWaiters(lambda: self.machine, NO_FAILPOINTS.hit)
         self.propose_reserved = self.propose
@@ -339,6 +369,9 @@ class FakePeer:
             self._loop.call_soon(lambda: reply(self.machine.index))
         else:
             self._loop.call_later(deadline - self.now(), reply, None)
+
+    def history_floor(self) -> tuple[int, int]:
+        return self.machine.history_floor()
 
     def find(self, task: TaskId) -> Task | None:
         live = self.machine.tasks.get(task)
@@ -474,9 +507,12 @@ class FakePeer:
         self._number += 1
         operation = codec.encode_op(ME, 1, self._number, self._number, command, NEWEST)
         elapsed = self.machine.elapsed + elapsed_ms
+        expiry = self.leases.expiry(self.machine, elapsed)
         change = self.machine.apply(
-            self._index, 1, codec.encode_entry(elapsed, (START_MS + elapsed) << 16, False, [operation])
+            self._index, 1, codec.encode_entry(elapsed, (START_MS + elapsed) << 16, False, [operation], expiry)
         )
+        self.raft.applied_index = self._index
+        self.leases.on_applied(self.machine, change)
         self.history.update((row.id, row) for row in change.ended)
         self.reactor.publish(self._index, change.events)
         self.waiters.on_events(change.events)

@@ -12,7 +12,6 @@ from quorate.consensus.protocol.commands import (
     ForceRelease,
     Proclaim,
     Release,
-    RenewClientSessions,
     Requeue,
     SetResult,
     Withdraw,
@@ -171,7 +170,7 @@ def test_expired_session_releases_lock_after_lock_delay(log: LogHarness) -> None
     acquire(log, "a", "door", delay_ms=3_000)
     acquire(log, "b", "door")
     log.wait(9_000)
-    assert log.done(RenewClientSessions(("b", "c"))) == []
+    log.renew_clients("b", "c")
     log.wait(900)
     log.wait(100)
     assert ("lost" in log.kinds(), held(log, "door"), waiting(log, "door")) == (True, [], ["b"])
@@ -180,7 +179,7 @@ def test_expired_session_releases_lock_after_lock_delay(log: LogHarness) -> None
     assert held(log, "door") == []
     log.wait(100)
     assert held(log, "door") == ["b"]
-    assert log.done(RenewClientSessions(("a", "b"))) == ["a"]
+    assert [name for name in "ab" if log.machine.coordination.renewable_session(name)] == ["b"]
 
 
 def test_gracefully_closed_session_frees_its_lock_without_delay(log: LogHarness) -> None:

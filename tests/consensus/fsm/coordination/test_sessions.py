@@ -1,4 +1,4 @@
-"""Tests for when client sessions expire and for how much work it takes to renew them."""
+"""Tests for when client sessions expire."""
 
 import sys
 from collections.abc import Callable
@@ -6,10 +6,11 @@ from types import FrameType
 
 import pytest
 
-from quorate.consensus.protocol.commands import RenewClientSessions
+from quorate.consensus.protocol.commands import LogEntry
+from quorate.consensus.protocol.commands.entry import Expiry, SessionRef
 from quorate.consensus.protocol.events import ClientSessionEvent
 from tests.consensus.fsm.coordination.builders import TTL_MS, acquire, begin, held, release
-from tests.consensus.fsm.harness import LogHarness, check_invariants, copy_of
+from tests.consensus.fsm.harness import LogHarness, check_invariants, copy_of, encode
 
 MANY = 50
 
@@ -35,17 +36,15 @@ def count_calls(action: Callable[[], object]) -> int:
     return count
 
 
-def test_new_leader_renews_all_client_sessions(log: LogHarness) -> None:
+def test_expiry_ignores_session_that_was_opened_again(log: LogHarness) -> None:
     begin(log, "a", "b")
-    acquire(log, "a", "door")
-    log.elapsed += TTL_MS - 1
-    log.entry([], first_of_term=True)
-    log.wait(TTL_MS - 2)
-    assert held(log, "door") == ["a"]
+    before = tuple(
+        SessionRef(name, session.opened_index) for name, session in log.machine.coordination.sessions.items()
+    )
+    begin(log, "a")
+    log.raw(encode(LogEntry(log.elapsed, log.wall_ms << 16, False, [], Expiry(clients=before))))
+    assert list(log.machine.coordination.sessions) == ["a"]
     check_invariants(log.machine)
-    log.wait(1)
-    assert held(log, "door") == []
-    assert log.machine.coordination.sessions == {}
 
 
 def test_session_expiry_extended_by_new_leader_survives_snapshot_restore(log: LogHarness) -> None:
@@ -54,14 +53,14 @@ def test_session_expiry_extended_by_new_leader_survives_snapshot_restore(log: Lo
     log.entry([], first_of_term=True)
     machine = copy_of(log.machine)
     (session,) = machine.coordination.sessions.values()
-    assert machine.coordination.expires_at(session) == machine.elapsed + TTL_MS
+    assert machine.coordination.granted_at(session) == machine.elapsed
 
 
 def test_leader_change_cost_is_independent_of_session_count(log: LogHarness) -> None:
     begin(log, "a")
-    alone = count_calls(lambda: log.entry([], first_of_term=True))
+    alone = count_calls(lambda: log.raw(encode(LogEntry(log.elapsed, 0, True, []))))
     begin(log, *[f"s{number}" for number in range(MANY)])
-    assert count_calls(lambda: log.entry([], first_of_term=True)) <= alone + 2
+    assert count_calls(lambda: log.raw(encode(LogEntry(log.elapsed, 0, True, [])))) <= alone + 2
 
 
 def test_many_sessions_expire_in_batches_after_leader_change(log: LogHarness) -> None:
@@ -78,18 +77,6 @@ def test_many_sessions_expire_in_batches_after_leader_change(log: LogHarness) ->
         assert ended[-1] <= 1_000
         log.wait(0)
     check_invariants(log.machine)
-
-
-def test_keepalive_cost_is_independent_of_lock_count(log: LogHarness) -> None:
-    sessions = tuple(f"s{number}" for number in range(MANY))
-    begin(log, *sessions)
-    for session in sessions:
-        acquire(log, session, f"{session} first")
-    few = count_calls(lambda: log.done(RenewClientSessions(sessions)))
-    for session in sessions:
-        for number in range(MANY):
-            acquire(log, session, f"{session} {number}", key=str(number))
-    assert count_calls(lambda: log.done(RenewClientSessions(sessions))) <= few + 2
 
 
 def test_ttl_is_not_shortened_while_session_holds_locks(log: LogHarness) -> None:

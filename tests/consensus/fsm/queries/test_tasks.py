@@ -5,7 +5,7 @@ from hypothesis import strategies as st
 
 from quorate.consensus.fsm import TaskFilter
 from quorate.scheduling.model.task import State
-from tests.consensus.fsm.harness import TTL_MS, LogHarness, id_of, new
+from tests.consensus.fsm.harness import LogHarness, id_of, new
 
 
 def five() -> LogHarness:
@@ -68,13 +68,11 @@ def test_next_due_returns_earliest_monotonic_timer_and_earliest_wall_clock_timer
     assert not log.machine.due(1 << 40, start_ms - 1)
     assert log.machine.due(0, start_ms)
     log.open()
-    assert log.machine.next_due() == (log.elapsed + TTL_MS, start_ms)
-    assert log.machine.due(log.elapsed + TTL_MS, 0)
     log.submit(new(2, timeout_ms=10))
     log.claim(2)
-    assert log.machine.next_due()[0] == min(
-        log.elapsed + TTL_MS - 2, log.elapsed + 10 + log.machine.limits.attempt_grace_ms
-    )
+    timeout = log.elapsed + 10 + log.machine.limits.attempt_grace_ms
+    assert log.machine.next_due() == (timeout, start_ms)
+    assert log.machine.due(timeout, 0)
 
 
 def test_finished_task_is_found_by_idempotency_key_until_its_in_memory_record_expires() -> None:

@@ -16,10 +16,10 @@ from quorate.consensus.protocol.commands import (
     Pause,
     PeerDescriptor,
     Refused,
-    RenewSession,
     Resume,
     SetNamespace,
     Submit,
+    UpdateSession,
 )
 from quorate.scheduling.model.options import TaskOptions, Throttle
 from tests.consensus.fsm.harness import LogHarness, check_invariants, copy_of, id_of, new
@@ -249,7 +249,7 @@ def test_quotas_match_reference_model(steps: list[Any]) -> None:
             log.succeed(running[step[1] % len(running)].seq)
         elif step[0] == "wait":
             log.wait(step[1])
-            log.done(RenewSession("a", 1, 999), "a")
+            log.renew("a")
         elif step[0] == "set":
             had_rate = rate
             if rate:
@@ -292,7 +292,7 @@ def test_pausing_stops_new_tasks_from_starting_but_lets_running_tasks_continue()
         assert log.done(Claim("a", 1, ((id_of(2), 0),)), "a") == [""]
         assert id_of(2) not in [task.id for task in log.machine.ready_for(log.machine.sessions["a"], 9)]
         assert log.machine.blocking_reason(log.task(2)) == "paused"
-        assert isinstance(log.do(RenewSession("a", 1, 9), "a"), Done)
+        assert isinstance(log.do(UpdateSession("a", 1, 9), "a"), Done)
         log.succeed(1)
         log.done(Resume(kind, name))  # type: ignore[arg-type]
         log.claim(2)

@@ -6,10 +6,9 @@ from typing import Any
 import pytest
 
 from quorate.consensus.fsm import StateMachine
-from quorate.consensus.protocol.commands import Claim, CloseSession, OpenSession, PeerDescriptor, RenewSession
+from quorate.consensus.protocol.commands import Claim, CloseSession, OpenSession, PeerDescriptor, UpdateSession
 from quorate.scheduling.model.options import Constraint, TaskOptions
 from quorate.scheduling.model.task import State
-from quorate.scheduling.placement.candidate import PeerLoad
 from tests.consensus.fsm.harness import TTL_MS, LogHarness, content, copy_of, id_of, new
 
 IN_EU = (Constraint("region", "=", ("eu",)),)
@@ -94,14 +93,6 @@ def test_closing_session_frees_resources() -> None:
     assert claim(log, 1, "a")
 
 
-def test_session_renewal_updates_reported_peer_load() -> None:
-    log = LogHarness()
-    open_peer(log, "a")
-    load = PeerLoad(cpu=300, memory=500, per_minute=60, failed=10, mean_ms=12)
-    log.done(RenewSession("a", 1, 5, load), "a")
-    assert log.machine.sessions["a"].load == load
-
-
 class Traffic:
     """Generates random tasks with resource requirements, and random peer events such as joins, updates and crashes."""
 
@@ -142,7 +133,8 @@ class Traffic:
         self.log.do(CloseSession(peer, self.incarnations[peer]), peer, self.incarnations[peer])
 
     def renew(self, peer: str) -> None:
-        self.log.do(RenewSession(peer, self.incarnations[peer], 10), peer, self.incarnations[peer])
+        self.log.renew(peer)
+        self.log.do(UpdateSession(peer, self.incarnations[peer], 10), peer, self.incarnations[peer])
 
     def die(self, peer: str) -> None:
         self.incarnations[peer] += 1

@@ -5,8 +5,8 @@ from quorate.consensus.protocol.commands import (
     Finish,
     OpenSession,
     PeerDescriptor,
-    RenewSession,
     SetResult,
+    UpdateSession,
     WithdrawClaim,
 )
 from tests.consensus.fsm.harness import TTL_MS, LogHarness, id_of, new
@@ -39,7 +39,7 @@ def test_peer_is_avoided_from_a_withdrawal_until_its_next_renewal() -> None:
     log = claimed_for_b(delegated=True)
     log.done(WithdrawClaim(id_of(1), log.task(1).fence, "no response"))
     missed = [log.machine.sessions["b"].missed_claim]
-    log.done(RenewSession("b", 1, 10), "b")
+    log.done(UpdateSession("b", 1, 10), "b")
     assert [*missed, log.machine.sessions["b"].missed_claim] == [True, False]
 
 

@@ -157,7 +157,7 @@ def test_failure_handler_of_task_starts_immediately_when_its_dependency_fails() 
 def test_failure_handler_starts_when_task_attempt_times_out() -> None:
     log = log_with_running_task(timeout_ms=100, options=HANDLED)
     log.claim(1)
-    log.machine.sessions["a"].expires_elapsed = 1 << 40
+    log.leases.peers["a"] = 1 << 40
     log.wait(100 + log.machine.limits.attempt_grace_ms)
     task = log.task(1)
     assert task.current_handler == "g"

@@ -7,14 +7,16 @@ from quorate.consensus.protocol.commands import (
     CloseSession,
     Finish,
     Limits,
+    LogEntry,
     MakeReady,
     OpenSession,
     PeerDescriptor,
-    RenewSession,
     SetLimits,
     SetResult,
+    UpdateSession,
 )
-from tests.consensus.fsm.harness import TTL_MS, LogHarness, check_invariants, id_of, new
+from quorate.consensus.protocol.commands.entry import Expiry, SessionRef
+from tests.consensus.fsm.harness import TTL_MS, LogHarness, check_invariants, encode, id_of, new
 
 PEERS = ("a", "b", "c")
 
@@ -33,7 +35,8 @@ def three(tasks: int = 3) -> LogHarness:
 def renew(log: LogHarness, *peers: str) -> None:
     for peer in peers:
         incarnation = log.machine.sessions[peer].incarnation
-        log.done(RenewSession(peer, incarnation, 10), peer, incarnation)
+        log.renew(peer)
+        log.done(UpdateSession(peer, incarnation, 10), peer, incarnation)
 
 
 def lose(log: LogHarness, *peers: str) -> None:
@@ -45,15 +48,27 @@ def lose(log: LogHarness, *peers: str) -> None:
     renew(log, *others)
 
 
-def test_session_expires_unless_renewed() -> None:
+def expire(log: LogHarness, session: SessionRef) -> None:
+    log.raw(encode(LogEntry(log.elapsed, log.wall_ms << 16, False, [], Expiry(session))))
+
+
+def test_session_ends_only_when_an_entry_expires_it() -> None:
     log = three()
-    for _ in range(10):
-        log.wait(TTL_MS - 10)
-        renew(log, *PEERS)
+    log.raw(encode(LogEntry(10 * TTL_MS, log.wall_ms << 16, False, [])))
     assert list(log.machine.sessions) == list(PEERS)
-    log.wait(TTL_MS)
-    assert log.kinds().count("expired") == 3
-    assert not log.machine.sessions
+    expire(log, SessionRef("b", log.machine.sessions["b"].opened_index))
+    assert list(log.machine.sessions) == ["a", "c"]
+    assert log.state(2) == "ready"
+
+
+@pytest.mark.parametrize("incarnation", [1, 2])
+def test_expiry_ignores_session_that_was_opened_again(incarnation: int) -> None:
+    log = three()
+    before = SessionRef("a", log.machine.sessions["a"].opened_index)
+    log.open("a", incarnation)
+    expire(log, before)
+    expire(log, SessionRef("unknown", 1))
+    assert (list(log.kinds()), sorted(log.machine.sessions)) == ([], list(PEERS))
 
 
 def test_tasks_of_expired_session_return_to_their_original_queue_position() -> None:
@@ -65,17 +80,6 @@ def test_tasks_of_expired_session_return_to_their_original_queue_position() -> N
     assert [log.task(2).state, log.task(3).state] == ["running", "running"]
     log.rejected(Finish(id_of(1), 1, (SetResult(b"1"),)), "stale_fence", "fence")
     check_invariants(log.machine)
-
-
-def test_new_leader_renews_all_peer_sessions() -> None:
-    log = three()
-    log.elapsed += TTL_MS * 3
-    log.entry([], first_of_term=True)
-    assert len(log.machine.sessions) == 3
-    log.wait(TTL_MS - 2)
-    assert len(log.machine.sessions) == 3
-    log.wait(2)
-    assert not log.machine.sessions
 
 
 def test_restarted_peer_replaces_its_session_and_its_tasks_are_requeued() -> None:
@@ -106,7 +110,7 @@ def test_closing_session_gracefully_requeues_its_tasks_without_counting_a_failur
     assert log.kinds() == ["requeued", "closed"]
     assert (log.task(1).state, log.task(1).peer_failures) == ("ready", 0)
     log.rejected(CloseSession("a", 1), "no_session")
-    log.rejected(RenewSession("a", 1, 3), "no_session")
+    log.rejected(UpdateSession("a", 1, 3), "no_session")
     check_invariants(log.machine)
 
 
@@ -131,6 +135,8 @@ def test_tasks_running_on_a_peer_are_suspected_as_poison_when_only_that_peer_cra
 def test_tasks_are_not_suspected_as_poison_when_several_peers_crash_together() -> None:
     log = three()
     log.wait(TTL_MS)
+    log.wait(0)
+    log.wait(0)
     assert [log.task(number).peer_failures for number in (1, 2, 3)] == [0, 0, 0]
     assert [log.task(number).state for number in (1, 2, 3)] == ["ready"] * 3
     check_invariants(log.machine)
@@ -212,7 +218,7 @@ def test_events_per_log_entry_are_bounded_when_sessions_of_fully_loaded_peers_ex
         claims = tuple((id_of(number), 0) for number in range(first, first + slots))
         assert "" not in log.done(Claim(peer, 1, claims), peer)
     log.wait(TTL_MS)
-    while log.machine.due(log.elapsed, log.wall_ms):
+    while log.machine.sessions:
         assert len(log.changes[-1].events) <= slots + 2, "one event per attempt, plus session and failure"
         log.entry([])
     assert log.machine.ready_count == 2 * slots

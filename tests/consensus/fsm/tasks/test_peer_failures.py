@@ -94,6 +94,7 @@ def test_simultaneous_failures_are_marked_correlated() -> None:
     log.open("a")
     log.open("b")
     log.wait(TTL_MS)
+    log.wait(0)
     assert [(failure.peer, failure.correlated, failure.plan) for failure in log.machine.failures.values()] == [
         ("a", False, "none"),
         ("b", True, "none"),

@@ -15,7 +15,6 @@ from quorate.consensus.protocol.commands import (
     OpenSession,
     PeerDescriptor,
     PurgeTasks,
-    RenewSession,
     Requeue,
     RetryTask,
     SetError,
@@ -23,6 +22,7 @@ from quorate.consensus.protocol.commands import (
     SetResult,
     StageTasks,
     Submit,
+    UpdateSession,
     WithdrawClaim,
 )
 from quorate.scheduling.model.task import NewTask, Retry, State, Task, TaskError, TaskId, TaskOptions
@@ -33,7 +33,7 @@ from tests.consensus.fsm.traffic.kv import kv_command, staged_effects
 from tests.consensus.fsm.traffic.locks import coordination_command
 from tests.consensus.fsm.traffic.namespaces import NAMESPACES, order_command, throttle
 from tests.consensus.fsm.traffic.operator_actions import open_capable_session, unblock_commands
-from tests.consensus.fsm.traffic.placement import load, peer_attributes, requirements
+from tests.consensus.fsm.traffic.placement import peer_attributes, requirements
 from tests.consensus.fsm.traffic.reconciliation import reconcile_command
 from tests.consensus.fsm.traffic.rollouts import rollout_command, versions
 from tests.consensus.fsm.traffic.schedules import declared_schedules, schedule_command
@@ -113,7 +113,8 @@ class Traffic:
             case "v" | "w" | "t" | "p" | "u":
                 return self.resource_command(kind)
             case "r" | "n":
-                return RenewSession(peer, incarnation, 5, load(self.rng))
+                self.log.renew(peer)
+                return UpdateSession(peer, incarnation, 5)
             case _:
                 return self.rng.choice(
                     (

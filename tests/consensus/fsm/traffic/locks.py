@@ -16,7 +16,6 @@ from quorate.consensus.protocol.commands import (
     OpenClientSession,
     Proclaim,
     Release,
-    RenewClientSessions,
     ReservePermits,
     Withdraw,
 )
@@ -31,12 +30,10 @@ NAMES = ("door", "gate", "lid")
 
 
 def coordination_command(rng: Random, machine: StateMachine) -> Command:
-    kind = rng.choice("bbkkeaaaaaaarrrrrwpxgggggvvtt")
+    kind = rng.choice("bbbbeaaaaaaarrrrrwpxgggggvvtt")
     client = rng.choice(CLIENTS)
     if kind == "b":
         return OpenClientSession(client, rng.choice((1_000, 5_000, 60_000)))
-    if kind == "k":
-        return RenewClientSessions(tuple(rng.sample(CLIENTS, 3)))
     if kind == "e":
         return CloseClientSession(client)
     if kind == "t":

@@ -4,7 +4,6 @@ from random import Random
 from typing import Any
 
 from quorate.scheduling.model.options import Constraint
-from quorate.scheduling.placement.candidate import PeerLoad
 
 REGIONS = ("", "eu", "us")
 
@@ -18,10 +17,6 @@ def peer_attributes(rng: Random) -> dict[str, Any]:
         "labels": {"size": rng.choice(("1", "10", "much"))},
         "cost": rng.choice((0, 1_500)),
     }
-
-
-def load(rng: Random) -> PeerLoad:
-    return PeerLoad(cpu=rng.randrange(1_001), per_minute=rng.randrange(100), mean_ms=rng.randrange(50))
 
 
 def requirements(rng: Random) -> dict[str, Any]:

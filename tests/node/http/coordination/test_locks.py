@@ -126,8 +126,8 @@ async def test_pending_acquire_request_keeps_session_of_waiting_client_alive(sit
     late = asyncio.create_task(post(site, "locks/door/acquire", owner="you", ttl=1, wait=60))
     await wait_for_waiters(site, "locks/door", 1)
     (waiter,) = site.peer.machine.coordination.waiting(("lock", "default", "door"), 1)
-    first = site.peer.machine.coordination.sessions[waiter.lease].expires_elapsed
-    await wait_until(lambda: site.peer.machine.coordination.sessions[waiter.lease].expires_elapsed > first)
+    first = site.peer.leases.clients[waiter.lease]
+    await wait_until(lambda: site.peer.leases.clients[waiter.lease] > first)
     await post(site, "locks/door/release", owner="me")
     assert (await late)[0] == 200
 

@@ -1,6 +1,5 @@
 """Tests for idempotent session creation."""
 
-from quorate.consensus.protocol.commands import RenewClientSessions
 from tests.node.http.conftest import Site
 
 KEYED = {"Idempotency-Key": "mine"}
@@ -12,7 +11,7 @@ async def test_opening_session_again_with_same_idempotency_key_renews_it(site: S
     site.peer.called.clear()
     status, again = await site.post("/v1/sessions", {"ttl": 10}, **KEYED)
     assert (status, again["id"]) == (201, first["id"])
-    assert RenewClientSessions((first["id"],)) in site.peer.called
+    assert (first["id"],) in site.peer.keepalives.sent
 
 
 async def test_delayed_open_request_does_not_revive_closed_session(site: Site) -> None:

@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from quorate.consensus.protocol.commands import CloseSession, OpenSession, PeerDescriptor, RenewSession
+from quorate.consensus.protocol.commands import CloseSession, OpenSession, PeerDescriptor, UpdateSession
 from quorate.node.http import HttpSettings
 from quorate.scheduling.model.options import Constraint, TaskOptions
 from quorate.scheduling.placement.candidate import PeerLoad
@@ -166,7 +166,8 @@ async def test_placement_of_unknown_task_returns_404(site: Site) -> None:
 
 async def test_metrics_report_resources_and_load_of_every_peer(site: Site) -> None:
     open_session(site, "b", resources={"gpu": 2_500})
-    site.peer._apply(RenewSession("b", 1, 1, PeerLoad(cpu=300, per_minute=60, failed=100, mean_ms=12)))
+    site.peer._apply(UpdateSession("b", 1, 1))
+    site.peer.peer_loads["b"] = PeerLoad(cpu=300, per_minute=60, failed=100, mean_ms=12)
     async with site.http.get("/metrics") as response:
         lines = (await response.text()).splitlines()
     for line in (

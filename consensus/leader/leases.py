@@ -1,0 +1,183 @@
+"""The leader's timers for peer sessions and client sessions. Keepalives restart them without writing to the log.
+
+The leader answers a keepalive with a log index. The sender applies the log up to that index, and the keepalive has
+succeeded if the session still exists then (`replica/keepalives.py`).
+
+Invariants:
+
+- A session expires no sooner than one TTL after the latest of three events: the leader began its term, applied the
+  command that opened the session, or received a keepalive for it.
+- The leader answers a keepalive only after a quorum has confirmed its leadership, in the term in which the keepalive
+  arrived. Any later leader therefore starts its timers after the keepalive was sent.
+- The index in the answer covers every expiry that the leader had appended when the keepalive arrived, committed or not.
+- An expiry is decided while its log entry is built, and is part of that entry. It is never queued, forwarded or resent.
+- Time during which the leader did not run is not counted, because keepalives may be waiting in its sockets.
+"""
+
+from collections.abc import Iterable, Mapping
+from heapq import heapify, heappop, heappush, heapreplace
+
+from quorate.consensus.fsm.records.core import PeerSession
+from quorate.consensus.fsm.records.locks import ClientSession
+from quorate.consensus.protocol.commands.entry import MAX_EXPIRED_CLIENTS, Expiry, SessionRef
+from quorate.consensus.protocol.messages import Keepalive, KeepaliveReply
+from quorate.consensus.protocol.ports import PeerId
+from quorate.consensus.replica.replica import Replica
+
+NEVER = float("inf")
+STALL_HEARTBEATS = 3
+"""A leader steps at least once per heartbeat. A gap between two steps counts for at most this many heartbeats."""
+MIN_HEAP_SIZE = 64
+
+
+def _deadline(session: PeerSession | ClientSession, now: float) -> float:
+    """Return the end of a TTL that starts now, plus a millisecond because log timestamps are rounded down."""
+    return now + (session.ttl_ms + 1) / 1000
+
+
+class LeaseTimers:
+    """The deadlines of one kind of session. A renewal takes constant time, because the heap is corrected lazily."""
+
+    def __init__(self, sessions: Mapping[str, PeerSession | ClientSession], now: float) -> None:
+        self._deadlines = {name: _deadline(session, now) for name, session in sessions.items()}
+        self._heap: list[tuple[float, str]] = []
+        self._rebuild()
+
+    def _rebuild(self) -> None:
+        self._heap = [(deadline, name) for name, deadline in self._deadlines.items()]
+        heapify(self._heap)
+
+    def start(self, name: str, deadline: float) -> None:
+        self._deadlines[name] = deadline
+        heappush(self._heap, (deadline, name))
+        if len(self._heap) > 2 * len(self._deadlines) + MIN_HEAP_SIZE:
+            self._rebuild()
+
+    def extend(self, name: str, deadline: float) -> None:
+        """Move a deadline forward, unless the timer has already fired."""
+        if name in self._deadlines:
+            self._deadlines[name] = deadline
+
+    def cancel(self, name: str) -> None:
+        self._deadlines.pop(name, None)
+
+    def first_deadline(self) -> float:
+        heap = self._heap
+        while heap:
+            queued, name = heap[0]
+            deadline = self._deadlines.get(name)
+            if deadline == queued:
+                return queued
+            if deadline is None:
+                heappop(heap)
+            else:
+                heapreplace(heap, (deadline, name))
+        return NEVER
+
+    def take_overdue(self, now: float, limit: int) -> list[str]:
+        """Remove and return up to `limit` sessions whose deadline has passed, earliest first."""
+        overdue: list[str] = []
+        while len(overdue) < limit and self.first_deadline() <= now:
+            _, name = heappop(self._heap)
+            del self._deadlines[name]
+            overdue.append(name)
+        return overdue
+
+
+class LeaseTracker:
+    """Answers keepalives and decides which sessions expire. It has timers only while this peer is the leader."""
+
+    def __init__(self, replica: Replica) -> None:
+        self._replica = replica
+        self._max_gap_s = STALL_HEARTBEATS * replica.settings.heartbeat_s
+        self._stepped_at = 0.0
+        self._stalled_s = 0.0
+        """The total time during which the leader did not run. Deadlines are monotonic times minus this value."""
+        self._expiry_index = 0
+        """The index of the latest log entry with an expiry that this leader has appended in its term."""
+        self._peers = LeaseTimers({}, 0.0)
+        self._clients = LeaseTimers({}, 0.0)
+
+    def begin_term(self, now: float) -> None:
+        """Grant every session a full TTL. The entries of all earlier terms must be applied."""
+        machine = self._replica.machine
+        self._stepped_at, self._stalled_s = now, 0.0
+        live = {name: session for name, session in machine.coordination.sessions.items() if session.state == "live"}
+        self._peers, self._clients = LeaseTimers(machine.sessions, now), LeaseTimers(live, now)
+
+    def end_term(self) -> None:
+        self._peers, self._clients, self._expiry_index = LeaseTimers({}, 0.0), LeaseTimers({}, 0.0), 0
+
+    def _running_time(self, now: float) -> float:
+        """Return the monotonic time without the stalls of this leader."""
+        if now > self._stepped_at:
+            self._stalled_s += max(0.0, now - self._stepped_at - self._max_gap_s)
+            self._stepped_at = now
+        return self._stepped_at - self._stalled_s
+
+    def on_sessions_changed(self, peers: Iterable[PeerId], clients: Iterable[str]) -> None:
+        """Start the timers of the sessions that a log entry opened, and cancel those of the sessions that it ended."""
+        machine, now = self._replica.machine, self._running_time(self._replica.now())
+        for peer in peers:
+            if (session := machine.sessions.get(peer)) is not None:
+                self._peers.start(peer, _deadline(session, now))
+            else:
+                self._peers.cancel(peer)
+        for name in clients:
+            if (client := machine.coordination.sessions.get(name)) is not None and client.state == "live":
+                self._clients.start(name, _deadline(client, now))
+            else:
+                self._clients.cancel(name)
+
+    # --- keepalives
+
+    def on_keepalive(self, sender: PeerId, message: Keepalive) -> None:
+        """Restart the timers, and answer once a quorum has confirmed this leader. The sender retries otherwise."""
+        replica, raft = self._replica, self._replica.raft
+        if not raft.leading:
+            return
+        replica.ports.failpoints.hit("keepalive.accept")
+        self._renew(sender, message)
+        term, expiry_index = raft.term, self._expiry_index
+
+        def on_confirmed(index: int | None) -> None:
+            # A deposed leader passes its waiting reads to the new leader, which has not seen this keepalive.
+            if index is None or not raft.leading or raft.term != term:
+                return
+            reply = KeepaliveReply(message.incarnation, message.number, max(index, expiry_index))
+            if sender == raft.me:
+                replica.keepalives.on_reply(sender, reply)
+            else:
+                replica.send(sender, reply)
+
+        raft.read_index(on_confirmed)
+
+    def _renew(self, sender: PeerId, message: Keepalive) -> None:
+        replica = self._replica
+        machine, now = replica.machine, self._running_time(replica.now())
+        if not message.clients:
+            session = machine.sessions.get(sender)
+            if session is not None and session.incarnation == message.incarnation:
+                self._peers.extend(sender, _deadline(session, now))
+            return
+        for name in message.clients:
+            if (client := machine.coordination.renewable_session(name)) is not None:
+                self._clients.extend(name, _deadline(client, now))
+        replica.renewals.record(dict.fromkeys(message.clients, replica.cluster_time.elapsed()))
+
+    # --- expiry
+
+    def next_expiry(self, now: float) -> float:
+        """Return the monotonic time at which the next session expires. Call this in every step of the leader."""
+        running = self._running_time(now)
+        return now + min(self._peers.first_deadline(), self._clients.first_deadline()) - running
+
+    def take_expiry(self, now: float, index: int) -> Expiry:
+        """Remove and return the overdue sessions for the log entry that the caller appends at `index`."""
+        machine, running = self._replica.machine, self._running_time(now)
+        self._expiry_index = index
+        for peer in self._peers.take_overdue(running, 1):
+            return Expiry(peer=SessionRef(peer, machine.sessions[peer].opened_index))
+        sessions = machine.coordination.sessions
+        overdue = self._clients.take_overdue(running, MAX_EXPIRED_CLIENTS)
+        return Expiry(clients=tuple([SessionRef(name, sessions[name].opened_index) for name in overdue]))
