@@ -13,12 +13,13 @@ from typing import Any, Generic, TypeVar, cast
 
 from quorate.api.explain import PlacementInfo
 from quorate.api.tasks import TaskInfo
-from quorate.client.core import MIN_DIRECT_WAIT_S
+from quorate.client.core import MIN_DIRECT_WAIT_S, ClientCore
 from quorate.client.protocol import completion_token
 from quorate.client.protocol.responses import task_error, task_result
 from quorate.client.read_ahead import ResultSlot
 from quorate.client.resources.tasks import AsyncTaskMethods
 from quorate.client.runner import BlockingRunner
+from quorate.client.transport.waiter import WaitOutcome
 from quorate.conversion.converter import Converter
 from quorate.conversion.durations import Duration, to_seconds
 from quorate.conversion.requests import find_converter
@@ -209,6 +210,37 @@ def _needs_watch(handle: Handle[Any]) -> bool:
         return future.done() and future.exception() is not None
     except CancelledError:
         return True
+
+
+class _Collector:
+    """A `CompletionListener` that stores many finished tasks. It leaves errors to the handles, which wait again."""
+
+    def __init__(self) -> None:
+        self.is_active = True
+        self.finished: dict[str, TaskInfo] = {}
+
+    def __call__(self, outcome: WaitOutcome) -> None:
+        if isinstance(outcome, TaskInfo):
+            self.finished[outcome.id] = outcome
+
+
+def iter_results(runner: BlockingRunner, handles: Sequence[Handle[R]]) -> Iterator[R]:
+    """Yield the results of tasks in order. Only a task that the caller has to wait for needs a future."""
+    collector = _Collector()
+
+    async def watch(core: ClientCore) -> None:
+        for handle in handles:
+            core.waiter.watch(handle.id, collector)
+
+    try:
+        runner.run(watch)
+        for handle in handles:
+            handle._info = collector.finished.get(handle.id)
+            if handle._info is None:
+                watch_all([handle])
+            yield handle.result()
+    finally:
+        collector.is_active = False
 
 
 def as_completed(handles: Iterable[Handle[R]], timeout: Duration | None = None) -> Iterator[Handle[R]]:

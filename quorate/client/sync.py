@@ -12,7 +12,7 @@ from quorate.client.coordination.limiter import AsyncRateLimiter
 from quorate.client.coordination.locks import Election, Lock, Membership
 from quorate.client.coordination.votes import AsyncVoteHandle
 from quorate.client.core import CONNECT_TIMEOUT_S, TIMEOUT_S, ClientCore
-from quorate.client.handle import Handle, make_batch_handles
+from quorate.client.handle import Handle, iter_results, make_batch_handles
 from quorate.client.protocol import completion_token
 from quorate.client.protocol.responses import task_result
 from quorate.client.protocol.settings import resolve_settings
@@ -116,7 +116,7 @@ class Submitter:
             reaches an unsuccessful task.
         """
         handles = self._client.submit_stream(build_task_request(handler, (item,), {}, self._options) for item in items)
-        return (handle.result() for handle in handles)
+        return iter_results(self._client._runner, handles)
 
 
 class Client(

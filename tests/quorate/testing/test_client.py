@@ -47,6 +47,19 @@ def test_client_ignores_environment_of_real_cluster(monkeypatch: pytest.MonkeyPa
         cluster.run("builtin.noop")
 
 
+def test_map_yields_results_in_input_order_until_a_task_fails(cluster: Cluster) -> None:
+    @quorate.task("t.invert")
+    async def invert(n: int) -> float:
+        await asyncio.sleep(n)  # Later tasks finish first.
+        return 1 / n
+
+    cluster.register(invert)
+    results = cluster.map(invert, [4, 2, 1, 0, 5])
+    assert [next(results) for _ in range(3)] == [0.25, 0.5, 1.0]
+    with pytest.raises(quorate.TaskFailedError, match="ZeroDivisionError"):
+        next(results)
+
+
 def test_handler_can_use_client(cluster: Cluster) -> None:
     @quorate.task("t.order")
     def order() -> int:
