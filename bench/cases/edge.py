@@ -41,8 +41,10 @@ def _measure(
 ) -> Iterator[Measurement]:
     first_term = _highest_term(cluster)
     leader, follower = cluster.url(cluster.leader()), cluster.url(cluster.follower())
-    # The leader flushes while it replicates. A follower also forwards the command and waits for the commit index.
-    on_leader_ms = round_trip_ms + flush_ms
+    # The leader flushes while it replicates. At best, a follower's task runs on the leader, which adds one round trip
+    # to forward the submission and to learn the result.
+    min_commit_ms = round_trip_ms + flush_ms
+    on_leader_ms = 2 * min_commit_ms
     on_follower_ms = on_leader_ms + round_trip_ms
     routes = (
         ("the leader", [leader], on_leader_ms),
@@ -53,15 +55,15 @@ def _measure(
         with quorate.Client(endpoints) as client, monitor_host(options.directory) as monitor:
             commit_ms = _median_ms(_write_key, client, count)
             task_ms = _median_ms(_run_task, client, count)
-        if commit_ms < on_leader_ms:
-            raise RuntimeError(f"the delay was not injected: a commit took {commit_ms:.1f} ms, below {on_leader_ms:g}")
+        if commit_ms < min_commit_ms:
+            raise RuntimeError(f"the delay was not injected: a commit took {commit_ms:.1f} ms, below {min_commit_ms:g}")
         host = monitor.host
         ratio = task_ms / (2 * commit_ms)
         yield Measurement(case, f"task / two commits, through {route}", ratio, "x", host, MAX_RATIO)
         yield Measurement(case, "  submit().result(), p50", task_ms, "ms", host)
         yield Measurement(case, "  one commit (a key-value write), p50", commit_ms, "ms", host)
-        label = f"  task / theoretical minimum of 2 x {minimum_ms:g} ms"
-        yield Measurement(case, label, task_ms / (2 * minimum_ms), "x", host)
+        label = f"  task / theoretical minimum of {minimum_ms:g} ms"
+        yield Measurement(case, label, task_ms / minimum_ms, "x", host)
 
     tasks = options.choose(20_000, 5_000)
     with quorate.Client(cluster.urls) as client, monitor_host(options.directory) as monitor:
