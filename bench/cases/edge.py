@@ -6,7 +6,7 @@ two key-value writes by the same client, and with the minimum that the injected 
 
 import statistics
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 
 import quorate
 from bench.cases import BenchOptions
@@ -19,13 +19,13 @@ from bench.slow_links import slow_network
 FLUSH_MS = 10.0
 ONE_WAY_MS = 50.0
 MAX_RATIO = 1.3
-WARM_UP = 5
+BLOCK_SIZE = 5
 HANDLERS = ("bench.handlers",)
 
 
 def slow_disk(options: BenchOptions) -> Iterator[Measurement]:
     with BenchCluster(options.directory, ("bench.slow_disk", str(FLUSH_MS / 1000)), HANDLERS) as cluster:
-        yield from _measure("slow-disk", cluster, options, options.choose(200, 50), flush_ms=FLUSH_MS)
+        yield from _measure("slow-disk", cluster, options, options.choose(40, 10), flush_ms=FLUSH_MS)
 
 
 def slow_link(options: BenchOptions) -> Iterator[Measurement]:
@@ -33,11 +33,11 @@ def slow_link(options: BenchOptions) -> Iterator[Measurement]:
         slow_network(IDS, ONE_WAY_MS / 1000) as network,
         BenchCluster(options.directory, modules=HANDLERS, network=network) as cluster,
     ):
-        yield from _measure("slow-link", cluster, options, options.choose(40, 11), round_trip_ms=2 * ONE_WAY_MS)
+        yield from _measure("slow-link", cluster, options, options.choose(8, 2), round_trip_ms=2 * ONE_WAY_MS)
 
 
 def _measure(
-    case: str, cluster: BenchCluster, options: BenchOptions, count: int, flush_ms: float = 0, round_trip_ms: float = 0
+    case: str, cluster: BenchCluster, options: BenchOptions, blocks: int, flush_ms: float = 0, round_trip_ms: float = 0
 ) -> Iterator[Measurement]:
     first_term = _highest_term(cluster)
     leader, follower = cluster.url(cluster.leader()), cluster.url(cluster.follower())
@@ -53,8 +53,7 @@ def _measure(
     )
     for route, endpoints, minimum_ms in routes:
         with quorate.Client(endpoints) as client, monitor_host(options.directory) as monitor:
-            commit_ms = _median_ms(_write_key, client, count)
-            task_ms = _median_ms(_run_task, client, count)
+            commit_ms, task_ms = _medians_ms(client, blocks)
         if commit_ms < min_commit_ms:
             raise RuntimeError(f"the delay was not injected: a commit took {commit_ms:.1f} ms, below {min_commit_ms:g}")
         host = monitor.host
@@ -85,13 +84,18 @@ def _run_task(client: quorate.Client, number: int) -> None:
         raise RuntimeError(f"a task returned {result!r}, expected {number}")
 
 
-def _median_ms(operation: Callable[[quorate.Client, int], None], client: quorate.Client, count: int) -> float:
-    durations_s = []
-    for number in range(WARM_UP + count):
-        started = time.perf_counter()
-        operation(client, number)
-        durations_s.append(time.perf_counter() - started)
-    return statistics.median(durations_s[WARM_UP:]) * 1000
+def _medians_ms(client: quorate.Client, blocks: int) -> tuple[float, float]:
+    """Time writes and tasks in alternating blocks, so that a change in the host's load affects both alike."""
+    writes_s: list[float] = []
+    tasks_s: list[float] = []
+    for _ in range(blocks):
+        for operation, durations_s in ((_write_key, writes_s), (_run_task, tasks_s)):
+            operation(client, 0)  # This call is not timed, because it may wait for the previous block's last flush.
+            for number in range(BLOCK_SIZE):
+                started = time.perf_counter()
+                operation(client, number)
+                durations_s.append(time.perf_counter() - started)
+    return statistics.median(writes_s) * 1000, statistics.median(tasks_s) * 1000
 
 
 def _highest_term(cluster: BenchCluster) -> int:
