@@ -145,6 +145,7 @@ class Node:
         # Listings must not queue in the default executor, which the transport needs to resolve host names.
         self._list_threads = ThreadPoolExecutor(LIST_READERS, "quorate-history-list")
         self._lag = LoopLag(LAG_WINDOW_S)
+        self._sampled_slots = 0
         self._cleanups: list[Callable[[], object]] = []
         self._stopping = False
         self._quarantine_logged = False
@@ -374,7 +375,10 @@ class Node:
         self.driver.wake()
 
     def _update_slots(self) -> None:
-        self.peer.set_slots(min(self.pool.slots, MAX_SLOTS))
+        # A busy event loop makes the workers look stalled for a moment, so one low sample does not reduce the slots.
+        # The planner still asks the pool for its current capacity before each claim.
+        previous, self._sampled_slots = self._sampled_slots, min(self.pool.slots, MAX_SLOTS)
+        self.peer.set_slots(max(previous, self._sampled_slots) if self._sampled_slots else 0)
         self.driver.wake()
 
     def _sample_host_usage(self) -> None:
