@@ -183,7 +183,8 @@ class Leader:
         if not has_ops and now < expiry_at and not (raft.applied_index == raft.last_index and self._is_due(clock, now)):
             self.due = min(self.due, bulk_at, expiry_at)
             return False
-        if has_ops and not is_bulk and self._delay.should_wait(len(batch) - bulk_count, batch.reserved_count, now):
+        queued = len(batch) - bulk_count
+        if has_ops and not is_bulk and self._delay.should_wait(queued, batch.reserved_count, batch.reserved_work, now):
             self.due = min(self._delay.until, bulk_at)
             return False
         if self._transfer_if_skewed():
@@ -194,7 +195,7 @@ class Leader:
             self._bulk.on_appended(raft.last_index + 1, op.work, now)
             ops = [op.data]
         else:
-            self._delay.on_appended(raft.last_index + 1, len(batch) - bulk_count, batch.reserved_count)
+            self._delay.on_appended(raft.last_index + 1, queued, batch.reserved_count)
             ops = batch.take()
         expiry = self.leases.take_expiry(now, raft.last_index + 1) if now >= expiry_at else None
         self._hit("batch.propose")

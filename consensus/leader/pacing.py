@@ -39,8 +39,8 @@ class BulkPacer:
 
 
 COMMIT_DELAY_S = 0.005
-MAX_DELAYED_OPS = 8
-"""A batch with more operations than this already shares the cost of its entry well enough."""
+MAX_DELAYED_WORK = 8
+"""A batch that claims or completes more tasks than this already shares the cost of its entry well enough."""
 DELAY_BACKOFF_S = 0.1
 
 
@@ -64,9 +64,9 @@ class CommitDelay:
         """Record that a client request is waiting for the next entry."""
         self._is_expecting |= commit_index < self._completions_index
 
-    def should_wait(self, ops: int, reserved_ops: int, now: float) -> bool:
+    def should_wait(self, ops: int, reserved_ops: int, reserved_work: int, now: float) -> bool:
         """Return whether to delay an entry with `ops` operations, of which `reserved_ops` are in the reserved queue."""
-        if not self._is_expecting or ops > min(reserved_ops, MAX_DELAYED_OPS) or now < self._resume_at:
+        if not self._is_expecting or ops > reserved_ops or reserved_work > MAX_DELAYED_WORK or now < self._resume_at:
             return False
         self.until = min(self.until, now + COMMIT_DELAY_S)
         if now < self.until:

@@ -1,7 +1,7 @@
 """Group commit: operations that reach the leader during one disk flush share the next log entry.
 
 Applying an entry blocks the event loop of every peer, so entries are limited by work as well as by size. One unit of
-work is one operation, or one task or work item that an operation creates or ends.
+work is one operation, or one task or work item that an operation creates, claims or ends.
 
 Invariants:
 
@@ -16,6 +16,7 @@ from typing import NamedTuple
 
 from quorate.consensus.protocol.commands import (
     AddItems,
+    Claim,
     Command,
     CommitResults,
     Finish,
@@ -38,7 +39,7 @@ ENTRY_BYTES = 5 * 1024 * 1024
 
 def count_work(command: Command) -> int:
     """Return the units of work that applying a command takes."""
-    if type(command) is Submit:
+    if type(command) is Submit or type(command) is Claim:
         return len(command.tasks) or 1
     if type(command) is Finish and command.ops:
         return sum([len(op.tasks) if type(op) is StageTasks else 1 for op in command.ops]) + 1
@@ -100,6 +101,10 @@ class OpBatch:
     def reserved_count(self) -> int:
         """The number of queued operations that use the reserved capacity."""
         return len(self._reserved.ops)
+
+    @property
+    def reserved_work(self) -> int:
+        return self._reserved.work
 
     def add(self, op: QueuedOp) -> bool:
         """Queue an operation. Return False if the queue is full."""

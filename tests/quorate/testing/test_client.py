@@ -49,8 +49,8 @@ def test_client_ignores_environment_of_real_cluster(monkeypatch: pytest.MonkeyPa
 
 def test_map_yields_results_in_input_order_until_a_task_fails(cluster: Cluster) -> None:
     @quorate.task("t.invert")
-    async def invert(n: int) -> float:
-        await asyncio.sleep(n)  # Later tasks finish first.
+    def invert(n: int) -> float:
+        quorate.current().sleep(n)  # Later tasks finish first.
         return 1 / n
 
     cluster.register(invert)
