@@ -21,6 +21,7 @@ from bench.cases.dashboard import dashboard_history, dashboard_load
 from bench.cases.edge import slow_disk, slow_link
 from bench.cases.failover import failover
 from bench.cases.http64 import http64
+from bench.cases.idle_time import idle_time
 from bench.cases.islands import islands
 from bench.cases.join import join
 from bench.cases.large_tasks import large_tasks
@@ -63,6 +64,7 @@ CASES: dict[str, Case] = {
     "dashboard-history": dashboard_history,
     "dashboard-load": dashboard_load,
     "simulator": simulator,
+    "idle-time": idle_time,
 }
 
 

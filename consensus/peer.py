@@ -381,6 +381,18 @@ class Peer:
             wake = min(wake, self.leadership.cron.wake_at())
         return min(wake, replica.ticker.wake_at()) if replica.ticker.due < wake else wake
 
+    def skip_time(self, skipped_s: Mapping[PeerId, float]) -> None:
+        """Count idle time that a simulator has added to the wall clocks, but hidden from the monotonic clocks.
+
+        Args:
+            skipped_s: The skipped time on the clock of each peer, including this one.
+        """
+        self.leadership.leader.skip_time(skipped_s)
+        self.islands.island.runner.skip_time(skipped_s[self.id])
+        if self.isolated_s > self.settings.island_after_s:
+            self.raft.backdate_leader_contact(skipped_s[self.id])
+        self.replica.ticker.request_tick()
+
     # --- Raft callbacks
 
     def apply(self, index: int, term: int, entry: bytes) -> None:

@@ -37,6 +37,7 @@ VIRTUAL_SLEEPS: dict[str, str] = {
     "tests/quorate/testing/test_cluster.py": "handlers of a simulated cluster",
     "tests/quorate/testing/test_effects.py": "handlers of a simulated cluster",
     "tests/quorate/testing/test_hooks.py": "handlers of a simulated cluster",
+    "tests/quorate/testing/test_idle_time.py": "handlers of a simulated cluster",
     "tests/quorate/testing/test_locks.py": "handlers of a simulated cluster",
 }
 

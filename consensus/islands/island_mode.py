@@ -52,8 +52,8 @@ class Island:
         )
         self.continued = ContinuedAttempts(self._me, self)
         self._view = IslandView(self._me)
-        self._runner = OfflineRunner(self._me, self, self._on_job_done)
-        self.exchange = IslandExchange(self._me, replica.proposer.incarnation, self, self._view, self._runner)
+        self.runner = OfflineRunner(self._me, self, self._on_job_done)
+        self.exchange = IslandExchange(self._me, replica.proposer.incarnation, self, self._view, self.runner)
         self._stamp: HlcTimestamp = 0
         self._check_at = float("-inf")
 
@@ -67,11 +67,11 @@ class Island:
     @property
     def has_pending_work(self) -> bool:
         """Whether any task that was started or assigned during a network partition may still produce a result."""
-        return bool(self._runner.jobs or self.continued.running or self.exchange.has_pending_work)
+        return bool(self.runner.jobs or self.continued.running or self.exchange.has_pending_work)
 
     def tasks(self) -> AbstractSet[TaskId]:
         """Return the tasks that are running without a quorum or have results to upload."""
-        results, jobs = self.offline_log.results, self._runner.jobs
+        results, jobs = self.offline_log.results, self.runner.jobs
         return results.keys() | jobs.keys() if results or jobs else NO_TASKS
 
     def holds_back(self, tasks: Iterable[TaskId]) -> bool:
@@ -103,7 +103,7 @@ class Island:
         Return False for any other attempt.
         """
         if fence == NO_FENCE:
-            self._runner.on_work_done(task, outcome)
+            self.runner.on_work_done(task, outcome)
             return True
         return self.continued.on_work_done(task, fence, outcome)
 
@@ -111,7 +111,7 @@ class Island:
         """End island mode permanently, and cancel the attempts that would otherwise keep running without a lease."""
         self._leave(self._replica.now())
         self._check_at = float("inf")
-        offline = [(job.task, NO_FENCE) for job in self._runner.jobs.values() if job.running]
+        offline = [(job.task, NO_FENCE) for job in self.runner.jobs.values() if job.running]
         for task, fence in (*self.continued.running, *offline):
             self._replica.ports.work.cancel(task, fence)
 
@@ -122,12 +122,12 @@ class Island:
             self._check_quorum(now)
         if self.active:
             self.exchange.request_assignments(now)
-        self._runner.step(now, on_island=self.active)
-        if self.active or self._runner.jobs:
+        self.runner.step(now, on_island=self.active)
+        if self.active or self.runner.jobs:
             self._replica.ticker.request_tick()
 
     def wake_at(self) -> float:
-        return min(self._check_at, self._runner.wake_at())
+        return min(self._check_at, self.runner.wake_at())
 
     def _check_quorum(self, now: float) -> None:
         """Check whether this peer is in a minority partition.
@@ -222,7 +222,7 @@ class Island:
         return None if task in self.offline_log.results else self._outbox.waiting_task(task)
 
     def enqueue(self, job: OfflineJob) -> None:
-        self._runner.enqueue(job)
+        self.runner.enqueue(job)
 
     def can_record_result(self) -> bool:
         return self.offline_log.capacity > 0

@@ -186,5 +186,9 @@ class OfflineRunner:
         del self.jobs[job.task]
         self._report(job, None)
 
+    def skip_time(self, seconds: float) -> None:
+        for job in self.jobs.values():
+            job.not_before -= seconds
+
     def wake_at(self) -> float:
         return self._wake_at

@@ -9,6 +9,8 @@ Invariants:
   over, a leader whose clock is ahead uses the median instead.
 """
 
+from collections.abc import Mapping
+
 from quorate.consensus.protocol.ports import Clock, PeerId
 from quorate.scheduling.model import hlc
 
@@ -29,6 +31,9 @@ class LeaderClock:
 
     def elapsed(self, now: float) -> int:
         return self._elapsed + int((now - self._since) * 1000)
+
+    def skip_time(self, seconds: float) -> None:
+        self._since -= seconds
 
     def stamp(self, ahead_ms: int) -> int:
         """Return the next hybrid logical clock timestamp, correcting for a wall clock that is `ahead_ms` too fast."""
@@ -53,6 +58,10 @@ class SkewTracker:
 
     def record(self, peer: PeerId, wall_ms: int, now: float) -> None:
         self._origins[peer] = (now, origin_ms(wall_ms, now))
+
+    def skip_time(self, skipped_s: Mapping[PeerId, float]) -> None:
+        for peer, (at, origin) in self._origins.items():
+            self._origins[peer] = (at, origin + round(skipped_s[peer] * 1000))
 
     def recent_origins(self, now: float) -> list[int]:
         """Return, for each voter that reported recently, its wall clock minus this peer's monotonic clock."""

@@ -230,6 +230,16 @@ class Leader:
     def _ahead_ms(self) -> int:
         return self.skew_ms if self.skew_ms > self._replica.settings.max_skew_ms else 0
 
+    def skip_time(self, skipped_s: Mapping[PeerId, float]) -> None:
+        """Advance cluster monotonic time and the known wall clocks. See `Peer.skip_time`."""
+        own_s = skipped_s[self._me]
+        self._skew.skip_time(skipped_s)
+        if self._clock is not None:
+            self._clock.skip_time(own_s)
+            self._observe_own_clock(self._replica.now())
+        elif self.leader_id is not None:
+            self.skew_ms += round((own_s - skipped_s[self.leader_id]) * 1000)
+
     def is_clock_trusted(self) -> bool:
         """Return whether this peer can timestamp an entry now. Start a leadership transfer if its clock is skewed."""
         return self._clock is not None and self._replica.raft.accepting and not self._transfer_if_skewed()

@@ -61,6 +61,9 @@ class LeaseTimers:
     def cancel(self, name: str) -> None:
         self._deadlines.pop(name, None)
 
+    def remaining_s(self, now: float) -> dict[str, float]:
+        return {name: deadline - now for name, deadline in self._deadlines.items()}
+
     def first_deadline(self) -> float:
         heap = self._heap
         while heap:
@@ -171,6 +174,17 @@ class LeaseTracker:
         """Return the monotonic time at which the next session expires. Call this in every step of the leader."""
         running = self._running_time(now)
         return now + min(self._peers.first_deadline(), self._clients.first_deadline()) - running
+
+    def client_ttls_s(self) -> dict[str, float]:
+        """Return the time that each client session has left unless it is renewed."""
+        return self._clients.remaining_s(self._running_time(self._replica.now()))
+
+    def skip_time(self, seconds: float, clients: Iterable[str]) -> None:
+        """Count time that a simulator has skipped against the client sessions that nobody renews."""
+        now = self._running_time(self._replica.now())
+        remaining_s = self._clients.remaining_s(now)
+        for name in clients:
+            self._clients.start(name, now + remaining_s[name] - seconds)
 
     def take_expiry(self, now: float, index: int) -> Expiry:
         """Remove and return the overdue sessions for the log entry that the caller appends at `index`."""

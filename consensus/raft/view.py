@@ -64,6 +64,11 @@ class RaftView(RaftState):
             return self.applied_index >= max(self.commit_index, self.first_of_term)
         return self.applied_index >= self._components.follower.leader_commit
 
+    def backdate_leader_contact(self, seconds: float) -> None:
+        """Add time that a simulator has skipped to the time without a leader."""
+        self._components.elections.heard_leader_at -= seconds
+        self._led_until -= seconds
+
     def replication_lag(self) -> dict[PeerId, int]:
         """Return the number of entries by which each member trails this leader. Empty on other peers."""
         last, progress = self.last_index, self._components.replication.progress

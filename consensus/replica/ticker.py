@@ -30,7 +30,7 @@ class Ticker:
         self._requested = False
         self._first: tuple[Tickable, ...] = ()
         self._last: tuple[Tickable, ...] = ()
-        self._all: tuple[Tickable, ...] = ()
+        self.parts: tuple[Tickable, ...] = ()
 
     def register(self, first: tuple[Tickable, ...], last: tuple[Tickable, ...]) -> None:
         """Register the components.
@@ -39,7 +39,7 @@ class Ticker:
             first: Components that run before proposals are forwarded, so their proposals leave in the same step.
             last: Components that run at the end of the step.
         """
-        self._first, self._last, self._all = first, last, first + last
+        self._first, self._last, self.parts = first, last, first + last
 
     def request_tick(self) -> None:
         """Request a tick as soon as possible."""
@@ -65,4 +65,4 @@ class Ticker:
         return self._earliest_wake() if self._requested else self.due
 
     def _earliest_wake(self) -> float:
-        return min([part.wake_at() for part in self._all])
+        return min([part.wake_at() for part in self.parts])

@@ -22,6 +22,8 @@ class VirtualClock:
         self._from_world = 0.0
         self._from_own = 0.0
         self._offset_ms = self._greatest_offset_ms = wall_offset_ms
+        self.skipped_s = 0.0
+        """The time that the wall clock has counted and the monotonic clock has not, because it was skipped."""
 
     @property
     def wall_offset_ms(self) -> int:
@@ -43,11 +45,17 @@ class VirtualClock:
         self._from_world = self._world.now
         self._rate = rate
 
+    def skip(self, seconds: float) -> None:
+        """Hide the next `seconds` of simulation time from the monotonic clock. Call this before `Timeline.skip`."""
+        self._from_own = self.monotonic()
+        self._from_world = self._world.now + seconds
+        self.skipped_s += seconds * self._rate
+
     def monotonic(self) -> float:
         return self._from_own + (self._world.now - self._from_world) * self._rate
 
     def wall_ms(self) -> int:
-        return self._world.wall_start_ms + self._offset_ms + int(self.monotonic() * 1000)
+        return self._world.wall_start_ms + self._offset_ms + int((self.monotonic() + self.skipped_s) * 1000)
 
     def furthest_ms(self) -> int:
         """Return what the wall clock would read now if its largest forward jump were still in effect."""
@@ -56,6 +64,20 @@ class VirtualClock:
     def world_time(self, monotonic: float) -> float:
         """Convert a reading of this monotonic clock to simulation time."""
         return self._from_world + (monotonic - self._from_own) / self._rate
+
+
+class ContinuousClock:
+    """A view of a host's clock whose monotonic reading starts at the host's and includes all time skipped later."""
+
+    def __init__(self, clock: VirtualClock) -> None:
+        self._clock = clock
+        self._skipped_before_s = clock.skipped_s
+
+    def monotonic(self) -> float:
+        return self._clock.monotonic() + (self._clock.skipped_s - self._skipped_before_s)
+
+    def wall_ms(self) -> int:
+        return self._clock.wall_ms()
 
 
 class TimeSource:

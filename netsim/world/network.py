@@ -9,7 +9,7 @@ Invariants:
   accumulate.
 """
 
-from collections.abc import Container, Mapping
+from collections.abc import Container, Iterator, Mapping
 from typing import Any, Protocol
 
 from quorate.consensus.protocol.lineage import Lineage
@@ -17,6 +17,7 @@ from quorate.consensus.protocol.messages import Hello
 from quorate.consensus.protocol.ports import MAX_FRAME_BYTES, PeerId
 from quorate.netsim.scenario.trace import Trace
 from quorate.netsim.world.clock import SeededEntropy
+from quorate.netsim.world.timeline import PendingCall, periodic
 
 QUEUE_BYTES = 64 * 1024 * 1024
 DROP_AFTER_S = 2.0
@@ -104,6 +105,7 @@ class NetworkEnvironment(Protocol):
 
     def after(self, delay_s: float, call: Any, *args: Any) -> None: ...
     def at(self, time: float, call: Any, *args: Any) -> None: ...
+    def pending_calls(self, *, is_periodic: bool) -> Iterator[PendingCall]: ...
     def stream(self, name: str) -> SeededEntropy: ...
     def endpoint(self, peer: PeerId) -> NetworkEndpoint | None: ...
     def is_frozen(self, peer: PeerId) -> bool: ...
@@ -170,11 +172,22 @@ class SimNetwork:
         if link.entropy.with_probability(DUPLICATION_RATE):
             self._world.at(at + link.entropy.random() * 0.1, self._deliver, link, connection, frame)
 
+    @periodic
     def _deliver(self, link: SimLink, connection: SimConnection, frame: bytes) -> None:
         if not connection.delivers:
             return
         if link.blocked or link.stalled or not self._world.deliver(link.source, link.target, frame):
             self._hold(link, connection, frame)  # The kernel buffers the frame.
+
+    def frames_in_flight(self) -> list[bytes]:
+        calls = self._world.pending_calls(is_periodic=True)
+        return [pending.args[-1] for pending in calls if pending.call == self._deliver]
+
+    def skip(self, seconds: float) -> None:
+        """Keep new frames behind those in flight, which `Timeline.skip` postpones."""
+        for link in self.links.values():
+            if link.connection is not None:
+                link.connection.arrives_at += seconds
 
     # --- Link faults
 

@@ -4,16 +4,30 @@ Invariant: callbacks run one at a time, ordered by time and then by the order in
 """
 
 from abc import abstractmethod
-from collections.abc import Callable
-from heapq import heappop, heappush
+from collections.abc import Callable, Iterator
+from heapq import heapify, heappop, heappush
 from itertools import count
-from typing import Any
+from typing import Any, NamedTuple, TypeVar
 
 from quorate.netsim.world.clock import TimeSource
 from quorate.netsim.world.failpoints import Killed
 
 LAST_SEQUENCE = float("inf")
 """A sequence number that sorts after all callbacks scheduled for the same time."""
+
+CallT = TypeVar("CallT", bound=Callable[..., None])
+
+
+def periodic(call: CallT) -> CallT:
+    """Mark a callback as part of the traffic of an idle cluster, which `Timeline.skip` postpones."""
+    vars(call)["is_periodic"] = True
+    return call
+
+
+class PendingCall(NamedTuple):
+    at: float
+    call: Callable[..., None]
+    args: tuple[Any, ...]
 
 
 class Timeline(TimeSource):
@@ -38,6 +52,24 @@ class Timeline(TimeSource):
     def at(self, time: float, call: Callable[..., None], *args: Any) -> None:
         """Schedule a callback for an absolute time, which must not be in the past."""
         heappush(self._calls, (time, next(self._numbers), call, args))
+
+    def pending_calls(self, *, is_periodic: bool) -> Iterator[PendingCall]:
+        """Iterate, in no particular order, over either the periodic callbacks or all others."""
+        for at, _, call, args in self._calls:
+            if call is not None and hasattr(call, "is_periodic") == is_periodic:
+                yield PendingCall(at, call, args)
+
+    def skip(self, seconds: float) -> None:
+        """Advance time without running anything, and postpone the periodic callbacks by the same amount.
+
+        Any other callback that is due in the skipped time runs late, so the caller must ensure that none matters.
+        """
+        self.now += seconds
+        self._calls[:] = [
+            (at + seconds if hasattr(call, "is_periodic") else max(at, self.now), number, call, args)
+            for at, number, call, args in self._calls
+        ]
+        heapify(self._calls)
 
     def run(self, seconds: float) -> None:
         self._advance(None, seconds)

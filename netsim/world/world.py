@@ -28,6 +28,7 @@ from quorate.netsim.world.faults.injector import FaultInjector
 from quorate.netsim.world.host import NEVER, NOT_OBSERVED, PeerObservation, SimHost, SimProcess
 from quorate.netsim.world.lifecycle import OPERATOR_POLL_S, ProcessLifecycle
 from quorate.netsim.world.network import SimNetwork
+from quorate.netsim.world.timeline import periodic
 from quorate.netsim.world.versions import create_peer
 from quorate.netsim.world.workers import FinishedAttempt, ProcessedItem, SimWorkers, StartedAttempt, WorkObserver
 from quorate.scheduling.model.task import AttemptOutcome, TaskId
@@ -202,6 +203,7 @@ class World(ProcessLifecycle, FaultInjector):
             host.step_at = at
             self.at(at, self._step, host)
 
+    @periodic
     def _step(self, host: SimHost) -> None:
         now, peer = self.now, host.peer
         if host.step_at != now or peer is None:
@@ -225,6 +227,18 @@ class World(ProcessLifecycle, FaultInjector):
             if at != host.wakes_at:  # Usually this wake-up is already in the queue.
                 host.wakes_at = at
                 self.at(at, self._step, host)
+
+    def skip(self, seconds: float) -> None:
+        """Advance time without a gap in the heartbeats and timeouts of the running peers. Wall clocks advance."""
+        for host in self.hosts.values():
+            if not host.frozen:
+                host.clock.skip(seconds)
+            host.step_at += seconds
+            host.wakes_at += seconds
+        self.network.skip(seconds)
+        super().skip(seconds)
+        for host in self.hosts.values():
+            self._wake(host)
 
     def _trace_changes(self, host: SimHost, peer: Peer, observed: PeerObservation) -> None:
         before, host.observed = host.observed, observed

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     from quorate.netsim.scenario.violation import Violation
-    from quorate.testing.client import UnsupportedOperationError
+    from quorate.testing.backend import UnsupportedOperationError
     from quorate.testing.cluster import Cluster
     from quorate.testing.driver import WaitLimitError
     from quorate.testing.effects import Effect, MissingEffectWarning, UnknownEffectError
@@ -41,7 +41,7 @@ _LAZY_EXPORTS = {
     "PeerDied": "quorate.testing.lockstep",
     "LedgerFenceError": "quorate.testing.ledger",
     "UnknownEffectError": "quorate.testing.effects",
-    "UnsupportedOperationError": "quorate.testing.client",
+    "UnsupportedOperationError": "quorate.testing.backend",
     "Violation": "quorate.netsim.scenario.violation",
     "WaitLimitError": "quorate.testing.driver",
     "WrongThreadError": "quorate.testing.lockstep",

@@ -11,7 +11,6 @@ from typing import Any, Protocol
 from quorate.consensus.protocol.handler_rpc import RpcRequest, RpcResponse
 from quorate.consensus.protocol.ports import Clock
 from quorate.conversion.durations import Duration, to_seconds
-from quorate.netsim.world.clock import VirtualClock
 from quorate.node.handlers.context import Context
 from quorate.node.handlers.effects import DEFAULT_STAGING, StagedHandle, TaskRequestBuilder
 from quorate.node.handlers.signals import CancellationSignal, SignalNotifier
@@ -193,7 +192,7 @@ class VirtualAttempt:
         self,
         attempt: Attempt,
         peer: str,
-        clock: VirtualClock,
+        clock: Clock,
         body: "Callable[[VirtualAttempt], None]",
         wake_after: "Callable[[VirtualAttempt, float], None]",
         step_s: Callable[[], float],

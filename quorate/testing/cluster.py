@@ -2,6 +2,7 @@
 
 Invariants:
 - Virtual time advances only in calls that wait, such as `run`, `run_until`, `submit` and `Handle.result`.
+- Idle time is skipped (see `idle/skipper.py`), so a long delay costs about as much as a short one.
 - The same test with the same seed produces the same run and the same hash of its events (`digest`).
 - Only the test injects faults and calls `run`. Handlers may use `effect`, `call_external`, `ledger`, `random` and the
   client operations.
@@ -23,6 +24,7 @@ from quorate.client.sync import Client
 from quorate.consensus.peer import Peer
 from quorate.consensus.protocol.commands import PeerDescriptor
 from quorate.consensus.protocol.ports import WorkerPort
+from quorate.conversion.durations import to_seconds
 from quorate.errors import ConnectError, NotFoundError
 from quorate.netsim.scenario.scenario import MAX_PEERS, Conditions
 from quorate.netsim.scenario.scenario import Fault as FaultData
@@ -41,13 +43,16 @@ from quorate.node.system.logs import configure_embedded_logging
 from quorate.node.system.zones import load_zone
 from quorate.scheduling.model.handler import Handler
 from quorate.scheduling.model.task import TaskId
+from quorate.testing.backend import ClientHost
 from quorate.testing.chaos import DEFAULT_KINDS, ChaosInjector
-from quorate.testing.client import ClientHost, SimulatedClient
-from quorate.testing.driver import Driver
+from quorate.testing.client import SimulatedClient
+from quorate.testing.driver import MAX_WAIT_S, Driver
 from quorate.testing.effects import Action, Effect, ExternalSystems
 from quorate.testing.fault import InjectedFault
 from quorate.testing.guarantees import GuaranteeChecker
 from quorate.testing.hooks import HookRunner
+from quorate.testing.idle.condition import PolledCondition, VisibleClock
+from quorate.testing.idle.skipper import IdleSkipper
 from quorate.testing.ledger import Ledger
 from quorate.testing.server import PRINCIPAL, SimulatedServers
 from quorate.testing.transcript import format_transcript
@@ -59,12 +64,9 @@ R = TypeVar("R")
 DEFAULT_TIMEOUT_S = 60.0
 MIN_WAIT_LIMIT_S = 120.0
 """A lower limit could interrupt a client that is still failing over."""
-POLL_INTERVAL_S = 0.1
 STARTUP_TIMEOUT_S = 15.0
 START_YEARS = range(1971, 2200)
 CRASH_KINDS = frozenset({"kill", "power"})
-RUN_MAX_S = 100_000.0
-"""The most virtual seconds that one `run` call accepts. A larger value was probably meant as milliseconds."""
 
 
 class Cluster(SimulatedClient):
@@ -113,9 +115,11 @@ class Cluster(SimulatedClient):
         self._chaos: list[ChaosInjector] = []
         self._is_started = False
         self._peer_clients: dict[str, Client] = {}
-        self._driver = Driver(self._world, self._external, self._ensure_started, self._reap_workers)
-        host = ClientHost(self._world, self._servers, self._driver)
-        super().__init__(host, host.all_peers)
+        self._clock = VisibleClock(self._world)
+        host = ClientHost(self._world, self._servers)
+        skipper = IdleSkipper(self._world, host.activity)
+        driver = Driver(self._world, self._external, skipper, self._ensure_started, self._reap_workers)
+        super().__init__(host, driver, host.all_peers)
 
     def register(self, *handlers: Definition | ModuleType) -> None:
         """Register handlers and hooks on every peer. `builtin.echo`, `noop`, `sleep` and `fail` are always available.
@@ -166,7 +170,7 @@ class Cluster(SimulatedClient):
         """
         if peers:
             self._check_peers(peers)
-        return SimulatedClient(self._host, peers or self._host.all_peers, **options)
+        return SimulatedClient(self._host, self._driver, peers or self._host.all_peers, **options)
 
     def via(self, peer: str) -> Client:
         """Get a client that uses only one peer, as in `cluster.via("a").submit(...)`.
@@ -226,7 +230,7 @@ class Cluster(SimulatedClient):
     @property
     def now(self) -> float:
         """Virtual seconds since the simulation started."""
-        return self._world.now
+        return self._clock.read()
 
     @property
     def wall_time(self) -> datetime:
@@ -235,9 +239,11 @@ class Cluster(SimulatedClient):
 
     @property
     def wait_limit(self) -> float:
-        """Virtual seconds after which a client call without a timeout raises `WaitLimitError`. Defaults to 600.
+        """Virtual seconds after which a client call without a timeout raises `WaitLimitError`.
 
-        The limit makes a test fail instead of waiting forever, for example for the result of a held task.
+        The limit makes a test fail instead of waiting forever, for example for the result of a held task. The default
+        is 600, and it does not count the idle time that is skipped to reach a timer, such as a task's delay. A limit
+        that the test sets counts all virtual time.
         """
         return self._driver.wait_limit_s
 
@@ -245,7 +251,7 @@ class Cluster(SimulatedClient):
     def wait_limit(self, seconds: float) -> None:
         if not MIN_WAIT_LIMIT_S <= seconds < math.inf:
             raise ValueError(f"wait_limit: got {seconds!r}, expected at least {MIN_WAIT_LIMIT_S:g} virtual seconds")
-        self._driver.wait_limit_s = seconds
+        self._driver.set_wait_limit(seconds)
 
     @overload
     def run(self, seconds: float | timedelta, /) -> None: ...
@@ -261,7 +267,7 @@ class Cluster(SimulatedClient):
         """Advance virtual time by a duration or, given a handler, run a task as `Client.run` does.
 
         Args:
-            target: Virtual seconds or a `timedelta` to simulate, or a handler or its name.
+            target: Virtual seconds or a `timedelta` to simulate (at most ten years), or a handler or its name.
             *args: Positional arguments for the handler.
             **kwargs: Keyword arguments for the handler.
 
@@ -278,37 +284,34 @@ class Cluster(SimulatedClient):
         seconds = target.total_seconds() if isinstance(target, timedelta) else target
         if args or kwargs:
             raise TypeError(f"cluster.run({target!r}) advances time and takes no further arguments")
-        if not 0 <= seconds <= RUN_MAX_S:
-            raise ValueError(f"seconds: got {seconds!r}, expected 0 to {RUN_MAX_S:g} virtual seconds")
+        if not 0 <= seconds <= MAX_WAIT_S:
+            raise ValueError(f"seconds: got {seconds!r}, expected 0 to {MAX_WAIT_S:,.0f} virtual seconds")
         self._driver.wait(_never, seconds)
         return None
 
-    def run_until(self, condition: Callable[[], bool], timeout: float = DEFAULT_TIMEOUT_S) -> None:
+    def run_until(self, condition: Callable[[], bool], timeout: float | timedelta | None = None) -> None:
         """Advance virtual time until a condition holds.
 
         Args:
             condition: A predicate without side effects. It is checked after every simulated event or, if it calls the
-                cluster as `handle.done()` does, every 0.1 virtual seconds.
-            timeout: Virtual seconds to wait.
+                cluster as `handle.done()` does, every 0.1 virtual seconds. If it reads `now` or `wall_time`, it is also
+                called with future times, to find out how much idle time can be skipped.
+            timeout: Virtual seconds or a `timedelta` to wait. The default is 60 seconds, not counting the idle time
+                that is skipped to reach a timer.
 
         Raises:
             TimeoutError: The condition did not become true in time.
         """
         self._external.require_test_thread("run_until")
-        world, next_check = self._world, 0.0
-
-        def is_met() -> bool:
-            nonlocal next_check
-            before = world.now
-            if before < next_check:
-                return False
-            result = condition()
-            if world.now > before:
-                next_check = world.now + POLL_INTERVAL_S
-            return result
-
-        if not self._driver.wait(is_met, timeout) and not condition():
-            raise TimeoutError(f"the condition was not met within {timeout:g} virtual seconds")
+        self._ensure_started()
+        polled, started = PolledCondition(self._world, self._clock, condition), self._world.now
+        if timeout is None:
+            is_met = self._driver.wait(polled.is_met, MAX_WAIT_S, DEFAULT_TIMEOUT_S, polled.unmet_until)
+        else:
+            is_met = self._driver.wait(polled.is_met, to_seconds(timeout), unmet_until=polled.unmet_until)
+        waited_s = self._world.now - started
+        if not is_met and not condition():
+            raise TimeoutError(f"the condition was not met within {waited_s:g} virtual seconds")
 
     def _ensure_started(self) -> None:
         if self._is_started:

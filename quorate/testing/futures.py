@@ -24,12 +24,12 @@ class _Event(threading.Event):
         self._driver = driver
 
     def wait(self, timeout: float | None = None) -> bool:
-        limit_s = self._driver.wait_limit_s
-        if self._driver.wait(self.is_set, limit_s if timeout is None else max(0.0, timeout)):
-            return True
-        if timeout is None:
-            raise self._driver.limit_error(limit_s)
-        return False
+        if timeout is not None:
+            return self._driver.wait(self.is_set, max(0.0, timeout))
+        started = self._driver.now
+        if not self._driver.wait_up_to_limit(self.is_set):
+            raise self._driver.limit_error(self._driver.now - started)
+        return True
 
 
 class _AsCompletedEvent(_Event):

@@ -37,9 +37,16 @@ class _PausingSelector(selectors.DefaultSelector):
 
 
 class VirtualLoop(asyncio.SelectorEventLoop):
+    _scheduled: list[asyncio.TimerHandle]
+
     def __init__(self, clock: Clock, pause: Pause) -> None:
-        super().__init__(_PausingSelector(pause))
+        super().__init__(_PausingSelector(self._pause_until_timer))
         self._clock = clock
+        self._pause = pause
+
+    def _pause_until_timer(self, timeout_s: float | None) -> None:
+        """Pause until the first timer. asyncio limits its own timeout to a day, which would interrupt longer skips."""
+        self._pause(self._scheduled[0].when() - self.time() if timeout_s else timeout_s)
 
     def time(self) -> float:
         return self._clock.monotonic()

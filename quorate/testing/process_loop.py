@@ -7,6 +7,7 @@ Invariants:
 """
 
 import asyncio
+from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -15,13 +16,14 @@ from typing import Any, TypeVar, TypeVarTuple
 
 from quorate.netsim.world.clock import VirtualClock
 from quorate.netsim.world.host import SimHost
+from quorate.netsim.world.timeline import periodic
 from quorate.netsim.world.world import World
 
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
 
 
-class ProcessLoop(asyncio.BaseEventLoop):
+class ProcessLoop(asyncio.BaseEventLoop, ABC):
     """An event loop on the given host, or with None on a host that has a perfect clock and never freezes."""
 
     def __init__(self, world: World, host: SimHost | None) -> None:
@@ -29,14 +31,14 @@ class ProcessLoop(asyncio.BaseEventLoop):
         self.set_debug(False)
         self._world = world
         self._host = host
-        self._clock = VirtualClock(world) if host is None else host.clock
+        self.clock = VirtualClock(world) if host is None else host.clock
         self._callbacks: deque[asyncio.Handle] = deque()
         self._is_scheduled = False
         self._is_stopped = False
         self._error: BaseException | None = None
 
     def time(self) -> float:
-        return self._clock.monotonic()
+        return self.clock.monotonic()
 
     def call_soon(
         self, callback: Callable[[*Ts], object], *args: *Ts, context: Context | None = None
@@ -50,8 +52,13 @@ class ProcessLoop(asyncio.BaseEventLoop):
     ) -> asyncio.TimerHandle:
         handle = asyncio.TimerHandle(when, callback, args, self, context)
         if not self._is_stopped:
-            self._world.after(self._clock.world_time(when) - self._world.now, self._enqueue, handle)
+            enqueue = self._enqueue_periodic if self.is_periodic(callback) else self._enqueue
+            self._world.after(self.clock.world_time(when) - self._world.now, enqueue, handle)
         return handle
+
+    @abstractmethod
+    def is_periodic(self, callback: Callable[..., object]) -> bool:
+        """Return whether skipping idle time may postpone a timer that is being set."""
 
     def call_exception_handler(self, context: dict[str, Any]) -> None:
         if "handle" in context:
@@ -85,6 +92,10 @@ class ProcessLoop(asyncio.BaseEventLoop):
         if not self._is_scheduled and not self._is_stopped:
             self._is_scheduled = True
             self._world.after(0.0, self._step)
+
+    @periodic
+    def _enqueue_periodic(self, handle: asyncio.Handle) -> None:
+        self._enqueue(handle)
 
     def _step(self) -> None:
         if self._is_stopped:

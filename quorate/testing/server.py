@@ -126,6 +126,15 @@ class SimulatedServers:
             server.stop()
 
 
+class _ServerLoop(ProcessLoop):
+    def is_periodic(self, callback: Callable[..., object]) -> bool:
+        """Return False only for `asyncio.sleep`, with which a rate limiter delays its response.
+
+        The other timers end long polls, send heartbeats or limit the duration of a request.
+        """
+        return getattr(callback, "__module__", "") != asyncio.futures.__name__
+
+
 class _PeerServer:
     """The HTTP server of one peer process."""
 
@@ -133,7 +142,7 @@ class _PeerServer:
         assert host.peer is not None
         self._world = world
         self._host = host
-        self._loop = ProcessLoop(world, host)
+        self._loop = _ServerLoop(world, host)
         self._transports: dict[_ServerTransport, None] = {}
         with switch_loop(self._loop):
             self._http = create_server(

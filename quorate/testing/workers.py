@@ -11,8 +11,9 @@ from collections.abc import Callable
 
 from quorate.consensus.protocol import commands
 from quorate.consensus.protocol.commands import TakeItem
-from quorate.consensus.protocol.handler_rpc import RpcRequest, RpcResponse
+from quorate.consensus.protocol.handler_rpc import AwaitGrant, RpcRequest, RpcResponse
 from quorate.consensus.protocol.ports import Entropy
+from quorate.netsim.world.clock import ContinuousClock
 from quorate.netsim.world.host import SimHost
 from quorate.netsim.world.workers import SLOTS, WorkObserver
 from quorate.netsim.world.world import AttemptCallback, World
@@ -42,6 +43,8 @@ class LockstepWorkers:
     ) -> None:
         self.runs: dict[tuple[TaskId, int], VirtualAttempt] = {}
         """Attempts whose threads may still be running, even if an outcome such as a timeout was already reported."""
+        self.pending_requests = 0
+        """The number of unanswered requests from handlers to the peer, other than long polls for a lock."""
         self._world = world
         self._host = host
         self._incarnation = host.boot_id
@@ -61,8 +64,9 @@ class LockstepWorkers:
             error = TaskError("UnknownHandler", f"the cluster fixture has no handler {attempt.handler!r}; register it")
             self._world.after(0.0, self._deliver, attempt, Failed(error))
             return
+        clock = ContinuousClock(self._host.clock)
         run = VirtualAttempt(
-            attempt, self._host.id, self._host.clock, self._body, self._wake_after, self._step_s, self._send_request
+            attempt, self._host.id, clock, self._body, self._wake_after, self._step_s, self._send_request
         )
         self.runs[(attempt.task, attempt.fence)] = run
         self._observer.on_start(attempt)
@@ -157,8 +161,11 @@ class LockstepWorkers:
 
         The request waits while the peer is frozen, and is dropped if the peer has crashed.
         """
+        is_counted = not isinstance(request, AwaitGrant)
+        self.pending_requests += is_counted
 
         def on_response(response: RpcResponse) -> None:
+            self.pending_requests -= is_counted
             if isinstance(request, TakeItem) and request.done and isinstance(response, commands.Done):
                 self._observer.on_item_acknowledged(run.attempt, request.done)
             reply(response)

@@ -23,6 +23,10 @@ class FaultInjector:
         self._active: list[ActiveFault] = []
         self._fault_count = 0
 
+    @property
+    def active_faults(self) -> list[ActiveFault]:
+        return [active for active in self._active if active.is_active]
+
     def inject(self, fault: Fault) -> ActiveFault | None:
         """Inject a fault now, and return a handle that ends it, or None if no peer matches the fault's target.
 

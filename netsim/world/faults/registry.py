@@ -56,6 +56,10 @@ class ActiveFault:
         self._end: EndFault | None = end
 
     @property
+    def kind(self) -> str:
+        return self._fault.do
+
+    @property
     def is_active(self) -> bool:
         return self._end is not None
 

@@ -12,7 +12,7 @@ Invariants:
 import contextlib
 import math
 from collections import Counter
-from collections.abc import Callable, Coroutine, Iterable
+from collections.abc import Callable, Coroutine, Iterable, Iterator
 from typing import Any, Protocol, Unpack, cast
 
 from quorate.api import locks as locks_api
@@ -86,6 +86,20 @@ class KeepaliveSession:
     @property
     def is_trusted(self) -> bool:
         return not self.has_ended and self._backend.lease_time() < self.trusted_until
+
+    @property
+    def is_renewing(self) -> bool:
+        """Whether the session renews itself in the background."""
+        return self._keepalive_task is not None
+
+    @property
+    def closes_at(self) -> float:
+        """The `Backend.lease_time` after which the next keepalive closes the session because nothing uses it."""
+        return math.inf if self._resources else self._idle_since + self.ttl_s * IDLE_TTLS
+
+    def agrees_with(self, acquisition_count: int) -> bool:
+        """Return whether the cluster's count of this session's locks and lock requests matches the client's list."""
+        return len(self._held) <= acquisition_count <= len(self._requested)
 
     def attach(self, resource: SessionResource) -> None:
         self._resources[resource.key] = resource
@@ -188,7 +202,7 @@ class KeepaliveSession:
     async def _keep_alive(self) -> None:
         while not self.has_ended:
             await self._backend.sleep(self._renew_interval_s)
-            if not self._resources and self._backend.lease_time() > self._idle_since + self.ttl_s * IDLE_TTLS:
+            if self._backend.lease_time() > self.closes_at:
                 await self._close()
                 return
             # Give up on a slow keepalive and send a new one. The lease runs from the send time, so a late reply adds
@@ -203,7 +217,7 @@ class KeepaliveSession:
         except NotFoundError:
             self.mark_ended()
             raise
-        if not len(self._held) <= count <= len(self._requested):
+        if not self.agrees_with(count):
             await self._reconcile()
 
     async def _send_keepalive(self, endpoint: Endpoint[SessionInfo], **options: Unpack[RequestOptions]) -> int:
@@ -257,6 +271,9 @@ class SessionPool:
         self._transport = transport
         self.backend = transport.backend
         self._sessions: dict[tuple[float, float], KeepaliveSession] = {}
+
+    def __iter__(self) -> Iterator[KeepaliveSession]:
+        return iter(self._sessions.values())
 
     async def get(
         self, ttl_s: float, renew_interval_s: float | None = None, slots: Iterable[Slot] = ()

@@ -14,7 +14,8 @@ import quorate
 from quorate.client.coordination.grants import GrantBase
 from quorate.client.runner import BlockingWrapper
 from quorate.testing import Cluster, UnsupportedOperationError
-from quorate.testing.client import UNSUPPORTED, SimulatedClient
+from quorate.testing.backend import UNSUPPORTED
+from quorate.testing.client import SimulatedClient
 
 Scenario = Callable[[Cluster], None]
 SCENARIOS: list[Scenario] = []

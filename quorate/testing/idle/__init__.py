@@ -1,0 +1,1 @@
+"""Skip the virtual time in which a simulated cluster only waits for a timer."""
