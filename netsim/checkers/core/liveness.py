@@ -8,7 +8,8 @@ from quorate.netsim.checkers.core.checker import CheckTrigger
 from quorate.netsim.scenario.violation import Violation
 from quorate.netsim.world.host import SimHost
 from quorate.netsim.world.world import World
-from quorate.scheduling.model.task import TERMINAL_STATES, Task, TaskId
+from quorate.scheduling.model.hlc import wall_ms_of
+from quorate.scheduling.model.task import TERMINAL_STATES, Task
 
 SETTLE_WITHIN_S = 60.0
 """Virtual seconds that the cluster may take to settle after the last fault ends."""
@@ -96,12 +97,15 @@ class HistoriesEqual(LivenessChecker):
         return ""
 
     def end(self) -> None:
-        """Check that all peers store identical records of finished tasks, with no idempotency key used twice."""
+        """Check that all peers store identical records of finished tasks, with no idempotency key used twice.
+
+        A key may be used again once the retention period of its earlier task has passed.
+        """
         super().end()
         first_rows: dict[int, Task] = {}
-        keys: dict[tuple[str, str], TaskId] = {}
         for host in self._world.live():
             assert host.peer is not None
+            keys: dict[tuple[str, str], Task] = {}
             last_seq = host.peer.machine.end_seq
             rows = {row.end_seq: row for row in host.history.rows_between(0, last_seq, 1 << 40)}
             for seq in range(1, last_seq + 1):
@@ -127,14 +131,14 @@ class HistoriesEqual(LivenessChecker):
                             f"{_difference(first, row)}"
                         ),
                     )
-                if row.key and keys.setdefault((row.namespace, row.key), row.id) != row.id:
-                    raise Violation(
-                        self.name,
-                        (
-                            f"idempotency key {row.key} belongs to two tasks: {keys[row.namespace, row.key]} "
-                            f"and {row.id}"
-                        ),
-                    )
+                if row.key:
+                    self._check_key(keys.get((row.namespace, row.key), row), row, host.peer.machine.limits.history_ms)
+                    keys[row.namespace, row.key] = row
+
+    def _check_key(self, earlier: Task, row: Task, retention_ms: int) -> None:
+        age_ms = wall_ms_of(row.submitted_stamp) - wall_ms_of(earlier.ended_stamp)
+        if earlier.id != row.id and age_ms < retention_ms:
+            raise Violation(self.name, f"idempotency key {row.key} belongs to two tasks: {earlier.id} and {row.id}")
 
 
 def _difference(first: Task, row: Task) -> str:
