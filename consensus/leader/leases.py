@@ -28,6 +28,8 @@ NEVER = float("inf")
 STALL_HEARTBEATS = 3
 """A leader steps at least once per heartbeat. A gap between two steps counts for at most this many heartbeats."""
 MIN_HEAP_SIZE = 64
+ROUNDING_S = 1e-6
+"""Ensures that a session is overdue at the time that `next_expiry` returned, despite floating-point rounding."""
 
 
 def _deadline(session: PeerSession | ClientSession, now: float) -> float:
@@ -172,8 +174,8 @@ class LeaseTracker:
 
     def next_expiry(self, now: float) -> float:
         """Return the monotonic time at which the next session expires. Call this in every step of the leader."""
-        running = self._running_time(now)
-        return now + min(self._peers.first_deadline(), self._clients.first_deadline()) - running
+        self._running_time(now)
+        return min(self._peers.first_deadline(), self._clients.first_deadline()) + self._stalled_s
 
     def client_ttls_s(self) -> dict[str, float]:
         """Return the time that each client session has left unless it is renewed."""
@@ -188,7 +190,7 @@ class LeaseTracker:
 
     def take_expiry(self, now: float, index: int) -> Expiry:
         """Remove and return the overdue sessions for the log entry that the caller appends at `index`."""
-        machine, running = self._replica.machine, self._running_time(now)
+        machine, running = self._replica.machine, self._running_time(now) + ROUNDING_S
         self._expiry_index = index
         for peer in self._peers.take_overdue(running, 1):
             return Expiry(peer=SessionRef(peer, machine.sessions[peer].opened_index))

@@ -5,7 +5,7 @@ work is one operation, or one task or work item that an operation creates, claim
 
 Invariants:
 
-- The batch is bounded by work and size. Session renewals, task completions and lock releases have reserved capacity, so
+- The batch is bounded by work and size. Session commands, task completions and lock releases have reserved capacity, so
   a flood of submissions cannot block them.
 - A bulk operation, which exceeds the work limit of an entry, waits in a separate queue and gets an entry of its own.
   Other operations can overtake it.
@@ -112,7 +112,7 @@ class OpBatch:
         return self._push(queue, op, MAX_BYTES, is_full=bool(queue.ops) and queue.work + op.work > max_work)
 
     def add_reserved(self, op: QueuedOp) -> bool:
-        """Queue a session renewal, task completion or lock release in the space reserved for them.
+        """Queue a session command, task completion or lock release in the space reserved for them.
 
         Return False if that space is full. This should not happen, because each peer limits its pending operations and
         the space is large enough for all peers together.
@@ -133,7 +133,7 @@ class OpBatch:
     def take(self) -> list[bytes]:
         """Remove and return the operations for the next log entry, excluding bulk operations.
 
-        The queue reserved for session renewals, task completions and lock releases goes before the regular queue. Each
+        The queue reserved for session commands, task completions and lock releases goes before the regular queue. Each
         queue is in arrival order.
 
         At least one operation is taken from each non-empty queue, so neither queue starves.
@@ -157,7 +157,7 @@ class OpBatch:
         return op
 
     def drain(self) -> list[QueuedOp]:
-        """Remove and return all queued operations, starting with renewals, completions and releases."""
+        """Remove and return all queued operations, starting with those in the reserved queue."""
         queues = (self._reserved, self._regular, self._bulk)
         everything = [op for queue in queues for op in queue.ops]
         for queue in queues:

@@ -37,7 +37,7 @@ BULK_RESEND_S = 5.0
 BACKOFF_S = 0.02
 """The pause after the leader rejects operations or cannot be reached."""
 RESERVED_EXTRA = 4_096
-"""How many task completions, session renewals and lock releases may be pending beyond the normal limit."""
+"""How many task completions, session commands and lock releases may be pending beyond the normal limit."""
 MAX_OP_BYTES = ENTRY_BYTES
 """The maximum size of an operation, including the dependency results that are added after request validation."""
 NOW = float("-inf")
@@ -104,7 +104,7 @@ class Proposer:
         self._unsent: dict[int, PendingOp] = {}
         self._deadlines: list[tuple[float, int]] = []
         self._overflow: deque[tuple[Command, float, Reply]] = deque()
-        """Renewals, completions and releases that must wait until older operations are answered (see `WINDOW`)."""
+        """Operations with reserved capacity that must wait until older ones are answered (see `WINDOW`)."""
         self._target: tuple[PeerId, int] | None = None
         self._paused_until = 0.0
         self._oldest_sent = 0.0
@@ -126,13 +126,13 @@ class Proposer:
         self._add(command, deadline, False, reply)
 
     def propose_reserved(self, command: Command, deadline: float, reply: Reply) -> None:
-        """Queue a session renewal, task completion or lock release, using capacity that submissions cannot exhaust."""
+        """Queue a session command, task completion or lock release, using capacity that submissions cannot exhaust."""
         if len(self.pending) + len(self._overflow) >= self._limit + RESERVED_EXTRA:
             reply(
                 Refused(
                     "overloaded",
                     (
-                        "too many task completions, session renewals and lock releases are pending on this peer; "
+                        "too many task completions, session commands and lock releases are pending on this peer; "
                         "retry later"
                     ),
                 ),
@@ -253,7 +253,7 @@ class Proposer:
                 self._abandon(number)
 
     def expire_requests(self) -> None:
-        """Fail all pending operations except session renewals, task completions and lock releases.
+        """Fail all pending operations except session commands, task completions and lock releases.
 
         Those are retained in case this peer rejoins the cluster.
         """
@@ -307,7 +307,7 @@ FORWARD_BYTES = 512 * 1024
 class Forwarder:
     """Sends pending operations to the leader, which may be this peer.
 
-    Operations are sent in numeric order. Session renewals, task completions and lock releases travel in separate
+    Operations are sent in numeric order. Session commands, task completions and lock releases travel in separate
     messages, because the leader reserves queue space for them. Operations that could not be sent stay pending.
     """
 

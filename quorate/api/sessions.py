@@ -74,7 +74,7 @@ class SessionInfo(msgspec.Struct):
         ttl: Time to live, in seconds.
         label: Label that the client gave the session.
         expires_in: Seconds until the session expires. To be safe, the client should measure this time from when it sent
-            the request.
+            the request. The value can be too low for a second after a keepalive that went to another peer.
         acquisition_count: Number of primitives that the session holds or waits for.
     """
 

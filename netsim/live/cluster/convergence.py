@@ -50,7 +50,7 @@ async def _has_live_tasks(http: PeerHttpClient, prefix: str, filter_: Mapping[st
 async def wait_for_same_index(monitor: ClusterMonitor, peers: int) -> list[StatusSample]:
     """Poll until all peers report the same applied index or the timeout passes, and return the last samples.
 
-    Session renewals keep advancing the index, so this can take several polls.
+    Timers and schedules can still advance the index, so this can take several polls.
     """
     loop = asyncio.get_running_loop()
     deadline = loop.time() + CONVERGENCE_TIMEOUT_S
