@@ -307,10 +307,14 @@ class Peer:
     def wall_ms(self) -> int:
         """Return the Unix time in milliseconds to use in commands.
 
-        The time is corrected if the local clock is too far ahead of the other voters' clocks. It is never earlier than
-        the timestamp of the last applied log entry.
+        The time is corrected if the local clock is too far from the other voters' clocks. It is never earlier than the
+        timestamp of the last applied log entry.
         """
-        return max(self.leadership.leader.wall_ms(), hlc.wall_ms_of(self.machine.stamp))
+        leader = self.leadership.leader
+        is_behind = leader.skew_ms < -self.settings.max_skew_ms
+        return max(
+            leader.wall_ms(), self.replica.cluster_time.wall_ms() if is_behind else hlc.wall_ms_of(self.machine.stamp)
+        )
 
     @property
     def machine(self) -> StateMachine:

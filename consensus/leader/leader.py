@@ -24,6 +24,7 @@ from quorate.consensus.replica.batch import OpBatch, QueuedOp
 from quorate.consensus.replica.health import LeaderHealth
 from quorate.consensus.replica.proposer import PendingOp
 from quorate.consensus.replica.replica import Replica
+from quorate.scheduling.model.hlc import wall_ms_of
 from quorate.scheduling.placement.candidate import PeerLoad
 
 SET_LIMITS_TIMEOUT_S = 60.0
@@ -204,13 +205,8 @@ class Leader:
 
     def _is_due(self, clock: LeaderClock, now: float) -> bool:
         """Return whether a state machine timer is due. If none is, set `due` to the next one."""
-        machine = self._replica.machine
-        elapsed_due, wall_due = machine.next_due()
-        if (
-            elapsed_due is not None
-            and clock.elapsed(now) - machine.elapsed >= CLOCK_CHECKPOINT_MS
-            and machine.has_timeouts()
-        ):
+        elapsed_due, wall_due = self._replica.machine.next_due()
+        if self._are_timestamps_stale(clock, now):
             return True
         wait_ms = NEVER if elapsed_due is None else elapsed_due - clock.elapsed(now)
         if wall_due is not None:
@@ -219,6 +215,17 @@ class Leader:
             return True
         self.due = now + wait_ms / 1000
         return False
+
+    def _are_timestamps_stale(self, clock: LeaderClock, now: float) -> bool:
+        """Return whether an idle leader must log the current time.
+
+        It must if its wall clock was set forward, which `ClusterTime` cannot see, or if a clock checkpoint is due.
+        """
+        machine = self._replica.machine
+        idle_ms = clock.elapsed(now) - machine.elapsed
+        if self.wall_ms() - wall_ms_of(machine.stamp) - idle_ms > self._replica.settings.max_skew_ms:
+            return True
+        return idle_ms >= CLOCK_CHECKPOINT_MS and machine.has_timeouts()
 
     # --- wall clocks
 

@@ -24,7 +24,7 @@ from quorate.netsim.workload.clients import SimClients
 from quorate.netsim.world.world import World
 
 TOMBSTONES_EXPIRED_S = 17.0
-"""Time after which a finished task has been removed from the state machine and exists only in the task history."""
+"""Time after which the next log entry removes a finished task from the state machine."""
 LAST_ENTRY_S = 1.0
 LEADER_WITHIN_S = 10.0
 POLL_S = 0.1
@@ -117,13 +117,16 @@ def _play(world: World, scenario: Scenario, clients: SimClients, monitor: Invari
         world.run(POLL_S)
     world.trace.record(world.now, "settled")
     monitor.end()
-    world.run(TOMBSTONES_EXPIRED_S)
-    _append_entry(world)
+    run_until_tombstones_deleted(world)
     monitor.end()
 
 
-def _append_entry(world: World) -> None:
-    """Commit a command without effect, because an idle cluster keeps its expired tombstones until the next entry."""
+def run_until_tombstones_deleted(world: World) -> None:
+    """Run until the tasks that have finished exist only in the task history.
+
+    This ends with a command that has no effect, because an idle cluster keeps expired tombstones until its next entry.
+    """
+    world.run(TOMBSTONES_EXPIRED_S)
     leader = world.leader()
     if leader is not None:
         claim = Claim(leader.id, leader.replica.proposer.incarnation, ())

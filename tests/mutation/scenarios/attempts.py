@@ -2,10 +2,10 @@
 
 from msgspec.structs import replace
 
-from quorate.consensus.fsm.tasks.tombstones import TOMBSTONE_MS
 from quorate.consensus.protocol.commands import MakeReady
 from quorate.consensus.protocol.messages import AppendEntries, Forward, HistoryReply
 from quorate.consensus.protocol.ports import PeerId
+from quorate.netsim.runner.play import run_until_tombstones_deleted
 from quorate.netsim.world.workers import HANDLER
 from quorate.scheduling.model.task import NewTask, Retry, State, Succeeded, Task, TaskId
 from tests.mutation.patch import Patch
@@ -360,7 +360,9 @@ def read_during_history_backfill() -> None:
     reply = cluster.submit(leader, [cluster.new_task(leader)])
     cluster.run_until(reply.answered, 5.0, "the request is answered")
     cluster.run_until(lambda: cluster.ended_everywhere(reply.task), 20.0, "the task ends")
-    cluster.run(TOMBSTONE_MS / 1000 * 2 + 5.0)
+    run_until_tombstones_deleted(cluster.world)
+    cluster.write(leader, 45)  # A restarted peer now begins from a snapshot that lacks the task.
+    cluster.run(1.0)
     interceptor = MessageInterceptor(cluster.world)
     lost = cluster.others(cluster.leader())[0]
     interceptor.rule = lambda _source, target, message: (
@@ -423,7 +425,8 @@ def submission_with_stale_history_lookup() -> None:
         cluster.workers(peer).run_s = (0.01, 0.02)
     first = cluster.submit(leader, [cluster.new_task(leader, key="k")])
     cluster.run_until(first.answered, 10.0, "the first request is answered")
-    cluster.run(40.0)
+    cluster.run(1.0)
+    run_until_tombstones_deleted(cluster.world)
     interceptor.rule = pass_through
     cluster.run_until(repeated.answered, 60.0, "the delayed request is answered")
     require(repeated.task == first.task, "idempotency", f"one key created tasks {first.task} and {repeated.task}")

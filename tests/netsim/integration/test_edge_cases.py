@@ -5,7 +5,7 @@ import pytest
 
 from quorate.consensus.peer import Peer
 from quorate.consensus.protocol.commands import Done, PeerDescriptor, Refused
-from quorate.netsim.runner.play import TOMBSTONES_EXPIRED_S
+from quorate.netsim.runner.play import run_until_tombstones_deleted
 from quorate.netsim.world.host import SimHost
 from quorate.netsim.world.peer_config import HANDLERS
 from quorate.netsim.world.workers import SLOTS
@@ -134,7 +134,7 @@ def run_until_archived(world: World, peer_id: str, task: NewTask, state: State =
     assert wait_for_reply(world, submit_tasks(world, peer_id, [task]))
     peer = running(world, peer_id)
     assert world.run_until(lambda: (found := peer.find(task.id)) is not None and found.state is state, 10.0)
-    world.run(TOMBSTONES_EXPIRED_S)
+    run_until_tombstones_deleted(world)
     assert task.id not in peer.machine.tombstones
 
 

@@ -4,6 +4,7 @@ import pytest
 
 from quorate.consensus.fsm.tasks import groups
 from quorate.consensus.protocol.commands import Done, PurgeTasks, Refused
+from quorate.netsim.runner.play import run_until_tombstones_deleted
 from quorate.netsim.world.world import World
 from quorate.scheduling.model.group import NewGroup
 from quorate.scheduling.model.task import NewTask, TaskId, TaskOptions
@@ -38,6 +39,7 @@ def test_idempotency_key_of_expired_group_is_unusable_until_its_first_task_is_pu
     first, task = submit_group(world, leader_id(world))
     assert world.run_until(ended_everywhere(world, task), 30.0)
     world.run(TOMBSTONES_EXPIRED_S)
+    run_until_tombstones_deleted(world)
     for peer_id in world.ids:
         assert running(world, peer_id).machine.groups.get(first.task) is None
         again, _ = submit_group(world, peer_id)

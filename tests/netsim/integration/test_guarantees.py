@@ -6,6 +6,7 @@ Each test creates the situation that is most likely to break one guarantee.
 import pytest
 
 from quorate.consensus.protocol.commands import Cancel, Done, Refused, Unknown
+from quorate.netsim.runner.play import run_until_tombstones_deleted
 from quorate.netsim.world.workers import SimWorkers
 from quorate.scheduling.model.task import State, TaskId
 from tests.netsim.cluster import (
@@ -86,7 +87,7 @@ def test_same_idempotency_key_returns_same_task_after_cluster_restart() -> None:
     first = submit(world, "a", key="k", digest=b"d" * 16)
     assert world.run_until(lambda: first.answered, 10.0)
     assert world.run_until(ended_everywhere(world, first.task), 30.0)
-    world.run(40.0)
+    run_until_tombstones_deleted(world)
     for peer in world.ids:
         world.kill(peer)
     for peer in world.ids:
@@ -360,7 +361,7 @@ def test_peers_still_serve_reads_after_all_task_history_databases_are_wiped() ->
     reply = submit(world, "a")
     assert wait_for_reply(world, reply)
     assert world.run_until(ended_everywhere(world, reply.task), 20.0)
-    world.run(40.0)
+    run_until_tombstones_deleted(world)
     for peer in world.ids:
         world.kill(peer)
         world.hosts[peer].history.wipe()

@@ -4,7 +4,7 @@ import msgspec
 import pytest
 
 from quorate.consensus.protocol.commands import Done
-from quorate.netsim.runner.play import play
+from quorate.netsim.runner.play import play, run_until_tombstones_deleted
 from quorate.netsim.scenario.scenario import Fault, Operation, Scenario
 from quorate.netsim.world.workers import HandlerBehavior, StartedAttempt
 from quorate.netsim.world.world import World
@@ -132,7 +132,7 @@ def test_upload_of_results_computed_without_quorum_is_split_when_large() -> None
         assert world.run_until(lambda: all(finished(world, leader, reply.task) for reply in done), 20.0)
         tasks = [accept(world, island, key=f"k{n}") for n in range(24)]
         assert wait_for_offline_results(world, island, *tasks)
-        world.run(17.0)  # Wait until the finished tasks have left the replicated state.
+        run_until_tombstones_deleted(world)
     assert world.run_until(lambda: not running(world, island).islands.island.offline_log.episodes, 10.0)
     (episode,) = running(world, leader).machine.reconciliation.episodes()
     assert (episode.uploaded, episode.conflicts) == (24, 24)

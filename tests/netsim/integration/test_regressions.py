@@ -23,7 +23,7 @@ from quorate.consensus.replica.reads import ReadReply
 from quorate.consensus.replica.replica import Replica
 from quorate.consensus.replica.settings import PeerSettings
 from quorate.consensus.replica.ticker import Ticker
-from quorate.netsim.runner.play import TOMBSTONES_EXPIRED_S
+from quorate.netsim.runner.play import run_until_tombstones_deleted
 from quorate.netsim.world.network import NetworkPort
 from quorate.netsim.world.world import World
 from quorate.scheduling.model.task import Attempt, AttemptOutcome, NewTask, Succeeded, Task, TaskId
@@ -68,7 +68,9 @@ def test_restart_from_snapshot_reports_no_false_divergence(
     for peer in world.ids:
         world.start(peer)
     for n in range(6):
-        world.run(4.0)
+        world.run(3.0)
+        for _ in range(12):
+            assert wait_for_reply(world, submit(world, leader_id(world)))
         world.kill(world.ids[n % 3])
         world.run(1.5)
         world.start(world.ids[n % 3])
@@ -242,7 +244,7 @@ def test_lagging_peer_does_not_deduplicate_against_purged_task() -> None:
     first = submit(world, leader, key="k", digest=b"1")
     assert wait_for_reply(world, first)
     assert world.run_until(ended_everywhere(world, first.task), 30.0)
-    world.run(TOMBSTONES_EXPIRED_S)
+    run_until_tombstones_deleted(world)
     lagging = others(world, leader)[0]
     for other in others(world, lagging):
         world.network.block(lagging, other)
@@ -272,7 +274,7 @@ def test_lagging_peer_lets_child_task_reuse_idempotency_key_of_purged_task() -> 
     first = submit(world, leader, key="k", digest=b"1")
     assert wait_for_reply(world, first)
     assert world.run_until(ended_everywhere(world, first.task), 30.0)
-    world.run(TOMBSTONES_EXPIRED_S)
+    run_until_tombstones_deleted(world)
     lagging = others(world, leader)[0]
     for peer_id in world.ids:
         workers_of(world, peer_id).run_s = (60.0, 60.0)
@@ -314,7 +316,7 @@ def test_lagging_peer_detects_duplicate_submission_of_task_that_leader_has_archi
     assert world.run_until(ended_everywhere(world, first.task), 30.0)
     lagging = others(world, leader)[0]
     with world.partition(lagging):
-        world.run(TOMBSTONES_EXPIRED_S)
+        run_until_tombstones_deleted(world)
         assert first.task in running(world, lagging).machine.tombstones
         assert first.task not in running(world, leader).machine.tombstones
         again = submit(world, lagging, key="k", digest=b"1", deadline_s=20.0)
