@@ -27,11 +27,19 @@ def _start_with_tenured_leader(seed: int, rules: LeadershipSettings) -> tuple[Sc
     return cluster, leader
 
 
+def _run_with_writes(cluster: ScenarioCluster, seconds: float) -> None:
+    """Run with one write per second, because only a flush reveals that a disk is slow."""
+    until = cluster.world.now + seconds
+    while cluster.world.now < until:
+        cluster.submit(cluster.ids[0])
+        cluster.run(min(1.0, until - cluster.world.now))
+
+
 def slow_leader_disk() -> None:
     """Slow down the leader's disk. Leadership must move to a healthy peer and stay there."""
     cluster, slow = _start_with_tenured_leader(131, LeadershipSettings(min_tenure_s=MIN_TENURE_S))
     cluster.host(slow).disk.added_s.append(SLOW_S)
-    cluster.run(12.0)
+    _run_with_writes(cluster, 12.0)
     require(cluster.leader() != slow, TRANSFER_CHECK, f"{slow} leads on a disk that takes {SLOW_S} s for each flush")
     term = cluster.peer(cluster.leader()).raft.term
     cluster.run(2 * MIN_TENURE_S)
@@ -62,7 +70,7 @@ def every_leader_gets_slow_disk() -> None:
     for _ in range(rounds):
         disk = cluster.host(cluster.leader()).disk
         disk.added_s.append(SLOW_S)
-        cluster.run(MIN_TENURE_S * 0.7)
+        _run_with_writes(cluster, MIN_TENURE_S * 0.7)
         disk.added_s.clear()
     changes = cluster.peer(cluster.leader()).raft.term - first
     max_changes = rounds * 0.7 + 1

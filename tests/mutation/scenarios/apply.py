@@ -367,7 +367,7 @@ def hash_comparison_after_snapshot_restart() -> None:
         cluster = ScenarioCluster(70, snapshot_entries=15)
         for iteration in range(6):
             cluster.run(4.0)
-            cluster.write(cluster.leader(), 15)
+            cluster.write(cluster.leader(), 2 if iteration else 45)
             cluster.world.kill(cluster.ids[iteration % 3])
             cluster.run(1.5)
             cluster.world.start(cluster.ids[iteration % 3])

@@ -53,6 +53,7 @@ def dependent_outlives_result_retention() -> None:
     reply = cluster.submit(leader, [quick, slow, last])
     cluster.run_until(reply.answered, 5.0, "the request is answered")
     cluster.run(2 * TOMBSTONE_MS / 1000 - 1.0)
+    cluster.write(leader)  # An idle cluster deletes expired tombstones with its next entry.
     require(cluster.find(leader, last.id) is not None, "durability", "the dependent is gone")
     cluster.run_until(lambda: cluster.ended_everywhere(last.id), 20.0, "the dependent task finishes")
     cluster.finish()

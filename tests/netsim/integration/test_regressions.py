@@ -69,7 +69,7 @@ def test_restart_from_snapshot_reports_no_false_divergence(
         world.start(peer)
     for n in range(6):
         world.run(3.0)
-        for _ in range(12):
+        for _ in range(1 if n else 20):
             assert wait_for_reply(world, submit(world, leader_id(world)))
         world.kill(world.ids[n % 3])
         world.run(1.5)

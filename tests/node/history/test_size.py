@@ -54,6 +54,28 @@ async def test_files_stay_near_the_byte_limit(harness: HistoryHarness, count: in
     assert end_seqs(history.rows_between(0, count, 10 * MIB)) == list(range(floor[0] + 1, count + 1))
 
 
+async def test_idle_pruning_leaves_the_files_unchanged_if_nothing_has_expired(
+    harness: HistoryHarness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    execute, executed = HistoryWriter.execute, []
+
+    def record(writer: HistoryWriter, batch: HistoryBatch) -> None:
+        execute(writer, batch)
+        executed.append(batch)
+
+    def contents() -> list[bytes]:
+        return [harness.file.read_bytes(), harness.file.with_name(f"{harness.file.name}-wal").read_bytes()]
+
+    monkeypatch.setattr(HistoryWriter, "execute", record)
+    history = harness.open()
+    history.append(1, [row(1)])
+    await wait_until_durable(history)
+    before = contents()
+    history.shrink(NO_FLOOR)
+    await wait_until(lambda: executed[-1].is_idle)
+    assert contents() == before
+
+
 async def test_expired_rows_are_deleted_while_writes_never_pause(harness: HistoryHarness) -> None:
     history = harness.open()
     for end in range(1, 121):
