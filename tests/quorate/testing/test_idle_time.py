@@ -432,6 +432,17 @@ def test_client_fails_over_right_after_a_skip(cluster: Cluster) -> None:
     handle.result()
 
 
+@pytest.mark.parametrize("kind", ["partition", "freeze"])
+def test_client_leaves_an_unavailable_peer_before_time_is_skipped(cluster: Cluster, kind: str) -> None:
+    client = cluster.connect(*cluster.peers)
+    handle = client.options(delay=MONTH).submit("builtin.noop")
+    due = cluster.now + MONTH
+    cluster.fault(kind, cluster.peers[0])
+    handle.result()
+    assert cluster.now == about(due)
+    assert steps_of(cluster) < 2_000
+
+
 def test_client_notices_a_released_lock_at_its_next_keepalive(cluster: Cluster) -> None:
     held = cluster.lock("door", ttl=HOUR).acquire()
     cluster.connect().lock("door").force_release()
