@@ -188,7 +188,10 @@ class Proctor:
             lease_s = self._settings.session_ttl_s * (1.0 - self._settings.clock_rate_bound)
             self._trusted_until = max(self._trusted_until, sent_at + lease_s)
             self.on_lease_changed(self._trusted_until)
-            self._was_trusted = self.had_session = True
+            self._was_trusted |= self.trusted(self._replica.now())  # A late answer may grant no time at all.
+            self.had_session = True
+            if self._has_grown:
+                self._replica.ticker.request_tick()
         else:
             self._open = False
             self._next_at = sent_at + RETRY_S

@@ -16,6 +16,7 @@ def test_peer_resends_its_metadata_if_feature_level_rises_while_its_session_is_o
     keepalives: list[object] = []
     replica: Any = SimpleNamespace(
         ticker=Ticker(),
+        now=lambda: 0.0,
         settings=PeerSettings(me="a", voters=("a",), cluster="shop"),
         ports=SimpleNamespace(failpoints=NO_FAILPOINTS, id_key=b""),
         machine=SimpleNamespace(id_key=b"", sessions={}),
