@@ -4,7 +4,7 @@ name: a peer backfills its task history
 seed: 9
 seconds: 24
 conditions: {snapshot_entries: 20, keep_entries: 5}
-load: {rate: 6, until_s: 3}
+load: {rate: 2, until_s: 20}
 faults:
   - {at: 20, do: wipe, on: [b], for_s: 1}
 operations:
