@@ -68,6 +68,12 @@ def assert_other_peers_serve(cluster: LiveCluster, without: str) -> None:
             assert cluster.wait_for_task(peer, task)["state"] == "succeeded"
 
 
+def write_to_broken_disk(cluster: LiveCluster, flag: Path) -> None:
+    """Wait for the disk to break and then append an entry, because an idle peer does not notice a failed disk."""
+    eventually(flag.exists, 60.0, "the disk is broken")
+    try_submit(cluster, "a")
+
+
 def try_submit(cluster: LiveCluster, peer: str) -> Any:
     status, response = cluster.request(peer, "POST", "/v1/tasks", {"handler": "builtin.noop"})
     return response["id"] if status == 201 else None
@@ -86,6 +92,7 @@ def test_fsync_error_stops_only_the_affected_peer(tmp_path: Path) -> None:
         cluster.start_patched("b", BREAKABLE_DISK, env={"BROKEN_FLAG": str(flag)})
         cluster.wait_until_ready()
         task = cluster.submit("a", "disk.fail")
+        write_to_broken_disk(cluster, flag)
         assert cluster.wait_for_exit("b") == EXIT_FATAL
         log = cluster.log("b")
         assert "disk_failed" in log
@@ -98,7 +105,8 @@ def test_fsync_error_stops_only_the_affected_peer(tmp_path: Path) -> None:
         assert "disk.fail" in str(cluster.request("c", "GET", f"/v1/tasks/{task}/why"))
         flag.unlink()
         cluster.start_patched("b", BREAKABLE_DISK, env={"BROKEN_FLAG": str(flag)})
-        assert cluster.wait_for_exit("b", within_s=60.0) == EXIT_FATAL  # The task ran again.
+        write_to_broken_disk(cluster, flag)  # The task ran again.
+        assert cluster.wait_for_exit("b") == EXIT_FATAL
         cluster.start("b")
         cluster.wait_until_ready("b")
     finally:

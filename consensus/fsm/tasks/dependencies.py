@@ -37,7 +37,7 @@ def notify_one(store: Store) -> bool:
         return False
     ended = tombstone.id
     store.tombstones.touch(ended)
-    waiting = store.dependents.get(ended, [])
+    waiting = store.dependents.get(ended, ())
     position = bisect_right(waiting, tombstone.notified_seq)
     if position == len(waiting):
         tombstone.notify_state = NotifyState.COMPLETE
@@ -93,7 +93,7 @@ _OUTCOME_TEXT = {State.FAILED: "has failed", State.CANCELLED: "was cancelled"}
 
 def retract_notifications(store: Store, ended: Tombstone) -> None:
     """Mark a manually retried task as pending again for the dependent tasks that are still blocked."""
-    waiting = store.dependents.get(ended.id, [])
+    waiting = store.dependents.get(ended.id, ())
     notified = len(waiting) if ended.notify_state is NotifyState.COMPLETE else bisect_right(waiting, ended.notified_seq)
     for seq in waiting[:notified]:
         task = store.by_seq[seq]
