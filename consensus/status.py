@@ -63,7 +63,6 @@ class PeerStatus(msgspec.Struct, frozen=True):
     """The seconds since this peer last had contact with a leader or quorum."""
     quarantined: str
     history_complete: bool
-    state_hash: str
     live_tasks: int
     checks: dict[str, ReadinessCheck]
     island: tuple[str, ...] = ()
@@ -153,7 +152,6 @@ def status_of(
         stale_s=round(stale_s, 3),
         quarantined=replica.divergence.quarantined,
         history_complete=replica.history_complete,
-        state_hash=machine.state_hash.hex(),
         live_tasks=len(machine.tasks),
         checks=checks,
         island=islands.island.members,

@@ -39,7 +39,9 @@ _rows = msgspec.msgpack.Decoder(Task)
 _encoder = msgspec.msgpack.Encoder()
 
 
-def find_task(machine: StateMachine, history: HistoryPort, task: TaskId, wall_ms: int = 0) -> Task | None:
+def find_task(
+    machine: StateMachine, history: HistoryPort, task: TaskId, wall_ms: Callable[[], int] | None = None
+) -> Task | None:
     """Look for a task among the unfinished tasks, then the recently finished ones, then in the history database."""
     live = machine.tasks.get(task)
     if live is not None:
@@ -50,7 +52,7 @@ def find_task(machine: StateMachine, history: HistoryPort, task: TaskId, wall_ms
     row = history.find(task)
     if row is None:
         return None
-    floor_end, floor_ms = machine.history_floor(wall_ms)
+    floor_end, floor_ms = machine.history_floor(wall_ms() if wall_ms else 0)
     return row if row.end_seq > floor_end and wall_ms_of(row.ended_stamp) > floor_ms else None
 
 

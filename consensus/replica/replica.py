@@ -224,7 +224,7 @@ class Replica:
 
     def find(self, task: TaskId) -> Task | None:
         """Look up an active or finished task in the local state and history."""
-        return find_task(self.machine, self.ports.history, task, self.cluster_time.wall_ms())
+        return find_task(self.machine, self.ports.history, task, self.cluster_time.wall_ms)
 
     def history_floor(self) -> tuple[int, int]:
         """Return the current retention limits of the task history. See `StateMachine.history_floor`."""

@@ -128,7 +128,7 @@ async def get_cluster(service: HttpService, request: HttpRequest) -> web.StreamR
         quarantined=status.quarantined or None,
         incarnation=status.incarnation,
         disk_id=status.disk_id,
-        state_hash=status.state_hash,
+        state_hash=machine.state_hash.hex(),
         live_tasks=live_tasks,
         accepted=machine.last_seq,
         ended=machine.end_seq,

@@ -418,7 +418,6 @@ class FakePeer:
             stale_s=0.0 if self.quorum else 9.0,
             quarantined="",
             history_complete=True,
-            state_hash=self.machine.state_hash.hex(),
             live_tasks=len(self.machine.tasks),
             level=self.machine.level,
             checks={"quorum": quorum, "applied": ReadinessCheck(True, "0 committed log entries are not applied yet")},
