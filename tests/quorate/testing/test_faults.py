@@ -146,6 +146,7 @@ def test_submit_without_quorum_raises_instead_of_hanging(cluster: Cluster) -> No
 def test_via_option_submits_task_through_the_given_peer(cluster: Cluster) -> None:
     cluster.register(shop)
     for peer in cluster.peers:
+        cluster.run(1)  # Every peer learns that the cluster is idle.
         handle: quorate.Handle[int] = cluster.via(peer).submit(shop.double, 4)
         assert handle.result() == 8
         assert handle.info().peer == peer, "an idle peer runs the tasks that it accepts"
