@@ -243,7 +243,7 @@ class AsyncClient(
         """
         with self._core.prepare(tasks) as prepared:
             ids = await self._core.submit(prepared)
-        return make_batch_handles(self._core, ids, prepared.tasks)
+        return make_batch_handles(self._core, ids, prepared)
 
     async def submit_stream(self, tasks: Iterable[Mapping[str, Any]]) -> list[AsyncHandle[Any]]:
         """Submit any number of tasks. Unlike `submit_many`, this is not atomic.
@@ -259,7 +259,7 @@ class AsyncClient(
         """
         with self._core.prepare(tasks) as prepared:
             ids = await self._core.submit_stream(prepared)
-        return make_batch_handles(self._core, ids, prepared.tasks)
+        return make_batch_handles(self._core, ids, prepared)
 
     async def run_task(self, task: Mapping[str, Any]) -> Any:
         """Submit a prepared task request and wait indefinitely for its result.

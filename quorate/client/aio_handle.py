@@ -2,14 +2,14 @@
 
 import asyncio
 import weakref
-from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Iterable, Sequence
 from typing import Any, Generic, TypeVar, cast
 
 from quorate.api import explain as explain_api
 from quorate.api import tasks as tasks_api
 from quorate.api.explain import PlacementInfo
 from quorate.api.tasks import CancelRequest, TaskInfo
-from quorate.client.core import MIN_DIRECT_WAIT_S, ClientCore
+from quorate.client.core import MIN_DIRECT_WAIT_S, ClientCore, PreparedTasks
 from quorate.client.protocol import completion_token
 from quorate.client.protocol.responses import task_error, task_result
 from quorate.client.read_ahead import ResultSlot
@@ -153,19 +153,17 @@ class AsyncHandle(Generic[R]):
         return f"<handle of task {self.id}>"
 
 
-def make_batch_handles(
-    core: ClientCore, tasks: Iterable[str], requests: Iterable[Mapping[str, Any]]
-) -> list[AsyncHandle[Any]]:
+def make_batch_handles(core: ClientCore, tasks: Iterable[str], prepared: PreparedTasks) -> list[AsyncHandle[Any]]:
     """Create the handles for a batch of submitted tasks.
 
     Waiting on one handle polls for all of them in one request, because a caller usually needs all the results.
     """
     handles = [
         AsyncHandle[Any](core, task, request["key"], find_converter(request))
-        for task, request in zip(tasks, requests, strict=True)
+        for task, request in zip(tasks, prepared.tasks, strict=True)
     ]
     if len(handles) == 1:
-        handles[0]._slot = core.read_ahead.add(handles[0].id)
+        handles[0]._slot = prepared.slot
         return handles
     batch = [weakref.ref(handle) for handle in handles]
     for handle in handles:

@@ -45,11 +45,13 @@ AnyFuture = Future[TaskInfo] | asyncio.Future[TaskInfo]
 class PreparedTasks:
     """Task requests that are ready to send: each has an idempotency key and is already encoded as JSON."""
 
-    __slots__ = ("bodies", "tasks")
+    __slots__ = ("bodies", "slot", "tasks")
 
     def __init__(self, tasks: Iterable[Mapping[str, Any]], backend: Backend) -> None:
         self.tasks = [ensure_key(task, backend.new_key) for task in tasks]
         self.bodies = encode_tasks(self.tasks)
+        self.slot: ResultSlot | None = None
+        """The slot for the result, once a single task has been submitted."""
 
 
 class ClientCore:
@@ -65,7 +67,7 @@ class ClientCore:
     def _reset(self) -> None:
         self.pid = os.getpid()
         self.waiter = TaskWaiter(self.transport)
-        self.read_ahead = ReadAhead(self.transport)
+        self._read_ahead = ReadAhead(self.transport)
         self.sessions = SessionPool(self.transport)
         self._direct_waits = 0
 
@@ -129,7 +131,8 @@ class ClientCore:
         """Submit 1 to `MAX_BATCH_SIZE` tasks atomically and return their IDs in order."""
         count = len(prepared.bodies)
         if count == 1:
-            return [(await self.transport.call(tasks_api.SUBMIT, body=prepared.bodies[0])).id]
+            prepared.slot = await self._read_ahead.submit(prepared.tasks[0], prepared.bodies[0])
+            return [prepared.slot.task]
         if not 1 <= count <= MAX_BATCH_SIZE:
             raise ValueError(f"got {count} tasks, expected 1 to {MAX_BATCH_SIZE} per batch; use submit_stream for more")
         body = b'{"tasks":[' + b",".join(prepared.bodies) + b"]}"
@@ -189,7 +192,7 @@ class ClientCore:
     async def wait_directly(self, task: str, slot: ResultSlot | None, timeout_s: float | None) -> TaskInfo | None:
         """Wait for one task with a long poll of its own, which avoids the cost of a background task.
 
-        If the task has a `slot`, its result may instead arrive in a batch with those of later submissions.
+        If the task has a `slot`, its result may already have arrived, or arrive in a batch with later ones.
 
         Returns:
             The finished task, or None at once if too many callers are doing this. They should use `watch` instead.
@@ -202,7 +205,7 @@ class ClientCore:
         self._direct_waits += 1
         try:
             async with self.backend.timeout(timeout_s):
-                return (slot and await self.read_ahead.fetch(slot)) or await self.wait(task)
+                return await (self.wait(task) if slot is None else self._read_ahead.result(slot, self.wait))
         finally:
             self._direct_waits -= 1
 

@@ -6,14 +6,14 @@ state of the task. If waiting fails, for example with a connection error, the ca
 
 import os
 import weakref
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from concurrent.futures import CancelledError, Future
 from concurrent.futures import as_completed as futures_as_completed
 from typing import Any, Generic, TypeVar, cast
 
 from quorate.api.explain import PlacementInfo
 from quorate.api.tasks import TaskInfo
-from quorate.client.core import MIN_DIRECT_WAIT_S, ClientCore
+from quorate.client.core import MIN_DIRECT_WAIT_S, ClientCore, PreparedTasks
 from quorate.client.protocol import completion_token
 from quorate.client.protocol.responses import task_error, task_result
 from quorate.client.read_ahead import ResultSlot
@@ -158,19 +158,17 @@ class Handle(Generic[R]):
         return f"<handle of task {self.id}>"
 
 
-def make_batch_handles(
-    runner: BlockingRunner, tasks: Iterable[str], requests: Iterable[Mapping[str, Any]]
-) -> list[Handle[Any]]:
+def make_batch_handles(runner: BlockingRunner, tasks: Iterable[str], prepared: PreparedTasks) -> list[Handle[Any]]:
     """Create the handles for a batch of submitted tasks.
 
     Waiting on one handle polls for all of them in one request, because a caller usually needs all the results.
     """
     handles = [
         Handle[Any](runner, task, request["key"], find_converter(request))
-        for task, request in zip(tasks, requests, strict=True)
+        for task, request in zip(tasks, prepared.tasks, strict=True)
     ]
     if len(handles) == 1:
-        handles[0]._slot = runner.core.read_ahead.add(handles[0].id)
+        handles[0]._slot = prepared.slot
         return handles
     batch = [weakref.ref(handle) for handle in handles]
     for handle in handles:

@@ -1,7 +1,10 @@
-"""Fetch the results of separately submitted tasks in batches.
+"""Fetch the results of separately submitted tasks before the caller asks for them.
 
 A caller that submits tasks in a loop usually asks for their results in the same order. When it asks for one, the client
 also fetches those submitted after it, like a file system that reads ahead.
+
+A caller that keeps asking for each result straight after the submission is making remote calls. While those calls are
+quick, the client asks for the result in the submission itself, which saves the second request.
 
 Invariants:
 - Only successful results are kept, because a failed or cancelled task may be retried before its result is requested.
@@ -9,8 +12,9 @@ Invariants:
 """
 
 import weakref
-from collections.abc import Iterator
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 from itertools import islice, takewhile
+from typing import Any, NamedTuple
 
 from quorate.api import tasks as tasks_api
 from quorate.api.tasks import TaskInfo, WaitRequest
@@ -25,15 +29,33 @@ MIN_FOLLOWERS = 4
 """With fewer tasks to fetch, a batch request costs more than it saves."""
 MIN_WINDOW = 16
 MAX_WINDOW = 256
+CALL_STREAK = 3
+"""After this many quick calls of one handler in a row, the next submission also waits for its result."""
+QUICK_CALL_S = 0.02
+"""The longest call that counts as quick. A wrong prediction delays one submission by at most this long."""
+MAX_CALL_GAP_S = 0.001
+"""A caller that takes longer to ask for the result is doing other work while the task runs."""
+
+
+class Call(NamedTuple):
+    """A submission that may turn out to be a remote call."""
+
+    target: tuple[object, object]
+    """The handler and the namespace."""
+    streak: int
+    """The number of quick calls of the same target that directly preceded this one."""
+    sent_at: float
+    accepted_at: float
 
 
 class ResultSlot:
     """A handle's place in the order of submissions."""
 
-    __slots__ = ("__weakref__", "info", "is_requested", "next", "task", "window")
+    __slots__ = ("__weakref__", "call", "info", "is_requested", "next", "task", "window")
 
-    def __init__(self, task: str) -> None:
+    def __init__(self, task: str, call: Call) -> None:
         self.task = task
+        self.call = call
         self.next: weakref.ref[ResultSlot] | None = None
         self.window = MIN_WINDOW
         """How many later results to fetch along with this one."""
@@ -50,22 +72,41 @@ class ResultSlot:
 
 
 class ReadAhead:
-    """Links the submissions of one client and fetches their results."""
+    """Sends the single submissions of one client and fetches their results. Not thread-safe."""
 
     def __init__(self, transport: HttpTransport) -> None:
         self._transport = transport
         self._last: weakref.ref[ResultSlot] | None = None
+        self._quick_call: Call | None = None
+        """The previous submission, if it was a quick call."""
 
-    def add(self, task: str) -> ResultSlot:
-        """Record a submission. Concurrent calls may lose a link, which only ends a batch early."""
-        slot = ResultSlot(task)
-        last, self._last = self._last, weakref.ref(slot)
-        if last is not None and (previous := last()) is not None:
-            previous.next = weakref.ref(slot)
+    async def submit(self, request: Mapping[str, Any], body: bytes) -> ResultSlot:
+        """Submit one task, given as a request and its encoding, and return the slot for its handle."""
+        now, target = self._transport.backend.now, (request.get("handler"), request.get("namespace"))
+        previous, self._quick_call = self._quick_call, None
+        streak = previous.streak + 1 if previous is not None and previous.target == target else 0
+        sent_at, is_call = now(), streak >= CALL_STREAK
+        headers = {"Prefer": f"wait={QUICK_CALL_S}"} if is_call else {}
+        info = await self._transport.call(tasks_api.SUBMIT, body=body, headers=headers)
+        slot = ResultSlot(info.id, Call(target, streak, sent_at, now()))
+        if is_call and info.state is State.SUCCEEDED:
+            slot.info, slot.is_requested = info, True
+        if self._last is not None and (last := self._last()) is not None:
+            last.next = weakref.ref(slot)
+        self._last = weakref.ref(slot)
         return slot
 
-    async def fetch(self, slot: ResultSlot) -> TaskInfo | None:
-        """Return the task of `slot` if a batch request shows that it has succeeded. This never waits for a task."""
+    async def result(self, slot: ResultSlot, wait: Callable[[str], Awaitable[TaskInfo]]) -> TaskInfo:
+        """Return the finished task of `slot`. Call `wait` with its ID if it cannot be fetched in advance."""
+        now, call = self._transport.backend.now, slot.call
+        is_immediate = now() - call.accepted_at < MAX_CALL_GAP_S
+        info = await self._fetch(slot) or await wait(slot.task)
+        if is_immediate and now() - call.sent_at < QUICK_CALL_S and info.state is State.SUCCEEDED:
+            self._quick_call = call
+        return info
+
+    async def _fetch(self, slot: ResultSlot) -> TaskInfo | None:
+        """Return the task of `slot` if it is known to have succeeded, or if a batch request shows that it has."""
         if slot.is_requested:
             return slot.info
         slot.is_requested = True

@@ -224,7 +224,7 @@ class Client(
         """
         with self._runner.core.prepare(tasks) as prepared:
             ids = self._runner.run(lambda core: core.submit(prepared))
-        return make_batch_handles(self._runner, ids, prepared.tasks)
+        return make_batch_handles(self._runner, ids, prepared)
 
     def submit_stream(self, tasks: Iterable[Mapping[str, Any]]) -> list[Handle[Any]]:
         """Submit any number of tasks. Unlike `submit_many`, this is not atomic.
@@ -240,7 +240,7 @@ class Client(
         """
         with self._runner.core.prepare(tasks) as prepared:
             ids = self._runner.run(lambda core: core.submit_stream(prepared))
-        return make_batch_handles(self._runner, ids, prepared.tasks)
+        return make_batch_handles(self._runner, ids, prepared)
 
     def run_task(self, task: Mapping[str, Any]) -> Any:
         """Submit a prepared task request and wait indefinitely for its result.
