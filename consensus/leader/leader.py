@@ -11,13 +11,14 @@ Invariants:
 from collections.abc import Iterable, Mapping, Sequence
 from itertools import chain, repeat
 
+from quorate.consensus.fsm.codec import read_command
 from quorate.consensus.fsm.machine import ApplyResult
 from quorate.consensus.leader.clock import LeaderClock, SkewTracker
 from quorate.consensus.leader.leases import LeaseTracker
 from quorate.consensus.leader.pacing import BulkPacer, CommitDelay
 from quorate.consensus.leader.transfer import TransferPolicy
 from quorate.consensus.protocol import codec
-from quorate.consensus.protocol.commands import Limits, Outcome, SetLimits
+from quorate.consensus.protocol.commands import Claim, Limits, Outcome, SetLimits
 from quorate.consensus.protocol.messages import Forward, ForwardRejected, StatusReport, StatusReportReply
 from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.replica.batch import OpBatch, QueuedOp
@@ -27,6 +28,10 @@ from quorate.consensus.replica.replica import Replica
 from quorate.scheduling.model.hlc import wall_ms_of
 from quorate.scheduling.placement.candidate import PeerLoad
 
+MAX_DEFERRABLE_OPS = 4
+"""An entry with more operations goes to all followers at once, because deferring it would save comparatively little."""
+MAX_CLAIM_BYTES = 1_024
+"""Larger operations are not searched for claims. Their delegates get the entry when it has been committed."""
 SET_LIMITS_TIMEOUT_S = 60.0
 CLOCK_CHECKPOINT_MS = 300_000
 """How often an idle leader logs the cluster monotonic time while a timeout or delay is running.
@@ -190,7 +195,6 @@ class Leader:
             return False
         if self._transfer_if_skewed():
             return False
-        only_completions = len(batch) == batch.reserved_count > 0
         if is_bulk:
             op = batch.take_bulk()
             self._bulk.on_appended(raft.last_index + 1, op.work, now)
@@ -201,7 +205,11 @@ class Leader:
         expiry = self.leases.take_expiry(now, raft.last_index + 1) if now >= expiry_at else None
         self._hit("batch.propose")
         entry = codec.encode_entry(clock.elapsed(now), clock.stamp(self._ahead_ms), False, ops, expiry)
-        return raft.propose(entry, is_deferrable=only_completions and expiry is None)
+        is_deferrable = not is_bulk and 0 < len(ops) <= MAX_DEFERRABLE_OPS and expiry is None
+        if is_deferrable:
+            for peer in _delegates_of(ops):
+                raft.expedite(peer)  # The peer must acknowledge the entry before it may start the attempt.
+        return raft.propose(entry, is_deferrable=is_deferrable)
 
     def _is_due(self, clock: LeaderClock, now: float) -> bool:
         """Return whether a state machine timer is due. If none is, set `due` to the next one."""
@@ -342,6 +350,12 @@ class Leader:
     def replication_lag(self) -> Mapping[PeerId, int]:
         """The number of entries by which each member trails the leader, as last reported by the leader."""
         return self._replica.raft.replication_lag() if self._replica.raft.leading else self._replication_lag
+
+
+def _delegates_of(ops: Iterable[bytes]) -> list[PeerId]:
+    """Return the peers for which other peers have made claims in these operations."""
+    commands = [read_command(codec.decode_op(op).command) for op in ops if len(op) <= MAX_CLAIM_BYTES]
+    return [command.peer for command in commands if type(command) is Claim and command.delegated]
 
 
 def _ignore(_outcome: Outcome, _index: int) -> None:

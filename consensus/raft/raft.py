@@ -254,7 +254,7 @@ class Raft(RaftView):
         return True
 
     def expedite(self, peer: PeerId | None = None) -> None:
-        """While applying an entry, make the leader send the commit index at once to one follower, or to all of them."""
+        """Make the leader send new entries and the commit index at once to one follower, or to all of them."""
         if self.leading:
             self._components.replication.expedite(peer)
 
@@ -359,6 +359,7 @@ class Raft(RaftView):
         elif now > self.election_at and not self._postpone_election(now) and components.elections.run_pre_vote(now):
             self._core.engine.tick_follower()
         if self.applied_index < self.commit_index:
+            self._core.gate.flush()  # The disk stores new entries while earlier ones are applied.
             components.applier.apply_committed()
         if self.leading:
             replication.send(now)

@@ -213,14 +213,13 @@ class OutboundConnection(asyncio.Protocol):
     def send(self, frame: bytes) -> int:
         """Queue a frame and return its encoded size, or 0 if the queue is full.
 
-        Writes are batched per loop iteration.
+        The frame is written at once if possible, so that the remote peer can work while this one finishes its step.
         """
         if self.queued_bytes() + len(frame) > self._settings.buffer_bytes:
             return 0
-        if not self._chunks:
-            self._loop.call_soon(self._flush)
         size_bytes = append_frame(self._chunks, frame, self._compress_above_bytes)
         self._chunks_bytes += size_bytes
+        self._flush()
         return size_bytes
 
     def queued_bytes(self) -> int:

@@ -36,7 +36,7 @@ class RaftSettings(msgspec.Struct, frozen=True, kw_only=True):
     inflight_bytes: int = 4 * MIB
     inflight_messages: int = 64
     """The maximum number of unacknowledged appends per follower."""
-    defer_s: float = 0.005
+    defer_s: float = 0.01
     """How long the leader may hold back an update that a follower is not waiting for, to combine it with the next."""
     chunk_bytes: int = 256 * 1024
     inflight_chunks: int = 4

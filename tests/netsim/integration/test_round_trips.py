@@ -66,7 +66,7 @@ def test_follower_without_clients_gets_fewer_appends(monkeypatch: pytest.MonkeyP
     for _ in range(TASKS):
         run_task(world, gateway)
     assert appends[gateway] >= 4 * TASKS
-    assert appends[bystander] < 2.5 * TASKS
+    assert appends[bystander] < 1.5 * TASKS
 
 
 @pytest.mark.parametrize("peers", [3, 5])
