@@ -44,4 +44,6 @@ def find_successors(machine: StateMachine, task: TaskId, children: Sequence[NewT
     successors: list[Task | NewTask] = [*unblocked, *startable]
     if any(successor.not_before_ms > wall_ms_of(machine.stamp) for successor in successors):
         return []
+    if any(successor.options is not None and successor.options.on_failure is not None for successor in successors):
+        return []  # If `task` fails after all, the claim would start a failure handler that the peer may not have.
     return sorted(successors, key=lambda successor: -successor.priority)
