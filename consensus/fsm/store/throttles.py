@@ -152,12 +152,13 @@ class ThrottleIndex:
         state.recent.append(elapsed)
 
     def is_waiting(self, task: Task) -> bool:
-        """Return whether a ready task is held back by its throttle."""
+        """Return whether a ready task is held back by its throttle.
+
+        `task` may be an outdated copy of a task that has ended, in which case its throttle may no longer exist.
+        """
         key = key_of(task)
-        if key is None:
-            return False
-        queue = self._queues[key]
-        return queue.waiting.bisect_left(order_key(task)) >= queue.admitted
+        queue = None if key is None else self._queues.get(key)
+        return queue is not None and queue.waiting.bisect_left(order_key(task)) >= queue.admitted
 
     def ahead_of(self, task: Task) -> int:
         """Return the number of tasks ahead of this one in its throttle's queue."""

@@ -9,6 +9,7 @@ import pytest
 
 from quorate.consensus.fsm import SnapshotRestore, StateMachine
 from quorate.consensus.fsm.store import key_index, tables, task_records
+from quorate.scheduling.model.options import Throttle
 from quorate.scheduling.model.task import NewTask, Retry, TaskOptions
 from tests.consensus.fsm.harness import START_MS, LogHarness, check_invariants, copy_of, id_of, new
 from tests.consensus.fsm.test_determinism import encode_result
@@ -89,6 +90,18 @@ def test_running_and_large_tasks_are_not_packed() -> None:
     log.claim(1)
     assert count_packed(log.machine) == 1
     assert next(iter(log.machine.running_on("a"))) is log.task(1)
+
+
+@pytest.mark.usefixtures("_always_pack")
+def test_blocking_reason_accepts_an_outdated_copy_of_a_throttled_task() -> None:
+    """The task list reads unfinished tasks, waits for the history, and only then renders the tasks."""
+    log = LogHarness()
+    log.open()
+    log.submit(new(1, options=TaskOptions(throttle=Throttle("key", running=1))))
+    copy = log.task(1)
+    log.run(1)
+    assert copy.state == "ready"
+    assert log.machine.blocking_reason(copy) == ""
 
 
 def test_reading_all_tasks_unpacks_a_bounded_number(monkeypatch: pytest.MonkeyPatch) -> None:
