@@ -5,11 +5,14 @@ from functools import cache
 
 import pytest
 
+from quorate.consensus.fsm.records.core import unpack_task
+from quorate.consensus.fsm.store import tables, task_records
 from quorate.netsim.runner import campaign
 from quorate.netsim.runner.campaign import OK, CampaignJob, JobResult
 from quorate.netsim.runner.loader import parse_scenario
 from quorate.netsim.runner.play import play, run
 from quorate.netsim.runner.profiles import PROFILES
+from quorate.scheduling.model.task import Task
 
 ESSENTIAL = {
     "clocks",
@@ -63,6 +66,23 @@ def test_each_simulation_profile_injects_the_faults_that_it_is_meant_to_test(pro
     always = set(PROFILES[profile].always)
     assert injected.total() >= SEEDS[profile]
     assert always <= injected.keys()
+
+
+@pytest.mark.parametrize("profile", [profile_param(name) for name in ("installs", "islands", "sagas", "scheduling")])
+def test_packing_waiting_tasks_does_not_change_a_run(profile: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    """No profile has a backlog that is large enough for packing, so this test lowers the threshold."""
+    expected = run_seed(profile, 0).digest
+    monkeypatch.setattr(tables, "PACK_ABOVE", 0)
+    monkeypatch.setattr(task_records, "MAX_CACHED", 2)
+    unpacked: list[bytes] = []
+
+    def unpack(packed: bytes) -> Task:
+        unpacked.append(packed)
+        return unpack_task(packed)
+
+    monkeypatch.setattr(task_records, "unpack_task", unpack)
+    assert run(0, PROFILES[profile]).digest == expected
+    assert unpacked
 
 
 def test_same_seed_gives_same_trace_hash_in_another_process() -> None:
