@@ -78,6 +78,7 @@ class _BatchAcquisition:
         self._session = session
         self._lines: list[bytes] = []
         self._wakeup = asyncio.Event()
+        self._has_expired = False
         self._waiting: dict[int, Callable[[], None]] = {}
         """For each waiting lock request, by ID, the function that cancels the subscription to its result."""
         self._batch_problem: ProblemError | None = None
@@ -173,13 +174,11 @@ class _BatchAcquisition:
         headers = {**self._service.responses.stream_headers, "Content-Type": NDJSON, "Quorate-Index": str(index)}
         response = web.StreamResponse(headers=headers)
         await response.prepare(self._request.raw)
-        loop = asyncio.get_running_loop()
-        deadline = loop.time() + wait_s
-        timer = loop.call_later(wait_s, self._wakeup.set)
+        timer = asyncio.get_running_loop().call_later(wait_s, self._expire)
         shutdown = self._service.shutdown
         try:
             with shutdown.subscribe(self._wakeup.set):
-                while self._waiting and loop.time() < deadline and not shutdown.is_set:
+                while self._waiting and not self._has_expired and not shutdown.is_set:
                     await self._wakeup.wait()
                     self._wakeup.clear()
                     await response.write(self._drain())
@@ -187,6 +186,11 @@ class _BatchAcquisition:
             timer.cancel()
         await response.write_eof(self._drain())
         return response
+
+    def _expire(self) -> None:
+        """End the wait. The clock cannot decide this, because uvloop rounds timers and may fire them early."""
+        self._has_expired = True
+        self._wakeup.set()
 
     def _drain(self) -> bytes:
         data, self._lines = b"".join(self._lines), []

@@ -64,18 +64,19 @@ class _TaskWaitStream:
         self._unsubscribers: list[Callable[[], None]] = []
         self._ended: list[TaskId] = []
         self._wakeup = asyncio.Event()
+        self._has_expired = False
 
     async def run(self, ids: Sequence[TaskId], wait_s: float) -> web.StreamResponse:
         await self._response.prepare(self._request.raw)
         remaining = dict.fromkeys(ids)
-        timer = self._loop.call_later(wait_s, self._wakeup.set)
-        deadline = self._loop.time() + wait_s
+        timer = self._loop.call_later(wait_s, self._expire)
+        self._has_expired = wait_s <= 0
         try:
             for start in range(0, len(ids), LINES_PER_BATCH):
                 self._subscribe(ids[start : start + LINES_PER_BATCH])
                 await self._service.admission.background.yield_to_others()
             with self._service.shutdown.subscribe(self._wakeup.set):
-                while remaining and self._loop.time() < deadline and not self._service.shutdown.is_set:
+                while remaining and not self._has_expired and not self._service.shutdown.is_set:
                     await self._wakeup.wait()
                     self._wakeup.clear()
                     await self._write_ended(remaining)
@@ -86,6 +87,11 @@ class _TaskWaitStream:
         await self._write_tasks(list(remaining))
         await self._response.write_eof()
         return self._response
+
+    def _expire(self) -> None:
+        """End the wait. The clock cannot decide this, because uvloop rounds timers and may fire them early."""
+        self._has_expired = True
+        self._wakeup.set()
 
     def _subscribe(self, ids: Sequence[TaskId]) -> None:
         """Subscribe to the completion of each unfinished task. The others have ended or do not exist."""

@@ -1,5 +1,6 @@
 """Fixtures that start an HTTP server on loopback, backed by an in-memory peer."""
 
+import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import dataclass
 from pathlib import Path
@@ -76,3 +77,11 @@ async def open_site() -> AsyncIterator[OpenSite]:
 @pytest.fixture
 async def site(open_site: OpenSite) -> Site:
     return await open_site()
+
+
+@pytest.fixture
+async def early_timers(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Fire timers before `loop.time()` has reached their deadline, as uvloop can, but by a larger margin."""
+    loop = asyncio.get_running_loop()
+    call_later = loop.call_later
+    monkeypatch.setattr(loop, "call_later", lambda delay, *args, **kwargs: call_later(delay - 0.1, *args, **kwargs))

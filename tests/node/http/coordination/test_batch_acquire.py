@@ -163,3 +163,11 @@ async def test_client_disconnect_before_response_removes_server_side_listener(
 
     await asyncio.wait_for(replied.wait(), 5)
     assert site.peer.waiters.waiting == 0
+
+
+@pytest.mark.usefixtures("early_timers")
+async def test_batch_response_ends_when_its_timer_fires_early(site: Site) -> None:
+    session = await open_session(site)
+    requests = (lock_request("door", "a"), lock_request("door", "b", wait=9))
+    async with asyncio.timeout(5):
+        assert await acquire_batch(site, session, *requests, wait=0.2) == [("a", 200), ("b", 202)]

@@ -349,3 +349,11 @@ async def test_events_are_available_as_ndjson(site: Site) -> None:
     async with site.http.get(f"/v1/tasks/{task}/events", headers=lines) as response:
         kinds = [json.loads(line)["kind"] for line in (await response.read()).splitlines()]
     assert kinds == ["submitted", "running", "succeeded"]
+
+
+@pytest.mark.usefixtures("early_timers")
+async def test_wait_ends_when_its_timer_fires_early(site: Site) -> None:
+    _, task = await site.post("/v1/tasks", {"handler": "shop.charge"})
+    async with asyncio.timeout(5):
+        status, line = await site.post("/v1/tasks/wait", {"ids": [task["id"]], "wait": 0.2})
+    assert (status, line["state"]) == (200, "ready")
