@@ -95,6 +95,22 @@ MAX_READY_LAG_MS = 1_000.0
 """With more event-loop lag than this, the peer misses heartbeats and reports that it is not ready."""
 
 
+class SlotFilter:
+    """Ignores a single low sample of the worker slots, unless there are no slots at all.
+
+    A busy event loop makes the workers look stalled for a moment. Overstating the slots until the next sample is
+    harmless, because the planner asks the pool for its current capacity before each claim.
+    """
+
+    def __init__(self) -> None:
+        self._previous = 0
+
+    def update(self, sample: int) -> int:
+        """Record a sample, and return the number of slots to advertise."""
+        previous, self._previous = self._previous, sample
+        return max(previous, sample) if sample else 0
+
+
 class Node:
     """A peer together with its disk, history, workers, transport and HTTP server."""
 
@@ -145,7 +161,7 @@ class Node:
         # Listings must not queue in the default executor, which the transport needs to resolve host names.
         self._list_threads = ThreadPoolExecutor(LIST_READERS, "quorate-history-list")
         self._lag = LoopLag(LAG_WINDOW_S)
-        self._sampled_slots = 0
+        self._slot_filter = SlotFilter()
         self._cleanups: list[Callable[[], object]] = []
         self._stopping = False
         self._quarantine_logged = False
@@ -375,10 +391,7 @@ class Node:
         self.driver.wake()
 
     def _update_slots(self) -> None:
-        # A busy event loop makes the workers look stalled for a moment, so one low sample does not reduce the slots.
-        # The planner still asks the pool for its current capacity before each claim.
-        previous, self._sampled_slots = self._sampled_slots, min(self.pool.slots, MAX_SLOTS)
-        self.peer.set_slots(max(previous, self._sampled_slots) if self._sampled_slots else 0)
+        self.peer.set_slots(self._slot_filter.update(min(self.pool.slots, MAX_SLOTS)))
         self.driver.wake()
 
     def _sample_host_usage(self) -> None:

@@ -1,7 +1,13 @@
 """Tests for the size limits and fairness of the buffer in which the leader batches operations into log entries."""
 
-from quorate.consensus.leader.pacing import BulkPacer
-from quorate.consensus.replica.batch import ENTRY_BYTES, ENTRY_WORK, OpBatch, QueuedOp
+from collections.abc import Callable
+
+import pytest
+
+from quorate.consensus.leader.pacing import COMMIT_DELAY_S, DELAY_BACKOFF_S, MAX_DELAYED_WORK, BulkPacer, CommitDelay
+from quorate.consensus.protocol.commands import Claim, Command, CommitResults
+from quorate.consensus.replica.batch import ENTRY_BYTES, ENTRY_WORK, OpBatch, QueuedOp, count_work
+from tests.consensus.fsm.harness import id_of
 
 
 def test_steady_stream_of_task_completions_does_not_starve_large_submission() -> None:
@@ -69,3 +75,45 @@ def test_slow_bulk_operation_delays_the_next_one_and_shortens_the_queue() -> Non
     assert pacer.next_at == float("inf")
     pacer.observe(7, now=2.5)
     assert (pacer.next_at, pacer.max_queued_work) == (3.0, 30_000)
+
+
+def delay_under_load() -> CommitDelay:
+    """Return the delay of a leader at which a request has arrived while a completion was uncommitted."""
+    delay = CommitDelay()
+    delay.on_appended(7, ops=1, reserved_ops=1)
+    delay.on_request(commit_index=6)
+    return delay
+
+
+def claim_of(tasks: int) -> Command:
+    return Claim("a", 1, tuple((id_of(number), 0) for number in range(tasks)))
+
+
+def results_of(tasks: int) -> Command:
+    return CommitResults(tuple((id_of(number), 1, b"1") for number in range(tasks)))
+
+
+@pytest.mark.parametrize("command_of", [claim_of, results_of])
+@pytest.mark.parametrize(("tasks", "is_delayed"), [(MAX_DELAYED_WORK, True), (MAX_DELAYED_WORK + 1, False)])
+def test_one_operation_for_many_tasks_is_not_delayed(
+    command_of: Callable[[int], Command], tasks: int, is_delayed: bool
+) -> None:
+    batch = OpBatch()
+    assert batch.add_reserved(QueuedOp("a", 1, b"operation", count_work(command_of(tasks))))
+    assert delay_under_load().should_wait(len(batch), batch.reserved_count, batch.reserved_work, 1.0) is is_delayed
+
+
+def test_delay_ends_when_a_request_arrives() -> None:
+    delay = delay_under_load()
+    assert delay.should_wait(1, 1, 1, now=1.0)
+    assert not delay.should_wait(2, 1, 1, now=1.001)
+
+
+def test_delay_that_ends_without_a_request_is_followed_by_a_backoff() -> None:
+    delay, ended_at = delay_under_load(), 1.0 + COMMIT_DELAY_S
+    assert delay.should_wait(1, 1, 1, now=1.0)
+    assert not delay.should_wait(1, 1, 1, now=ended_at)
+    delay.on_appended(8, ops=1, reserved_ops=1)
+    delay.on_request(commit_index=7)
+    assert not delay.should_wait(1, 1, 1, now=ended_at + DELAY_BACKOFF_S / 2)
+    assert delay.should_wait(1, 1, 1, now=ended_at + DELAY_BACKOFF_S)

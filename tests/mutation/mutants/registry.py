@@ -72,6 +72,8 @@ _ALL = (
     Mutant(replication.commit_unverified_entries, "S1", ("heartbeat_to_diverged_follower",)),
     Mutant(replication.keep_verified_index_in_new_term, "", ("diverged_follower_decides_commit",)),
     Mutant(replication.confirm_read_with_two_peers, "", ("read_from_leader_with_one_of_four_followers",)),
+    Mutant(replication.defer_completions_for_all_followers, "", ("tasks_finish_while_no_client_waits",)),
+    Mutant(replication.defer_updates_until_next_heartbeat, "", ("tasks_finish_while_no_client_waits",)),
     Mutant(replication.commit_on_snapshot_chunk, "S1", ("snapshot_sent_to_diverged_peer",), (("installs", 4),)),
     Mutant(replication.truncate_matching_entries, "S2", ("redelivered_append_of_matching_entries",)),
     Mutant(apply.discard_wal_after_snapshot, "S3", ("restart_from_snapshot_and_log",), (("compaction", 0),)),

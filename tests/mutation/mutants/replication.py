@@ -231,6 +231,25 @@ def commit_old_term_entries_by_count(patch: Patcher) -> None:
     mutate_pysyncobj(patch, {"commitTerm != self.__raftCurrentTerm": "False"})
 
 
+# --- deferred updates ---
+
+
+def defer_completions_for_all_followers(patch: Patcher) -> None:
+    """Hold back an entry that no follower is waiting for, instead of sending it to a quorum at once."""
+    patch.setattr(Replication, "_complete_quorum", always(None))
+
+
+def defer_updates_until_next_heartbeat(patch: Patcher) -> None:
+    """Set no timer for the updates that the leader holds back."""
+    send = Replication.send
+
+    def mutated(self: Replication, now: float) -> None:
+        send(self, now)
+        self.deferred_until = float("inf")
+
+    patch.setattr(Replication, "send", mutated)
+
+
 # --- reads ---
 
 

@@ -1,4 +1,4 @@
-"""Scenarios with late, duplicated or stale replication messages.
+"""Scenarios with deferred, late, duplicated or stale replication messages.
 
 They cover the PySyncObj defects S1, S2, S8 and S14, which `consensus/DESIGN.md` describes.
 """
@@ -12,6 +12,8 @@ from tests.mutation.scenarios.harness import SETUP, ScenarioCluster, require
 from tests.mutation.scenarios.interceptor import HeldMessage, MessageInterceptor, pass_through
 
 ENTRY_COUNT = 60
+COMMIT_S = 0.0051
+"""The longest round trip and flush in the simulator. A commit that had to wait for `defer_s` takes longer."""
 
 
 def snapshot_sent_to_diverged_peer() -> None:
@@ -276,6 +278,28 @@ def read_from_leader_with_one_of_four_followers() -> None:
     )
     interceptor.rule = pass_through
     cluster.finish()
+
+
+def tasks_finish_while_no_client_waits() -> None:
+    """Let tasks finish in a quiet cluster. Each result must commit at once, and reach every peer soon afterwards."""
+    cluster = ScenarioCluster(39)
+    leader = cluster.leader()
+    for peer in cluster.ids:
+        cluster.workers(peer).run_s, cluster.workers(peer).failure_rate = (0.5, 0.6), 0.0
+    for _ in range(5):
+        _finish_unobserved_task(cluster, leader)
+    cluster.finish()
+
+
+def _finish_unobserved_task(cluster: ScenarioCluster, leader: PeerId) -> None:
+    raft = cluster.peer(leader).raft
+    reply = cluster.submit(leader, [cluster.new_task(leader)])
+    cluster.run(0.4)
+    index = raft.last_index + 1
+    cluster.run_until(lambda: raft.last_index == index, 1.0, "the result is appended")
+    cluster.run_until(lambda: raft.commit_index == index, COMMIT_S, "the result is committed")
+    within_s = raft.settings.defer_s + COMMIT_S
+    cluster.run_until(lambda: cluster.ended_everywhere(reply.task), within_s, "every peer has the result")
 
 
 def _make_leader(cluster: ScenarioCluster, target: PeerId) -> None:

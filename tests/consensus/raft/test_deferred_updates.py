@@ -1,0 +1,176 @@
+"""Tests for the updates that the leader holds back from followers that are not waiting for them."""
+
+import pytest
+
+from quorate.consensus.protocol.messages import AppendEntries, AppendEntriesReply
+from tests.consensus.raft.lab import SMALL
+from tests.consensus.raft.scripted import CLUSTER_SIZES, acknowledge, elected, follower, leader, reply, snapshot
+from tests.consensus.raft.solo import SoloRaft
+
+DEFER_S = SMALL.defer_s
+
+
+def quiet_leader(peers: int = 3) -> SoloRaft:
+    """Return a leader whose followers are up to date and are not waiting for commits."""
+    solo = leader(peers)
+    acknowledge(solo, *solo.voters[1:], is_waiting=False)
+    return solo
+
+
+def recipients(solo: SoloRaft, after_s: float = 0.0) -> list[str]:
+    """Advance time, let the leader run, and return the followers to which it sent an append."""
+    start = len(solo.sent)
+    solo.now += after_s
+    solo.settle()
+    return sorted(to for to, message in solo.sent[start:] if isinstance(message, AppendEntries))
+
+
+def with_deferred_commit() -> SoloRaft:
+    """Return a leader that has committed an entry and is holding back the commit index from both followers."""
+    solo = quiet_leader()
+    assert solo.raft.propose(b"submission")
+    assert recipients(solo) == ["b", "c"]
+    for peer in "bc":
+        reply(solo, peer, is_waiting=False)
+    assert recipients(solo) == []
+    assert solo.raft.commit_index == solo.raft.last_index
+    return solo
+
+
+def test_commit_index_is_deferred_until_its_timer_fires() -> None:
+    solo = with_deferred_commit()
+    assert solo.raft.wake_at() - solo.now == pytest.approx(DEFER_S, abs=0.0005)
+    assert recipients(solo, DEFER_S / 2) == []
+    assert recipients(solo, DEFER_S / 2) == ["b", "c"]
+    assert solo.all(AppendEntries)[-1].commit == solo.raft.last_index
+    assert solo.raft.wake_at() - solo.now > 2 * DEFER_S
+
+
+def test_deferred_commit_index_shares_a_message_with_the_next_entry() -> None:
+    solo = with_deferred_commit()
+    assert solo.raft.propose(b"submission")
+    assert recipients(solo) == ["b", "c"]
+    assert recipients(solo, DEFER_S) == []
+
+
+@pytest.mark.parametrize(("peers", "needed"), CLUSTER_SIZES)
+def test_deferrable_entry_goes_to_a_quorum_at_once_and_to_the_others_later(peers: int, needed: int) -> None:
+    solo = quiet_leader(peers)
+    assert solo.raft.propose(b"completion", is_deferrable=True)
+    assert recipients(solo) == list(solo.voters[1 : needed + 1])
+    assert recipients(solo, DEFER_S) == list(solo.voters[needed + 1 :])
+
+
+def test_later_update_does_not_extend_the_deferral() -> None:
+    solo = quiet_leader()
+    for _ in range(2):
+        assert solo.raft.propose(b"completion", is_deferrable=True)
+        assert recipients(solo) == ["b"]
+        solo.now += DEFER_S * 0.6
+    assert recipients(solo) == ["c"]
+
+
+@pytest.mark.parametrize(("peers", "expected"), [(3, ["c"]), (5, ["b", "c"])])
+def test_waiting_follower_gets_a_deferrable_entry_and_counts_towards_the_quorum(
+    peers: int, expected: list[str]
+) -> None:
+    solo = quiet_leader(peers)
+    acknowledge(solo, "c", is_waiting=True)
+    assert solo.raft.propose(b"completion", is_deferrable=True)
+    assert recipients(solo) == expected
+
+
+def test_quorum_is_not_extended_while_its_acknowledgements_are_in_flight() -> None:
+    solo = quiet_leader(5)
+    assert solo.raft.propose(b"completion", is_deferrable=True)
+    assert recipients(solo) == ["b", "c"]
+    solo.raft.expedite("b")
+    assert recipients(solo) == []
+
+
+def test_quorum_is_completed_again_after_a_follower_disconnects() -> None:
+    solo = quiet_leader(5)
+    assert solo.raft.propose(b"submission")
+    solo.settle()
+    assert solo.raft.propose(b"completion", is_deferrable=True)
+    assert recipients(solo) == ["b", "c"]
+    solo.raft.disconnected("c")
+    for peer in "bd":
+        reply(solo, peer, is_waiting=False)
+    assert recipients(solo) == ["d"]
+
+
+def test_quorum_consists_of_the_most_up_to_date_followers() -> None:
+    solo = quiet_leader()
+    assert solo.raft.propose(b"submission")
+    acknowledge(solo, "c", is_waiting=False)
+    assert solo.raft.propose(b"completion", is_deferrable=True)
+    assert recipients(solo) == ["c"]
+
+
+def test_quorum_excludes_a_disconnected_follower() -> None:
+    solo = quiet_leader()
+    assert solo.raft.propose(b"completion", is_deferrable=True)
+    solo.raft.disconnected("b")
+    assert recipients(solo) == ["c"]
+
+
+@pytest.mark.parametrize(("is_waiting", "expected"), [(False, ["c"]), (True, ["b", "c"])])
+def test_quorum_excludes_a_follower_that_cannot_vote(is_waiting: bool, expected: list[str]) -> None:
+    solo = quiet_leader()
+    acknowledge(solo, "b", is_waiting=is_waiting, voter=False)
+    assert solo.raft.propose(b"completion", is_deferrable=True)
+    assert recipients(solo) == expected
+
+
+def test_follower_that_starts_waiting_gets_its_deferred_update() -> None:
+    solo = with_deferred_commit()
+    reply(solo, "c", is_waiting=True)
+    assert recipients(solo) == ["c"]
+
+
+@pytest.mark.parametrize(("peer", "expected"), [("c", ["c"]), (None, ["b", "c"]), ("unknown", [])])
+def test_expedite_sends_the_deferred_updates(peer: str | None, expected: list[str]) -> None:
+    solo = with_deferred_commit()
+    solo.raft.expedite(peer)
+    assert recipients(solo) == expected
+
+
+def test_read_index_round_is_not_deferred() -> None:
+    solo = quiet_leader()
+    solo.raft.read_index(lambda _index: None)
+    assert recipients(solo) == ["b", "c"]
+
+
+def test_heartbeat_is_not_deferred() -> None:
+    assert recipients(quiet_leader(), SMALL.heartbeat_s) == ["b", "c"]
+
+
+def test_follower_counts_as_waiting_until_it_has_replied() -> None:
+    solo = elected()
+    solo.settle()
+    reply(solo, "b", is_waiting=False)
+    assert recipients(solo) == ["c"]
+
+
+@pytest.mark.parametrize("is_waiting", [None, False, True])
+def test_acknowledgement_reports_whether_the_follower_is_waiting(is_waiting: bool | None) -> None:
+    solo = follower()
+    if is_waiting is not None:
+        solo.raft.set_waiting_check(lambda: is_waiting)
+    solo.append("b", 1, (1, 0), [b"entry"])
+    solo.settle()
+    assert solo.all(AppendEntriesReply)[-1].is_waiting is (is_waiting is not False)
+
+
+def test_follower_is_caught_up_only_once_it_has_applied_the_leaders_commit_index() -> None:
+    assert not SoloRaft().bootstrapped().raft.is_caught_up
+    solo = follower(entries=2, commit=3)
+    states = [solo.raft.is_caught_up]
+    solo.append("b", 1, (3, 1), [], commit=4)
+    states.append(solo.raft.is_caught_up)
+    solo.append("b", 1, (3, 1), [b"4"], commit=4)
+    solo.settle()
+    states.append(solo.raft.is_caught_up)
+    solo.deliver("b", snapshot(solo, 9))
+    assert [*states, solo.raft.is_caught_up] == [True, False, True, False]
