@@ -18,11 +18,12 @@ from pathlib import Path
 
 import msgspec
 import structlog
+import uvloop
 
 from quorate.consensus.protocol.commands import Cancel, Outcome, Refused
 from quorate.node.config import load
 from quorate.node.server import Node
-from quorate.node.system.gc import tune_gc
+from quorate.node.system.gc import collect_replaced_state, tune_gc
 from quorate.node.system.heap import start_heap_trimmer
 from quorate.scheduling.model.task import TaskId
 
@@ -153,6 +154,7 @@ class ControlCommands:
 async def serve(file: Path, peer_id: str) -> None:
     loop = asyncio.get_running_loop()
     node = Node(load(file, peer_id), peer_id)
+    node.on_state_replaced = collect_replaced_state
     await node.start(tune_gc)
     start_heap_trimmer()
     commands = ControlCommands(node, loop)
@@ -168,4 +170,4 @@ async def serve(file: Path, peer_id: str) -> None:
 
 if __name__ == "__main__":
     structlog.configure(logger_factory=structlog.PrintLoggerFactory(sys.stderr))  # Standard output carries the replies.
-    asyncio.run(serve(Path(sys.argv[1]), sys.argv[2]))
+    uvloop.run(serve(Path(sys.argv[1]), sys.argv[2]))

@@ -18,7 +18,8 @@ from bench.rivals.apps.work import REDIS_URL_VARIABLE
 from quorate.launcher import ProcessLauncher
 from quorate.netsim.live.network.ports import free_ports
 
-WORKER_PROCESSES = 2
+WORKER_PROCESSES = os.cpu_count() or 1
+"""One per core, which is the default of both rivals. Quorate also adds workers up to the number of cores."""
 RESULT_TIMEOUT_MS = 120_000
 
 
