@@ -1,8 +1,8 @@
 """Housekeeping: timeouts, expiry and follow-up work that runs after the commands of every log entry.
 
 Invariant: applying one log entry performs at most `BUDGET` housekeeping steps, in a fixed order. The pending work is
-computed from the replicated state, so the next log entry continues with whatever remains. The one exception is an
-expired peer session, whose attempts are always requeued together.
+computed from the replicated state, so the next log entry continues with whatever remains. The sessions that an entry
+expires use the same budget. Only an expired peer session can exceed it, because its attempts are requeued together.
 """
 
 from collections.abc import Callable, Iterable

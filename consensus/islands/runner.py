@@ -187,6 +187,7 @@ class OfflineRunner:
         self._report(job, None)
 
     def skip_time(self, seconds: float) -> None:
+        """Shorten the retry delays by the time that a simulator has skipped."""
         for job in self.jobs.values():
             job.not_before -= seconds
 

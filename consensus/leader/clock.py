@@ -33,6 +33,7 @@ class LeaderClock:
         return self._elapsed + int((now - self._since) * 1000)
 
     def skip_time(self, seconds: float) -> None:
+        """Advance the cluster monotonic time by the time that a simulator has skipped."""
         self._since -= seconds
 
     def stamp(self, ahead_ms: int) -> int:
@@ -60,6 +61,7 @@ class SkewTracker:
         self._origins[peer] = (now, origin_ms(wall_ms, now))
 
     def skip_time(self, skipped_s: Mapping[PeerId, float]) -> None:
+        """Advance each known wall clock by the time that a simulator has skipped on it."""
         for peer, (at, origin) in self._origins.items():
             self._origins[peer] = (at, origin + round(skipped_s[peer] * 1000))
 

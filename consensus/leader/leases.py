@@ -28,6 +28,7 @@ NEVER = float("inf")
 STALL_HEARTBEATS = 3
 """A leader steps at least once per heartbeat. A gap between two steps counts for at most this many heartbeats."""
 MIN_HEAP_SIZE = 64
+"""A heap is rebuilt to drop its outdated entries only if it is larger than this."""
 ROUNDING_S = 1e-6
 """Ensures that a session is overdue at the time that `next_expiry` returned, despite floating-point rounding."""
 
@@ -182,7 +183,7 @@ class LeaseTracker:
         return self._clients.remaining_s(self._running_time(self._replica.now()))
 
     def skip_time(self, seconds: float, clients: Iterable[str]) -> None:
-        """Count time that a simulator has skipped against the client sessions that nobody renews."""
+        """Count time that a simulator has skipped against the given client sessions, which are not being renewed."""
         now = self._running_time(self._replica.now())
         remaining_s = self._clients.remaining_s(now)
         for name in clients:
@@ -192,8 +193,8 @@ class LeaseTracker:
         """Remove and return the overdue sessions for the log entry that the caller appends at `index`."""
         machine, running = self._replica.machine, self._running_time(now) + ROUNDING_S
         self._expiry_index = index
-        for peer in self._peers.take_overdue(running, 1):
-            return Expiry(peer=SessionRef(peer, machine.sessions[peer].opened_index))
+        if peers := self._peers.take_overdue(running, 1):
+            return Expiry(peer=SessionRef(peers[0], machine.sessions[peers[0]].opened_index))
         sessions = machine.coordination.sessions
         overdue = self._clients.take_overdue(running, MAX_EXPIRED_CLIENTS)
         return Expiry(clients=tuple([SessionRef(name, sessions[name].opened_index) for name in overdue]))

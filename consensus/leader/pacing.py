@@ -1,4 +1,7 @@
-"""Space out bulk operations, each of which blocks the event loop of every peer while it is applied.
+"""Decide when the leader appends bulk operations and task completions.
+
+`CommitDelay` lets completions wait for the next request. `BulkPacer` spaces out bulk operations, each of which blocks
+the event loop of every peer while it is applied.
 
 Invariant: at most one bulk operation is in the log but not applied, and the next one waits for as long as applying it
 took. Peers therefore have about half of their time for heartbeats and other requests.
@@ -9,6 +12,12 @@ from quorate.consensus.replica.batch import MAX_BULK_WORK
 MAX_PAUSE_S = 1.0
 MAX_WAIT_S = 3.0
 """The leader rejects a bulk operation that would wait longer than this, well before the request times out."""
+COMMIT_DELAY_S = 0.005
+"""The longest time for which completions wait for a request."""
+MAX_DELAYED_WORK = 8
+"""A batch that claims or completes more tasks than this already shares the cost of its entry well enough."""
+DELAY_BACKOFF_S = 0.1
+"""How long no entry is delayed after a delay has ended without a request."""
 
 
 class BulkPacer:
@@ -38,12 +47,6 @@ class BulkPacer:
         self.max_queued_work = int(min(MAX_BULK_WORK, work_in_time))
 
 
-COMMIT_DELAY_S = 0.005
-MAX_DELAYED_WORK = 8
-"""A batch that claims or completes more tasks than this already shares the cost of its entry well enough."""
-DELAY_BACKOFF_S = 0.1
-
-
 class CommitDelay:
     """Lets task completions wait briefly for the next client request, so that both share a log entry.
 
@@ -55,23 +58,25 @@ class CommitDelay:
     def __init__(self) -> None:
         self.until = float("inf")
         """The end of the current delay."""
-        self._is_expecting = False
+        self._expects_request = False
         self._resume_at = float("-inf")
         self._completions_index = 0
         """The last log entry that contained only operations from the reserved queue."""
 
     def on_request(self, commit_index: int) -> None:
         """Record that a client request is waiting for the next entry."""
-        self._is_expecting |= commit_index < self._completions_index
+        self._expects_request |= commit_index < self._completions_index
 
     def should_wait(self, ops: int, reserved_ops: int, reserved_work: int, now: float) -> bool:
         """Return whether to delay an entry with `ops` operations, of which `reserved_ops` are in the reserved queue."""
-        if not self._is_expecting or ops > reserved_ops or reserved_work > MAX_DELAYED_WORK or now < self._resume_at:
+        if not self._expects_request or now < self._resume_at:
+            return False
+        if ops > reserved_ops or reserved_work > MAX_DELAYED_WORK:
             return False
         self.until = min(self.until, now + COMMIT_DELAY_S)
         if now < self.until:
             return True
-        self._is_expecting, self._resume_at = False, now + DELAY_BACKOFF_S
+        self._expects_request, self._resume_at = False, now + DELAY_BACKOFF_S
         return False
 
     def on_appended(self, index: int, ops: int, reserved_ops: int) -> None:
@@ -79,4 +84,4 @@ class CommitDelay:
         if ops == reserved_ops > 0:
             self._completions_index = index
         elif reserved_ops:
-            self._is_expecting = True
+            self._expects_request = True

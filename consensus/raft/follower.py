@@ -41,7 +41,7 @@ class RaftFollower:
         self._failpoints = core.failpoints
         self._state_hash = state_hash
         self.is_waiting: Callable[[], bool] = lambda: True
-        """Returns whether this peer needs to learn of each commit at once."""
+        """A function that returns whether this peer needs to learn of each commit at once."""
         self._term = 0
         self._verified = 0
         self._epoch = 0

@@ -26,6 +26,7 @@ from quorate.netsim.world.world import World
 TOMBSTONES_EXPIRED_S = 17.0
 """Time after which the next log entry removes a finished task from the state machine."""
 LAST_ENTRY_S = 1.0
+"""Time allowed for that entry to reach every peer."""
 LEADER_WITHIN_S = 10.0
 POLL_S = 0.1
 TRACEBACK_LINES = 6

@@ -25,7 +25,7 @@ from quorate.client.transport.http import HttpTransport
 from quorate.errors import RequestRejectedError
 from quorate.scheduling.model.task import State
 
-MIN_FOLLOWERS = 4
+MIN_BATCH_SIZE = 5
 """With fewer tasks to fetch, a batch request costs more than it saves."""
 MIN_WINDOW = 16
 MAX_WINDOW = 256
@@ -49,7 +49,7 @@ class Call(NamedTuple):
 
 
 class ResultSlot:
-    """A handle's place in the order of submissions."""
+    """A handle's position in the order of submissions, and its result if that was fetched in advance."""
 
     __slots__ = ("__weakref__", "call", "info", "is_requested", "next", "task", "window")
 
@@ -63,7 +63,7 @@ class ResultSlot:
         self.info: TaskInfo | None = None
         """The task, if it was fetched in advance and had succeeded."""
 
-    def followers(self) -> Iterator["ResultSlot"]:
+    def later_slots(self) -> Iterator["ResultSlot"]:
         """Yield the slots of later submissions, up to the first whose handle was discarded."""
         reference = self.next
         while reference is not None and (slot := reference()) is not None:
@@ -110,15 +110,15 @@ class ReadAhead:
         if slot.is_requested:
             return slot.info
         slot.is_requested = True
-        batch = [slot, *islice(takewhile(lambda other: not other.is_requested, slot.followers()), slot.window)]
-        if len(batch) <= MIN_FOLLOWERS:
+        batch = [slot, *islice(takewhile(lambda other: not other.is_requested, slot.later_slots()), slot.window)]
+        if len(batch) < MIN_BATCH_SIZE:
             return None
         for member in batch:
             member.is_requested = True
         await self._fetch_batch(batch)
-        if following := next(batch[-1].followers(), None):
+        if next_slot := next(batch[-1].later_slots(), None):
             succeeded = sum(member.info is not None for member in batch)
-            following.window = min(max(2 * succeeded, MIN_WINDOW), MAX_WINDOW)
+            next_slot.window = min(max(2 * succeeded, MIN_WINDOW), MAX_WINDOW)
         return slot.info
 
     async def _fetch_batch(self, batch: list[ResultSlot]) -> None:

@@ -130,7 +130,7 @@ class NewTask(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, 
     priority: Priority = 0
     key: str = ""
     digest: bytes = b""
-    """A 16-byte BLAKE2b hash of the request, used to detect reuse of an idempotency key for a different request."""
+    """A 16-byte hash of the request, used to detect reuse of an idempotency key for a different request."""
     held: bool = False
     not_before_ms: Ms = 0
     deadline_ms: Ms = 0

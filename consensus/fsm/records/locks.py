@@ -40,6 +40,7 @@ class ClientSession(msgspec.Struct, array_like=True, gc=False):
     opened_index: Count
     """The index of the log entry that last opened the session. An expiry must name it."""
     opened_elapsed: Ms
+    """The cluster monotonic time of that entry."""
     label: str
     principal: str
     since: HlcTimestamp

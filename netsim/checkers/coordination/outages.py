@@ -1,7 +1,7 @@
 """Check that a period without a leader never causes a session to expire.
 
-Invariant: a new leader's first log entry renews every session for its full TTL. The TTL is measured by the monotonic
-time that leaders record in log entries.
+Invariant: no client session expires within one TTL of a new leader's first log entry. The TTL is measured by the
+monotonic time that leaders record in log entries.
 """
 
 from quorate.consensus.fsm.codec import read_command

@@ -16,6 +16,7 @@ SETTLE_WITHIN_S = 60.0
 MAX_LAG_MS = 3_000
 """How far one replica of an idle cluster may lag behind another, measured by the time of its last applied entry."""
 MAX_LAG_ENTRIES = 3
+"""A replica that lags by at most this many entries may exceed `MAX_LAG_MS`."""
 
 
 class LivenessChecker:

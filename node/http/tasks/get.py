@@ -56,7 +56,7 @@ async def _find_succeeded(service: HttpService, request: HttpRequest, wait_s: fl
     A committed success is final, so it needs no confirmation from the leader. The exceptions are a purge and the
     resolution of a conflict, which is why the replica must be following a leader.
     """
-    request.timeout_s()
+    request.timeout_s()  # Reject an invalid timeout, as a linearizable read does.
     peer = service.peer
     task = peer.find(request.task_id) if peer.replica.is_current() else None
     if task is None or not request.caller.allows("read", task.namespace):

@@ -10,7 +10,7 @@ from quorate.scheduling.model.group import NewGroup
 from quorate.scheduling.model.task import NewTask, TaskId, TaskOptions
 from tests.netsim.cluster import ReplyRecorder, cluster, ended_everywhere, leader_id, running, wait_for_reply
 
-TOMBSTONES_EXPIRED_S = 60.0
+GROUP_EXPIRED_S = 60.0
 
 
 def submit_group(world: World, peer_id: str, digest: bytes = b"1") -> tuple[ReplyRecorder, TaskId]:
@@ -38,7 +38,7 @@ def test_idempotency_key_of_expired_group_is_unusable_until_its_first_task_is_pu
     world = cluster(7)
     first, task = submit_group(world, leader_id(world))
     assert world.run_until(ended_everywhere(world, task), 30.0)
-    world.run(TOMBSTONES_EXPIRED_S)
+    world.run(GROUP_EXPIRED_S)
     run_until_tombstones_deleted(world)
     for peer_id in world.ids:
         assert running(world, peer_id).machine.groups.get(first.task) is None

@@ -60,13 +60,12 @@ def start(world: World) -> World:
 def test_sequential_tasks_spread_evenly_with_two_commits_each(via: str) -> None:
     world = cluster()
     world.run(0.2)
-    machine, began = running(world, via).machine, world.now
+    machine = running(world, via).machine
     first_index = machine.index
     for _ in range(30):
         run_task(world, via)
     assert starts(world) == {"a": 10, "b": 10, "c": 10}
-    renewals = len(world.ids) * (int(world.now - began) + 1)
-    assert machine.index - first_index <= 2 * 30 + renewals
+    assert machine.index - first_index == 2 * 30
 
 
 @pytest.mark.parametrize("vias", ["aaaaaaaaaaaa", "abcabcabcabc", "bbbbbcccccaa"])

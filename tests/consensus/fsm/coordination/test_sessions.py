@@ -56,7 +56,7 @@ def test_session_expiry_extended_by_new_leader_survives_snapshot_restore(log: Lo
     assert machine.coordination.granted_at(session) == machine.elapsed
 
 
-def test_leader_change_cost_is_independent_of_session_count(log: LogHarness) -> None:
+def test_cost_of_applying_first_entry_of_term_is_independent_of_session_count(log: LogHarness) -> None:
     begin(log, "a")
     alone = count_calls(lambda: log.raw(encode(LogEntry(log.elapsed, 0, True, []))))
     begin(log, *[f"s{number}" for number in range(MANY)])

@@ -35,7 +35,7 @@ def test_withdrawn_claim_counts_neither_as_an_attempt_nor_as_a_failure() -> None
     log.rejected(WithdrawClaim(id_of(1), fence, "again"), "stale_fence", "fence")
 
 
-def test_peer_is_avoided_from_a_withdrawal_until_its_next_renewal() -> None:
+def test_peer_is_avoided_from_a_withdrawal_until_it_updates_its_session() -> None:
     log = claimed_for_b(delegated=True)
     log.done(WithdrawClaim(id_of(1), log.task(1).fence, "no response"))
     missed = [log.machine.sessions["b"].missed_claim]
