@@ -70,6 +70,8 @@ class ClientCore:
         self._read_ahead = ReadAhead(self.transport)
         self.sessions = SessionPool(self.transport)
         self._direct_waits = 0
+        self.close_interrupts: set[asyncio.Timeout] = set()
+        """The scopes that `close` expires. A closed `AsyncClient` reconnects, so they would otherwise keep waiting."""
 
     def detect_fork(self) -> None:
         """In a forked child, start afresh without any effect on the parent's connections, sessions and locks.
@@ -83,6 +85,8 @@ class ClientCore:
             self._reset()
 
     async def close(self) -> None:
+        while self.close_interrupts:
+            self.close_interrupts.pop().reschedule(0)
         try:
             await self.sessions.close()
         finally:

@@ -109,6 +109,15 @@ async def test_task_handle_can_be_recreated_from_its_completion_token(connected:
     assert (again.id, again.key, await again.result(timeout=5)) == (task.id, task.key, {"n": 1})
 
 
+async def test_close_fails_pending_result_call(cluster: FakeCluster) -> None:
+    connected = AsyncClient(cluster.endpoints)
+    waiting = asyncio.create_task((await connected.submit("builtin.sleep")).result(timeout=10))
+    await asyncio.sleep(0)
+    await connected.close()
+    with pytest.raises(ConnectError, match="closed while waiting"):
+        await waiting
+
+
 async def test_close_fails_pending_waits(cluster: FakeCluster) -> None:
     connected = AsyncClient(cluster.endpoints)
     waiting = (await connected.submit("builtin.sleep")).future()
