@@ -322,9 +322,12 @@ class StateMachine:
         """Return a peer's slots for async handlers or for sync handlers."""
         return slots.slot_usage(self._store, session, for_async)
 
-    def reserving_peer(self, task: Task) -> str:
-        """Return the peer that keeps resources free for a task that has waited too long for them, or ""."""
-        return reservations.reserving_peer(self._store, self.router, task)
+    def reserving_peer(self, task: Task, wall_ms: int = 0) -> str:
+        """Return the peer that keeps resources free for a task that has waited too long for them, or "".
+
+        `wall_ms` is the current Unix time, which is used if it is later than the last log entry.
+        """
+        return reservations.reserving_peer(self._store, self.router, task, wall_ms)
 
     def live_in(self, namespace: str) -> int:
         """Return the number of unfinished tasks in a namespace."""
@@ -433,10 +436,9 @@ class StateMachine:
         """Return an operation's result if it was applied and the result is still retained."""
         return self._dedup.recorded(peer, incarnation, number)
 
-    @property
-    def accepts_joins(self) -> bool:
-        """Whether a join token currently allows a peer to join."""
-        return join_tokens.accepts_joins(self._store)
+    def accepts_joins(self, wall_ms: int) -> bool:
+        """Return whether a join token allows a peer to join at the given Unix time."""
+        return join_tokens.accepts_joins(self._store, wall_ms)
 
     def begin_snapshot(self) -> IncrementalSnapshot:
         """Start an incremental snapshot of the current state. Raise RuntimeError if another is in progress."""

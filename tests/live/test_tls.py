@@ -195,6 +195,16 @@ def test_invalid_certificate_prevents_startup_but_does_not_stop_a_running_peer(
         pem.write_bytes(good)
 
 
+def test_idle_cluster_requires_certificates_again_when_join_token_expires(secured: TlsCluster) -> None:
+    def accepts_connection_without_certificate() -> bool:
+        return secured.request_as(None, "a", "GET", "/livez")[0] != 0
+
+    assert not accepts_connection_without_certificate()
+    assert secured.request("a", "POST", "/v1/cluster/join-tokens", {"ttl": 5})[0] == 201
+    eventually(accepts_connection_without_certificate, 10.0, "the certificate is optional")
+    eventually(lambda: not accepts_connection_without_certificate(), 20.0, "the certificate is required")
+
+
 def test_joining_peer_receives_certificate_that_works_until_the_peer_is_removed(secured: TlsCluster) -> None:
     result = quorate(secured, "--cluster", str(secured.file), "member", "join-token", "create")
     assert result.returncode == 0, result.stderr

@@ -51,7 +51,7 @@ def assignment_candidates(
         reason = class_blocking_reason(store, task, session)
         if not reason:
             return router.runnable_keys(session, keys)
-        if reason != NO_FREE_PEER or not _is_starved(store, task):
+        if reason != NO_FREE_PEER or not _is_starved(task, store.wall_ms):
             return None
         starved.add(task.seq)
         return (first,)
@@ -70,9 +70,9 @@ def assignment_candidates(
     return found
 
 
-def reserving_peer(store: Store, router: ArgumentRouter, task: Task) -> str:
+def reserving_peer(store: Store, router: ArgumentRouter, task: Task, wall_ms: int) -> str:
     """Return the peer that keeps resources free for a task that has waited too long for them, or "" if none does."""
-    if not _is_starved(store, task):
+    if not _is_starved(task, max(wall_ms, store.wall_ms)):
         return ""
     suitable = []
     for session in router.sessions_for(task).values():
@@ -86,5 +86,5 @@ def reserving_peer(store: Store, router: ArgumentRouter, task: Task) -> str:
     return by_affinity(task.id, suitable)[0] if suitable else ""
 
 
-def _is_starved(store: Store, task: Task) -> bool:
-    return wall_ms_of(store.now.stamp) - wall_ms_of(task.ready_stamp) >= STARVATION_MS
+def _is_starved(task: Task, wall_ms: int) -> bool:
+    return wall_ms - wall_ms_of(task.ready_stamp) >= STARVATION_MS

@@ -83,11 +83,10 @@ def _is_taken(store: Store, peer: str) -> bool:
     return peer in store.sessions.records or any(peer in token.joined for token in store.join_tokens.records.values())
 
 
-def accepts_joins(store: Store) -> bool:
-    """Return whether any token allows a peer to start or resume joining."""
+def accepts_joins(store: Store, wall_ms: int) -> bool:
+    """Return whether any token allows a peer to start or resume joining at the given Unix time."""
     return any(
-        token.until_ms + (RETENTION_MS if token.joined else 0) > store.wall_ms
-        for token in store.join_tokens.records.values()
+        token.until_ms + (RETENTION_MS if token.joined else 0) > wall_ms for token in store.join_tokens.records.values()
     )
 
 

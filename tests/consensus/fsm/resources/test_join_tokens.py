@@ -2,7 +2,7 @@
 
 from hashlib import sha256
 
-from quorate.consensus.fsm.resources.join_tokens import MAX_TOKENS, RETENTION_MS, accepts_joins
+from quorate.consensus.fsm.resources.join_tokens import MAX_TOKENS, RETENTION_MS
 from quorate.consensus.protocol.commands import CreateJoinToken, Join, RevokeJoinToken
 from tests.consensus.fsm.harness import LogHarness, check_invariants, copy_of
 
@@ -36,7 +36,7 @@ def test_retried_join_returns_original_peer_id_even_after_token_expires() -> Non
     first = log.done(join_command("first", "d"))
     log.wait(HOUR_MS)
     assert log.done(join_command("first", "another")) == first
-    assert accepts_joins(copy_of(log.machine)._store)
+    assert copy_of(log.machine).accepts_joins(log.wall_ms)
 
 
 def test_expired_token_is_rejected() -> None:
@@ -45,7 +45,14 @@ def test_expired_token_is_rejected() -> None:
     assert int(until) == log.wall_ms + HOUR_MS
     log.wait(HOUR_MS)
     log.rejected(join_command("first", "d"), "join_token_expired", "token")
-    assert not accepts_joins(log.machine._store)
+    assert not log.machine.accepts_joins(log.wall_ms)
+
+
+def test_token_stops_admitting_connections_when_it_expires_without_a_log_entry() -> None:
+    log = LogHarness()
+    (until,) = create_token(log)
+    assert log.machine.accepts_joins(int(until) - 1)
+    assert not log.machine.accepts_joins(int(until))
 
 
 def test_wrong_secret_and_revoked_token_are_rejected() -> None:

@@ -170,7 +170,8 @@ async def test_explains_that_a_peer_is_reserving_capacity_for_the_waiting_task(s
     site.peer.start(site.peer.put(options=TaskOptions(requires={"gpu": 1_500})))
     task = site.peer.put(options=TaskOptions(requires={"gpu": 1_000}))
     assert "reserved_on" not in (await explain(site, task))["blocked_by"]
-    site.peer.advance_time(10.0)
+    machine = site.peer.machine
+    site.peer.cluster_time.observe(machine.term, machine.elapsed + 10_000)  # An idle cluster appends no entry.
     data = await explain(site, task)
     assert data["blocked_by"] == {"reason": "no_free_peer", "reserved_on": ME}
     assert f"{ME} is reserving capacity for the task" in data["explanation"]
