@@ -202,7 +202,7 @@ JOBS: tuple[HousekeepingJob, ...] = (
     HousekeepingJob("breaker_index.timers.head", _due_from_tuple, advance_one_breaker),
     HousekeepingJob("lock_index.break_expiry.head", _due_from_tuple, expire_one_break, is_cleanup=True),
     HousekeepingJob("idempotency_index.by_age", _due_from(next_record_expiry), expire_one_record, is_cleanup=True),
-    HousekeepingJob("limiter_expiry.head", _due_from(next_limiter_expiry), expire_one_limiter, is_cleanup=True),
+    HousekeepingJob("limiter_expiry.head", _due_from(next_limiter_expiry), expire_one_limiter),
     HousekeepingJob(
         "conflict_index.settled.head", _due_from(next_conflict_expiry), expire_one_conflict, is_cleanup=True
     ),

@@ -24,6 +24,15 @@ def test_limiter_allows_burst_then_enforces_rate() -> None:
     check_invariants(log.machine)
 
 
+def test_refilling_limiter_makes_an_idle_leader_log_the_time() -> None:
+    """Without clock checkpoints, a restart of all peers would discard everything that the limiter has refilled."""
+    log = LogHarness()
+    log.done(take(3))
+    assert log.machine.has_timeouts()
+    log.wait(PER_MS)
+    assert not log.machine.has_timeouts()
+
+
 def test_idle_limiter_is_deleted() -> None:
     log = LogHarness()
     log.done(take(3))
