@@ -6,7 +6,7 @@ succeeded if the session still exists then (`replica/keepalives.py`).
 Invariants:
 
 - A session expires no sooner than one TTL after the latest of three events: the leader began its term, applied the
-  command that opened the session, or received a keepalive for it.
+  command that opened the session, or first received a keepalive for it.
 - The leader answers a keepalive only after a quorum has confirmed its leadership, in the term in which the keepalive
   arrived. Any later leader therefore starts its timers after the keepalive was sent.
 - The index in the answer covers every expiry that the leader had appended when the keepalive arrived, committed or not.
@@ -103,6 +103,8 @@ class LeaseTracker:
         """The index of the latest log entry with an expiry that this leader has appended in its term."""
         self._peers = LeaseTimers({}, 0.0)
         self._clients = LeaseTimers({}, 0.0)
+        self._last_keepalives: dict[tuple[PeerId, bool], tuple[int, int]] = {}
+        """The incarnation and number of each peer's last keepalive, for its own session and for client sessions."""
 
     def begin_term(self, now: float) -> None:
         """Grant every session a full TTL. The entries of all earlier terms must be applied."""
@@ -113,6 +115,7 @@ class LeaseTracker:
 
     def end_term(self) -> None:
         self._peers, self._clients, self._expiry_index = LeaseTimers({}, 0.0), LeaseTimers({}, 0.0), 0
+        self._last_keepalives.clear()
 
     def _running_time(self, now: float) -> float:
         """Return the monotonic time without the stalls of this leader."""
@@ -143,7 +146,11 @@ class LeaseTracker:
         if not raft.leading:
             return
         replica.ports.failpoints.hit("keepalive.accept")
-        self._renew(sender, message)
+        # A resent keepalive does not extend the lease, so a peer that cannot hear the answers expires on time.
+        stream, identity = (sender, bool(message.clients)), (message.incarnation, message.number)
+        if self._last_keepalives.get(stream) != identity:
+            self._last_keepalives[stream] = identity
+            self._renew(sender, message)
         term, expiry_index = raft.term, self._expiry_index
 
         def on_confirmed(index: int | None) -> None:

@@ -9,6 +9,7 @@ from quorate.consensus.protocol.messages import Keepalive
 from quorate.consensus.replica.settings import PeerSettings
 from quorate.netsim.runner.play import run_until_tombstones_deleted
 from quorate.netsim.world.world import World
+from tests.mutation.scenarios.harness import ScenarioCluster
 from tests.netsim.cluster import (
     ReplyRecorder,
     cluster,
@@ -96,3 +97,15 @@ def test_finished_task_expires_from_the_history_of_an_idle_cluster() -> None:
     assert peer.find(reply.task) is not None
     world.run(45.0)
     assert (peer.find(reply.task), peer.raft.last_index) == (None, index)
+
+
+def test_peer_that_cannot_hear_the_leader_expires_after_one_ttl() -> None:
+    scenario = ScenarioCluster(5)
+    leader = scenario.peer(scenario.leader())
+    follower = scenario.others(leader.id)[0]
+    scenario.run(2.0)
+    scenario.world.network.stall(leader.id, follower)
+    scenario.run(leader.settings.session_renew_s + leader.settings.session_ttl_s + 0.5)
+    assert follower not in leader.machine.sessions
+    scenario.world.network.unstall(leader.id, follower)
+    scenario.finish()
