@@ -4,7 +4,16 @@ import pytest
 
 from quorate.consensus.protocol.messages import AppendEntries, AppendEntriesReply
 from tests.consensus.raft.lab import SMALL
-from tests.consensus.raft.scripted import CLUSTER_SIZES, acknowledge, elected, follower, leader, reply, snapshot
+from tests.consensus.raft.scripted import (
+    CLUSTER_SIZES,
+    acknowledge,
+    connect,
+    elected,
+    follower,
+    leader,
+    reply,
+    snapshot,
+)
 from tests.consensus.raft.solo import SoloRaft
 
 DEFER_S = SMALL.defer_s
@@ -121,6 +130,24 @@ def test_quorum_excludes_a_follower_that_cannot_vote(is_waiting: bool, expected:
     acknowledge(solo, "b", is_waiting=is_waiting, voter=False)
     assert solo.raft.propose(b"completion", is_deferrable=True)
     assert recipients(solo) == expected
+
+
+def test_quorum_excludes_a_follower_whose_window_is_full() -> None:
+    solo = quiet_leader()
+    connect(solo, "b")  # A new connection allows only one unacknowledged append.
+    assert solo.raft.propose(b"submission")
+    assert recipients(solo) == ["b", "c"]
+    assert solo.raft.propose(b"completion", is_deferrable=True)
+    assert recipients(solo) == ["c"]
+
+
+def test_new_entries_are_being_flushed_while_earlier_ones_are_applied() -> None:
+    solo = follower(entries=1)
+    solo.poison = b"2"  # Applying this entry raises, which ends the step at that point.
+    solo.append("b", 1, (2, 1), [b"3"], commit=2)
+    with pytest.raises(ValueError, match="poison"):
+        solo.step()
+    assert solo.disk.batches
 
 
 def test_follower_that_starts_waiting_gets_its_deferred_update() -> None:
