@@ -99,7 +99,7 @@ class Peer:
         self.replica.proposer.wait_for_level = self.admin.upgrades.wait_for_level
         self.replica.on_snapshot_installed = attempts.resync
         self.execution.proctor.on_lease_lost = attempts.on_lease_lost
-        self.raft.set_waiting_check(self._is_waiting)
+        self.raft.set_waiting_check(self._sample_waiting)
         attempts.island = self.islands.island
         self.islands.outbox.island = self.islands.island
         self.admin.supersession.on_superseded = self._stop_work
@@ -432,8 +432,8 @@ class Peer:
         if machine.pauses:
             self.execution.drain.step(self.now())
 
-    def _is_waiting(self) -> bool:
-        """Return whether anything on this peer is waiting for a commit, other than the completion of an attempt."""
+    def _sample_waiting(self) -> bool:
+        """Return whether anything but an attempt's completion is waiting for a commit here, or did so recently."""
         replica, now = self.replica, self.now()
         has_requests = len(replica.proposer.pending) > self.execution.attempts.finishing or replica.reads.open
         if has_requests or replica.reactor.waiting or replica.waiters.waiting:

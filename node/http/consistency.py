@@ -11,17 +11,21 @@ STALE: Final = "stale"
 CONSISTENCIES: Final = ("linearizable", STALE)
 
 
+def check_consistency(consistency: str | None, allowed: tuple[str, ...] = CONSISTENCIES) -> None:
+    """Raise `ProblemError` if the `consistency` parameter has an unknown value."""
+    if consistency is not None and consistency not in allowed:
+        raise invalid_field(
+            "consistency", f"unknown read consistency: got {consistency[:40]!r}, expected one of {', '.join(allowed)}"
+        )
+
+
 async def prepare_read(service: HttpService, request: HttpRequest, consistency: str | None) -> tuple[int, Headers]:
     """Wait until the local replica can serve the request, and return its log index and response headers.
 
     Reads are linearizable by default and fail with 503 without quorum. With `consistency=stale` this returns
     immediately, and the headers report the age of the state. Call it once per request.
     """
-    if consistency is not None and consistency not in CONSISTENCIES:
-        raise invalid_field(
-            "consistency",
-            f"unknown read consistency: got {consistency[:40]!r}, expected one of {', '.join(CONSISTENCIES)}",
-        )
+    check_consistency(consistency)
     if consistency == STALE:
         request.timeout_s()
         await request.permit.wait_for_read()

@@ -209,13 +209,15 @@ class ClientCore:
         self._direct_waits += 1
         try:
             async with self.backend.timeout(timeout_s):
-                return await (self.wait(task) if slot is None else self._read_ahead.result(slot, self.wait))
+                if slot is None:
+                    return await self.wait(task)
+                return await self._read_ahead.result(slot, partial(self.wait, consistency="final"))
         finally:
             self._direct_waits -= 1
 
-    async def wait(self, task: str) -> TaskInfo:
+    async def wait(self, task: str, consistency: str | None = None) -> TaskInfo:
         """Wait indefinitely for one task to finish."""
-        query = {"wait": format_seconds(LONG_POLL_S), "consistency": "final"}
+        query = {"wait": format_seconds(LONG_POLL_S), "consistency": consistency}
         while True:
             info = await self.transport.call(tasks_api.GET, task, query=query, wait_s=LONG_POLL_S)
             if info.has_ended:

@@ -9,7 +9,7 @@ from quorate.api import tasks as api
 from quorate.api.endpoint import NDJSON
 from quorate.api.types import MAX_WAIT_S
 from quorate.node.admission.errors import no_such_task
-from quorate.node.http.consistency import prepare_read
+from quorate.node.http.consistency import CONSISTENCIES, check_consistency, prepare_read
 from quorate.node.http.request import HttpRequest, parse_seconds
 from quorate.node.http.route import route
 from quorate.node.http.serialization import encode
@@ -35,6 +35,7 @@ async def get_task(service: HttpService, request: HttpRequest) -> web.StreamResp
     wait_s = parse_seconds(query["wait"], "wait", 0.0, MAX_WAIT_S) if "wait" in query else request.preferred_wait_s()
     check_task_id(request)
     consistency = query.get("consistency")
+    check_consistency(consistency, (*CONSISTENCIES, FINAL))
     if consistency == FINAL:
         started = service.peer.now()
         if task := await _find_succeeded(service, request, min(wait_s, LOCAL_WAIT_S)):

@@ -22,29 +22,24 @@ def test_result_of_succeeded_task_needs_no_read_index(cluster: Cluster) -> None:
     client.run("builtin.noop")
     before = count_reads(cluster)
     handle = client.submit("builtin.echo", 1)
-    assert handle.result() == client.task_handle(handle.id).result() == [1]
+    assert handle.result() == [1]
     assert count_reads(cluster) == before
+    assert client.task_handle(handle.id).result() == [1]
+    assert count_reads(cluster) > before, "a lookup by ID is linearizable"
 
 
-def test_failure_is_not_reported_by_a_peer_that_missed_the_retry(cluster: Cluster) -> None:
+@pytest.mark.parametrize(("handler", "isolated_s"), [("builtin.fail", 0), ("builtin.noop", 1)])
+def test_isolated_peer_reports_no_failure_and_no_success_once_it_has_lost_the_leader(
+    cluster: Cluster, handler: str, isolated_s: float
+) -> None:
     isolated = follower(cluster)
-    handle = cluster.submit("builtin.fail")
-    assert handle.exception() is not None
+    handle = cluster.connect(isolated, timeout=8).submit(handler)
+    cluster.run_until(lambda: cluster.info(handle.id).has_ended)
     cluster.run(1)
     cluster.partition(isolated)
+    cluster.run(isolated_s)
     with pytest.raises(quorate.NoQuorumError):
-        cluster.connect(isolated, timeout=8).task_handle(handle.id).result()
-
-
-def test_success_is_not_reported_by_a_peer_without_a_leader(cluster: Cluster) -> None:
-    isolated = follower(cluster)
-    handle = cluster.submit("builtin.noop")
-    handle.result()
-    cluster.run(1)
-    cluster.partition(isolated)
-    cluster.run(1)
-    with pytest.raises(quorate.NoQuorumError):
-        cluster.connect(isolated, timeout=8).task_handle(handle.id).result()
+        handle.result()
 
 
 @quorate.task("nap")
