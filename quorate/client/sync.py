@@ -143,6 +143,8 @@ class Client(
         key: Path of the client key. Defaults to `QUORATE_KEY`.
         insecure_discovery: Send the token to discovered peers although the endpoints do not use TLS. Otherwise, a
             client with a token and without TLS uses only `endpoints`. Defaults to `QUORATE_INSECURE_DISCOVERY`.
+        shard: In a sharded cluster, the shard for requests that name no namespace, task or peer, such as changes to
+            task configs. Other requests go to the shard that owns their subject. Defaults to `QUORATE_SHARD`.
         timeout: Seconds allowed per request, including failover. Defaults to 30.
         connect_timeout: Seconds allowed when no peer is reachable. Defaults to 10.
         middleware: Functions decorated with `@quorate.submit_middleware`, which run around each task's submission. The
@@ -162,12 +164,13 @@ class Client(
         cert: str | None = None,
         key: str | None = None,
         insecure_discovery: bool | None = None,
+        shard: str | None = None,
         timeout: Duration = TIMEOUT_S,
         connect_timeout: Duration = CONNECT_TIMEOUT_S,
         middleware: Iterable[Hook] = (),
     ) -> None:
         self._settings = resolve_settings(
-            endpoints, token=token, ca=ca, cert=cert, key=key, insecure_discovery=insecure_discovery
+            endpoints, token=token, ca=ca, cert=cert, key=key, insecure_discovery=insecure_discovery, shard=shard
         )
         Resources.__init__(self, self._make_runner(to_seconds(timeout), to_seconds(connect_timeout)), AsyncResources)
         self._runner.core.set_middleware(middleware)

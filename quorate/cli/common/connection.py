@@ -55,6 +55,12 @@ _OPTIONS = (
         help="Without TLS, also send the token to peer addresses learned from the cluster.",
     ),
     click.option(
+        "--shard",
+        envvar="QUORATE_SHARD",
+        metavar="NAME",
+        help="In a sharded cluster, the shard for commands that name no namespace, task or peer.",
+    ),
+    click.option(
         "--timeout",
         envvar="QUORATE_TIMEOUT",
         type=click.FloatRange(min=0.1),
@@ -65,7 +71,9 @@ _OPTIONS = (
     click.option("--debug", is_flag=True, default=None, help="Print a traceback on errors."),
 )
 
-_NAMES = ("endpoints", "cluster", "token", "ca", "cert", "tls_key", "insecure_discovery", "timeout", "output", "debug")
+_CLIENT_NAMES = ("endpoints", "token", "ca", "cert", "insecure_discovery", "shard")
+"""The options that `Client` accepts under the same name."""
+_NAMES = (*_CLIENT_NAMES, "cluster", "tls_key", "timeout", "output", "debug")
 
 
 def common_options(command: F) -> F:
@@ -96,9 +104,15 @@ class CliConnection:
         self._from_environment = {name: value for name in _NAMES if (value := context.params[name]) is not None}
         self._options = self._from_environment | self._from_command_line
         self.output = Output(self._options.get("output", TABLE))
+        self.shard: str = self._options.get("shard", "")
+        """The shard that the user selected, or an empty string."""
 
-    def client(self, only: str = "") -> Client:
-        """Create a client. If `only` is the URL that a peer announces, the client contacts no other peer.
+    def client(self, only: str = "", shard: str | None = None) -> Client:
+        """Create a client.
+
+        Args:
+            only: The URL that a peer announces. If it is given, the client contacts no other peer.
+            shard: Shard to select instead of the one in `--shard`.
 
         Raises:
             ValueError: An option is invalid.
@@ -109,6 +123,8 @@ class CliConnection:
         from quorate.client.sync import Client
 
         arguments = self._resolve_arguments()
+        if shard is not None:
+            arguments["shard"] = shard
         if only:
             if risk := resolve_settings(**arguments).learned_address_risk(only):
                 hint = "List the peer with --endpoints or --cluster. Without TLS, you can pass --insecure-discovery."
@@ -135,7 +151,7 @@ def _command_line_options(context: click.Context) -> dict[str, Any]:
 
 def _client_arguments(options: dict[str, Any]) -> dict[str, Any]:
     """Convert option names to `Client` keyword arguments."""
-    names = {name: name for name in ("endpoints", "token", "ca", "cert", "insecure_discovery")} | {"tls_key": "key"}
+    names = {name: name for name in _CLIENT_NAMES} | {"tls_key": "key"}
     return {names[name]: value for name, value in options.items() if name in names}
 
 

@@ -97,13 +97,12 @@ def _describe_cluster_error(error: QuorateError) -> ErrorReport:
             )
             return ErrorReport(message, hint, ExitCode.NO_QUORUM)
         case RequestRejectedError():
-            return ErrorReport(
-                message,
-                _STATUS_HINTS.get(error.status, "Nothing was changed. Correct the request and try again."),
-                ExitCode.REJECTED,
-            )
+            hint = _STATUS_HINTS.get(error.status, "Nothing was changed. Correct the request and try again.")
+            return ErrorReport(message, _SHARD_HINT if error.field == "Quorate-Shard" else hint, ExitCode.REJECTED)
     return ErrorReport(message, "", ExitCode.REJECTED)
 
+
+_SHARD_HINT = "Nothing was changed. Select a shard with --shard NAME or QUORATE_SHARD. `quorate status` lists them."
 
 _STATUS_HINTS = {
     401: "Authenticate with --token or QUORATE_TOKEN, or with --cert and --tls-key.",

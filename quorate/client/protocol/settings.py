@@ -25,12 +25,16 @@ class ConnectionSettings:
     cert: str = ""
     key: str = ""
     insecure_discovery: bool = False
+    shard: str = ""
+    """The shard for requests that name no namespace, task or peer, or empty if the caller selected none."""
 
     def __post_init__(self) -> None:
         if not self.endpoints:
             raise ValueError("endpoints: got none, expected at least one such as http://127.0.0.1:8101")
         if not self.token.isascii() or not self.token.isprintable():
             raise ValueError("token: expected printable ASCII; check for a trailing newline")
+        if not self.shard.isascii() or not self.shard.isprintable():
+            raise ValueError(f"shard: got {self.shard!r:.100}, expected the name of a shard in the cluster file")
         if bool(self.cert) != bool(self.key):
             raise ValueError(
                 "cert and key: only one was given; pass both the client certificate and its private key, or neither"
@@ -74,6 +78,7 @@ def resolve_settings(
     cert: str | None = None,
     key: str | None = None,
     insecure_discovery: bool | None = None,
+    shard: str | None = None,
     environment: Mapping[str, str] = os.environ,
 ) -> ConnectionSettings:
     """Validate the arguments, taking omitted ones from the `QUORATE_*` environment variables."""
@@ -90,6 +95,7 @@ def resolve_settings(
         environment.get("QUORATE_CERT", "") if cert is None else cert,
         environment.get("QUORATE_KEY", "") if key is None else key,
         _read_flag(environment, "QUORATE_INSECURE_DISCOVERY") if insecure_discovery is None else insecure_discovery,
+        environment.get("QUORATE_SHARD", "") if shard is None else shard,
     )
 
 

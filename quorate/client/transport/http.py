@@ -59,6 +59,8 @@ class HttpTransport:
         self._pool = EndpointPool(settings.endpoints)
         self._discovery = EndpointDiscovery(backend, settings, self._pool, self._send_to)
         self._headers = {"Authorization": f"Bearer {settings.token}"} if settings.token else {}
+        if settings.shard:
+            self._headers["Quorate-Shard"] = settings.shard
         self.island: tuple[str, ...] = ()
         """The peers on the responding peer's side of a network partition, or empty if that peer had a quorum."""
         self.timeout_s = timeout_s
@@ -223,7 +225,7 @@ class HttpTransport:
         raise failover.closed_error()
 
     async def _request(self, request: ClientRequest, attempt: RequestAttempt) -> ResponseStream:
-        headers = {**request.headers, **self._headers}
+        headers = {**self._headers, **request.headers}
         margin_s = min(RESPONSE_MARGIN_S, attempt.timeout_s * 0.3)
         headers["Quorate-Timeout"] = f"{max(0.01, attempt.timeout_s - margin_s):.3f}"
         if request.method != "GET":

@@ -16,6 +16,14 @@ def test_omitted_settings_come_from_environment() -> None:
     assert resolve_settings(environment={}).endpoints == DEFAULT_ENDPOINTS
 
 
+def test_shard_comes_from_argument_or_environment() -> None:
+    assert resolve_settings(environment={}).shard == ""
+    assert resolve_settings(environment={"QUORATE_SHARD": "north"}).shard == "north"
+    assert resolve_settings(shard="", environment={"QUORATE_SHARD": "north"}).shard == ""
+    with pytest.raises(ValueError, match="shard: got"):
+        resolve_settings(shard="north\n", environment={})
+
+
 def test_address_defaults_to_https_when_ca_is_set() -> None:
     assert resolve_settings("a:1,http://b:2", ca="ca.pem", environment={}).endpoints == ("https://a:1", "http://b:2")
 
