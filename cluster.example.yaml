@@ -24,6 +24,7 @@ peers:
     resources: {cpu: 2, memory: 4GiB, licences: 3}
     labels: {zone: '1'}       # Labels that placement constraints can match.
     cost: 1.5                 # Relative cost, used by the `cost` strategy. Defaults to 0.
+    #shard: office            # The peer's shard, if the file has `shards`. Defaults to `default_shard`.
 
   - id: b
     raft: 127.0.0.1:7102
@@ -39,6 +40,10 @@ peers:
     workers:                  # Overrides the top-level `workers` section.
       min: 1
       max: 8
+
+# Several Raft groups in one cluster, each with its own peers and namespaces (docs/operations/sharding.md).
+#shards: {office: {namespaces: [accounting]}}
+#default_shard: office             # The shard of all namespaces that are not listed.
 
 # Modules whose @quorate.task functions become handlers. This file's directory is searched before the Python path.
 #modules:

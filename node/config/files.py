@@ -106,7 +106,7 @@ def _check_data_directory(config: ClusterConfig, peer_id: str) -> Iterator[Confi
     elif not os.access(directory, os.R_OK | os.W_OK | os.X_OK):
         fix = "grant access to the user that runs the peer"
         yield config.source.problem(key, f"the current user cannot read and write {directory}", fix)
-    elif reason := check_ownership(directory, config.cluster, peer_id):
+    elif reason := check_ownership(directory, config.group_name(peer_id), peer_id):
         message, _, fix = reason.partition("; ")
         yield config.source.problem(key, f"cannot use {directory}: {message}", fix)
 

@@ -69,6 +69,8 @@ def _check_valid_sections(config: object, converter: "_Converter", source: Confi
     invalid_sections = {_section(problem.key) for problem in converter.problems}
     if "tls" in invalid_sections:
         config = structs.replace(config, insecure=True)  # TLS is configured, so do not also report it as missing.
+    if invalid_sections & {"peers", "shards", "default_shard"}:
+        invalid_sections |= {"shards", "default_shard"}  # These sections refer to each other.
     problems, _ = validation.check_config(
         structs.replace(config, source=_renumber_peers(source, converter.valid_peers))
     )

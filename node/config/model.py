@@ -21,6 +21,7 @@ from quorate.node.config.errors import ConfigProblem
 from quorate.node.config.failures import FailuresConfig, breaker_rule
 from quorate.node.config.source import ConfigSource
 from quorate.scheduling.model.islands import IslandRule
+from quorate.scheduling.model.shards import ShardMap
 from quorate.scheduling.placement import resources
 
 KIB = 1024
@@ -169,10 +170,19 @@ class PeerConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Key-value labels that placement constraints can match."""
     cost: Cost = 0.0
     """Relative cost of running a task on this peer, used by the `cost` strategy."""
+    shard: Name | None = None
+    """The shard that this peer belongs to. Defaults to `default_shard`. It cannot change later."""
 
     def bind_address(self, address: Address) -> Address:
         """Return the local address to listen on for an advertised address."""
         return Address(self.bind or address.host, address.port)
+
+
+class ShardConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """One Raft group of a sharded cluster. Its peers are those that name it in their `shard` key."""
+
+    namespaces: tuple[Identifier, ...] = ()
+    """The namespaces whose tasks, locks, schedules and keys this shard stores."""
 
 
 class WeightsConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -357,7 +367,11 @@ class ClusterConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_
     cluster: Name
     """Cluster name. It is stored in certificates and data directories and cannot change later."""
     peers: tuple[PeerConfig, ...]
-    """The initial members, at most 15. Three peers tolerate one failure, and five tolerate two."""
+    """The initial members, at most 15 per shard. Three peers tolerate one failure, and five tolerate two."""
+    shards: dict[Name, ShardConfig] = {}
+    """The Raft groups of the cluster, by name. Without this section, all peers form one group."""
+    default_shard: Name | None = None
+    """The shard of every namespace that no shard lists. It is required with `shards` and cannot change later."""
     modules: tuple[ModuleName, ...] = ()
     """Modules whose `@quorate.task` functions become handlers. The cluster file's directory is searched first."""
     workers: WorkersConfig = WorkersConfig()
@@ -418,6 +432,34 @@ class ClusterConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_
             if peer.id == peer_id:
                 return peer
         raise KeyError(peer_id)
+
+    @property
+    def shard_map(self) -> ShardMap | None:
+        """The assignment of namespaces to shards, or None if the cluster is not sharded."""
+        if self.default_shard is None:
+            return None
+        namespaces = {namespace: name for name, shard in self.shards.items() for namespace in shard.namespaces}
+        return ShardMap(self.default_shard, tuple(self.shards), namespaces)
+
+    def shard_of(self, peer_id: str) -> str:
+        """Return a peer's shard, or "" if the cluster is not sharded. Raises KeyError if the ID is not listed."""
+        return self.peer(peer_id).shard or self.default_shard or ""
+
+    def peers_in(self, shard: str) -> tuple[PeerConfig, ...]:
+        """Return the peers of a shard. The peers of an unsharded cluster are in the shard ""."""
+        return tuple(peer for peer in self.peers if (peer.shard or self.default_shard or "") == shard)
+
+    def group_of(self, peer_id: str) -> tuple[PeerConfig, ...]:
+        """Return the peers of the Raft group that a peer belongs to, including that peer."""
+        return self.peers_in(self.shard_of(peer_id))
+
+    def group_name(self, peer_id: str) -> str:
+        """Return the name of a peer's Raft group, as stored in data directories and backups and sent in handshakes.
+
+        The default shard has the name of the cluster, so an unsharded cluster can become the default shard.
+        """
+        shard = self.shard_of(peer_id)
+        return self.cluster if shard == (self.default_shard or "") else f"{self.cluster}/{shard}"
 
     def workers_of(self, peer_id: str) -> WorkersConfig:
         return self.peer(peer_id).workers or self.workers

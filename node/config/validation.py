@@ -4,6 +4,7 @@ The checks are pure functions of the configuration. An error prevents startup. A
 """
 
 import os
+import re
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -12,6 +13,7 @@ from quorate.consensus.protocol.members import MAX_VOTERS
 from quorate.node.config.errors import ConfigProblem
 from quorate.node.config.model import Address, ClusterConfig
 from quorate.scheduling.model.islands import InvalidIslandRuleError, check_queue_rule
+from quorate.scheduling.model.shards import MAX_ASSIGNED_NAMESPACES, MAX_SHARDS, derive_tag
 from quorate.scheduling.placement.resources import MAX_RESOURCES, InvalidAmountError, parse_amount
 
 ConfigCheck = Callable[[ClusterConfig], Iterator[ConfigProblem]]
@@ -25,9 +27,39 @@ def check_config(config: ClusterConfig) -> tuple[list[ConfigProblem], list[Confi
 
 
 def _check_peer_count(config: ClusterConfig) -> Iterator[ConfigProblem]:
-    if not 1 <= len(config.peers) <= MAX_VOTERS:
-        message = f"got {len(config.peers)} peers, expected 1 to {MAX_VOTERS}"
-        yield config.source.problem("peers", message, "list three or five peers")
+    for key, count in _group_sizes(config):
+        if not 1 <= count <= MAX_VOTERS:
+            fix = "list three or five peers" + (" with this name in their `shard` key" if key != "peers" else "")
+            yield config.source.problem(key, f"got {count} peers, expected 1 to {MAX_VOTERS}", fix)
+
+
+def _check_shard_names(config: ClusterConfig) -> Iterator[ConfigProblem]:
+    problem, known = config.source.problem, ", ".join(config.shards) or "none"
+    if config.shards and config.default_shard is None:
+        yield problem("shards", "`default_shard` is missing", f"add `default_shard` with one of: {known}")
+    references = [("default_shard", config.default_shard)]
+    references += [(f"peers[{index}].shard", peer.shard) for index, peer in enumerate(config.peers)]
+    for key, name in references:
+        if name is not None and name not in config.shards:
+            yield problem(key, f"unknown shard {name!r} (listed shards: {known})", "add it under `shards`")
+    if len(config.shards) > MAX_SHARDS:
+        yield problem("shards", f"got {len(config.shards)} shards, expected at most {MAX_SHARDS}", "use fewer shards")
+    tags: dict[str, str] = {}
+    for name in config.shards:
+        if (other := tags.setdefault(derive_tag(name), name)) != name:
+            message = f"the shards {other!r} and {name!r} would have the same tag in their task IDs"
+            yield problem(f"shards.{name}", message, "choose another name for the new shard")
+
+
+def _check_shard_namespaces(config: ClusterConfig) -> Iterator[ConfigProblem]:
+    seen: dict[str, str] = {}
+    for name, shard in config.shards.items():
+        for index, namespace in enumerate(shard.namespaces):
+            key = f"shards.{name}.namespaces[{index}]"
+            yield from _check_duplicate(config, seen, namespace, key, "namespace", "assign it to one shard only")
+    if len(seen) > MAX_ASSIGNED_NAMESPACES:
+        message = f"got {len(seen):,} namespaces, expected at most {MAX_ASSIGNED_NAMESPACES:,}"
+        yield config.source.problem("shards", message, "leave some namespaces to the default shard")
 
 
 def _check_retry_policy(config: ClusterConfig) -> Iterator[ConfigProblem]:
@@ -71,7 +103,7 @@ def _check_duplicate(
     if first != key:
         line = config.source.line_of(first)
         location = f"line {line}" if line else first
-        shown = value.removeprefix("loopback").strip(" :")
+        shown = re.sub("^loopback[ :]", "", value)
         yield config.source.problem(key, f"{label} {shown} is already used in {location}", fix)
 
 
@@ -195,15 +227,16 @@ def _check_queue_policies(config: ClusterConfig) -> Iterator[ConfigProblem]:
 
 
 def _warn_even_voters(config: ClusterConfig) -> Iterator[ConfigProblem]:
-    count = len(config.peers)
-    if count and count % 2 == 0:
-        message = f"{count} peers tolerate no more failures than {count - 1}"
-        yield config.source.problem("peers", message, f"list {count - 1} or {count + 1} peers")
+    for key, count in _group_sizes(config):
+        if count and count % 2 == 0:
+            message = f"{count} peers tolerate no more failures than {count - 1}"
+            yield config.source.problem(key, message, f"list {count - 1} or {count + 1} peers")
 
 
 def _warn_single_peer(config: ClusterConfig) -> Iterator[ConfigProblem]:
-    if len(config.peers) == 1:
-        yield config.source.problem("peers", "a single peer provides no fault tolerance", "list three peers")
+    for key, count in _group_sizes(config):
+        if count == 1:
+            yield config.source.problem(key, "a single peer provides no fault tolerance", "list three peers")
 
 
 def _warn_short_session_ttl(config: ClusterConfig) -> Iterator[ConfigProblem]:
@@ -255,6 +288,8 @@ _ERROR_CHECKS: tuple[ConfigCheck, ...] = (
     _check_retry_policy,
     _check_queue_policies,
     _check_peer_count,
+    _check_shard_names,
+    _check_shard_namespaces,
     _check_unique_ids,
     _check_unique_addresses,
     _check_unique_directories,
@@ -276,6 +311,15 @@ _WARNING_CHECKS: tuple[ConfigCheck, ...] = (
     _warn_shell_enabled,
     _warn_drills_enabled,
 )
+
+
+def _group_sizes(config: ClusterConfig) -> list[tuple[str, int]]:
+    """Return the key that defines each Raft group, and the number of its peers."""
+    if not config.shards:
+        return [("peers", len(config.peers))]
+    if config.default_shard not in config.shards:
+        return []  # The shard of some peers is unknown, which another check reports.
+    return [(f"shards.{name}", len(config.peers_in(name))) for name in config.shards]
 
 
 def _addresses(config: ClusterConfig) -> Iterator[tuple[str, Address]]:

@@ -1,6 +1,9 @@
 """Task IDs in ULID format (github.com/ulid/spec): a 48-bit time and 80 random bits, in Crockford base32.
 
 IDs sort by time. The caller supplies the random bits, which keeps simulations deterministic.
+
+In a sharded cluster, an ID can carry the tag of its shard. The highest bit of its time is then set, and the tag takes
+the place of the first 20 random bits. No untagged ID can be mistaken for a tagged one before the year 6429.
 """
 
 import re
@@ -14,6 +17,9 @@ VALUES = {character: value for value, character in enumerate(ALPHABET)}
 ID_BITS = 128
 RANDOM_BITS = 80
 KEY_BYTES = 16
+TAG_LENGTH = 4
+TAGGED = "4"
+"""The first character of an ID that has a shard tag."""
 PAIRS = tuple([high + low for high in ALPHABET for low in ALPHABET])
 """Lookup table from ten bits to two characters."""
 PATTERN = re.compile(f"[0-7][{ALPHABET}]{{25}}", re.ASCII)
@@ -42,7 +48,17 @@ def derive(parent: TaskId, nth: int, key: bytes = b"") -> TaskId:
     the secret `key`.
     """
     digest = blake2b(f"{parent}/{nth}".encode(), digest_size=RANDOM_BITS // 8, key=key, person=b"staged").digest()
-    return make(wall_ms_of(parent), int.from_bytes(digest, "big"))
+    return with_tag(make(wall_ms_of(parent), int.from_bytes(digest, "big")), tag_of(parent))
+
+
+def with_tag(task: TaskId, tag: str) -> TaskId:
+    """Return the ID with a shard tag, or unchanged if `tag` is empty."""
+    return TaskId(f"{TAGGED}{task[1:10]}{tag}{task[10 + TAG_LENGTH :]}") if tag else task
+
+
+def tag_of(task: str) -> str:
+    """Return the shard tag of an ID, or "" if it has none or is malformed."""
+    return task[10 : 10 + TAG_LENGTH] if task.startswith(TAGGED) and is_task_id(task) else ""
 
 
 def is_task_id(text: str) -> bool:
