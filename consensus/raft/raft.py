@@ -11,7 +11,7 @@ from collections.abc import Callable, Mapping, Sequence
 from quorate.consensus.protocol.bounds import MAX_ENTRY_BYTES
 from quorate.consensus.protocol.failpoints import NO_FAILPOINTS, Failpoints
 from quorate.consensus.protocol.lineage import ClusterRecovery, Lineage
-from quorate.consensus.protocol.members import ConfChange, ConfChangeRejection
+from quorate.consensus.protocol.members import ConfChange, ConfChangeRejection, RaftConfig
 from quorate.consensus.protocol.messages import BootstrapStatus, Hello, Message, RaftMessage, RequestVote
 from quorate.consensus.protocol.ports import Clock, Disk, DiskOp, Entropy, PeerId
 from quorate.consensus.protocol.revocations import Certificate, RevocationChange
@@ -175,6 +175,11 @@ class Raft(RaftView):
         if core.voters.update_address(hello):
             core.contacts.version += 1
         return None
+
+    @property
+    def committed_config(self) -> RaftConfig:
+        """The latest configuration that this peer knows to be committed."""
+        return self._core.contacts.committed
 
     def take_revoked_peers(self) -> set[PeerId]:
         """Return the peers whose connections must be closed because of a revocation since the last call."""

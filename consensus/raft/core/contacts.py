@@ -98,6 +98,10 @@ class Contacts:
         """Whether `step` has work to do."""
         return bool(self._leaving or self._guests)
 
+    @property
+    def committed(self) -> RaftConfig:
+        return self._committed
+
     def take_revoked(self) -> set[PeerId]:
         """Return the peers whose connections must be closed because of a revocation since the last call."""
         revoked, self._to_disconnect = self._to_disconnect, set()

@@ -3,6 +3,8 @@
 Invariants:
 
 - A committed configuration contains every earlier revocation, and revokes every peer that is no longer a member.
+  Only a tombstone that is at least as recent as a revocation can replace it.
+- An entry is never replaced by an older one, so a delayed entry from another shard undoes nothing.
 - No peer accepts a handshake or a frame that the `impostor` fault forged.
 """
 
@@ -37,8 +39,11 @@ class RevocationsHold:
 
     def _compare(self, earlier: RaftConfig, later: RaftConfig) -> None:
         removed = {f"peer:{peer}" for peer in earlier.members.keys() - later.members.keys()}
-        if missing := (earlier.revocations.keys() | removed) - later.revocations.keys():
+        before, after = _versions(earlier), _versions(later)
+        if missing := (before.keys() | removed) - after.keys():
             raise Violation(self.name, f"the configuration at log index {later.index} does not revoke {min(missing)}")
+        if older := [key for key, version in before.items() if after[key] < version]:
+            raise Violation(self.name, f"the configuration at log index {later.index} has an outdated {min(older)}")
 
     def _check_intrusions(self) -> None:
         if self._world.intrusions:
@@ -52,3 +57,8 @@ class RevocationsHold:
                     raise Violation(
                         self.name, f"{revocation} was acknowledged, but is missing at log index {config.index}"
                     )
+
+
+def _versions(config: RaftConfig) -> dict[str, tuple[int, int]]:
+    """Return the times of each credential's revocation and deletion. The second is 0 while it is revoked."""
+    return {f"{entry.kind}:{entry.subject}": (entry.at_ms, entry.deleted_ms) for entry in config.revocations.values()}

@@ -2,6 +2,7 @@
 
 from quorate.consensus.admin.membership import VoterReplacer
 from quorate.consensus.fsm.tasks import transitions
+from quorate.consensus.protocol import revocations
 from quorate.consensus.protocol.members import RaftMember
 from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.raft import Raft, confchange
@@ -93,6 +94,11 @@ def handle_frames_from_any_sender(patch: Patcher) -> None:
 def forget_earlier_revocations(patch: Patcher) -> None:
     """Replace the revocation list with each change instead of extending it."""
     patch.setattr(confchange, "with_change", lambda _before, change: {entry.id: entry for entry in change.add})
+
+
+def merge_revocations_in_arrival_order(patch: Patcher) -> None:
+    """Let every revocation or deletion from another shard replace the stored entry, even a newer one."""
+    patch.setattr(revocations, "is_newer", always(True))
 
 
 def skip_recovery_tracking(patch: Patcher) -> None:

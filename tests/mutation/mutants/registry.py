@@ -93,6 +93,7 @@ _ALL = (
     Mutant(membership.accept_revoked_certificates, "", ("impostor_after_removal",)),
     Mutant(membership.handle_frames_from_any_sender, "", ("impostor_after_removal",)),
     Mutant(membership.forget_earlier_revocations, "", (), (("revocations", 0),)),
+    Mutant(membership.merge_revocations_in_arrival_order, "", ("revocations_arrive_from_other_shards_out_of_order",)),
     Mutant(membership.skip_recovery_tracking, "", (), (("plain", 3),)),
     Mutant(membership.swap_two_voters_in_one_change, "", ("partition_during_voter_replacement",)),
     Mutant(upgrades.reject_new_commands_while_starting, "", ("new_command_reaches_starting_peers",)),

@@ -3,9 +3,10 @@
 from quorate.consensus.protocol.members import ConfChange
 from quorate.consensus.protocol.messages import AppendEntries, Message
 from quorate.consensus.protocol.ports import PeerId
+from quorate.consensus.protocol.revocations import Revocation, RevocationChange
 from quorate.netsim.scenario.scenario import Fault
 from quorate.netsim.world.faults.registry import inject_fault
-from tests.mutation.scenarios.harness import SETUP, ScenarioCluster, require
+from tests.mutation.scenarios.harness import SETUP, ReplyRecorder, ScenarioCluster, require
 from tests.mutation.scenarios.interceptor import MessageInterceptor, pass_through
 
 
@@ -86,6 +87,19 @@ def impostor_after_removal() -> None:
     _restore_all_voters(cluster)
     cluster.run(0.5)
     inject_fault(cluster.world, Fault(at=cluster.world.now, do="impostor"), 1)
+    cluster.finish()
+
+
+def revocations_arrive_from_other_shards_out_of_order() -> None:
+    """Deliver a revocation, its deletion and a second revocation, each followed by late copies of the earlier ones."""
+    cluster = ScenarioCluster(75)
+    first, deletion, second = (Revocation("token", "a1", "ci", *times) for times in [(10, 0), (10, 90), (20, 0)])
+    for step, entry in enumerate([first, deletion, first, second, deletion, first]):
+        peer, reply = cluster.peer(cluster.ids[step % 3]), ReplyRecorder()
+        peer.admin.membership.change(RevocationChange((entry,)), peer.now() + 10.0, reply)
+        cluster.world.wake(peer.id)
+        cluster.run_until(reply.answered, 10.0, "the entry is committed")
+        require(reply.done, SETUP, f"the entry was not accepted: {reply.outcome}")
     cluster.finish()
 
 
