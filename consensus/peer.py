@@ -247,8 +247,13 @@ class Peer:
 
         The declarations must be complete, because the peer withdraws every schedule that they do not contain.
         """
-        defaults = self.settings.task_defaults
-        schedules = tuple([schedule for handler in info.declared for schedule in define_schedules(handler, defaults)])
+        defaults, shard_map = self.settings.task_defaults, self.settings.shard_map
+        schedules = tuple(
+            schedule
+            for handler in info.declared
+            for schedule in define_schedules(handler, defaults)
+            if shard_map is None or shard_map.shard_of(schedule.namespace) == self.settings.shard
+        )
         declared = tuple([replace(handler, schedules=()) for handler in info.declared])
         self.execution.proctor.describe(replace(info, declared=declared, schedules=schedules))
 

@@ -264,7 +264,7 @@ class Node:
         tls = self._tls
         return Transport(
             transport_settings(self.config, self.me.id),
-            {peer.id: (peer.raft.host, peer.raft.port) for peer in self.config.peers},
+            {peer.id: (peer.raft.host, peer.raft.port) for peer in self.config.group_of(self.me.id)},
             TransportCallbacks(
                 hello=self._hello,
                 on_hello=self._on_hello,

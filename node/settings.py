@@ -46,9 +46,11 @@ def peer_settings(
     peer, timeouts = config.peer(peer_id), config.timeouts
     return PeerSettings(
         me=peer_id,
-        voters=tuple(p.id for p in config.peers),
+        voters=tuple(member.id for member in config.group_of(peer_id)),
         address=str(config.peer(peer_id).raft),
         cluster=config.cluster,
+        shard=config.shard_of(peer_id),
+        shard_map=config.shard_map,
         http=f"{config.http_scheme}://{peer.http}",
         region=peer.region,
         capabilities=peer.capabilities,
@@ -154,7 +156,7 @@ def http_settings(
     limits = config.limits
     return HttpSettings(
         region=peer.region,
-        peer_regions={other.id: other.region for other in config.peers},
+        peer_regions={other.id: other.region for other in config.group_of(peer.me)},
         placement=peer.placement,
         request_timeout_s=config.timeouts.request_s,
         attempt_timeout_s=config.timeouts.attempt_s,
@@ -182,7 +184,7 @@ def http_settings(
 def file_budget(config: ClusterConfig, peer_id: str) -> FileBudget:
     """Count the links and processes that a peer may need. Each worker thread can have a process of its own."""
     workers = worker_settings(config, peer_id, detect_resources(), DEFAULT_LOGGING)
-    return FileBudget(len(config.peers), workers.max_workers)
+    return FileBudget(len(config.group_of(peer_id)), workers.max_workers)
 
 
 def transport_settings(config: ClusterConfig, peer_id: str) -> TransportSettings:

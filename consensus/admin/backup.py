@@ -73,7 +73,7 @@ class BackupStream:
         self.header = backup_format.BackupHeader(
             backup_format.VERSION,
             settings.version,
-            settings.cluster,
+            settings.group_name,
             settings.me,
             wall_ms,
             index,

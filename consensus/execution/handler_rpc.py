@@ -107,7 +107,9 @@ class HandlerRpcService:
         declared = None if handler is None else handler.declared
         return DefaultsReply(declared, retry, machine.configs.get(request.config))
 
-    def _get_value(self, request: GetValue) -> ValueReply:
+    def _get_value(self, request: GetValue) -> ValueReply | Refused:
+        if (rejection := self._replica.machine.shards.check_owned(request.namespace)) is not None:
+            return rejection
         record = self._replica.machine.kv.value(request.namespace, request.key)
         return ValueReply(None, 0) if record is None else ValueReply(record.value, record.version)
 

@@ -135,7 +135,8 @@ class Proctor:
         replica = self._replica
         id_key = b"" if replica.machine.id_key else replica.ports.id_key
         ttl_ms = int(self._settings.session_ttl_s * 1000)
-        command = OpenSession(self._settings.me, replica.proposer.incarnation, ttl_ms, info, id_key)
+        shard = self._settings.shard_identity
+        command = OpenSession(self._settings.me, replica.proposer.incarnation, ttl_ms, info, id_key, shard)
 
         def on_outcome(outcome: Outcome, _index: int) -> None:
             self._on_renewal(now, info, is_renewed=isinstance(outcome, Done))

@@ -11,7 +11,7 @@ from quorate.consensus.fsm.coordination import barriers, limiters, locks, votes
 from quorate.consensus.fsm.idempotency import apply_once
 from quorate.consensus.fsm.reconciliation.manual_resolution import resolve
 from quorate.consensus.fsm.reconciliation.upload import reconcile
-from quorate.consensus.fsm.resources import breakers, configs, join_tokens, kv, rollouts
+from quorate.consensus.fsm.resources import breakers, configs, join_tokens, kv, rollouts, shards
 from quorate.consensus.fsm.resources.namespaces import set_namespace
 from quorate.consensus.fsm.resources.pauses import pause, resume
 from quorate.consensus.fsm.store.retention import trim_history
@@ -29,29 +29,39 @@ from quorate.consensus.fsm.tasks import (
 )
 from quorate.consensus.fsm.tasks.actions import purge, set_priority
 from quorate.consensus.protocol.commands import (
+    Acquire,
+    ActivateShard,
     Applied,
     Cancel,
     ChangeValue,
     Claim,
     CloseSession,
+    Command,
     CommitResults,
+    CreateLatch,
     Done,
     ExpireDeclarations,
     Finish,
     IdempotentCommand,
     MakeReady,
     OpenSession,
+    OpenVote,
     PurgeTasks,
     RaiseLevel,
     Reconcile,
+    RecordOwners,
     RejectCheckpoint,
+    ReservePermits,
     ResetBreaker,
     ResolveConflict,
     RestoreCheckpoint,
     RetryTask,
     SaveCheckpoint,
     SetLimits,
+    SetSchedule,
     Submit,
+    SubmitGroup,
+    TransferNamespace,
     UpdateSession,
     WithdrawClaim,
     reject,
@@ -82,14 +92,48 @@ def raise_level(store: Store, command: RaiseLevel) -> Applied:
 def apply_command(store: Store, data: bytes) -> Applied:
     """Decode and apply a command."""
     command = read_command(data)
-    return MALFORMED if command is None else APPLY[type(command)](store, command)
+    return MALFORMED if command is None else _apply(store, command)
+
+
+def _apply(store: Store, command: Command) -> Applied:
+    rejection = shards.check_owned(store, _namespaces_created_in(command)) if store.shard.records else None
+    return rejection or APPLY[type(command)](store, command)
+
+
+def _namespaces_created_in(command: Command) -> tuple[str, ...]:
+    """Return the namespace in which a command can create data, if any.
+
+    Tasks, keys and barrier arrivals are checked where they are validated, because handlers can also stage them.
+    """
+    match command:
+        case Acquire() | CreateLatch() | OpenVote() | ReservePermits() | SetSchedule():
+            return (command.namespace,)
+        case SubmitGroup():
+            return (command.group.namespace,)
+        case SetNamespace():
+            return (command.name,)
+        case Pause(kind="namespace" | "queue"):
+            return (command.name.partition("/")[0],)
+        case _:
+            return ()
+
+
+def _activate_shard(store: Store, command: ActivateShard) -> Applied:
+    result = shards.activate(store, command)
+    declared_schedules.declare_withheld(store)
+    return result
+
+
+def _record_owners(store: Store, command: RecordOwners) -> Applied:
+    result = shards.record_owners(store, command)
+    declared_schedules.declare_withheld(store)
+    return result
 
 
 def _apply_idempotent(store: Store, wrapper: IdempotentCommand) -> Applied:
     def inner(data: bytes) -> Applied:
         command = read_command(data)
-        is_invalid = command is None or isinstance(command, IdempotentCommand)
-        return MALFORMED if is_invalid else APPLY[type(command)](store, command)
+        return MALFORMED if command is None or isinstance(command, IdempotentCommand) else _apply(store, command)
 
     return apply_once(store, wrapper, inner)
 
@@ -132,4 +176,7 @@ APPLY: dict[type, Callable[[Store, Any], Applied]] = {
     PurgeTasks: purge,
     Reconcile: reconcile,
     ResolveConflict: resolve,
+    ActivateShard: _activate_shard,
+    TransferNamespace: shards.transfer,
+    RecordOwners: _record_owners,
 }

@@ -28,6 +28,7 @@ from quorate.consensus.fsm.queries.queues import QueueQueries
 from quorate.consensus.fsm.queries.reconciliation import ReconciliationQueries
 from quorate.consensus.fsm.queries.routing import ArgumentRouter
 from quorate.consensus.fsm.queries.schedules import ScheduleQueries
+from quorate.consensus.fsm.queries.shards import ShardQueries
 from quorate.consensus.fsm.queries.tasks import TaskFilter, TaskSelection
 from quorate.consensus.fsm.reconciliation.conflicts import record_ended_tasks
 from quorate.consensus.fsm.records.breakers import Breaker
@@ -107,6 +108,7 @@ class StateMachine:
         self.groups = GroupQueries(self._store)
         self.coordination = CoordinationQueries(self._store)
         self.reconciliation = ReconciliationQueries(self._store)
+        self.shards = ShardQueries(self._store)
         self.configs: dict[str, TaskConfigRecord] = self._store.configs.records
         self.index = self._store.now.index
         """Log index of the last applied entry."""

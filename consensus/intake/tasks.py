@@ -95,7 +95,7 @@ class TaskSubmitter:
             reply(lookup, 0)
             return
         if lookup.missing:
-            reply(reject_unknown_dependency(lookup.missing), 0)
+            reply(reject_unknown_dependency(self._replica, lookup.missing), 0)
             return
         if not lookup.new_tasks:
             # After a restart, the history can be ahead of the state machine, which starts from a snapshot.

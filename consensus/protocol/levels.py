@@ -95,6 +95,9 @@ LEVELS: Mapping[int, FeatureLevel] = {
             commands.OpenVote,
             commands.CastVote,
             commands.CloseVote,
+            commands.ActivateShard,
+            commands.TransferNamespace,
+            commands.RecordOwners,
         )
     ),
     2: FeatureLevel(

@@ -28,6 +28,10 @@ MESSAGES: Final[Mapping[str, str]] = {
     "checkpoint_too_large": "the checkpoint is {size} bytes, but the limit is {limit}",
     "checksum": "the checkpoint does not match its checksum; save it again",
     "conflict": "schedule {schedule} changed during the request; retry the request",
+    "cross_shard": (
+        "namespace {namespace!r} is in shard {owner!r}, but the operation belongs to shard {shard!r}; one session or "
+        "atomic operation cannot span shards"
+    ),
     "cycle": "the dependencies form a cycle: {cycle}",
     "deadlock": "waiting would cause a deadlock: {cycle}",
     "decided.occurrence": "the occurrence is outdated; the next occurrence of {schedule} is at {next_ms} (Unix ms)",
@@ -114,6 +118,7 @@ MESSAGES: Final[Mapping[str, str]] = {
     ),
     "malformed.same_variants": "the old and new variants must differ, but both are {variant!r}",
     "namespace_closed": "namespace {namespace!r} is closed and accepts no submissions",
+    "namespace_not_empty": ("cannot move namespace {namespace!r}, because it holds {kind}"),
     "no_session.client": "session {session} does not exist or has expired; open a new session",
     "no_session.peer": "peer {peer} has no open session for its process with restart counter {incarnation}",
     "no_work_queue.group": "group {group} has mode {mode}; only a worker_pool group has a work queue",
@@ -141,6 +146,7 @@ MESSAGES: Final[Mapping[str, str]] = {
     ),
     "not_parked": "group {group} does not need intervention; its phase is {phase}",
     "not_paused": "{target} is not paused",
+    "not_sharded": ("this cluster has no shards"),
     "occupied": "double barrier {name!r} is in use: {count} parties have not left yet",
     "out_of_range": "incrementing {key!r} would give {value}, which JSON cannot represent exactly",
     "overlaps": "task {task} of schedule {schedule} has not finished; use force to start another run anyway",
@@ -204,6 +210,7 @@ MESSAGES: Final[Mapping[str, str]] = {
     "too_many_locks": "the limit of {locks} locks or {tickets} holders and waiters is reached; retry later",
     "too_many_members": "a group can have at most {limit} members",
     "too_many_namespaces": "the limit of {limit} configured namespaces is reached; reset unused ones to their defaults",
+    "too_many_namespaces.transfers": ("cannot record the owners of more than {limit} namespaces"),
     "too_many_pauses": (
         "at most {limit} namespaces, queues, handlers and peers can be paused at once; resume some first"
     ),
@@ -243,6 +250,7 @@ MESSAGES: Final[Mapping[str, str]] = {
     ),
     "version_mismatch.config": "config {name!r} has version {actual}, expected {expected}",
     "window": "operation {number} is {limit} or more ahead of the peer's oldest pending operation; retry later",
+    "wrong_shard": ("the new default shard {shard!r} has not yet reached all other shards; retry shortly"),
 }
 
 _ESCAPE: Final = re.compile(r"\\(?:[\\'nrt]|x[0-9a-f]{2}|u[2f][0-9a-f]{3})")

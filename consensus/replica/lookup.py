@@ -70,7 +70,7 @@ def check_dependency_scopes(
                 if found is None and allow_unknown:
                     continue
                 if found is None:
-                    return reject_unknown_dependency(dependency)
+                    return reject_unknown_dependency(replica, dependency)
                 namespaces[dependency] = found.namespace
             if namespaces[dependency] not in (task.dependency_scope or ()):
                 detail = f"permission denied: principal {task.principal!r} may not read the dependency {dependency}"
@@ -78,7 +78,12 @@ def check_dependency_scopes(
     return None
 
 
-def reject_unknown_dependency(dependency: str) -> Refused:
+def reject_unknown_dependency(replica: Replica, dependency: str) -> Refused:
+    shard, shard_map = replica.settings.shard, replica.settings.shard_map
+    owner = None if shard_map is None else shard_map.shard_of_id(dependency)
+    if owner not in (None, shard):
+        detail = f"a task in shard {shard!r} cannot depend on {dependency}, which is in shard {owner!r}"
+        return Refused("cross_shard", f"{detail}; wait for that task and pass its result as an argument", "after")
     detail = f"dependency {dependency} does not exist or is no longer in the history"
     return Refused("unknown_dependency", detail, "after")
 

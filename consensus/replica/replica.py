@@ -79,6 +79,7 @@ class Replica:
         """The explanation for clients if a recovery or a restore has replaced this cluster, and otherwise empty."""
         self.disk = TimedDisk(ports.disk, ports.clock)
         self._restore: SnapshotRestore | None = None
+        self._shard_tag = settings.shard_tag
         self._restored: StateMachine | None = None
         self._shrunk_bytes = 0
         """The size of the state below which the latest snapshot consists mostly of deleted data."""
@@ -86,7 +87,7 @@ class Replica:
             me=settings.me,
             listed=settings.voters,
             address=settings.address,
-            cluster=settings.cluster,
+            cluster=settings.group_name,
             settings=settings.raft,
             clock=ports.clock,
             entropy=ports.entropy,
@@ -146,7 +147,7 @@ class Replica:
 
     def new_id(self) -> TaskId:
         """Generate a task or group ID."""
-        return ulid.make(self.ports.clock.wall_ms(), self.ports.entropy.getrandbits(80))
+        return ulid.with_tag(ulid.make(self.ports.clock.wall_ms(), self.ports.entropy.getrandbits(80)), self._shard_tag)
 
     @property
     def serving(self) -> bool:

@@ -5,11 +5,12 @@ from types import MappingProxyType
 
 import msgspec
 
-from quorate.consensus.protocol.commands import Limits
+from quorate.consensus.protocol.commands import Limits, ShardIdentity
 from quorate.consensus.protocol.levels import NEWEST, OLDEST
 from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.raft import RaftSettings
 from quorate.scheduling.cron.declared import ClusterDefaults
+from quorate.scheduling.model.shards import ShardMap
 from quorate.scheduling.placement.strategies import PlacementPolicy
 from quorate.scheduling.policy.priority import PriorityPolicy
 from quorate.scheduling.policy.recovery import RecoveryStrategy
@@ -32,6 +33,10 @@ class PeerSettings(msgspec.Struct, frozen=True, kw_only=True):
     voters: tuple[PeerId, ...]
     """The peers in the cluster file, used for bootstrap. Afterwards the Raft log defines the membership."""
     cluster: str
+    shard: str = ""
+    """This peer's shard, or "" if the cluster is not sharded."""
+    shard_map: ShardMap | None = None
+    """The shards according to the cluster file. The log decides which namespaces this shard actually owns."""
     address: str = ""
     """This peer's Raft address, as `host:port`."""
     http: str = ""
@@ -73,6 +78,20 @@ class PeerSettings(msgspec.Struct, frozen=True, kw_only=True):
     """The default options for the tasks of schedules that are declared in code."""
     recoveries: Mapping[str, RecoveryStrategy] = MappingProxyType({})
     """Recovery strategies by failure type. Other failure types use the built-in rule."""
+
+    @property
+    def shard_identity(self) -> ShardIdentity | None:
+        return None if self.shard_map is None else ShardIdentity(self.shard, self.shard_map.default)
+
+    @property
+    def shard_tag(self) -> str:
+        """The tag in the IDs that this peer generates."""
+        return "" if self.shard_map is None else self.shard_map.tag_of_shard(self.shard)
+
+    @property
+    def group_name(self) -> str:
+        """The name of the Raft group in data directories, backups and handshakes."""
+        return f"{self.cluster}/{self.shard}" if self.shard_tag else self.cluster
 
     @property
     def island_after_s(self) -> float:

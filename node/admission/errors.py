@@ -94,6 +94,8 @@ _REJECTIONS: Final[dict[str, tuple[int, int]]] = {
     "unknown_dependency": (400, 0),
     "forbidden": (403, 0),
     "cycle": (400, 0),
+    "cross_shard": (400, 0),
+    "wrong_shard": (503, 1),
     "unknown_group": (404, 0),
     "unknown_config": (400, 0),
     "inactive_config": (400, 0),

@@ -18,6 +18,7 @@ import msgspec
 from quorate.consensus.fsm.coordination.wait_queues import drop_session_if_drained, is_alive
 from quorate.consensus.fsm.records.barriers import BarrierArrival, BarrierGeneration, GenerationState
 from quorate.consensus.fsm.records.locks import MAX_PER_ATTEMPT, Address
+from quorate.consensus.fsm.resources.shards import check_owned
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.protocol.commands import Applied, Done, Refused, reject
 from quorate.consensus.protocol.commands.barriers import Arrive, CreateLatch, Depart, ResolveBarrier
@@ -75,6 +76,8 @@ def _replay_result(store: Store, known: BarrierArrival, key: str) -> Applied:
 
 
 def _validate(store: Store, command: Arrive, current: BarrierGeneration | None) -> Refused | None:
+    if (rejection := check_owned(store, (command.namespace,))) is not None:
+        return rejection
     if "." in command.lease and len(store.lock_index.by_lease.get(command.lease, ())) >= MAX_PER_ATTEMPT:
         return reject("too_many_held", field="party", limit=MAX_PER_ATTEMPT)
     if len(store.arrivals.records) >= MAX_ARRIVALS:

@@ -10,6 +10,7 @@ from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks.submit import SubmissionPlan, apply_submission, restore_tombstone
 from quorate.consensus.protocol.commands import FinishedDependency
 from quorate.scheduling.model import ulid
+from quorate.scheduling.model.shards import derive_tag
 from quorate.scheduling.model.task import NewTask, Retry, State, Task, TaskId
 
 MERGE_RETRIES = 20
@@ -89,7 +90,9 @@ def _store_result(store: Store, result: bytes | None) -> TaskId:
 def _new_id(store: Store) -> TaskId:
     store.now.reconciled += 1
     numbered = ulid.make(store.wall_ms, ID_ENTROPY | store.now.reconciled)
-    return ulid.derive(numbered, 0, store.now.id_key) if store.now.id_key else numbered
+    task = ulid.derive(numbered, 0, store.now.id_key) if store.now.id_key else numbered
+    shard = store.shard.records.get("")
+    return task if shard is None or shard.name == shard.default else ulid.with_tag(task, derive_tag(shard.name))
 
 
 def _submit(store: Store, new: NewTask) -> None:

@@ -11,6 +11,7 @@ import msgspec
 
 from quorate.consensus.fsm.coordination.wait_queues import drop_session_if_drained, is_alive
 from quorate.consensus.fsm.records.kv import KvRecord, PreviousVersion, ValueKey
+from quorate.consensus.fsm.resources.shards import check_owned
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.protocol.commands import Applied, ChangeValue, Done, Refused, reject
 from quorate.consensus.protocol.events import ValueEvent
@@ -44,6 +45,8 @@ def change(store: Store, command: ChangeValue) -> Applied:
 
 def plan_changes(store: Store, writes: list[Change]) -> KvChanges | Refused:
     """Validate a batch of changes without modifying the state."""
+    if store.shard.records and (rejection := check_owned(store, [write.namespace for write in writes])) is not None:
+        return rejection
     changes = KvChanges()
     for write in writes:
         key = _key(write)

@@ -45,11 +45,12 @@ from quorate.consensus.fsm.records.peer_failures import PeerFailure
 from quorate.consensus.fsm.records.rollouts import RolloutRecord
 from quorate.consensus.fsm.records.schedules import Address as ScheduleAddress
 from quorate.consensus.fsm.records.schedules import ScheduleRecord
+from quorate.consensus.fsm.records.shards import ShardRecord
 from quorate.consensus.fsm.records.votes import VoteRecord
 from quorate.consensus.fsm.store.key_index import KeyIndex
 from quorate.consensus.fsm.store.task_records import TaskRecords
 from quorate.consensus.protocol import levels
-from quorate.consensus.protocol.commands import Limits
+from quorate.consensus.protocol.commands import Limits, OwnerRecord
 from quorate.consensus.protocol.levels import NEWEST
 from quorate.scheduling.model.configs import TaskConfigRecord
 from quorate.scheduling.model.task import State, Task, TaskId
@@ -283,6 +284,8 @@ class Tables:
         self.conflicts = StateTable[int, ConflictRecord]("conflicts", ConflictRecord, lambda record: record.number)
         self.rollouts = StateTable[str, RolloutRecord]("rollouts", RolloutRecord, lambda record: record.name)
         self.failures = StateTable[int, PeerFailure]("failures", PeerFailure, lambda record: record.number)
+        self.shard = StateTable[str, ShardRecord]("shard", ShardRecord, lambda _: "")
+        self.owners = StateTable[str, OwnerRecord]("owners", OwnerRecord, lambda record: record.namespace)
         self._hash = 0
         self._touched = [table.touched for table in self.all()]
         self._all = self.all()
@@ -327,6 +330,8 @@ class Tables:
             self.conflicts,
             self.rollouts,
             self.failures,
+            self.shard,
+            self.owners,
         )
 
     def rehash(self) -> None:

@@ -14,6 +14,7 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from quorate.consensus.fsm.records.schedules import ScheduleRecord, ScheduleSource
+from quorate.consensus.fsm.resources.shards import check_owned
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.store.tables import encode
 from quorate.consensus.fsm.tasks.schedules import MAX_SCHEDULES
@@ -35,8 +36,9 @@ def check_capacity(store: Store, declared: Sequence[DeclaredSchedule]) -> Refuse
 
 
 def declare(store: Store, peer: str, declared: Sequence[DeclaredSchedule]) -> None:
-    """Replace the set of schedules that a peer declares."""
-    specs = {(schedule.namespace, schedule.name): schedule.spec for schedule in declared}
+    """Replace the set of schedules that a peer declares. Withhold those in namespaces that this shard does not own."""
+    owned = [schedule for schedule in declared if check_owned(store, (schedule.namespace,)) is None]
+    specs = {(schedule.namespace, schedule.name): schedule.spec for schedule in owned}
     for schedule in _declared_by(store, peer):
         if schedule.address not in specs:
             _withdraw(store, schedule, peer)
@@ -46,6 +48,13 @@ def declare(store: Store, peer: str, declared: Sequence[DeclaredSchedule]) -> No
             store.schedules.put(address, new)
             store.attach_schedule(new)
         _put_source(store, store.schedules.records[address], peer, spec)
+
+
+def declare_withheld(store: Store) -> None:
+    """Create the schedules that peers declared before this shard owned their namespaces."""
+    for peer, session in sorted(store.sessions.records.items()):
+        if session.info.schedules and check_capacity(store, session.info.schedules) is None:
+            declare(store, peer, session.info.schedules)
 
 
 def expire(store: Store, command: ExpireDeclarations) -> Applied:

@@ -12,6 +12,7 @@ import msgspec
 
 from quorate.consensus.fsm.coordination.sessions import expire as expire_client
 from quorate.consensus.fsm.records.core import HandlerRecord, PeerSession
+from quorate.consensus.fsm.resources import shards
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks import declared_schedules
 from quorate.consensus.fsm.tasks.peer_failures import assess, record_return
@@ -50,6 +51,8 @@ def open_session(store: Store, command: OpenSession) -> Applied:
         return rejection
     store.changed_peers.append(command.peer)
     store.now.id_key = store.now.id_key or command.id_key
+    if command.shard is not None:
+        shards.identify(store, command.shard)
     declared_schedules.declare(store, command.peer, command.info.schedules)
     for name in new_handlers:
         store.handlers.put(name, HandlerRecord(name))
@@ -75,6 +78,7 @@ def _extract_declarations(store: Store, peer: str, info: PeerDescriptor) -> Peer
 
     If peers declare a handler differently, as during a deploy, the most recently published declaration supplies the
     defaults. The declarations of the other live peers are retained, so that each task goes to a peer that accepts it.
+    A shard also retains the declared schedules, because it may receive their namespaces later.
     """
     served = frozenset(info.handlers)
     for declared in info.declared:
@@ -90,7 +94,7 @@ def _extract_declarations(store: Store, peer: str, info: PeerDescriptor) -> Peer
                 and current != declared
             }
             handler.declared = declared
-    return msgspec.structs.replace(info, declared=(), schedules=())
+    return msgspec.structs.replace(info, declared=(), schedules=info.schedules if store.shard.records else ())
 
 
 def _forget_declarations(store: Store, session: PeerSession) -> None:

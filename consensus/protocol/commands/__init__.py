@@ -55,6 +55,13 @@ from quorate.consensus.protocol.commands.sessions import (
     Slots,
     UpdateSession,
 )
+from quorate.consensus.protocol.commands.shards import (
+    ActivateShard,
+    OwnerRecord,
+    RecordOwners,
+    ShardIdentity,
+    TransferNamespace,
+)
 from quorate.consensus.protocol.commands.tasks import (
     MAX_PURGE,
     Cancel,
@@ -96,6 +103,7 @@ Command = (
     | CreateJoinToken | RevokeJoinToken | Join
     | Reconcile | ResolveConflict
     | SetRollout | FinishRollout | DeleteRollout
+    | ActivateShard | TransferNamespace | RecordOwners
 )  # fmt: skip
 
 
@@ -103,6 +111,7 @@ __all__ = [
     "MAX_PURGE",
     "MAX_SLOTS",
     "Acquire",
+    "ActivateShard",
     "AddItems",
     "Applied",
     "Arrive",
@@ -144,6 +153,7 @@ __all__ = [
     "OpenVote",
     "Outcome",
     "OutcomeOp",
+    "OwnerRecord",
     "PartitionEpisode",
     "Pause",
     "PauseSchedule",
@@ -154,6 +164,7 @@ __all__ = [
     "PutConfig",
     "RaiseLevel",
     "Reconcile",
+    "RecordOwners",
     "Refused",
     "RejectCheckpoint",
     "Release",
@@ -177,12 +188,14 @@ __all__ = [
     "SetResult",
     "SetRollout",
     "SetSchedule",
+    "ShardIdentity",
     "Slots",
     "SnoozeAttempt",
     "StageTasks",
     "Submit",
     "SubmitGroup",
     "TakeItem",
+    "TransferNamespace",
     "TriggerSchedule",
     "Unknown",
     "UpdateSession",

@@ -4,6 +4,7 @@ from typing import Annotated
 
 import msgspec
 
+from quorate.consensus.protocol.commands.shards import ShardIdentity
 from quorate.scheduling.cron.declared import DeclaredSchedule
 from quorate.scheduling.model.declaration import Declaration
 from quorate.scheduling.model.options import Amount
@@ -74,6 +75,8 @@ class OpenSession(
     info: PeerDescriptor
     id_key: Annotated[bytes, msgspec.Meta(max_length=KEY_BYTES)] = b""
     """The secret from which IDs are derived. It is ignored if the cluster already has one."""
+    shard: ShardIdentity | None = None
+    """The shard that the peer's cluster file assigns it to. It is ignored if the Raft group already is a shard."""
 
 
 class UpdateSession(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="update"):

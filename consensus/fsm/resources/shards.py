@@ -1,0 +1,130 @@
+"""The ownership of namespaces in a sharded cluster.
+
+Every namespace starts in the default shard. It changes its owner in two steps: the owner commits a transfer, and the
+recipient later copies that record into its own log. Between the two steps, no shard serves the namespace.
+
+Invariants:
+- Only the owner of a namespace creates the record of its next epoch, so at most one shard owns it at any time.
+- A shard accepts no write to a namespace that it does not own, and transfers no namespace that holds data.
+- The fencing tokens and key-value versions of a namespace keep increasing across a transfer.
+"""
+
+from collections.abc import Iterable
+
+from msgspec.structs import replace
+
+from quorate.consensus.fsm.records.shards import ShardRecord
+from quorate.consensus.fsm.recovery import LATEST_MS, token_floor
+from quorate.consensus.fsm.store.purged import is_purged, is_retained
+from quorate.consensus.fsm.store.store import Store
+from quorate.consensus.protocol.commands import (
+    ActivateShard,
+    Applied,
+    Done,
+    OwnerRecord,
+    RecordOwners,
+    Refused,
+    ShardIdentity,
+    TransferNamespace,
+    reject,
+)
+from quorate.consensus.protocol.commands.shards import MAX_EPOCH, MAX_OWNER_RECORDS
+
+MAX_INHERITED_TOKEN = token_floor(LATEST_MS) + (1 << 44)
+"""The highest token that a shard takes over from another. It leaves enough tokens for the shard's own use."""
+
+
+def identify(store: Store, identity: ShardIdentity) -> None:
+    """Record which shard this Raft group is, unless that is already known.
+
+    A group that has run without shards has served all namespaces, so it continues without waiting for other shards.
+    """
+    if not store.shard.records:
+        is_active = identity.name != identity.default or bool(store.handlers.records)
+        store.shard.put("", ShardRecord(identity.name, identity.default, is_active))
+
+
+def activate(store: Store, _command: ActivateShard) -> Applied:
+    local = store.shard.records.get("")
+    if local is None:
+        return reject("not_sharded")
+    store.shard.put("", replace(local, is_active=True))
+    return Done()
+
+
+def check_owned(store: Store, namespaces: Iterable[str]) -> Refused | None:
+    """Return a rejection unless this shard owns all the namespaces. An unsharded cluster owns every namespace."""
+    local = store.shard.records.get("")
+    if local is None:
+        return None
+    for namespace in namespaces:
+        record = store.owners.records.get(namespace)
+        owner = local.default if record is None else record.owner
+        if owner != local.name:
+            return reject("cross_shard", field="namespace", namespace=namespace, owner=owner, shard=local.name)
+        if not local.is_active:
+            return reject("wrong_shard", shard=local.name)
+    return None
+
+
+def find_data(store: Store, namespace: str) -> str:
+    """Return a kind of data that the namespace holds, or "" if it has none outside the task history."""
+    if store.live_in(namespace):
+        return "tasks"
+    if store.value_index.keys_in(namespace):
+        return "keys"
+    if namespace in store.namespaces.records:
+        return "settings"
+    pauses = [name for kind, name in store.pauses.records if kind in ("namespace", "queue")]
+    ended = store.tombstones.records.values()
+    holders: dict[str, Iterable[str]] = {
+        "schedules": (owner for owner, _ in store.schedules.records),
+        "locks": (owner for _, owner, _ in store.primitives.records),
+        "limiters": (owner for owner, _ in store.limiters.records),
+        "barriers": (generation.namespace for generation in store.generations.records.values()),
+        "votes": (vote.namespace for vote in store.votes.records.values()),
+        "groups": (group.namespace for group in store.groups.records.values()),
+        "conflicts": (conflict.namespace for conflict in store.conflicts.records.values()),
+        "pauses": (name.partition("/")[0] for name in pauses),
+        "tasks": (
+            task.namespace for task in ended if is_retained(store, task.end_seq) and not is_purged(store, task.end_seq)
+        ),
+    }
+    return next((kind for kind, namespaces in holders.items() if namespace in namespaces), "")
+
+
+def transfer(store: Store, command: TransferNamespace) -> Applied:
+    namespace, now = command.namespace, store.now
+    if not store.shard.records:
+        return reject("not_sharded")
+    if (rejection := check_owned(store, (namespace,))) is not None:
+        return rejection
+    if kind := find_data(store, namespace):
+        return reject("namespace_not_empty", field="namespace", namespace=namespace, kind=kind)
+    if command.lookup_index < now.lookup_floor:
+        return reject("stale_lookup")
+    epoch = _epoch_of(store, namespace) + 1
+    if epoch > MAX_EPOCH or (epoch == 1 and len(store.owners.records) >= MAX_OWNER_RECORDS):
+        return reject("too_many_namespaces.transfers", limit=MAX_OWNER_RECORDS)
+    store.owners.put(namespace, OwnerRecord(namespace, command.to, epoch, store.wall_ms, now.fence, now.version))
+    return Done()
+
+
+def record_owners(store: Store, command: RecordOwners) -> Applied:
+    local, now = store.shard.records.get(""), store.now
+    if local is None:
+        return reject("not_sharded")
+    if len(store.owners.records.keys() | {record.namespace for record in command.owners}) > MAX_OWNER_RECORDS:
+        return reject("too_many_namespaces.transfers", limit=MAX_OWNER_RECORDS)
+    for record in command.owners:
+        if record.epoch > _epoch_of(store, record.namespace):
+            store.owners.put(record.namespace, record)
+            if record.owner == local.name:
+                now.fence = max(now.fence, min(record.fence, MAX_INHERITED_TOKEN))
+                now.version = max(now.version, min(record.version, MAX_INHERITED_TOKEN))
+    return Done()
+
+
+def _epoch_of(store: Store, namespace: str) -> int:
+    record = store.owners.records.get(namespace)
+    return 0 if record is None else record.epoch

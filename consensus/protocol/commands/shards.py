@@ -1,0 +1,59 @@
+"""Commands that record which shard a Raft group is, and which shard owns each namespace."""
+
+from typing import Annotated
+
+import msgspec
+
+from quorate.scheduling.model.shards import MAX_ASSIGNED_NAMESPACES
+from quorate.scheduling.model.task import Count, Instant
+from quorate.scheduling.model.types import FencingToken, KvVersion
+
+MAX_EPOCH = 1 << 32
+MAX_OWNER_RECORDS = 2 * MAX_ASSIGNED_NAMESPACES
+"""A namespace keeps its record after it has returned to the default shard, so there can be more records than names."""
+
+ShardName = Annotated[str, msgspec.Meta(pattern=r"^[a-z0-9][a-z0-9-]{0,30}\Z")]
+NamespaceName = Annotated[str, msgspec.Meta(pattern=r"^[A-Za-z0-9][A-Za-z0-9._-]{0,62}\Z")]
+
+
+class ShardIdentity(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+    """The shard that a Raft group is, and the default shard of its cluster. Neither can change."""
+
+    name: ShardName
+    default: ShardName
+
+
+class OwnerRecord(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):
+    """The latest known transfer of a namespace. A namespace without a record belongs to the default shard."""
+
+    namespace: NamespaceName
+    owner: ShardName
+    epoch: Annotated[int, msgspec.Meta(ge=1, le=MAX_EPOCH)]
+    """The number of times that the namespace has been transferred."""
+    transferred_ms: Instant = 0
+    """The Unix time of the transfer."""
+    fence: FencingToken = 0
+    """The last fencing token of the previous owner. The new owner continues above it."""
+    version: KvVersion = 0
+    """The last key-value version of the previous owner."""
+
+
+class ActivateShard(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="shard_activate"):
+    """Let a new default shard serve, after the proposer has seen that the other shards accept it as the default."""
+
+
+class TransferNamespace(
+    msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="namespace_transfer"
+):
+    """Give up an empty namespace in favor of another shard."""
+
+    namespace: NamespaceName
+    to: ShardName
+    lookup_index: Count
+    """The log index at which the proposer found no task of the namespace in its history."""
+
+
+class RecordOwners(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="owners"):
+    """Copy records that another shard has committed. Those that are not newer than this shard's own are ignored."""
+
+    owners: Annotated[tuple[OwnerRecord, ...], msgspec.Meta(max_length=MAX_OWNER_RECORDS)]
