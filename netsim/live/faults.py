@@ -39,10 +39,14 @@ LINK_KINDS = frozenset(kind for family in NETWORK_FAMILIES for kind in FAMILIES[
 
 
 class LiveFaultInjector:
-    """Executes a fault schedule and restarts peers that exit unexpectedly."""
+    """Executes a fault schedule and restarts peers that exit unexpectedly.
+
+    It affects only the peers that `http` addresses, which form one Raft group.
+    """
 
     def __init__(self, cluster: ManagedCluster, http: PeerHttpClient, monitor: ClusterMonitor, run_log: RunLog) -> None:
         self._cluster = cluster
+        self._peers = http.peers
         self._http = http
         self._monitor = monitor
         self._run_log = run_log
@@ -53,6 +57,8 @@ class LiveFaultInjector:
         self._injectors: dict[str, Callable[[Fault], Awaitable[None]]] = {
             "kill": self._kill,
             "freeze": self._freeze,
+            "kill_shard": self._kill,
+            "freeze_shard": self._freeze,
             "partition": self._partition,
             "one_way": self._one_way,
             "partial": self._partition,
@@ -73,11 +79,18 @@ class LiveFaultInjector:
                 group.create_task(self._run_sequence(sequence))
             group.create_task(self._supervise())
 
+    async def inject(self, fault: Fault) -> None:
+        """Inject one fault now, and return when it has ended."""
+        try:
+            await self._injectors[fault.do](fault)
+        except FaultSkipped as reason:
+            self._run_log.record_skip(fault.do, str(reason))
+
     async def heal(self) -> None:
         """Restore every link, restart or thaw every peer and remove every resource limit."""
         await self._cluster.network.links.remove_rules(self._active_rules)
         self._active_rules.clear()
-        for peer in self._cluster.peers:
+        for peer in self._peers:
             self._cluster.processes.thaw(peer)
             if peer in self._limited:  # The peer may be exiting right now, so always restart it.
                 self._cluster.processes.kill(peer)
@@ -92,16 +105,13 @@ class LiveFaultInjector:
     async def _run_sequence(self, plan: Sequence[Fault]) -> None:
         for fault in plan:
             await asyncio.sleep(max(0.0, fault.at - self._run_log.now()))
-            try:
-                await self._injectors[fault.do](fault)
-            except FaultSkipped as reason:
-                self._run_log.record_skip(fault.do, str(reason))
+            await self.inject(fault)
 
     async def _supervise(self) -> None:
         """Report peers that exit unexpectedly and restart each up to `MAX_RESTARTS` times."""
         restarts: Counter[str] = Counter()
         while True:
-            for peer in self._cluster.peers:
+            for peer in self._peers:
                 if peer not in self._down and self._report_unexpected_exit(peer):
                     restarts[peer] += 1
                     if restarts[peer] > MAX_RESTARTS:
@@ -139,15 +149,17 @@ class LiveFaultInjector:
         self._run_log.record_fault_end(fault_fields)
 
     async def _freeze(self, fault: Fault) -> None:
-        (peer, *_) = self._resolve(fault.on, ())
+        targets = self._resolve(fault.on, ())
         fault_fields = self._run_log.record_fault(
-            fault, f"{self._format_peers([peer])} frozen for {fault.for_s:.1f} s", [peer]
+            fault, f"{self._format_peers(targets)} frozen for {fault.for_s:.1f} s", targets
         )
-        self._cluster.processes.freeze(peer)
-        self._run_log.record_event("freeze", peer)
+        for peer in targets:
+            self._cluster.processes.freeze(peer)
+            self._run_log.record_event("freeze", peer)
         await asyncio.sleep(fault.for_s or 0.0)
-        self._cluster.processes.thaw(peer)
-        self._run_log.record_event("thaw", peer)
+        for peer in targets:
+            self._cluster.processes.thaw(peer)
+            self._run_log.record_event("thaw", peer)
         self._run_log.record_fault_end(fault_fields)
 
     # --- links
@@ -287,7 +299,7 @@ class LiveFaultInjector:
     async def _targets_when_healthy(self, fault: Fault) -> list[str]:
         """Wait until all peers are ready and return the fault's targets. Raises `FaultSkipped` on timeout."""
         try:
-            waiting = await self._cluster.wait_until_ready(self._http, self._cluster.peers, READY_TIMEOUT_S)
+            waiting = await self._cluster.wait_until_ready(self._http, self._peers, READY_TIMEOUT_S)
         except PeerExitedError as error:
             raise FaultSkipped(
                 "this fault can only be injected into a healthy cluster, but a peer's process has just exited"
@@ -327,7 +339,7 @@ class LiveFaultInjector:
         return side, self._resolve(fault.to, side)
 
     def _resolve(self, names: Sequence[str], excluded: Sequence[str]) -> list[str]:
-        peers = self._cluster.peers
+        peers = self._peers
         found: list[str] = []
         for name in names:
             if name == "all":

@@ -40,6 +40,7 @@ class LiveRunSettings(msgspec.Struct, frozen=True):
     """Settings of a live run.
 
     Attributes:
+        peers: Number of peers in each shard.
         network: A key of `NETWORKS`.
         rate: Requests per second.
         keep: A new directory in which to keep the run's files. If None, a temporary directory is used.
@@ -51,6 +52,7 @@ class LiveRunSettings(msgspec.Struct, frozen=True):
     seed: int
     rate: float
     keep: Path | None
+    shards: int = 1
 
 
 @contextlib.contextmanager
@@ -61,13 +63,15 @@ def prepare_cluster(
 
     `application` is the handler module, and `extra_config` is merged into each cluster file.
     """
-    peers = peer_names(settings.peers)
+    shards = {"": peer_names(settings.peers)}
+    if settings.shards > 1:
+        shards = {f"shard-{n}": tuple(f"{peer}{n}" for peer in shards[""]) for n in range(1, settings.shards + 1)}
     with (
-        _create_network(settings.network, peers) as network,
+        _create_network(settings.network, tuple(peer for peers in shards.values() for peer in peers)) as network,
         _run_directory(settings.keep) as directory,
         ProcessLauncher(directory) as processes,
     ):
-        yield ManagedCluster(directory, peers, application, processes, network, extra_config)
+        yield ManagedCluster(directory, shards, application, processes, network, extra_config)
 
 
 @contextlib.contextmanager
@@ -96,41 +100,49 @@ def _run_directory(keep: Path | None) -> Iterator[Path]:
 
 
 class LiveHarness:
-    """Controls a running cluster. Created by `start_cluster`."""
+    """Controls one Raft group of a running cluster. Created by `start_cluster`. `http` addresses the group's peers."""
 
     def __init__(self, cluster: ManagedCluster, http: PeerHttpClient, monitor: ClusterMonitor, run_log: RunLog) -> None:
         self.http = http
+        self.peers = http.peers
+        self._faults = LiveFaultInjector(cluster, http, monitor, run_log)
         self._cluster = cluster
         self._monitor = monitor
         self._run_log = run_log
 
     async def run_and_heal(self, seconds: float, clients: LiveWorkload, schedule: Sequence[Fault]) -> None:
         """Run the workload with the scheduled faults, then heal the cluster and wait for it to recover."""
-        faults = LiveFaultInjector(self._cluster, self.http, self._monitor, self._run_log)
-        await run_with_faults(seconds, clients, faults.run(schedule))
-        self._run_log.report("healing all faults")
-        await faults.heal()
+        await run_with_faults(seconds, clients, self._faults.run(schedule))
+        self._run_log.report(
+            "healing all faults" + (f" of {', '.join(self.peers)}" if len(self._cluster.shards) > 1 else "")
+        )
+        await self._faults.heal()
         self._run_log.record_event("heal", "")
-        await asyncio.gather(*(self._wait_for_recovery(peer) for peer in self._cluster.peers))
+        await asyncio.gather(*(self._wait_for_recovery(peer) for peer in self.peers))
         await asyncio.sleep(DEADLINE_S)  # The last request can still take effect until its deadline.
+
+    async def inject_and_recover(self, fault: Fault) -> None:
+        """Inject one fault now, and wait until it has ended and all peers are ready again."""
+        await self._faults.inject(fault)
+        await asyncio.gather(*(self._wait_for_recovery(peer) for peer in self.peers))
 
     async def collect_evidence(self, requests: list[RecordedRequest], key_prefix: str) -> Evidence:
         """Wait for the submitted tasks to finish, up to a timeout, and collect the data that the checks examine."""
         await convergence.wait_until_idle(self.http, key_prefix, {})
-        final = await convergence.wait_for_same_index(self._monitor, len(self._cluster.peers))
-        for peer in self._cluster.peers:
+        final = await convergence.wait_for_same_index(self._monitor, len(self.peers))
+        for peer in self.peers:
             if "Traceback" in (log := remove_attempt_failures(self._cluster.processes.read_log(peer))):
                 self._record_incident(peer, f"the peer logged an exception: {log[log.index('Traceback') :][:1500]}")
-        reported = {peer: await self._fetch_tasks(peer, key_prefix) for peer in self._cluster.peers}
+        reported = {peer: await self._fetch_tasks(peer, key_prefix) for peer in self.peers}
         self._run_log.record_event("settled", "")
         return Evidence(
             requests=requests,
             tasks={peer: tasks for peer, tasks in reported.items() if tasks is not None},
-            effects=read_effects(self._cluster.effects),
+            effects=[run for run in read_effects(self._cluster.effects) if run.peer in self.peers],
             samples=self._monitor.samples,
             final=final,
-            incidents=self._run_log.incidents,
-            fault_counts=self._run_log.injected_counts,
+            incidents=[incident for incident in self._run_log.incidents if incident.peer in self.peers],
+            fault_counts=self._run_log.count_faults(self.peers),
         )
 
     async def _wait_for_recovery(self, peer: str) -> None:
@@ -158,8 +170,11 @@ class LiveHarness:
 
 
 @contextlib.asynccontextmanager
-async def start_cluster(cluster: ManagedCluster, run_log: RunLog) -> AsyncIterator[LiveHarness]:
-    """Start all peers and yield a harness once they are ready. May raise `PeerExitedError` or `OSError`."""
+async def start_cluster(cluster: ManagedCluster, run_log: RunLog) -> AsyncIterator[dict[str, LiveHarness]]:
+    """Start all peers and, once they are ready, yield a harness for each shard.
+
+    May raise `PeerExitedError` or `OSError`.
+    """
     try:
         await cluster.open()
         async with PeerHttpClient(cluster.urls, PeerCredentials()) as http:
@@ -170,15 +185,27 @@ async def start_cluster(cluster: ManagedCluster, run_log: RunLog) -> AsyncIterat
                     f"the test cluster failed to start: peers {', '.join(waiting)} were not ready within "
                     f"{STARTUP_TIMEOUT_S:g} s"
                 )
-            run_log.start_clock()
-            for peer in cluster.peers:
-                run_log.record_event("start", peer)
-            monitor = ClusterMonitor(http, run_log.trace, run_log.now)
-            monitor_task = asyncio.ensure_future(monitor.run())
-            try:
-                yield LiveHarness(cluster, http, monitor, run_log)
-            finally:
-                monitor_task.cancel()
-                await asyncio.gather(monitor_task, return_exceptions=True)
+        run_log.start_clock()
+        for peer in cluster.peers:
+            run_log.record_event("start", peer)
+        async with contextlib.AsyncExitStack() as stack:
+            yield {
+                shard: await stack.enter_async_context(_monitor_shard(cluster, shard, run_log))
+                for shard in cluster.shards
+            }
     finally:
         await cluster.close()
+
+
+@contextlib.asynccontextmanager
+async def _monitor_shard(cluster: ManagedCluster, shard: str, run_log: RunLog) -> AsyncIterator[LiveHarness]:
+    urls = {peer: cluster.urls[peer] for peer in cluster.shards[shard]}
+    # The header restricts task listings to this shard, so that a task in the wrong shard is detected.
+    async with PeerHttpClient(urls, PeerCredentials(headers={"Quorate-Shard": shard} if shard else {})) as http:
+        monitor = ClusterMonitor(http, run_log.trace, run_log.now)
+        monitor_task = asyncio.ensure_future(monitor.run())
+        try:
+            yield LiveHarness(cluster, http, monitor, run_log)
+        finally:
+            monitor_task.cancel()
+            await asyncio.gather(monitor_task, return_exceptions=True)

@@ -19,11 +19,15 @@ FAMILIES: dict[str, tuple[str, ...]] = {
     "disk": ("disk_full", "wipe", "corrupt_wal"),
 }
 """The fault kinds selected by each `--faults` value. Kinds that the simulator also has use the same name."""
+SHARD_OUTAGES = {"kill": "kill_shard", "freeze": "freeze_shard"}
+"""The additional fault kind that a `--faults` value selects in a sharded cluster."""
 NETWORK_FAMILIES = ("partition", "slow", "drop")
 
 FAULT_DESCRIPTIONS: dict[str, str] = {
     "kill": "kill -9 one peer, a majority or all peers, and restart them after a delay",
     "freeze": "pause a peer with SIGSTOP, sometimes for longer than the session TTL",
+    "kill_shard": "kill -9 all peers of one shard while the other shards have no fault",
+    "freeze_shard": "pause all peers of one shard while the other shards have no fault",
     "partition": "isolate one peer by blocking its traffic or resetting its connections",
     "one_way": "block one peer's traffic in one direction",
     "partial": "disconnect two peers from each other, but not from the rest",

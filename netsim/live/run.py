@@ -41,13 +41,14 @@ def run(settings: LiveRunSettings, application: str, families: Sequence[str], re
 async def _run(
     settings: LiveRunSettings, families: Sequence[str], cluster: ManagedCluster, run_log: RunLog
 ) -> LiveRunResult:
-    async with start_cluster(cluster, run_log) as harness:
+    async with start_cluster(cluster, run_log) as shards:
+        (harness,) = shards.values()
         run_log.report(f"{len(cluster.peers)} peers are up; faults for {settings.seconds:g} s, seed {settings.seed}")
         clients = TaskWorkload(harness.http, settings.seed, CLIENTS, settings.rate, KEY_PREFIX, generate_task)
         schedule = plan(settings.seed, cluster.peers, settings.seconds, families)
         await harness.run_and_heal(settings.seconds, clients, schedule)
         evidence = await harness.collect_evidence(clients.requests, KEY_PREFIX)
-    _save_evidence(cluster.directory, evidence, settings, schedule)
+    save_evidence(cluster.directory, evidence, settings, schedule)
     kinds = [kind for family in FAMILIES if family in families for kind in FAMILIES[family]]
     return build_result(
         settings.seed, cluster.peers, cluster.network.mechanisms, kinds, evidence, run_common_checks(evidence), run_log
@@ -66,7 +67,7 @@ def generate_task(rng: random.Random, key: str) -> dict[str, Any]:
     }
 
 
-def _save_evidence(directory: Path, evidence: Evidence, settings: LiveRunSettings, schedule: Sequence[Fault]) -> None:
+def save_evidence(directory: Path, evidence: Evidence, settings: LiveRunSettings, schedule: Sequence[Fault]) -> None:
     """Save the history, requests, evidence and fault schedule next to the peers' logs."""
     lines = msgspec.json.Encoder().encode_lines
     (directory / "history.jsonl").write_bytes(lines(history_lines(evidence)))

@@ -20,6 +20,7 @@ class RunLog:
         self.trace = Trace(keep=True)
         self.injected_counts: Counter[str] = Counter()
         self.skipped_counts: Counter[str] = Counter()
+        self._targets: list[tuple[str, Sequence[str]]] = []
         self.incidents: list[Incident] = []
         self.lines: list[str] = []
         """The progress lines so far."""
@@ -48,12 +49,17 @@ class RunLog:
     def record_fault(self, fault: Fault, message: str, on: Sequence[str], to: Sequence[str] = ()) -> FaultFields:
         """Record that a fault was injected and which peers it hit. Pass the return value to `record_fault_end`."""
         self.injected_counts[fault.do] += 1
+        self._targets.append((fault.do, on))
         number = sum(self.injected_counts.values())
         fields: FaultFields = {"n": number, "do": fault.do, "on": ", ".join(on), "to": ", ".join(to)}
         amount = {} if fault.amount is None else {"amount": fault.amount}
         self.record_event("fault", "", **fields, **amount)
         self.report(message)
         return fields
+
+    def count_faults(self, peers: Sequence[str]) -> Counter[str]:
+        """Count the injected faults of each kind that hit any of the given peers."""
+        return Counter(kind for kind, on in self._targets if any(peer in peers for peer in on))
 
     def record_fault_end(self, fields: FaultFields) -> None:
         self.record_event("fault_over", "", **fields)

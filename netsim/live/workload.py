@@ -39,11 +39,14 @@ class TaskWorkload:
         self, http: PeerHttpClient, seed: int, count: int, rate: float, prefix: str, make_task: TaskFactory
     ) -> None:
         self.requests: list[RecordedRequest] = []
+        self.entry_peers = http.peers
+        """The peers that the clients send requests to."""
         self._http = http
         self._prefix = prefix
         self._make_task = make_task
         self._pause_s = count / rate
         self._rngs = [random.Random(f"live client {seed} {number}") for number in range(count)]
+        self._counts = [itertools.count() for _ in range(count)]
         self._processes = itertools.count()
         self._stopped = asyncio.Event()
         self._acknowledged: list[tuple[str, str]] = []
@@ -54,14 +57,18 @@ class TaskWorkload:
         self._stopped.set()
 
     async def run(self) -> None:
-        """Run until stopped. On cancellation, in-flight requests are recorded with an unknown outcome."""
+        """Run until stopped. On cancellation, in-flight requests are recorded with an unknown outcome.
+
+        A stopped workload can run again, and then continues with new keys.
+        """
         async with asyncio.TaskGroup() as group:
             for number, rng in enumerate(self._rngs):
                 group.create_task(self._client(number, rng))
+        self._stopped.clear()
 
     async def _client(self, number: int, rng: random.Random) -> None:
         process = next(self._processes)
-        for count in itertools.count():
+        for count in self._counts[number]:
             await self._pause(rng.expovariate(1 / self._pause_s))
             if self._stopped.is_set():
                 return
@@ -101,7 +108,7 @@ class TaskWorkload:
     async def _request(
         self, process: int, rng: random.Random, action: str, key: str, task: str, body: object
     ) -> RecordedRequest:
-        via = rng.choice(self._http.peers)
+        via = rng.choice(self.entry_peers)
         invoked_ns = time.monotonic_ns()
         response = PeerResponse(0, UNKNOWN, "the run ended before a response arrived", 0.0)
         try:

@@ -75,8 +75,10 @@ FAULT_TEXT = {
     "clock_rate": "the clock of {on} drifts",
     "bandwidth_limit": "bandwidth between {on} and {to} is limited",
     "corrupt_wal": "one byte in the log of {on} is corrupted while it is down",
+    "kill_shard": "the shard of {on} is down (kill -9)",
+    "freeze_shard": "the shard of {on} is stopped (SIGSTOP)",
 }
-"""Templates by fault kind. The last two kinds occur only in live chaos tests."""
+"""Templates by fault kind. The last four kinds occur only in live chaos tests."""
 ONE_SIDED_FAULT_TEXT = {"slow_link": "latency among {on} increases"}
 """Templates for network faults that name only one set of peers (`on`, but no `to`)."""
 AMOUNT_TEXT = {

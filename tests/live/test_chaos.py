@@ -72,6 +72,25 @@ def test_cluster_keeps_its_guarantees_under_process_network_and_disk_faults(tmp_
     assert checked.returncode == 0, checked.stdout + checked.stderr
 
 
+@pytest.mark.slow  # Two shard outages and 8 s of faults, plus startup and recovery.
+@pytest.mark.timeout(300)
+def test_two_shards_keep_their_guarantees_and_fail_independently(tmp_path: Path) -> None:
+    html = tmp_path / "run.html"
+    options = ["--shards", "2", "--faults", "kill,partition", "--seconds", "8", "--seed", SEED, "-o", "json"]
+    result = run_live(tmp_path, *options, "--html", str(html))
+    assert result.returncode == 0, f"{result.stdout}\n{result.stderr}"
+    report = json.loads(result.stdout)
+    injected = {row["fault"]: row["injected"] for row in report["faults"]}
+    assert injected["kill_shard"] == 2
+    assert injected["kill"] >= 1
+    checked = {row["check"]: row["checked"] for row in report["checks"]}
+    assert checked["shards_fail_independently"] > 20
+    assert checked["requests_are_forwarded"] > 10
+    assert checked["results_belong_to_attempts_that_ran"] > 50
+    assert "All checks passed" in html.read_text("utf-8")
+    assert not peer_pids(tmp_path)
+
+
 @pytest.mark.slow  # Starts real peers.
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 def test_interrupted_run_cleans_up_processes_and_files(tmp_path: Path, number: signal.Signals) -> None:
@@ -116,6 +135,8 @@ def test_invalid_options_are_rejected_before_starting_peers(tmp_path: Path) -> N
         (["--network", "namespaces", "--faults", "drop"], "with namespaces"),
         (["--workload", "orders", "--faults", "kill"], "only partitions"),
         (["--partition-seconds", "5"], "--workload orders"),
+        (["--shards", "2", "--workload", "orders"], "single Raft group"),
+        (["--shards", "4", "--peers", "5"], "limit of 15 peers"),
     ):
         result = run_live(tmp_path, *options)
         assert result.returncode == 1, options

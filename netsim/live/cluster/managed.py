@@ -31,19 +31,22 @@ class ManagedCluster:
     """The configuration files, data directories and processes of a test cluster.
 
     `directory` must be empty. `application` is the handler module, and `extra_config` is merged into each cluster file.
+    `shards` maps shard names to their peers, and has the single name "" in an unsharded cluster. The first shard is the
+    default shard, and every other shard owns the namespace that has its name.
     """
 
     def __init__(
         self,
         directory: Path,
-        peers: tuple[str, ...],
+        shards: Mapping[str, tuple[str, ...]],
         application: str,
         processes: ProcessLauncher,
         network: ChaosNetwork,
         extra_config: Mapping[str, object],
     ) -> None:
         self.directory = directory
-        self.peers = peers
+        self.shards = shards
+        self.peers = tuple(peer for peers in shards.values() for peer in peers)
         self.processes = processes
         self.network = network
         self._application = application
@@ -105,8 +108,14 @@ class ManagedCluster:
         return self.directory / f"{peer}.yaml"
 
     def _build_config(self, me: str) -> dict[str, object]:
+        default, *others = self.shards
+        sharding = {
+            "default_shard": default,
+            "shards": {default: {}} | {name: {"namespaces": [name]} for name in others},
+        }
         return {
             "cluster": CLUSTER,
+            **(sharding if others else {}),
             "peers": [
                 {
                     "id": peer,
@@ -114,8 +123,10 @@ class ManagedCluster:
                     "http": self.network.http(peer),
                     "data": os.fspath(self.data(peer)),
                     "bind": self.network.bind,
+                    **({"shard": shard} if others else {}),
                 }
-                for peer in self.peers
+                for shard, peers in self.shards.items()
+                for peer in peers
             ],
             "modules": [self._application],
             "workers": {"min": 2, "max": 8},

@@ -40,7 +40,8 @@ def run(settings: LiveRunSettings, application: str, partition_s: float, report:
 async def _run(
     settings: LiveRunSettings, partition_s: float, cluster: ManagedCluster, run_log: RunLog
 ) -> LiveRunResult:
-    async with start_cluster(cluster, run_log) as harness:
+    async with start_cluster(cluster, run_log) as shards:
+        (harness,) = shards.values()
         ledger.create(cluster.effects / ledger.FILE)
         message = (
             f"{len(cluster.peers)} peers take orders for {settings.seconds:g} s with partitions of {partition_s:g} s"

@@ -25,18 +25,20 @@ if TYPE_CHECKING:
 
 PEERS, SECONDS, RATE, DRILL_RATE = 3, 60.0, 20.0, 5.0
 PARTITION_S = 20.0
+MAX_TOTAL_PEERS = 15
 APPLICATION, ORDERS_APPLICATION = "quorate.cli.netsim.live_handlers", "quorate.cli.netsim.live_orders"
 ALLOWED_KEY, AUTO_RESTART_KEY = "drills.allowed", "drills.auto_restart"
 
 
 @click.command(epilog=examples("netsim live --seconds 30 --faults kill,partition"))
-@click.option("--peers", type=click.IntRange(3, 9), help=f"Number of peers to start (default: {PEERS}).")
+@click.option("--peers", type=click.IntRange(3, 9), help=f"Number of peers to start per shard (default: {PEERS}).")
+@click.option("--shards", type=click.IntRange(1, 5), help="Number of shards to start (default: 1).")
 @click.option(
     "--seconds",
     type=click.FloatRange(5.0, 3_600.0),
     default=SECONDS,
     show_default=True,
-    help="Duration of fault injection, excluding startup and the final checks.",
+    help="Duration of fault injection, excluding startup, shard outages and the final checks.",
 )
 @click.option(
     "--faults",
@@ -82,6 +84,7 @@ ALLOWED_KEY, AUTO_RESTART_KEY = "drills.allowed", "drills.auto_restart"
 @OUTPUT
 def live(  # noqa: PLR0917  # Click passes options by name.
     peers: int | None,
+    shards: int | None,
     seconds: float,
     faults: str | None,
     workload: str | None,
@@ -100,12 +103,16 @@ def live(  # noqa: PLR0917  # Click passes options by name.
     frozen, partitioned, slowed down and given disk faults. Afterwards the clients' responses are compared with the
     handlers' logs and each peer's state. A seed reproduces the fault schedule, but not the exact timing.
 
+    With --shards, clients send each shard's requests to the peers of all shards, and every shard gets its own faults
+    and checks. Before that, each shard in turn is killed and frozen as a whole, which must not affect the others.
+
     With --workload orders, the only faults are repeated network partitions, and both sides accept orders. An external
     ledger must then contain each order once, with all duplicate work compensated and all conflicts recorded.
 
     With --cluster, the command tests an existing cluster instead of starting one. This is called a drill, and the
     cluster file must set `drills: {allowed: true}`. A drill submits tasks to the namespace `drill` and freezes one
-    local peer at a time. If the file also sets `auto_restart: true`, it kills peers too.
+    local peer at a time. If the file also sets `auto_restart: true`, it kills peers too. In a sharded cluster, it
+    tests the shard that owns that namespace.
 
     Exits with code 7 if a guarantee was violated.
     """
@@ -115,6 +122,7 @@ def live(  # noqa: PLR0917  # Click passes options by name.
     if cluster is not None:
         for name, given in (
             ("--peers", peers),
+            ("--shards", shards),
             ("--workload", workload),
             ("--partition-seconds", partition_seconds),
             ("--network", network),
@@ -128,7 +136,7 @@ def live(  # noqa: PLR0917  # Click passes options by name.
     else:
         from quorate.netsim.live.harness import LiveRunSettings
 
-        settings = LiveRunSettings(peers or PEERS, network or "proxies", seconds, seed, rate or RATE, keep)
+        settings = LiveRunSettings(peers or PEERS, network or "proxies", seconds, seed, rate or RATE, keep, shards or 1)
         outcome = (
             _run_orders(settings, faults, partition_seconds)
             if workload == "orders"
@@ -163,14 +171,20 @@ def _parse_faults(requested: str | None, possible: tuple[str, ...], problem: str
 def _run_chaos(settings: LiveRunSettings, faults: str | None, partition_seconds: float | None) -> LiveRunResult:
     from quorate.netsim.live.harness import NETWORKS
     from quorate.netsim.live.run import run
+    from quorate.netsim.live.shards import run_sharded
 
+    if settings.peers * settings.shards > MAX_TOTAL_PEERS:
+        raise click.UsageError(
+            f"{settings.shards} shards of {settings.peers} peers exceed the limit of {MAX_TOTAL_PEERS} peers; "
+            "reduce --shards or --peers"
+        )
     if partition_seconds is not None:
         raise click.UsageError("--partition-seconds requires --workload orders")
     families = _parse_faults(
         faults, NETWORKS[settings.network].families, f"this fault is not available with {settings.network}"
     )
     with _translate_errors(settings.seed):
-        return run(settings, APPLICATION, families, _log)
+        return (run_sharded if settings.shards > 1 else run)(settings, APPLICATION, families, _log)
 
 
 def _run_orders(settings: LiveRunSettings, faults: str | None, partition_seconds: float | None) -> LiveRunResult:
@@ -178,6 +192,8 @@ def _run_orders(settings: LiveRunSettings, faults: str | None, partition_seconds
 
     if faults is not None:
         raise click.UsageError("--faults cannot be used with --workload orders, which injects only partitions")
+    if settings.shards > 1:
+        raise click.UsageError("--shards cannot be used with --workload orders, which tests a single Raft group")
     with _translate_errors(settings.seed):
         return run(settings, ORDERS_APPLICATION, partition_seconds or PARTITION_S, _log)
 
@@ -210,7 +226,12 @@ def _run_drill(file: Path, seconds: float, faults: str | None, seed: int, rate: 
 
     config = load(file)
     families = _allowed_faults(config, file, faults)
-    peers = tuple(drill.DrillPeer(peer.id, f"{config.http_scheme}://{peer.http}", peer.data) for peer in config.peers)
+    group = config.peers
+    if config.shard_map is not None:
+        shard = config.shard_map.shard_of(drill.NAMESPACE)
+        group = config.peers_in(shard)
+        _log(f"The drill tests only shard {shard}, which owns the namespace `{drill.NAMESPACE}`.")
+    peers = tuple(drill.DrillPeer(peer.id, f"{config.http_scheme}://{peer.http}", peer.data) for peer in group)
     settings = drill.DrillSettings(
         cluster=config.cluster,
         peers=peers,
