@@ -5,6 +5,7 @@ Invariants:
   interrupted one can resume.
 - Each result is handled independently. It creates a task, completes an existing task, is recognized as a duplicate, or
   is recorded as a conflict.
+- A new task in a namespace that another shard owns is rejected. Its outbox entry then reports the same rejection.
 """
 
 from quorate.consensus.fsm.reconciliation import conflicts, episodes
@@ -13,6 +14,7 @@ from quorate.consensus.fsm.reconciliation.conflict_policies import decide
 from quorate.consensus.fsm.reconciliation.lookup import is_in_state, match_task
 from quorate.consensus.fsm.records.conflicts import ReconciliationRecord
 from quorate.consensus.fsm.resources import namespaces
+from quorate.consensus.fsm.resources.shards import check_owned
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks.submit import STALE_LOOKUP
 from quorate.consensus.protocol.commands import Applied, Done, Refused, reject
@@ -54,11 +56,19 @@ def reconcile(store: Store, command: Reconcile) -> Applied:
 def _check_admissible(store: Store, command: Reconcile, offline_result: OfflineResult) -> Refused | None:
     if conflicts.is_full(store):
         return reject("too_many_conflicts", limit=conflicts.CONFLICTS_MAX)
+    if (rejection := _check_ownership(store, offline_result)) is not None and rejection.reason == "wrong_shard":
+        return rejection  # The shard is not active yet, so the peer retries the upload.
     is_stale = command.lookup_index < store.now.lookup_floor and not is_in_state(store, offline_result)
     return STALE_LOOKUP if is_stale or has_stale_submission(store, offline_result) else None
 
 
+def _check_ownership(store: Store, offline_result: OfflineResult) -> Refused | None:
+    return None if offline_result.new is None else check_owned(store, (offline_result.new.namespace,))
+
+
 def _reconcile_one(store: Store, episode: ReconciliationRecord, offline_result: OfflineResult) -> str:
+    if _check_ownership(store, offline_result) is not None:
+        return "rejected"
     match = match_task(store, offline_result)
     if match.is_duplicate:
         episode.known += 1
