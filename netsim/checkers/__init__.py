@@ -34,6 +34,7 @@ from quorate.netsim.checkers.scheduling.breakers import BreakersEnforced
 from quorate.netsim.checkers.scheduling.deadlines import DeadlinesEnforced
 from quorate.netsim.checkers.scheduling.declared_schedules import DeclaredSchedules
 from quorate.netsim.checkers.scheduling.fairness import NoStarvation
+from quorate.netsim.checkers.scheduling.ownership import NamespaceOwnership
 from quorate.netsim.checkers.scheduling.pauses import PausesEnforced
 from quorate.netsim.checkers.scheduling.placement import PlacementEnforced
 from quorate.netsim.checkers.scheduling.quotas import QuotasEnforced, ThrottlesEnforced
@@ -93,10 +94,11 @@ def all_checkers(world: World, record: ClientRecord) -> list[Checker]:
         OneResponse(world, record),
         ReadsSeeAcknowledged(event_log, record),
         Linearizable(record),
-        WaitersWoken(progress, event_log),
+        WaitersWoken(progress, event_log, record),
         ClaimedInTime(world),
         NoFalseAlarm(),
         RevocationsHold(world),
+        NamespaceOwnership(event_log, record),
         ReplicasConverge(world),
         TasksFinish(world),
         GroupsFinish(world),
@@ -168,7 +170,7 @@ def application_checkers(world: World) -> list[Checker]:
         GroupOutcomeChecker(world, event_log),
         GroupConcurrency(world, event_log),
         WorkItemsOnce(world, event_log),
-        WaitersWoken(progress, event_log),
+        WaitersWoken(progress, event_log, record),
         ClaimedInTime(world),
         NoFalseAlarm(),
         ReplicasConverge(world),

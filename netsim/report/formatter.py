@@ -118,6 +118,12 @@ CONTROL_TEXT = {
     "promote": "promote version 2 of {key}",
     "roll_back": "roll back version 2 of {key}",
     "submit_outbox": "add {key} to its outbox",
+    "write_namespace": "write to namespace {key}",
+    "empty_namespace": "delete the data in namespace {key}",
+    "transfer_namespace": "transfer namespace {key} to another shard",
+    "receive_namespace": "report the owner of namespace {key} to another shard",
+    "return_namespace": "take namespace {key} back from another shard",
+    "replay_owners": "record earlier owners of namespace {key}",
 }
 """Text templates for administrative operations. One without a template is shown as its name and its target."""
 SHORT_ID_LENGTH = 8

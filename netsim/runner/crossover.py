@@ -17,8 +17,12 @@ from quorate.netsim.world.clock import SeededEntropy
 
 
 def pick_parents(rng: SeededEntropy, count: int) -> list[Profile]:
-    """Pick `count` distinct scenario profiles to combine, excluding those that are already combinations."""
-    candidates = [profile for profile in PROFILES.values() if profile.parent_count is None]
+    """Pick `count` distinct scenario profiles to combine, excluding those that are already combinations.
+
+    Sharded profiles are excluded too. A seed selects its parents by position, so another candidate would change the
+    scenario of every seed that a test relies on.
+    """
+    candidates = [p for p in PROFILES.values() if p.parent_count is None and not p.conditions.sharded]
     return [candidates.pop(rng.below(len(candidates))) for _ in range(count)]
 
 

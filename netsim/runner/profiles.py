@@ -416,6 +416,26 @@ PROFILES = {
             fault_interval_s=(0.2, 1.0),
             snapshot_entries=(30, 400),
         ),
+        Profile(
+            name="shards",
+            faults={
+                **COMMON_FAULTS,
+                "power": 0.5,
+                "kill_at": 1.0,
+                "stale_frames": 0.5,
+                "transfer": 0.5,
+                "wipe": 0.3,
+                "disk_slow": 0.4,
+                "clock_jump": 0.4,
+            },
+            seconds=20.0,
+            rate=(2.0, 4.0),
+            fault_interval_s=(0.8, 2.5),
+            controls={"namespace_moves": 3.0},
+            snapshot_entries=FREQUENT_SNAPSHOTS,
+            keep_entries=(5, 30),
+            conditions=Conditions(sharded=True),
+        ),
         Profile(name="crossed", faults={}, parent_count=(2, 5), seconds=20.0, rate=(2.0, 8.0)),
     )
 }

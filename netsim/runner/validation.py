@@ -39,6 +39,7 @@ from quorate.netsim.scenario.scenario import (
     MAX_PEERS,
     MAX_SECONDS,
     OUTBOX_OPERATIONS,
+    SHARD_OPERATIONS,
     Conditions,
     Fault,
     Flow,
@@ -112,6 +113,7 @@ def find_problems(scenario: Scenario) -> Iterator[ScenarioProblem]:
         )
     yield from _check_conditions(scenario.conditions)
     yield from _check_versions(scenario)
+    yield from _check_sharding(scenario)
     if scenario.load is not None:
         yield from _check_load(scenario.load, scenario.seconds)
     peers = peer_names(scenario.conditions.peers)
@@ -152,6 +154,15 @@ def _check_versions(scenario: Scenario) -> Iterator[ScenarioProblem]:
         hint = "install it on a peer, as in versions: {b: ['1', '2']}"
         yield ScenarioProblem(
             "conditions.versions", "the scenario rolls out handler version 2, but no peer has it", hint
+        )
+
+
+def _check_sharding(scenario: Scenario) -> Iterator[ScenarioProblem]:
+    is_generated = scenario.load is not None and "namespace_moves" in scenario.load.controls
+    is_listed = any(operation.do in SHARD_OPERATIONS for operation in scenario.operations)
+    if (is_generated or is_listed) and not scenario.conditions.sharded:
+        yield ScenarioProblem(
+            "conditions.sharded", "the scenario moves namespaces, but has no shards", "set it to true"
         )
 
 

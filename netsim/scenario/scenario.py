@@ -21,6 +21,9 @@ MAX_PEERS = len(PEER_NAMES)
 MAX_SECONDS = 3_600.0
 MAX_FAULTS = 10_000
 MAX_OPERATIONS = 200_000
+LOCAL_SHARD = "office"
+"""The name of the simulated Raft group if `Conditions.sharded` is set."""
+OTHER_SHARDS = ("north", "south")
 
 
 class _Data(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True, kw_only=True):
@@ -74,6 +77,8 @@ class Conditions(_Data, frozen=True):
     """
     datagrams: bool = False
     """Whether to lose, duplicate and reorder individual frames, which TCP never does."""
+    sharded: bool = False
+    """Whether the peers form the default shard of a sharded cluster. The workload plays the other shards."""
 
 
 class Fault(_Data, frozen=True):
@@ -151,6 +156,11 @@ class Operation(_Data, frozen=True):
     params: OperationParams | None = None
 
 
+SHARD_OPERATIONS = (
+    "write_namespace", "empty_namespace", "transfer_namespace",
+    "receive_namespace", "return_namespace", "replay_owners",
+)  # fmt: skip
+"""Operations on a namespace that moves between shards. The key is the namespace."""
 CONTROL_OPERATIONS = (
     "set_schedule", "delete_schedule", "pause_schedule", "resume_schedule", "trigger", "deploy",
     "submit_unique",
@@ -158,6 +168,7 @@ CONTROL_OPERATIONS = (
     "group", "cancel_group", "retry_group", "close_group", "add_items", "resume_saga", "resolve_saga",
     "kv_put", "kv_get", "purge",
     "roll_out", "promote", "roll_back",
+    *SHARD_OPERATIONS,
 )  # fmt: skip
 """The names of the administrative operations, which `ControlClient` sends.
 

@@ -52,9 +52,10 @@ from quorate.netsim.scenario.operations import (
     RolloutParams,
     ScheduleParams,
 )
-from quorate.netsim.scenario.scenario import Operation
+from quorate.netsim.scenario.scenario import SHARD_OPERATIONS, Operation
 from quorate.netsim.workload.dags import RETRY, TIMEOUT_MS
 from quorate.netsim.workload.groups import build_group, group_command
+from quorate.netsim.workload.shards import ShardClient
 from quorate.netsim.workload.slow_clients import pick_live_host
 from quorate.netsim.workload.unique_keys import UniqueKeyClient
 from quorate.netsim.world.clock import WALL_START_MS, SeededEntropy
@@ -104,6 +105,7 @@ class ControlClient:
         self._known: dict[tuple[str, str], tuple[int, int | None]] = {}
         """The last version and value read or written, by (peer, key)."""
         self._unique = UniqueKeyClient(world, record)
+        self._shards = ShardClient(world, record)
         self._kv_requests = 0
         self._used = self._done = False
         """`_used` is true once this client has sent an operation, and `_done` once its final cleanup has finished."""
@@ -117,6 +119,8 @@ class ControlClient:
         self._used = True
         if operation.do == "submit_unique":
             self._unique.submit(operation, rng)
+        elif operation.do in SHARD_OPERATIONS:
+            self._shards.send(operation, rng)
         elif operation.do == "deploy":
             params = operation.params if isinstance(operation.params, DeployParams) else DeployParams()
             self._deploy(params.peer, operation.key, params.version)

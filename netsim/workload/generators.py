@@ -44,6 +44,7 @@ CATCH_UPS: tuple[CatchUp, ...] = ("all", "last", "none")
 AT_DEADLINE: tuple[DeadlineAction, ...] = ("cancel", "cancel", "escalate", "nothing")
 MAX_PAUSE_S = 1.5
 """The maximum duration of a generated pause."""
+MOVING_NAMESPACES = 4
 READ_AFTER_PURGE_S = 0.5
 """Delay between purging a task and reading it."""
 
@@ -320,6 +321,19 @@ def _rollouts(rng: SeededEntropy, at: Time, count: int, _conditions: Conditions)
     yield Operation(at=at, do="roll_out", key=HANDLER, params=params)
 
 
+def _namespace_moves(rng: SeededEntropy, at: Time, _count: int, _conditions: Conditions) -> Iterator[Operation]:
+    """Generate an attempt to move a namespace to another shard and back, with writes before, during and after it."""
+    key, start = f"moving-{rng.below(MOVING_NAMESPACES)}", at
+    steps = ("empty_namespace", "empty_namespace", "transfer_namespace", "receive_namespace")
+    for do in steps:
+        yield Operation(at=round(at, 4), do=do, key=key)
+        at += rng.between(0.005, 0.25)
+    at += rng.between(0.1, 1.0)
+    yield Operation(at=round(at, 4), do="return_namespace", key=key)
+    for do in ("write_namespace",) * 3 + ("replay_owners",) * 2:
+        yield Operation(at=round(rng.between(start, at + 0.5), 4), do=do, key=key)
+
+
 GENERATORS: dict[str, OperationGenerator] = {
     "outbox": _outbox,
     "schedules": _schedules,
@@ -336,6 +350,7 @@ GENERATORS: dict[str, OperationGenerator] = {
     "kv": _kv,
     "purges": _purges,
     "rollouts": _rollouts,
+    "namespace_moves": _namespace_moves,
     **COORDINATION_GENERATORS,
 }
 """The functions that generate additional workloads, by the name that enables them in `Load.controls`."""

@@ -12,9 +12,10 @@ from quorate.consensus.protocol.levels import NEWEST, OLDEST
 from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.replica.settings import LeadershipSettings, PeerSettings
 from quorate.netsim.scenario.operations import RATE_BOUND
-from quorate.netsim.scenario.scenario import Conditions
+from quorate.netsim.scenario.scenario import LOCAL_SHARD, OTHER_SHARDS, Conditions
 from quorate.netsim.world.workers import HANDLER, MERGE_HANDLER, SLOTS
 from quorate.scheduling.model.declaration import Declaration, Signature
+from quorate.scheduling.model.shards import ShardMap
 
 HANDLERS: Final = (HANDLER, MERGE_HANDLER, "builtin.noop")
 NEWEST_LEVEL_DECLARATION: Final = Declaration(HANDLER, idempotent=True)
@@ -30,6 +31,8 @@ def build_settings(
         me=peer,
         voters=initial_voters,
         cluster="sim",
+        shard=LOCAL_SHARD if conditions.sharded else "",
+        shard_map=ShardMap(LOCAL_SHARD, (LOCAL_SHARD, *OTHER_SHARDS), {}) if conditions.sharded else None,
         levels=(OLDEST, newest_level),
         clock_rate_bound=RATE_BOUND,
         snapshot_entries=conditions.snapshot_entries,

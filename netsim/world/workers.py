@@ -79,6 +79,7 @@ class HandlerBehavior(msgspec.Struct, frozen=True, omit_defaults=True):
         invalid: Whether to also stage a task that the cluster will reject.
         worker: Whether the handler consumes its group's work queue.
         loses_worker: Whether each attempt is lost with its worker until the task runs isolated.
+        target: The namespace of the staged tasks and key, if it is not the task's own.
     """
 
     run_s: float
@@ -89,6 +90,7 @@ class HandlerBehavior(msgspec.Struct, frozen=True, omit_defaults=True):
     invalid: bool = False
     worker: bool = False
     loses_worker: bool = False
+    target: str = ""
 
 
 class ProcessedItem(NamedTuple):
@@ -135,14 +137,16 @@ CUSTOM_EVENT = "staged"
 
 def success_with_effects(attempt: Attempt, behavior: HandlerBehavior) -> Succeeded:
     """Build a successful outcome that also commits child tasks, a key-value write and a custom event."""
+    namespace = behavior.target or attempt.namespace
     tasks = [
-        NewTask(child, HANDLER, _QUICK, namespace=attempt.namespace, options=_child_options(attempt, child))
+        NewTask(child, HANDLER, _QUICK, namespace=namespace, options=_child_options(attempt, child))
         for child in [derive(attempt.task, n) for n in range(behavior.stages)]
     ]
     if behavior.invalid:
         unknown = derive(attempt.task, behavior.stages)
         tasks.append(NewTask(derive(attempt.task, behavior.stages + 1), HANDLER, _QUICK, after=(unknown,)))
-    put = PutValue(attempt.namespace, value_key(attempt.task), result_of(attempt.fence))
+    # A checker expects `value_key` to exist at the end, whereas the keys in a target namespace are deleted again.
+    put = PutValue(namespace, attempt.task if behavior.target else value_key(attempt.task), result_of(attempt.fence))
     return Succeeded(result_of(attempt.fence), tuple(tasks), effects=(put, CustomEvent(CUSTOM_EVENT)))
 
 

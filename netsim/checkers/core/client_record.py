@@ -6,7 +6,7 @@ received the request.
 
 from typing import Literal, NamedTuple
 
-from quorate.consensus.protocol.commands import Outcome
+from quorate.consensus.protocol.commands import Outcome, OwnerRecord
 from quorate.netsim.checkers.core.coordination_record import CoordinationRecord
 from quorate.scheduling.model.task import Task, TaskId
 
@@ -159,6 +159,18 @@ class UniqueResponse(NamedTuple):
     sent_at: int
 
 
+class NamespaceWrite(NamedTuple):
+    """An acknowledged write to a namespace that moves between shards.
+
+    `at_request` and `at_response` are the other shards' records of the namespace at those two times.
+    """
+
+    namespace: str
+    kind: str
+    at_request: OwnerRecord | None
+    at_response: OwnerRecord | None = None
+
+
 class ClientRecord:
     def __init__(self) -> None:
         self.streams: list[ObservedStream] = []
@@ -185,6 +197,11 @@ class ClientRecord:
         self.outbox_owners: dict[TaskId, str] = {}
         """The peer in whose outbox each of those tasks was stored."""
         self.unique_responses: list[UniqueResponse] = []
+        self.namespace_writes: list[NamespaceWrite] = []
+        self.remote_owners: dict[str, OwnerRecord] = {}
+        """The latest record of each namespace that the other shards have."""
+        self.remote_tokens: list[tuple[str, str, int, int]] = []
+        """The tokens that the other shards issued, as (namespace, kind of token, first, last)."""
         self.delays_ms: dict[TaskId, int] = {}
         """The requested delay of each task, by the ID under which it was submitted."""
         self.history: list[ClientHistoryEntry] = []

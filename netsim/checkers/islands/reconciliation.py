@@ -2,7 +2,8 @@
 
 Invariants:
 - Every successful result that a peer produced without a quorum (an offline result) is counted exactly once: either it
-  becomes the task's result, or it is recorded as a conflict.
+  becomes the task's result, or it is recorded as a conflict. The exception is a task whose namespace has moved to
+  another shard.
 - A conflict with the `compensate` policy is compensated and recorded as such.
 - After all faults have ended, only conflicts that need an operator's intervention remain open.
 """
@@ -49,6 +50,10 @@ class OfflineResultsAccounted(LivenessChecker):
         peer = next((host.peer for host in self._world.live() if host.peer is not None), None)
         return [] if peer is None else peer.machine.reconciliation.conflicts()
 
+    def _moved(self, offline: OfflineResult) -> bool:
+        peer = next((host.peer for host in self._world.live() if host.peer is not None), None)
+        return peer is not None and offline.new is not None and offline.new.namespace in peer.machine.shards.owners
+
     def outstanding(self) -> str:
         for conflict in self._conflicts():
             if conflict.phase not in ("settled", "needs_intervention"):
@@ -72,7 +77,12 @@ class OfflineResultsAccounted(LivenessChecker):
                         "network partition was merged into the cluster's state more than once"
                     ),
                 )
-            if not self._accepted[key] and not recorded and offline.fence not in self._fences:
+            if (
+                not self._accepted[key]
+                and not recorded
+                and offline.fence not in self._fences
+                and not self._moved(offline)
+            ):
                 raise Violation(
                     self.name,
                     (

@@ -1,12 +1,13 @@
 """Check that clients waiting for a task are woken.
 
 Invariant: a waiting client's callback is called exactly once, as soon as its peer learns from a log entry or a snapshot
-that the task has ended.
+that the task has ended. If the task is already purged in that snapshot, there is no outcome, and the wait times out.
 """
 
 from collections.abc import Callable
 
 from quorate.netsim.checkers.core.checker import CheckTrigger
+from quorate.netsim.checkers.core.client_record import ClientRecord
 from quorate.netsim.checkers.core.event_log import MergedEventLog
 from quorate.netsim.checkers.core.progress import ProgressTracker
 from quorate.netsim.scenario.violation import Violation
@@ -21,7 +22,8 @@ class WaitersWoken:
     name = "waiters_woken"
     trigger = CheckTrigger.STATE_CHANGE
 
-    def __init__(self, progress: ProgressTracker, event_log: MergedEventLog) -> None:
+    def __init__(self, progress: ProgressTracker, event_log: MergedEventLog, record: ClientRecord) -> None:
+        self._purge_requested = record.purge_requested
         self._progress = progress
         self._event_log = event_log
         self._number = 0
@@ -77,7 +79,8 @@ class WaitersWoken:
         live = peer.machine.tasks
         for task in [task for task in waits if task not in live]:
             calls = waits.pop(task)
-            if calls != 1:
+            is_purged = self._progress.current.restored and task in self._purge_requested and peer.find(task) is None
+            if calls > 1 or not (calls or is_purged):
                 raise Violation(
                     self.name,
                     (

@@ -27,6 +27,7 @@ from tests.mutation.scenarios import (
     replication,
     retention,
     scheduler,
+    shards,
     upgrades,
 )
 
@@ -61,6 +62,7 @@ SCENARIOS: dict[str, Callable[[], None]] = {
         recovery,
         reconciliation,
         upgrades,
+        shards,
     )
     for name, function in _public_functions(module).items()
 }

@@ -18,6 +18,7 @@ from quorate.netsim.scenario.violation import Violation
 from quorate.netsim.world.host import SimHost
 from quorate.netsim.world.workers import HANDLER, SimWorkers
 from quorate.netsim.world.world import World
+from quorate.scheduling.model.shards import ShardMap
 from quorate.scheduling.model.task import TERMINAL_STATES, NewTask, Task, TaskId
 
 STARTUP_TIMEOUT_S = 15.0
@@ -78,7 +79,9 @@ class ReplyRecorder:
 class ScenarioCluster:
     """A bootstrapped cluster in which every peer has a session. `settings` overrides fields of `PeerSettings`."""
 
-    def __init__(self, seed: int, peers: int = 3, **settings: int | LeadershipSettings | Limits) -> None:
+    def __init__(
+        self, seed: int, peers: int = 3, **settings: int | str | LeadershipSettings | Limits | ShardMap
+    ) -> None:
         world = self.world = World(seed, peers)
         world.settings_of = lambda peer: PeerSettings(
             me=peer,

@@ -50,6 +50,7 @@ from tests.mutation.mutants import (
     retention,
     scheduler,
     schedules,
+    shards,
     submissions,
 )
 from tests.netsim.checkers import bugs
@@ -243,6 +244,7 @@ MULTI_LOCK = Scenario(
 )
 MEMBERS = generate_scenario(0, PROFILES["members"])
 COORDINATION = generate_scenario(1, PROFILES["coordination"])
+SHARDED = generate_scenario(0, PROFILES["shards"])
 SCENARIOS = (
     QUIET,
     LEADER_DIES,
@@ -265,6 +267,7 @@ SCENARIOS = (
     ISLANDS,
     COORDINATION,
     MULTI_LOCK,
+    SHARDED,
 )
 
 
@@ -340,6 +343,10 @@ INJECTED_BUGS = [
     InjectedBug("permanent_purge", effects.delay_history_purge, TASK_OPTIONS),
     InjectedBug("declared_schedules", schedules.apply_declaration_on_every_restart, DEPLOYS),
     InjectedBug("declared_schedules", schedules.keep_undeclared_schedule, DEPLOYS),
+    InjectedBug("namespace_ownership", shards.accept_tasks_in_foreign_namespace, SHARDED),
+    InjectedBug("namespace_ownership", shards.transfer_namespace_with_keys, SHARDED),
+    InjectedBug("namespace_ownership", shards.accept_stale_owner_record, SHARDED),
+    InjectedBug("namespace_ownership", shards.ignore_inherited_fencing_token, SHARDED),
     InjectedBug("unique_while_pending", submissions.ignore_unique_keys, DEPLOYS),
     InjectedBug("unique_while_pending", submissions.skip_record_of_duplicate, DEPLOYS),
     InjectedBug("delays_enforced", submissions.ignore_delay, DEPLOYS),
@@ -418,7 +425,8 @@ def test_scenario_passes_without_injected_bug(scenario: Scenario) -> None:
     assert outcome.violation is None
     assert outcome.report.accepted > 0
     unused = {name for name, count in outcome.report.checks.items() if not count}
-    has_coordination = any(operation.do in COORDINATION_OPERATIONS for operation in expand_load(scenario).operations)
+    operations = {operation.do for operation in expand_load(scenario).operations}
+    has_coordination = not operations.isdisjoint((*COORDINATION_OPERATIONS, "write_namespace"))
     assert unused == (set() if has_coordination else COORDINATION_CHECKERS), (
         "every checker must run, except coordination checkers in scenarios without coordination"
     )

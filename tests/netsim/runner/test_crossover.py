@@ -19,7 +19,8 @@ def test_every_workload_is_combined_with_every_fault() -> None:
         scenario = generate_scenario(seed, CROSSED)
         assert scenario.load is not None
         covered.update((work, fault.do) for work in scenario.load.controls for fault in scenario.faults)
-    assert not {(work, kind) for work in GENERATORS for kind in FAULT_KINDS} - covered
+    unsharded = GENERATORS.keys() - PROFILES["shards"].controls.keys()
+    assert not {(work, kind) for work in unsharded for kind in FAULT_KINDS} - covered
 
 
 def test_merging_simulation_profiles_prefers_the_first_when_their_settings_conflict() -> None:

@@ -1,0 +1,133 @@
+"""Deliberate bugs in the ownership of namespaces."""
+
+from types import SimpleNamespace
+
+from msgspec.structs import replace
+
+from quorate.consensus.fsm import dispatch
+from quorate.consensus.fsm.reconciliation import upload
+from quorate.consensus.fsm.resources import kv, shards
+from quorate.consensus.fsm.store.store import Store
+from quorate.consensus.fsm.tasks import submit
+from quorate.consensus.protocol.commands import (
+    Acquire,
+    Applied,
+    Command,
+    Done,
+    RecordOwners,
+    SetSchedule,
+    TransferNamespace,
+)
+from tests.mutation.mutants.replication import always
+from tests.mutation.patch import Patcher
+
+
+def accept_tasks_in_foreign_namespace(patch: Patcher) -> None:
+    """Accept a task without checking that this shard owns its namespace."""
+    patch.setattr(submit, "shards", SimpleNamespace(check_owned=always(None)))
+
+
+def accept_keys_in_foreign_namespace(patch: Patcher) -> None:
+    """Write a key without checking that this shard owns its namespace."""
+    patch.setattr(kv, "check_owned", always(None))
+
+
+def _skip_ownership_check(patch: Patcher, skipped: type) -> None:
+    namespaces_of = dispatch._namespaces_created_in
+
+    def mutated(command: Command) -> tuple[str, ...]:
+        return () if isinstance(command, skipped) else namespaces_of(command)
+
+    patch.setattr(dispatch, "_namespaces_created_in", mutated)
+
+
+def accept_locks_in_foreign_namespace(patch: Patcher) -> None:
+    """Grant a lock without checking that this shard owns its namespace."""
+    _skip_ownership_check(patch, Acquire)
+
+
+def accept_schedules_in_foreign_namespace(patch: Patcher) -> None:
+    """Create a schedule without checking that this shard owns its namespace."""
+    _skip_ownership_check(patch, SetSchedule)
+
+
+def _overlook_data(patch: Patcher, overlooked: str) -> None:
+    find_data = shards.find_data
+
+    def mutated(store: Store, namespace: str) -> str:
+        kind = find_data(store, namespace)
+        return "" if kind == overlooked else kind
+
+    patch.setattr(shards, "find_data", mutated)
+
+
+def transfer_namespace_with_tasks(patch: Patcher) -> None:
+    """Give away a namespace that still has tasks."""
+    _overlook_data(patch, "tasks")
+
+
+def transfer_namespace_with_keys(patch: Patcher) -> None:
+    """Give away a namespace that still has keys."""
+    _overlook_data(patch, "keys")
+
+
+def transfer_namespace_with_locks(patch: Patcher) -> None:
+    """Give away a namespace in which a lock is held."""
+    _overlook_data(patch, "locks")
+
+
+def transfer_namespace_with_schedules(patch: Patcher) -> None:
+    """Give away a namespace that still has schedules."""
+    _overlook_data(patch, "schedules")
+
+
+def accept_stale_owner_record(patch: Patcher) -> None:
+    """Take over another shard's ownership record without comparing its epoch."""
+    record_owners = shards.record_owners
+
+    def mutated(store: Store, command: RecordOwners) -> Applied:
+        result = record_owners(store, command)
+        for record in command.owners:
+            store.owners.put(record.namespace, record)
+        return result
+
+    patch.setattr(shards, "record_owners", mutated)
+
+
+def _ignore_inherited(patch: Patcher, counter: str) -> None:
+    record_owners = shards.record_owners
+
+    def mutated(store: Store, command: RecordOwners) -> Applied:
+        before = getattr(store.now, counter)
+        result = record_owners(store, command)
+        setattr(store.now, counter, before)
+        return result
+
+    patch.setattr(shards, "record_owners", mutated)
+
+
+def ignore_inherited_fencing_token(patch: Patcher) -> None:
+    """Continue with this shard's own fencing tokens after receiving a namespace."""
+    _ignore_inherited(patch, "fence")
+
+
+def ignore_inherited_key_version(patch: Patcher) -> None:
+    """Continue with this shard's own key versions after receiving a namespace."""
+    _ignore_inherited(patch, "version")
+
+
+def transfer_without_fencing_token(patch: Patcher) -> None:
+    """Omit the last fencing token from the record of a transfer."""
+
+    def mutated(store: Store, command: TransferNamespace) -> Applied:
+        result = shards.transfer(store, command)
+        if isinstance(result, Done):
+            store.owners.put(command.namespace, replace(store.owners.records[command.namespace], fence=0))
+        return result
+
+    patch.setitem(dispatch.APPLY, TransferNamespace, mutated)
+
+
+def import_offline_task_into_foreign_namespace(patch: Patcher) -> None:
+    """Import a task that ran in a minority partition without checking that this shard still owns its namespace."""
+    patch.setattr(upload, "check_owned", always(None))
