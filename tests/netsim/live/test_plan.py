@@ -5,7 +5,7 @@ import itertools
 import pytest
 
 from quorate.netsim.live import drill
-from quorate.netsim.live.plan import END_MARGIN_S, FAMILIES, FAULT_DESCRIPTIONS, NETWORK_FAMILIES, plan
+from quorate.netsim.live.plan import END_MARGIN_S, FAMILIES, FAULT_DESCRIPTIONS, NETWORK_FAMILIES, SHARD_OUTAGES, plan
 from quorate.netsim.scenario.scenario import Fault
 
 PEERS = ("a", "b", "c")
@@ -35,7 +35,7 @@ def test_plan_schedules_at_most_one_network_fault_and_one_other_fault_at_a_time(
 def test_every_fault_kind_is_scheduled_and_described() -> None:
     kinds = {kind for family in FAMILIES.values() for kind in family}
     assert {fault.do for fault in plan(1, PEERS, 120, ALL)} == kinds
-    assert set(FAULT_DESCRIPTIONS) == kinds
+    assert set(FAULT_DESCRIPTIONS) == {*kinds, *SHARD_OUTAGES.values()}
 
 
 def test_only_requested_fault_families_are_scheduled() -> None:
