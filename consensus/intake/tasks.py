@@ -69,6 +69,9 @@ class TaskSubmitter:
     # --- submissions
 
     def submit(self, tasks: tuple[NewTask, ...], deadline: float, reply: Reply) -> None:
+        if self._replica.settings.shard and self._replica.machine.shards.local is None:
+            reply(_SHARD_UNKNOWN, 0)  # The state machine cannot check the ownership of namespaces yet.
+            return
         if any(task.key or task.after for task in tasks):
             self.with_history(deadline, reply, lambda: self._look_up_and_submit(tasks, deadline, reply))
             return
@@ -95,7 +98,7 @@ class TaskSubmitter:
             reply(lookup, 0)
             return
         if lookup.missing:
-            reply(reject_unknown_dependency(self._replica, lookup.missing), 0)
+            reply(reject_unknown_dependency(lookup.missing), 0)
             return
         if not lookup.new_tasks:
             # After a restart, the history can be ahead of the state machine, which starts from a snapshot.
@@ -162,6 +165,7 @@ class TaskSubmitter:
 _HISTORY_INCOMPLETE = Refused(
     "history_incomplete", "this peer is still fetching the task history; retry shortly or use another peer"
 )
+_SHARD_UNKNOWN = Refused("no_quorum", "this peer has not yet caught up with its shard; retry the request")
 _READ_FAILED = Refused(
     "no_quorum", "cannot verify the referenced task or key: no quorum before the timeout; retry the request"
 )

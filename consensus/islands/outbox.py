@@ -1,4 +1,4 @@
-"""The outbox: store submissions on the local disk while there is no quorum, and deliver them later.
+"""The outbox: store submissions on the local disk while their shard is unavailable, and deliver them later.
 
 Invariants:
 
@@ -6,11 +6,13 @@ Invariants:
 - Entries are delivered in order with idempotency keys, so resending creates no duplicates. A rejected entry is retained
   with its reason until an operator deletes it.
 - A task that ran during the network partition is not submitted to the cluster until its result has been uploaded.
+- This module delivers only to its own Raft group. The node delivers the entries for other shards.
 - A full outbox rejects submissions. Entry numbers are never reused.
 """
 
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Sequence
+from itertools import chain
 from typing import Literal, Protocol
 from zlib import crc32
 
@@ -56,6 +58,7 @@ TRANSIENT_REJECTIONS = frozenset(
         "too_many_bytes",
         "too_many_tasks",
         "window",
+        "wrong_shard",
     }
 )
 """Rejection codes for temporary conditions, which are common after a long partition. Delivery is retried."""
@@ -64,6 +67,16 @@ QUOTA_REJECTIONS = frozenset({"quota", "quota_rate"})
 """Rejection codes for an exceeded namespace quota. Submissions to other namespaces are still delivered."""
 
 OutboxState = Literal["waiting", "delivered", "refused", "unreadable"]
+
+
+class RemoteSubmission(msgspec.Struct, frozen=True, array_like=True):
+    """An HTTP submission for another shard, which applies its own task defaults to it."""
+
+    body: bytes
+    key: str
+    """The `Idempotency-Key` header, or "" if there was none."""
+    seed: TaskId
+    """The value from which both shards derive the IDs of the tasks."""
 
 
 class OutboxEntry(msgspec.Struct, array_like=True):
@@ -87,6 +100,8 @@ class OutboxEntry(msgspec.Struct, array_like=True):
     principal: str = ""
     namespaces: tuple[str, ...] = ()
     """The namespaces of the tasks, which determine who may see the entry."""
+    remote: RemoteSubmission | None = None
+    """Set while the entry is waiting for another shard. Its `tasks` then only describe the submission."""
 
 
 class OutboxHooks(Protocol):
@@ -113,6 +128,10 @@ class Outbox:
         """All entries by number, oldest first."""
         self._sizes: dict[int, int] = {}
         self._waiting: list[int] = []
+        self.remote: dict[int, OutboxEntry] = {}
+        """The entries that are waiting for other shards, oldest first."""
+        self.sending_remote: set[int] = set()
+        """The numbers of the entries in `remote` that are being sent, and therefore cannot be deleted."""
         self._tasks: dict[TaskId, NewTask] = {}
         """The tasks that are still waiting in the outbox, by ID."""
         self._reconciled: set[TaskId] = set()
@@ -144,11 +163,16 @@ class Outbox:
             self._enqueue(entry)
 
     def _enqueue(self, entry: OutboxEntry) -> None:
+        if entry.remote is not None:
+            self.remote[entry.number] = entry
+            return
         self._waiting.append(entry.number)
         self._replica.ticker.request_tick()
         self._tasks.update({task.id: task for task in entry.tasks})
 
     def _dequeue(self, entry: OutboxEntry) -> None:
+        if self.remote.pop(entry.number, None) is not None:
+            return
         self._waiting.remove(entry.number)
         for task in entry.tasks:
             del self._tasks[task.id]
@@ -163,14 +187,14 @@ class Outbox:
 
     @property
     def waiting(self) -> int:
-        return len(self._waiting)
+        return len(self._waiting) + len(self.remote)
 
     @property
     def size_bytes(self) -> int:
         return sum(self._sizes.values())
 
     # --- accepting
-    def accept(self, tasks: Sequence[NewTask], reply: Reply) -> None:
+    def accept(self, tasks: Sequence[NewTask], reply: Reply, remote: RemoteSubmission | None = None) -> None:
         """Store a submission, and reply with its entry number once it is durable."""
         if self._replica.reject_submission_if_unavailable(reply):
             return
@@ -182,13 +206,13 @@ class Outbox:
         if duplicate is not None:
             self._replica.raft.write_durably([], lambda: reply(Done([str(duplicate)]), 0))
             return
-        keyed = tuple([task if task.key else msgspec.structs.replace(task, key=f"outbox/{task.id}") for task in tasks])
+        keyed = tuple(map(with_delivery_key, tasks))
         ids = tuple([task.id for task in keyed])
-        entry = OutboxEntry(self._last + 1, self._replica.ports.clock.wall_ms(), keyed, ids)
+        entry = OutboxEntry(self._last + 1, self._replica.ports.clock.wall_ms(), keyed, ids, remote=remote)
         entry.principal, entry.namespaces = tasks[0].principal, tuple(sorted({task.namespace for task in tasks}))
         data = _encode_entry(entry)
-        if len(self._waiting) >= MAX_WAITING or self.size_bytes + len(data) > MAX_BYTES:
-            detail = f"the outbox is full ({len(self._waiting):,} requests, {self.size_bytes:,} bytes); retry later"
+        if self.waiting >= MAX_WAITING or self.size_bytes + len(data) > MAX_BYTES:
+            detail = f"the outbox is full ({self.waiting:,} requests, {self.size_bytes:,} bytes); retry later"
             reply(Refused("outbox_full", detail), 0)
             return
         self._last = entry.number
@@ -197,7 +221,8 @@ class Outbox:
         def on_durable() -> None:
             self._enqueue(entry)
             reply(Done([str(entry.number)]), 0)
-            self.island.on_accepted(entry.tasks)
+            if remote is None:
+                self.island.on_accepted(entry.tasks)
 
         self._replica.ports.failpoints.hit("outbox.write")
         self._replica.raft.write_durably(_write_entry(entry.number, data), on_durable)
@@ -211,7 +236,7 @@ class Outbox:
         if not all(task.key for task in tasks):
             return None
         fingerprint = [(task.namespace, task.key, task.digest) for task in tasks]
-        for number in self._waiting:
+        for number in chain(self._waiting, self.remote):
             stored = self.entries[number].tasks
             if (
                 stored[0].key == tasks[0].key
@@ -244,7 +269,7 @@ class Outbox:
             ):
                 self._pause_until = self._replica.now() + PAUSE_S
             else:
-                self._settle(entry, outcome)
+                self.settle(entry, outcome)
 
         self._submitter.submit(entry.tasks, now + SEND_TIMEOUT_S, on_outcome)
 
@@ -272,9 +297,10 @@ class Outbox:
         for number in list(self._waiting):
             entry = self.entries[number]
             if number != self._sending and self._reconciled.issuperset(entry.ids):
-                self._settle(entry, Done(list(entry.ids)))
+                self.settle(entry, Done(list(entry.ids)))
 
-    def _settle(self, entry: OutboxEntry, outcome: Done | Refused) -> None:
+    def settle(self, entry: OutboxEntry, outcome: Done | Refused) -> None:
+        """Record that a waiting entry was delivered or permanently rejected."""
         self._replica.ports.failpoints.hit("outbox.delivered")
         self._dequeue(entry)
         entry.settled_ms = self._replica.ports.clock.wall_ms()
@@ -283,7 +309,7 @@ class Outbox:
         else:
             entry.state, entry.reason = "refused", f"{outcome.reason}: {outcome.detail}"
         self._report(entry)
-        entry.tasks = ()
+        entry.tasks, entry.remote = (), None
         self._unsaved.append(entry.number)
         self._save()
 
@@ -342,10 +368,10 @@ class Outbox:
         Return False if it does not exist, is being written to disk or delivered, or has a task that is running.
         """
         entry = self.entries.get(number)
-        if entry is None or self._sending == number:
+        if entry is None or self._sending == number or number in self.sending_remote:
             return False
         if entry.state == "waiting":
-            if number not in self._waiting or self.island.holds_back(entry.ids):
+            if (number not in self._waiting and number not in self.remote) or self.island.holds_back(entry.ids):
                 return False
             self._dequeue(entry)
         self._replica.raft.write_durably(self._delete(number), _noop)
@@ -355,6 +381,11 @@ class Outbox:
         del self.entries[number], self._sizes[number]
         save_last = _write_atomically(LAST, str(number).encode()) if number == self._last else []
         return [*save_last, Remove(_name(number))]
+
+
+def with_delivery_key(task: NewTask) -> NewTask:
+    """Return the task with an idempotency key, so that it can be sent again after an unknown outcome."""
+    return task if task.key else msgspec.structs.replace(task, key=f"outbox/{task.id}")
 
 
 def _name(number: int) -> str:

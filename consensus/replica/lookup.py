@@ -12,6 +12,7 @@ import msgspec
 from quorate.consensus.protocol.commands import FinishedDependency, Refused
 from quorate.consensus.replica.replica import Replica
 from quorate.scheduling.model.group import NewGroup, first_task_key
+from quorate.scheduling.model.shards import ShardMap
 from quorate.scheduling.model.task import NewTask, Task, TaskId
 
 
@@ -32,6 +33,9 @@ def look_up_submission(replica: Replica, tasks: Sequence[NewTask]) -> Submission
 
     Every submission with dependencies passes through this function, so it also enforces `NewTask.dependency_scope`.
     """
+    shard_map = replica.settings.shard_map
+    if shard_map is not None and (rejection := check_dependency_shards(shard_map, replica.settings.shard, tasks)):
+        return rejection
     duplicates: dict[TaskId, TaskId] = {}
     finished = _find_by_keys(replica, tasks)
     for task in tasks:
@@ -70,7 +74,7 @@ def check_dependency_scopes(
                 if found is None and allow_unknown:
                     continue
                 if found is None:
-                    return reject_unknown_dependency(replica, dependency)
+                    return reject_unknown_dependency(dependency)
                 namespaces[dependency] = found.namespace
             if namespaces[dependency] not in (task.dependency_scope or ()):
                 detail = f"permission denied: principal {task.principal!r} may not read the dependency {dependency}"
@@ -78,14 +82,19 @@ def check_dependency_scopes(
     return None
 
 
-def reject_unknown_dependency(replica: Replica, dependency: str) -> Refused:
-    shard, shard_map = replica.settings.shard, replica.settings.shard_map
-    owner = None if shard_map is None else shard_map.shard_of_id(dependency)
-    if owner not in (None, shard):
-        detail = f"a task in shard {shard!r} cannot depend on {dependency}, which is in shard {owner!r}"
-        return Refused("cross_shard", f"{detail}; wait for that task and pass its result as an argument", "after")
+def reject_unknown_dependency(dependency: str) -> Refused:
     detail = f"dependency {dependency} does not exist or is no longer in the history"
     return Refused("unknown_dependency", detail, "after")
+
+
+def check_dependency_shards(shard_map: ShardMap, shard: str, tasks: Sequence[NewTask]) -> Refused | None:
+    """Reject tasks for `shard` that depend on a task in another shard."""
+    for task in tasks:
+        for dependency in task.after:
+            if (owner := shard_map.shard_of_id(dependency)) not in (None, shard):
+                detail = f"a task in shard {shard!r} cannot depend on {dependency}, which is in shard {owner!r}"
+                return Refused("cross_shard", f"{detail}; wait for it and pass its result as an argument", "after")
+    return None
 
 
 def look_up_ended(replica: Replica, dependencies: Sequence[TaskId]) -> tuple[tuple[FinishedDependency, ...], str]:

@@ -2,6 +2,8 @@
 
 import msgspec
 
+from quorate.scheduling.model.task import Count
+
 
 class ShardRecord(msgspec.Struct, frozen=True, array_like=True, gc=False):
     name: str
@@ -9,3 +11,5 @@ class ShardRecord(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The name of the default shard."""
     is_active: bool
     """False while a new default shard has not yet seen that the other shards accept it as the default."""
+    revision: Count = 0
+    """Increases whenever the owner of a namespace changes, so that peers can cache what they derive from the owners."""

@@ -106,7 +106,7 @@ def transfer(store: Store, command: TransferNamespace) -> Applied:
     epoch = _epoch_of(store, namespace) + 1
     if epoch > MAX_EPOCH or (epoch == 1 and len(store.owners.records) >= MAX_OWNER_RECORDS):
         return reject("too_many_namespaces.transfers", limit=MAX_OWNER_RECORDS)
-    store.owners.put(namespace, OwnerRecord(namespace, command.to, epoch, store.wall_ms, now.fence, now.version))
+    _put_owner(store, OwnerRecord(namespace, command.to, epoch, store.wall_ms, now.fence, now.version))
     return Done()
 
 
@@ -118,11 +118,17 @@ def record_owners(store: Store, command: RecordOwners) -> Applied:
         return reject("too_many_namespaces.transfers", limit=MAX_OWNER_RECORDS)
     for record in command.owners:
         if record.epoch > _epoch_of(store, record.namespace):
-            store.owners.put(record.namespace, record)
+            _put_owner(store, record)
             if record.owner == local.name:
                 now.fence = max(now.fence, min(record.fence, MAX_INHERITED_TOKEN))
                 now.version = max(now.version, min(record.version, MAX_INHERITED_TOKEN))
     return Done()
+
+
+def _put_owner(store: Store, record: OwnerRecord) -> None:
+    local = store.shard.records[""]
+    store.shard.put("", replace(local, revision=local.revision + 1))
+    store.owners.put(record.namespace, record)
 
 
 def _epoch_of(store: Store, namespace: str) -> int:
