@@ -50,6 +50,7 @@ from quorate.node.settings import (
     resolve_placement,
     resolve_policy,
     resolve_recoveries,
+    shard_settings,
     task_log_settings,
     transport_settings,
     worker_settings,
@@ -281,6 +282,9 @@ class Node:
         config = self.config
         tokens = ReloadableTokens(config.tokens.file) if config.tokens is not None else {}
 
+        tls = None if self._tls is None else self._tls.http_client
+        shards = shard_settings(config, self.me.id, tls, bootstrap=self._bootstrap)
+
         async def history_list(
             task_filter: TaskFilter, window: SeqRange, limit: int, floor: RetentionFloor
         ) -> Sequence[Task]:
@@ -293,7 +297,7 @@ class Node:
 
         return create_server(
             self.peer,
-            http_settings(config, self.settings, tokens, self._declarations),
+            http_settings(config, self.settings, tokens, self._declarations, shards),
             history_list,
             wake=self.driver.wake,
             registry=self.metrics,

@@ -4,8 +4,10 @@ Invariant: every key in `limits` and `timeouts` reaches a component, directly or
 """
 
 import math
-from collections.abc import Iterable, Mapping
+import ssl
+from collections.abc import Callable, Iterable, Mapping
 
+from quorate.api.shards import ShardPeerInfo
 from quorate.consensus.protocol.commands import MAX_SLOTS, PeerDescriptor
 from quorate.consensus.replica.settings import LeadershipSettings, PeerSettings
 from quorate.node.admin.join_bundle import JoinBundleIssuer
@@ -14,6 +16,7 @@ from quorate.node.config.model import PrincipalConfig
 from quorate.node.handlers.effects import StagingSettings
 from quorate.node.handlers.registry import HandlerManifest
 from quorate.node.http import HttpLimits, HttpSettings
+from quorate.node.http.shards.settings import UNSHARDED, ShardSettings
 from quorate.node.security.authorization import PERMISSIONS, Permissions
 from quorate.node.system.host import HostResources, default_max_threads, detect_resources
 from quorate.node.system.logs import DEFAULT_LOGGING, LogSettings
@@ -151,7 +154,11 @@ def peer_descriptor(
 
 
 def http_settings(
-    config: ClusterConfig, peer: PeerSettings, tokens: Mapping[str, str], handlers: Mapping[str, Declaration]
+    config: ClusterConfig,
+    peer: PeerSettings,
+    tokens: Mapping[str, str],
+    handlers: Mapping[str, Declaration],
+    shards: ShardSettings = UNSHARDED,
 ) -> HttpSettings:
     limits = config.limits
     return HttpSettings(
@@ -168,6 +175,7 @@ def http_settings(
         tokens=tokens,
         principals=principal_permissions(config),
         join_issuer=JoinBundleIssuer(config, peer.me),
+        shards=shards,
         limits=HttpLimits(
             args_bytes=limits.args_bytes,
             request_bytes=limits.request_bytes,
@@ -178,6 +186,18 @@ def http_settings(
             pre_auth_s=limits.pre_auth_s,
             header_bytes=limits.header_bytes,
         ),
+    )
+
+
+def shard_settings(
+    config: ClusterConfig, peer_id: str, tls: Callable[[], ssl.SSLContext] | None, *, bootstrap: bool
+) -> ShardSettings:
+    peers = {
+        shard: tuple(ShardPeerInfo(peer.id, f"{config.http_scheme}://{peer.http}") for peer in config.peers_in(shard))
+        for shard in config.shards
+    }
+    return ShardSettings(
+        local=config.shard_of(peer_id), map=config.shard_map, peers=peers, tls=tls, bootstrap=bootstrap
     )
 
 

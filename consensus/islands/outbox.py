@@ -124,6 +124,8 @@ class Outbox:
         self._submitter = submitter
         self.on_delivery: Callable[[OutboxDelivery], None] = lambda _delivery: None
         """Called for each task that the cluster has accepted or rejected."""
+        self.on_remote_entry: Callable[[OutboxEntry], None] = lambda _entry: None
+        """Called when a new entry for another shard is durable."""
         self.entries: dict[int, OutboxEntry] = {}
         """All entries by number, oldest first."""
         self._sizes: dict[int, int] = {}
@@ -165,6 +167,7 @@ class Outbox:
     def _enqueue(self, entry: OutboxEntry) -> None:
         if entry.remote is not None:
             self.remote[entry.number] = entry
+            self.on_remote_entry(entry)
             return
         self._waiting.append(entry.number)
         self._replica.ticker.request_tick()

@@ -17,6 +17,9 @@ from quorate.consensus.protocol.revocations import Certificate, is_certificate_r
 from quorate.node.admission.errors import ProblemError
 from quorate.node.http.ports import IdentifyCertificate
 from quorate.node.http.settings import HttpSettings
+from quorate.node.http.shards.credentials import PRINCIPAL_HEADER, parse_assertion, untrusted_peer
+from quorate.node.http.shards.sharding import Sharding
+from quorate.node.security.authorization import UNRESTRICTED, Caller, identify
 from quorate.node.security.tokens import hash_token
 
 ANONYMOUS: Final = "anonymous"
@@ -28,17 +31,23 @@ class CredentialHolder(Protocol):
 
     token_hash: str | None
     client_certificate: Certificate | None
+    forwarded_certificate: Certificate | None
 
     def certificate(self) -> dict[str, Any] | None: ...
 
 
 class Authenticator:
     def __init__(
-        self, settings: HttpSettings, identify_certificate: IdentifyCertificate, config: Callable[[], RaftConfig]
+        self,
+        settings: HttpSettings,
+        identify_certificate: IdentifyCertificate,
+        config: Callable[[], RaftConfig],
+        shards: Sharding,
     ) -> None:
         self._settings = settings
         self._identify_certificate = identify_certificate
         self._config = config
+        self._shards = shards
         self._verified_hosts: set[str] = set()
 
     def check_origin(self, headers: CIMultiDictProxy[str]) -> None:
@@ -103,19 +112,47 @@ class Authenticator:
             )
         return ANONYMOUS
 
+    async def authenticate_forwarded(self, headers: CIMultiDictProxy[str], connection: CredentialHolder) -> Caller:
+        """Return the caller for which a peer of another shard acts. Raise `ProblemError` (401) on failure."""
+        peer = await self._authenticate_peer(headers, connection)
+        assertion = parse_assertion(headers[PRINCIPAL_HEADER])
+        if (authorization := headers.get("Authorization")) is not None:
+            return identify(self._settings.principals, self._verify_token(authorization, connection))
+        if assertion.principal is None:
+            return Caller(f"peer/{peer}", UNRESTRICTED)
+        if assertion.certificate is not None and (problem := self._check_certificate(assertion.certificate)):
+            raise problem
+        connection.forwarded_certificate = assertion.certificate
+        return identify(self._settings.principals, assertion.principal)
+
+    async def _authenticate_peer(self, headers: CIMultiDictProxy[str], connection: CredentialHolder) -> str:
+        if not self._shards.enabled:
+            raise untrusted_peer("the cluster file of this peer has no shards")
+        presented = connection.certificate()
+        if not presented and self._settings.shards.tls is None:
+            return await self._shards.client.keys.verify(headers)
+        certificate = connection.client_certificate or (self._identify_certificate(presented) if presented else None)
+        if certificate is None or certificate.role != "peer" or self._check_certificate(certificate):
+            raise untrusted_peer("the sender has no valid peer certificate")
+        connection.client_certificate = certificate
+        return certificate.name
+
     def recheck(self, connection: CredentialHolder) -> ProblemError | None:
         """Return the problem to end a connection with if its credential is no longer valid."""
-        if connection.token_hash is not None:
-            return self._check_token(connection.token_hash)
-        if connection.client_certificate is not None:
-            return self._check_certificate(connection.client_certificate)
+        if connection.token_hash is not None and (problem := self._check_token(connection.token_hash)):
+            return problem
+        for certificate in (connection.client_certificate, connection.forwarded_certificate):
+            if certificate is not None and (problem := self._check_certificate(certificate)):
+                return problem
         return None
 
     def _check_certificate(self, certificate: Certificate) -> ProblemError | None:
         config = self._config()
         if is_certificate_revoked(config.revocations, certificate):
             return _unauthenticated(f"the client certificate with serial number {certificate.serial} is revoked")
-        if certificate.role == "peer" and config.members and certificate.name not in config.members:
+        # A shard does not know the members of the others. It relies on the revocation that a removal causes.
+        is_unknown_peer = certificate.role == "peer" and config.members and certificate.name not in config.members
+        if is_unknown_peer and not self._shards.enabled:
             return _unauthenticated(f"the client certificate belongs to {certificate.name!r}, which is not a member")
         return None
 

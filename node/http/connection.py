@@ -32,6 +32,7 @@ class HttpConnection(web.RequestHandler):
         "_responses",
         "_stall_timer",
         "client_certificate",
+        "forwarded_certificate",
         "head_too_large",
         "slot",
         "token_hash",
@@ -63,6 +64,8 @@ class HttpConnection(web.RequestHandler):
         """The hash of the bearer token of the request in progress."""
         self.client_certificate: Certificate | None = None
         """The client certificate, once a request has been authenticated with it."""
+        self.forwarded_certificate: Certificate | None = None
+        """The certificate of the caller for which another peer has sent the request in progress."""
         self._limiter = limiter
         self._limits = limits
         self._responses = responses

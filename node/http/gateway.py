@@ -12,6 +12,7 @@ from functools import partial
 from typing import Final, TypeVar
 
 from quorate.consensus.admin.backup import BackupStream
+from quorate.consensus.islands.outbox import RemoteSubmission
 from quorate.consensus.peer import Peer
 from quorate.consensus.protocol.commands import Command, Done, Outcome, Unknown
 from quorate.consensus.protocol.events import GroupEvent
@@ -55,9 +56,11 @@ class PeerGateway:
         deadline = self._peer.now() + timeout_s
         return self._await_outcome(lambda reply: self._peer.submit(tasks, deadline, reply), timeout_s)
 
-    def submit_to_outbox(self, tasks: Sequence[NewTask], timeout_s: float) -> Awaitable[tuple[Outcome, int]]:
-        """Store tasks in this peer's local outbox, from which they are submitted once the peer has a quorum."""
-        return self._await_outcome(lambda reply: self._peer.islands.outbox.accept(tasks, reply), timeout_s)
+    def submit_to_outbox(
+        self, tasks: Sequence[NewTask], timeout_s: float, remote: RemoteSubmission | None
+    ) -> Awaitable[tuple[Outcome, int]]:
+        """Store tasks in this peer's local outbox, from which they are submitted once their shard is available."""
+        return self._await_outcome(lambda reply: self._peer.islands.outbox.accept(tasks, reply, remote), timeout_s)
 
     def wake(self) -> None:
         """Schedule a call to `Peer.step()`, so that the peer processes its new input."""

@@ -186,6 +186,10 @@ _QUERY: Final[dict[str, dict[str, Any]]] = {
     "exclude": {"type": "string", "description": "Name of a readiness check to ignore."},
 }
 _QUERY_OVERRIDES: Final[dict[tuple[str, str], dict[str, Any]]] = {
+    ("session_open", "namespace"): {
+        **msgspec.json.schema(Identifier),
+        "description": "In a sharded cluster, a namespace of the shard in which the session can hold locks.",
+    },
     ("get", "consistency"): {
         **_QUERY["consistency"],
         "enum": ["linearizable", "stale", "final"],
@@ -236,6 +240,10 @@ _HEADERS: Final[dict[str, dict[str, Any]]] = {
             "Request timeout in seconds. Defaults to 10 plus the time that the request asks to wait for completion."
         ),
     },
+    "Quorate-Shard": {
+        "type": "string",
+        "description": "In a sharded cluster, the shard of an operation that names no namespace, task or session.",
+    },
     "traceparent": {"type": "string", "description": "W3C trace context."},
     "Last-Event-ID": {"type": "string", "pattern": _EVENT_ID, "description": "Resume after this event ID."},
 }
@@ -246,6 +254,9 @@ _RESPONSE_HEADERS: Final[dict[str, dict[str, Any]]] = {
         "type": "string",
         "description": "Comma-separated peers on this side of a network partition. Sent only without a quorum.",
     },
+    "Quorate-Shard": {"type": "string", "description": "The shard that served the request, in a sharded cluster."},
+    "Quorate-Shard-Map": {"type": "string", "description": "Version of the contacted peer's shard map."},
+    "Quorate-Forwarded-By": {"type": "string", "description": "The peer that forwarded the request to another shard."},
     "Quorate-Index": {"type": "integer", "description": "Log index of the state that the response reflects."},
     "Quorate-Stale-Seconds": {
         "type": "string",
@@ -264,7 +275,14 @@ _RESPONSE_HEADERS: Final[dict[str, dict[str, Any]]] = {
     "Retry-After": {"type": "integer", "description": "Seconds to wait before retrying."},
     "WWW-Authenticate": {"type": "string", "description": "The accepted authentication scheme."},
 }
-_COMMON_RESPONSE_HEADERS: Final = ("Quorate-Peer", "Quorate-Members", "Quorate-Island")
+_COMMON_RESPONSE_HEADERS: Final = (
+    "Quorate-Peer",
+    "Quorate-Members",
+    "Quorate-Island",
+    "Quorate-Shard",
+    "Quorate-Shard-Map",
+    "Quorate-Forwarded-By",
+)
 _ERRORS: Final = {
     400: "The request is invalid",
     401: "The credentials are missing or invalid",
@@ -434,7 +452,7 @@ def _parameters(endpoint: Endpoint[Any]) -> Iterator[dict[str, Any]]:
     for name in endpoint.query:
         key = (endpoint.name, name)
         yield _parameter(name, "query", _QUERY_OVERRIDES.get(key, _QUERY[name]), required=key in _REQUIRED_QUERY)
-    for name in endpoint.headers:
+    for name in endpoint.headers if endpoint.public else (*endpoint.headers, "Quorate-Shard"):
         yield _parameter(name, "header", _HEADERS[name])
     prefix, brace, rest = endpoint.path.partition("{")
     if brace:

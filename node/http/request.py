@@ -12,6 +12,7 @@ from aiohttp import web
 from aiohttp.web_request import BaseRequest
 
 from quorate.api.endpoint import ANY_PERMISSION, Endpoint, Permission
+from quorate.api.shards import FORWARDED_HEADER, SHARD_HEADER
 from quorate.api.types import MAX_WAIT_S, PATTERN_END, Identifier
 from quorate.consensus.protocol.commands import Command, IdempotentCommand
 from quorate.consensus.protocol.commands.idempotency import scope_key
@@ -44,24 +45,27 @@ class HttpRequest:
         path_param: The decoded ID or name in the path. Empty if the path has no parameter.
         raw_path_param: The same parameter, still percent-encoded.
         query: The query parameters, validated against the endpoint's declaration.
+        query_string: The query as it was received.
+        started: The time at which the request arrived, on the event loop's clock.
         permit: The request's share of the peer's capacity.
         applied_preference: Value for the `Preference-Applied` header. Empty unless the caller sent `Prefer: wait`.
     """
 
     __slots__ = (
+        "_body",
         "_limits",
         "_permission",
-        "_query_string",
         "_settings",
-        "_started",
         "applied_preference",
         "caller",
         "connection",
         "path_param",
         "permit",
         "query",
+        "query_string",
         "raw",
         "raw_path_param",
+        "started",
     )
 
     def __init__(
@@ -84,10 +88,11 @@ class HttpRequest:
         self.connection = cast(HttpConnection, raw.protocol)
         self.applied_preference = ""
         self.query: dict[str, str] = {}
-        self._query_string = query
+        self.query_string = query
+        self._body: bytes | None = None
         self._settings = settings
         self._limits = settings.limits
-        self._started = now
+        self.started = now
 
     @property
     def task_id(self) -> TaskId:
@@ -96,6 +101,16 @@ class HttpRequest:
     @property
     def principal(self) -> str:
         return self.caller.principal
+
+    @property
+    def is_forwarded(self) -> bool:
+        """Whether a peer of another shard sent the request. A client can claim this, so it grants nothing."""
+        return FORWARDED_HEADER in self.raw.headers
+
+    @property
+    def shard(self) -> str:
+        """The shard that the request selects, or ""."""
+        return self.raw.headers.get(SHARD_HEADER, "")
 
     def authorize(self, namespace: str | None, field: str = "namespace") -> None:
         """Require the endpoint's permission in a namespace that the request names. None means all namespaces."""
@@ -112,11 +127,11 @@ class HttpRequest:
 
     def parse_query(self, allowed: Sequence[str]) -> dict[str, str]:
         """Parse the query string, rejecting unknown, duplicate and non-UTF-8 parameters."""
-        if not self._query_string:
+        if not self.query_string:
             return {}
         try:
             pairs = parse_qsl(
-                self._query_string, keep_blank_values=True, errors="strict", max_num_fields=MAX_QUERY_FIELDS
+                self.query_string, keep_blank_values=True, errors="strict", max_num_fields=MAX_QUERY_FIELDS
             )
         except ValueError:
             raise ProblemError(
@@ -166,7 +181,7 @@ class HttpRequest:
         """Shorten `wait_s` so that the wait ends within the `Quorate-Timeout` of the request, if it has one."""
         if "Quorate-Timeout" not in self.raw.headers:
             return wait_s
-        spent_s = asyncio.get_running_loop().time() - self._started
+        spent_s = asyncio.get_running_loop().time() - self.started
         return min(wait_s, max(0.0, self.timeout_s() - spent_s))
 
     def idempotency_key(self) -> str:
@@ -244,6 +259,12 @@ class HttpRequest:
         return await self.json_body() or b"{}"
 
     async def body(self) -> bytes:
+        """Read the body, or return it again if it has been read."""
+        if self._body is None:
+            self._body = await self._read_body()
+        return self._body
+
+    async def _read_body(self) -> bytes:
         content = self.raw.content
         limit = self._limits.request_bytes
         if content.is_eof():

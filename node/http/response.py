@@ -23,13 +23,20 @@ Headers = dict[str, str]
 class ResponseBuilder:
     """Creates responses with the headers that identify this peer."""
 
-    def __init__(self, peer_id: str, island: Callable[[], Sequence[str]], members: Callable[[], int]) -> None:
+    def __init__(
+        self,
+        peer_id: str,
+        island: Callable[[], Sequence[str]],
+        members: Callable[[], int],
+        shard: Callable[[], Headers],
+    ) -> None:
         """Initialize the builder.
 
         Args:
             peer_id: ID of this peer.
             island: Returns the peers in this peer's minority partition, or an empty sequence if it has quorum.
             members: Returns the current membership version.
+            shard: Returns the headers that identify this peer's shard, if any.
         """
         self._static_headers: Headers = {
             "Quorate-Peer": peer_id,
@@ -38,10 +45,11 @@ class ResponseBuilder:
         }
         self._island = island
         self._members = members
+        self._shard = shard
 
     @property
     def common_headers(self) -> Headers:
-        common = {**self._static_headers, MEMBERS_HEADER: str(self._members())}
+        common = {**self._static_headers, MEMBERS_HEADER: str(self._members()), **self._shard()}
         if island := self._island():
             common[ISLAND_HEADER] = ",".join(island)
         return common

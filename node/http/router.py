@@ -29,6 +29,7 @@ from quorate.node.http.resources import (
     schedules,
 )
 from quorate.node.http.route import ROUTES, Route
+from quorate.node.http.shards import routes as shards
 from quorate.node.http.tasks import actions, bulk, checkpoints, get, logs, outbox, placement, search, submit, wait
 
 HANDLER_MODULES: Final = (
@@ -70,6 +71,7 @@ HANDLER_MODULES: Final = (
     submit,
     wait,
     overview,
+    shards,
     openapi,
 )
 """Importing these modules registers their routes. Add new handler modules here."""

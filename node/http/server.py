@@ -11,7 +11,7 @@ Invariants:
 import asyncio
 import importlib
 import ssl
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, cast
 from urllib.parse import unquote
@@ -23,11 +23,13 @@ from prometheus_client import CollectorRegistry
 
 from quorate.api.cluster import LIVEZ, METRICS, OPENAPI, READYZ
 from quorate.api.endpoint import Endpoint
+from quorate.api.shards import SHARD_HEADER
 from quorate.consensus.peer import Peer
 from quorate.consensus.protocol.commands import Refused
 from quorate.consensus.protocol.ports import NoDescriptorError
+from quorate.consensus.protocol.revocations import is_certificate_revoked
 from quorate.consensus.status import ReadinessCheck
-from quorate.node.admission.errors import ProblemError, forbidden, problem_from_outcome
+from quorate.node.admission.errors import ProblemError, forbidden, invalid_field, problem_from_outcome
 from quorate.node.http import audit
 from quorate.node.http.authentication import ANONYMOUS, Authenticator
 from quorate.node.http.cluster.metrics import PeerCollector, RequestMetrics
@@ -49,6 +51,9 @@ from quorate.node.http.route import Route
 from quorate.node.http.router import Router
 from quorate.node.http.service import HttpService
 from quorate.node.http.settings import HttpSettings
+from quorate.node.http.shards import routing
+from quorate.node.http.shards.credentials import PRINCIPAL_HEADER
+from quorate.node.http.shards.sharding import Sharding
 from quorate.node.security.authorization import UNLISTED, AccessDeniedError, Caller, identify
 from quorate.node.task_logs.exchange import TelemetryExchange
 
@@ -101,25 +106,36 @@ def create_server(  # noqa: PLR0913 - one parameter for each dependency
     loop = asyncio.get_running_loop()
     shutdown = ShutdownSignal()
     admission = AdmissionControl(settings.limits, loop, peer.now)
+    gateway = PeerGateway(peer, wake, loop)
+
+    def is_trusted_peer(presented: Mapping[str, object]) -> bool:
+        found = identify_certificate(presented)
+        revocations = peer.raft.config.revocations
+        return found is not None and found.role == "peer" and not is_certificate_revoked(revocations, found)
+
+    shards = Sharding(peer, settings.shards, gateway, history, is_trusted_peer)
     service = HttpService(
         peer=peer,
         settings=settings,
         history=history,
         failures=failures or partial(list_and_group_failures, history),
         monitor=Monitor(peer, admission, host_status),
-        gateway=PeerGateway(peer, wake, loop),
+        gateway=gateway,
         waiters=WaiterPool(peer, settings.limits.waiters, shutdown, loop),
         group_waiters=GroupWaiters(peer, shutdown, loop),
-        responses=ResponseBuilder(peer.id, lambda: peer.islands.island.members, lambda: peer.admin.membership.version),
+        responses=ResponseBuilder(
+            peer.id, lambda: peer.islands.island.members, lambda: peer.admin.membership.version, shards.response_headers
+        ),
         registry=registry,
         extra_checks=extra_checks,
         shutdown=shutdown,
         admission=admission,
         event_frames=EventFrames(loop),
         timeline=ClusterTimeline(),
+        shards=shards,
         telemetry=telemetry,
     )
-    return HttpServer(service, Authenticator(settings, identify_certificate, lambda: peer.raft.config), loop)
+    return HttpServer(service, Authenticator(settings, identify_certificate, lambda: peer.raft.config, shards), loop)
 
 
 class HttpServer:
@@ -151,6 +167,7 @@ class HttpServer:
         bound = await self._listener.listen(host, port)
         self._service.peer.raft.when_members_change(lambda: self._loop.call_soon(self._close_revoked))
         self._sweep()
+        self._service.shards.start()
         return bound
 
     def create_connection(self, address: str) -> HttpConnection:
@@ -174,6 +191,7 @@ class HttpServer:
         self._service.shutdown.trigger()
         self._server.pre_shutdown()
         await self._server.shutdown(max(timeout_s, MIN_SHUTDOWN_TIMEOUT_S))
+        await self._service.shards.stop()
         if self._dashboard is not None:
             self._dashboard.close()
 
@@ -218,7 +236,7 @@ class HttpServer:
             log.exception("http.internal_error", operation=name)
             response = connection.problem_response(raw, INTERNAL_ERROR)
         self._request_metrics.observe(name, response.status, self._loop.time() - started)
-        connection.token_hash = None
+        connection.token_hash = connection.forwarded_certificate = None
         self._limiter.mark_idle(connection.slot)
         return response
 
@@ -273,13 +291,12 @@ class HttpServer:
     ) -> web.StreamResponse:
         connection = cast(HttpConnection, raw.protocol)
         self._authenticator.check_origin(raw.headers)
-        authorization = raw.headers.get("Authorization")
         caller = _UNAUTHENTICATED
         if self.revocation_sync.is_pending and not route.endpoint.public and not self._service.peer.superseded:
-            self._authenticator.authenticate(authorization, connection)  # Invalid credentials need not wait.
+            await self._authenticate(raw)  # Invalid credentials need not wait.
             await self.revocation_sync.wait()
         if not route.endpoint.public or "verbose" in unquote(query):
-            caller = self._authorize(route.endpoint, self._authenticator.authenticate(authorization, connection))
+            caller = self._authorize(route.endpoint, await self._authenticate(raw))
         principal = caller.principal
         if self._service.peer.superseded and route.endpoint.name not in DIAGNOSTIC_OPERATIONS:
             raise problem_from_outcome(Refused("cluster_superseded", self._service.peer.superseded))
@@ -291,7 +308,7 @@ class HttpServer:
         try:
             await permit.wait_for_turn()
             request.query = request.parse_query(route.endpoint.query)
-            response = await route.handler(self._service, request)
+            response = await self._route(route, request)
             status = response.status
             return response
         except ProblemError as problem:
@@ -304,13 +321,26 @@ class HttpServer:
             permit.release()
             audit.record(route.endpoint, principal, request.path_param, status)
 
-    def _authorize(self, endpoint: Endpoint[Any], principal: str) -> Caller:
-        """Look up the principal's permissions. Raise `ProblemError` (403) if they do not cover the endpoint."""
-        caller = identify(self._settings.principals, principal)
+    def _route(self, route: Route, request: HttpRequest) -> Awaitable[web.StreamResponse]:
+        if self._service.shards.enabled:
+            return routing.dispatch(self._service, route, request)
+        if request.shard and not request.is_forwarded:
+            raise invalid_field(SHARD_HEADER, "this cluster has no shards; remove `--shard` or the header")
+        return route.handler(self._service, request)
+
+    async def _authenticate(self, raw: BaseRequest) -> Caller:
+        connection = cast(HttpConnection, raw.protocol)
+        if PRINCIPAL_HEADER in raw.headers:
+            return await self._authenticator.authenticate_forwarded(raw.headers, connection)
+        principal = self._authenticator.authenticate(raw.headers.get("Authorization"), connection)
+        return identify(self._settings.principals, principal)
+
+    def _authorize(self, endpoint: Endpoint[Any], caller: Caller) -> Caller:
+        """Return the caller. Raise `ProblemError` (403) if its permissions do not cover the endpoint."""
         try:
             caller.check_endpoint(endpoint)
         except AccessDeniedError as denial:
-            audit.record(endpoint, principal, "", 403)
+            audit.record(endpoint, caller.principal, "", 403)
             raise forbidden(denial) from None
         return caller
 

@@ -23,6 +23,7 @@ from quorate.node.http.request import HttpRequest
 from quorate.node.http.response import ResponseBuilder
 from quorate.node.http.serialization import encode
 from quorate.node.http.settings import HttpSettings
+from quorate.node.http.shards.sharding import Sharding
 from quorate.node.http.task_info import render_task
 from quorate.node.task_logs.exchange import TelemetryExchange
 from quorate.scheduling.model.declaration import Declaration
@@ -47,6 +48,7 @@ class HttpService:
     admission: AdmissionControl
     event_frames: EventFrames
     timeline: ClusterTimeline
+    shards: Sharding
     telemetry: TelemetryExchange | None = None
     """Fetches task logs and progress. A simulated peer has none."""
     group_outlines: GroupOutlines = field(default_factory=GroupOutlines)

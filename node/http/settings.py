@@ -8,6 +8,7 @@ from collections.abc import Mapping
 import msgspec
 
 from quorate.node.admin.join_bundle import JoinBundleIssuer
+from quorate.node.http.shards.settings import UNSHARDED, ShardSettings
 from quorate.node.security.authorization import Permissions
 from quorate.node.system.open_files import FileBudget
 from quorate.scheduling.model.declaration import Declaration
@@ -84,4 +85,5 @@ class HttpSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Policy for ranking peers for a task."""
     join_issuer: JoinBundleIssuer | None = None
     """Issues configuration to joining peers. If None, this peer rejects join requests."""
+    shards: ShardSettings = UNSHARDED
     limits: HttpLimits = HttpLimits()

@@ -146,6 +146,7 @@ OPEN: Final = Endpoint(
     response_headers=("Location",),
     body_required=True,
     status=201,
+    query=("namespace",),
     headers=("Idempotency-Key", *TIMEOUT_HEADERS),
     namespaced=True,
 )

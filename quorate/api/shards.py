@@ -1,6 +1,6 @@
 """The shards of a cluster, and the headers with which requests are routed between them."""
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Final
 
 import msgspec
@@ -68,6 +68,46 @@ class ShardMapInfo(msgspec.Struct):
         return ShardMap(self.default, tuple(shard.name for shard in self.shards), namespaces) if self.shards else None
 
 
+class OwnerInfo(msgspec.Struct):
+    """The latest transfer of a namespace that a shard knows of.
+
+    Attributes:
+        namespace: Namespace name.
+        owner: The shard that received the namespace.
+        epoch: The number of times that the namespace has been transferred.
+        transferred_ms: Unix time of the transfer, in milliseconds.
+        fence: The last fencing token of the previous owner.
+        version: The last key-value version of the previous owner.
+    """
+
+    namespace: str
+    owner: str
+    epoch: int
+    transferred_ms: int
+    fence: int
+    version: int
+
+
+class OwnershipInfo(msgspec.Struct):
+    """What a shard has recorded about the owners of namespaces.
+
+    Attributes:
+        cluster: Cluster name.
+        shard: The responding shard.
+        default: The default shard according to its log.
+        owners: The namespaces that have been transferred. All others belong to the default shard.
+        requested: The namespaces that the responding peer's cluster file assigns to its shard, but that it lacks.
+        occupied: The namespaces that the shard cannot give up, each with a kind of data that it holds.
+    """
+
+    cluster: str
+    shard: str
+    default: str
+    owners: Sequence[OwnerInfo]
+    requested: Sequence[str]
+    occupied: Mapping[str, str]
+
+
 MAP: Final = Endpoint(
     "GET",
     "/v1/shards",
@@ -77,4 +117,13 @@ MAP: Final = Endpoint(
     permission=ANY_PERMISSION,
     retry=RetrySafety.READ_ONLY,
     headers=(),
+)
+OWNERSHIP: Final = Endpoint(
+    "GET",
+    "/v1/shards/ownership",
+    "shard_ownership",
+    "Get the owners of namespaces as recorded in this shard's log",
+    OwnershipInfo,
+    permission="admin",
+    retry=RetrySafety.READ_ONLY,
 )

@@ -20,6 +20,8 @@ from quorate.node.http.response import TEXT
 from quorate.node.http.route import route
 from quorate.node.http.serialization import encode
 from quorate.node.http.service import HttpService
+from quorate.node.http.shards.credentials import KEY_HEADER
+from quorate.node.security.tokens import hash_token
 from quorate.scheduling.model.task import State
 
 
@@ -49,13 +51,18 @@ def check_regions(members: Iterable[MemberStatus]) -> ReadinessCheck:
 @route(api.LIVEZ)
 async def get_livez(service: HttpService, request: HttpRequest) -> web.StreamResponse:
     """Report liveness. Any response shows that the event loop is running."""
-    return _health_response(service, {"loop": ReadinessCheck(True, "running")}, request.query)
+    response = _health_response(service, {"loop": ReadinessCheck(True, "running")}, request.query)
+    if service.shards.enabled and request.raw.scheme == "http":
+        response.headers[KEY_HEADER] = hash_token(service.shards.client.keys.key)
+    return response
 
 
 @route(api.READYZ)
 async def get_readyz(service: HttpService, request: HttpRequest) -> web.StreamResponse:
     status = service.peer.status()
     checks = {**status.checks, **service.extra_checks(), "regions": check_regions(status.members)}
+    if service.shards.enabled:
+        checks["shard"] = service.shards.ownership.check_ready()
     return _health_response(service, checks, request.query)
 
 

@@ -99,7 +99,8 @@ async def derive_session_id(service: HttpService, request: HttpRequest, kind: st
     """Derive the ID of the caller's session from an owner name or an idempotency key."""
     key = service.peer.machine.id_key or await _wait_for_id_key(service, request.timeout_s())
     digest = blake2b(f"{request.principal}\0{name}".encode(), digest_size=16, key=key, person=b"session")
-    return f"{kind}-{digest.hexdigest()}"
+    tag = service.shards.tag
+    return f"{kind}-{digest.hexdigest()}-{tag}" if tag else f"{kind}-{digest.hexdigest()}"
 
 
 async def _wait_for_id_key(service: HttpService, timeout_s: float) -> bytes:

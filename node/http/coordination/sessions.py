@@ -19,7 +19,7 @@ from quorate.node.admission.decode import decode
 from quorate.node.admission.errors import ProblemError, problem_from_outcome
 from quorate.node.http.consistency import prepare_read
 from quorate.node.http.coordination.owners import derive_session_id, no_session, resolve_session
-from quorate.node.http.request import HttpRequest, make_idempotent
+from quorate.node.http.request import HttpRequest, make_idempotent, parse_namespace
 from quorate.node.http.route import route
 from quorate.node.http.serialization import encode
 from quorate.node.http.service import HttpService
@@ -35,6 +35,8 @@ async def open_session(service: HttpService, request: HttpRequest) -> web.Stream
     and the client would never learn that it had lost its locks.
     """
     body = decode(await request.json_body(), SessionRequest)
+    if "namespace" in request.query:  # It only selects the shard.
+        parse_namespace(request)
     key = request.idempotency_key()
     session = await derive_session_id(service, request, "key", key) if key else str(service.peer.new_id())
     command = OpenClientSession(session, round(body.ttl * 1000), body.label, request.principal)

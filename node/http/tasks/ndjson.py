@@ -1,12 +1,13 @@
 """Streaming submission for `POST /v1/tasks`: one task per request line and one result per response line, in order.
 
 Lines are submitted in batches as they arrive. A rejected batch is resubmitted line by line, so that each line gets its
-own result. A line can depend on the `ref` of an earlier line.
+own result. A line can depend on the `ref` of an earlier line. In a sharded cluster, the lines of each batch that
+belong to other shards are forwarded to them.
 
 Invariant: memory use is bounded by one batch plus the response buffer.
 """
 
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Iterator, Sequence
 from typing import Final
 
 import msgspec
@@ -14,7 +15,7 @@ from aiohttp import web
 
 from quorate.api.endpoint import NDJSON
 from quorate.api.tasks import AcceptedLineInfo, RejectedLineInfo, TaskRequest
-from quorate.consensus.protocol.commands import Done, Outcome, Refused
+from quorate.consensus.protocol.commands import Done, Outcome, Refused, Unknown
 from quorate.node.admission.decode import decode
 from quorate.node.admission.errors import ProblemError, invalid_field, no_quorum, problem_from_outcome, too_large
 from quorate.node.admission.tasks import SubmissionContext, admit_task
@@ -22,6 +23,7 @@ from quorate.node.http.overload import BYTES_PER_WORK
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.serialization import encode
 from quorate.node.http.service import HttpService
+from quorate.node.http.shards.streams import StreamPart, forward_lines
 from quorate.node.http.tasks.validation import find_invalid_tasks, refresh_configs, to_problem
 from quorate.scheduling.model.task import NewTask, TaskId
 
@@ -42,6 +44,8 @@ class _InputLine(msgspec.Struct):
     task: NewTask | None = None
     task_id: TaskId | None = None
     problem: ProblemError | None = None
+    relayed: bytes = b""
+    """The response line from another shard."""
 
 
 async def post_stream(service: HttpService, request: HttpRequest, context: SubmissionContext) -> web.StreamResponse:
@@ -69,12 +73,14 @@ class _SubmitStream:
         self._response = web.StreamResponse(headers={**service.responses.stream_headers, "Content-Type": NDJSON})
         self._line_number = 0
         self._index = 0
+        self._original_numbers: Iterator[int] | None = None
+        """In a forwarded stream, the numbers that the remaining lines had in the original."""
 
     async def run(self) -> web.StreamResponse:
         try:
             async for texts in self._read_batches():
-                lines = await self._submit_texts(texts)
-                await self._write(b"".join(map(self._encode_result, lines)))
+                if lines := await self._submit_texts(self._without_header(texts)):
+                    await self._write(b"".join(map(self._encode_result, lines)))
         except ProblemError as problem:
             # Once the response has started, the problem can only be reported as its last line.
             if not self._response.prepared:
@@ -86,17 +92,68 @@ class _SubmitStream:
         await self._response.write_eof()
         return self._response
 
+    def _without_header(self, texts: Sequence[bytes]) -> Sequence[bytes]:
+        if self._original_numbers is not None or not self._request.is_forwarded:
+            return texts
+        part = decode(texts[0], StreamPart)
+        self._original_numbers = iter(part.lines)
+        self._refs.update({name: TaskId(task) for name, task in part.refs.items()})
+        return texts[1:]
+
     async def _submit_texts(self, texts: Sequence[bytes]) -> list[_InputLine]:
         admission = self._service.admission
         # Waiting stops the stream from reading, which slows the client down without rejecting it.
         async with admission.admit_work(len(texts) + sum(map(len, texts)) // BYTES_PER_WORK, self._timeout_s / 2):
             await admission.background.enter()
             lines = [self._parse(text) for text in texts]
-            await self._refresh_configs(lines)
-            for line in lines:
+            remote = await self._find_remote(lines) if self._service.shards.enabled else {}
+            elsewhere = {position for positions in remote.values() for position in positions}
+            local = [line for position, line in enumerate(lines) if position not in elsewhere]
+            await self._refresh_configs(local)
+            for line in local:
                 self._build_task(line)
-            await self._submit(lines)
+            await self._submit(local)
+        for shard, positions in remote.items():
+            await self._forward(shard, [(lines[position], texts[position]) for position in positions])
         return lines
+
+    async def _find_remote(self, lines: Sequence[_InputLine]) -> dict[str, list[int]]:
+        """Return the positions of the lines that belong to each other shard."""
+        shards, remote = self._service.shards, dict[str, list[int]]()
+        owners: dict[str, str | ProblemError] = {}
+        for position, line in enumerate(lines):
+            if line.body is None or not self._request.caller.allows("submit", line.body.namespace):
+                continue
+            namespace = line.body.namespace
+            if namespace not in owners:
+                owners[namespace] = await self._find_owner(namespace)
+            owner = owners[namespace]
+            if isinstance(owner, ProblemError):
+                line.problem = owner
+            elif owner != shards.local:
+                remote.setdefault(owner, []).append(position)
+        return remote
+
+    async def _find_owner(self, namespace: str) -> str | ProblemError:
+        ownership = self._service.shards.ownership
+        try:
+            owner = await ownership.wait_for_owner(namespace, self._timeout_s)
+        except ProblemError as problem:
+            return problem
+        return ownership.reject(namespace) if owner != ownership.local and self._request.is_forwarded else owner
+
+    async def _forward(self, shard: str, lines: Sequence[tuple[_InputLine, bytes]]) -> None:
+        problem = problem_from_outcome(Unknown(f"shard {shard!r} did not report the result of this line"))
+        try:
+            texts = {line.number: text for line, text in lines}
+            results = await forward_lines(self._service, self._request, shard, texts, self._refs)
+        except ProblemError as error:
+            results, problem = {}, error
+        for line, _ in lines:
+            line.relayed, task = results.get(line.number, (b"", None))
+            line.problem = None if line.relayed else problem
+            if task and line.body is not None and line.body.ref is not None and len(self._refs) < MAX_REFS:
+                self._refs.setdefault(line.body.ref, task)
 
     async def _write(self, data: bytes) -> None:
         if not self._response.prepared:
@@ -127,7 +184,7 @@ class _SubmitStream:
             yield [rest]
 
     def _parse(self, text: bytes) -> _InputLine:
-        self._line_number += 1
+        self._line_number = next(self._original_numbers or iter(()), self._line_number + 1)
         line = _InputLine(self._line_number)
         limit = self._service.settings.limits.ndjson_lines
         if line.number > limit:
@@ -209,6 +266,8 @@ class _SubmitStream:
             candidates[invalid.position].task, candidates[invalid.position].problem = None, to_problem(invalid)
 
     def _encode_result(self, line: _InputLine) -> bytes:
+        if line.relayed:
+            return line.relayed + b"\n"
         if line.problem is not None:
             info = line.problem.to_info()
             return (

@@ -13,7 +13,7 @@ from aiohttp import web
 
 from quorate.api import outbox as api
 from quorate.api.outbox import OfflineResultInfo, OutboxEntryInfo, OutboxInfo
-from quorate.consensus.islands.outbox import OutboxEntry
+from quorate.consensus.islands.outbox import OutboxEntry, RemoteSubmission
 from quorate.consensus.protocol.commands import Done, OfflineResult, SetError, SetResult
 from quorate.node.admission.errors import ProblemError, invalid_field, problem_from_outcome
 from quorate.node.http.pagination import parse_limit
@@ -36,9 +36,11 @@ def accepts_locally(query: dict[str, str]) -> bool:
     return mode == "local"
 
 
-async def submit_to_outbox(service: HttpService, request: HttpRequest, tasks: Sequence[NewTask]) -> web.Response:
+async def submit_to_outbox(
+    service: HttpService, request: HttpRequest, tasks: Sequence[NewTask], remote: RemoteSubmission | None = None
+) -> web.Response:
     """Store the tasks in the outbox and respond with 202."""
-    outcome, _ = await service.gateway.submit_to_outbox(tasks, request.timeout_s())
+    outcome, _ = await service.gateway.submit_to_outbox(tasks, request.timeout_s(), remote)
     if not isinstance(outcome, Done):
         raise problem_from_outcome(outcome)
     entry = service.peer.islands.outbox.entries[int(outcome.value[0])]

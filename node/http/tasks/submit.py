@@ -1,6 +1,6 @@
 """`POST /v1/tasks`: submits one task or an atomic batch. `ndjson` handles streaming submissions."""
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Final
 
 from aiohttp import web
@@ -8,6 +8,7 @@ from aiohttp import web
 from quorate.api import tasks as api
 from quorate.api.endpoint import JSON, NDJSON
 from quorate.api.tasks import TaskBatchRequest, TaskRequest
+from quorate.consensus.islands.outbox import with_delivery_key
 from quorate.node.admission.decode import count_tasks, decode, is_batch
 from quorate.node.admission.errors import ProblemError, invalid_field, too_large
 from quorate.node.admission.tasks import SubmissionContext, admit_batch, admit_task
@@ -16,11 +17,14 @@ from quorate.node.http.response import Headers
 from quorate.node.http.route import route
 from quorate.node.http.serialization import encode
 from quorate.node.http.service import HttpService
+from quorate.node.http.shards.credentials import PRINCIPAL_HEADER
+from quorate.node.http.shards.outbox import SEED_HEADER, derive_ids
 from quorate.node.http.task_info import render_task
 from quorate.node.http.tasks import outbox
 from quorate.node.http.tasks.ndjson import post_stream
 from quorate.node.http.tasks.validation import check_handlers, find_invalid_tasks, refresh_configs
 from quorate.scheduling.model.task import TaskId
+from quorate.scheduling.model.ulid import is_task_id
 
 YIELD_EVERY: Final = 200
 """Number of tasks to render before yielding to the event loop."""
@@ -65,6 +69,16 @@ async def post_tasks(service: HttpService, request: HttpRequest) -> web.StreamRe
     return await _post_to_outbox(service, request, body, key, context)
 
 
+def _id_source(service: HttpService, request: HttpRequest) -> Callable[[], TaskId]:
+    """Return the generator of task IDs. A submission from another peer's outbox gets the IDs that it was promised."""
+    seed = request.raw.headers.get(SEED_HEADER)
+    if seed is None:
+        return service.peer.new_id
+    if PRINCIPAL_HEADER not in request.raw.headers or not is_task_id(seed):  # Only a peer can assert a principal.
+        raise invalid_field(SEED_HEADER, "this header is reserved for the peers of the cluster; remove it")
+    return derive_ids(TaskId(seed), service.shards.tag)
+
+
 async def _post_single(
     service: HttpService,
     request: HttpRequest,
@@ -77,7 +91,9 @@ async def _post_single(
     async with service.admission.admit_submission(1, len(body), timeout_s):
         task_request = decode(body, TaskRequest)
         await refresh_configs(service, (task_request.config,), timeout_s)
-        task = admit_task(task_request, key, context, {}, service.peer.new_id)
+        task = admit_task(task_request, key, context, {}, _id_source(service, request))
+        if SEED_HEADER in request.raw.headers:
+            task = with_delivery_key(task)
         await check_handlers(service, (task_request,), ("",), timeout_s)
         if wait_s:
             service.waiters.require_capacity(1)
@@ -100,7 +116,7 @@ async def _post_to_outbox(
     """
     async with service.admission.admit_submission(count_tasks(body), len(body), request.timeout_s()):
         if batch := is_batch(body):
-            task_requests = _decode_batch(service, body)
+            task_requests = decode_batch(service, body)
             tasks = await admit_batch(task_requests, key, context, service.peer.new_id)
         else:
             task_requests = [decode(body, TaskRequest)]
@@ -110,7 +126,7 @@ async def _post_to_outbox(
         return await outbox.submit_to_outbox(service, request, tasks)
 
 
-def _decode_batch(service: HttpService, body: bytes) -> list[TaskRequest]:
+def decode_batch(service: HttpService, body: bytes) -> list[TaskRequest]:
     tasks, limit = decode(body, TaskBatchRequest).tasks, service.settings.limits.request_tasks
     if len(tasks) > limit:
         fix = "send fewer tasks or use a stream (application/x-ndjson)"
@@ -128,9 +144,11 @@ async def _post_batch(
     wait_s: float,
 ) -> web.StreamResponse:
     async with service.admission.admit_submission(count_tasks(body), len(body), timeout_s):
-        task_requests = _decode_batch(service, body)
+        task_requests = decode_batch(service, body)
         await refresh_configs(service, [task.config for task in task_requests], timeout_s)
-        tasks = await admit_batch(task_requests, key, context, service.peer.new_id)
+        tasks = await admit_batch(task_requests, key, context, _id_source(service, request))
+        if SEED_HEADER in request.raw.headers:
+            tasks = list(map(with_delivery_key, tasks))
         await check_handlers(service, task_requests, [f"tasks[{n}]." for n in range(len(tasks))], timeout_s)
         if wait_s:
             service.waiters.require_capacity(len(tasks))

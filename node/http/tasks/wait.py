@@ -6,7 +6,8 @@ Invariants:
 """
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import aclosing
 
 from aiohttp import web
 
@@ -20,6 +21,7 @@ from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route
 from quorate.node.http.serialization import encode
 from quorate.node.http.service import HttpService
+from quorate.node.http.shards.streams import forward_wait
 from quorate.scheduling.model.task import Task, TaskId
 
 LINES_PER_BATCH = 200
@@ -44,6 +46,11 @@ async def post_wait(service: HttpService, request: HttpRequest) -> web.StreamRes
     ids = [TaskId(task) for task in body.ids]
     if len(set(ids)) < len(ids):
         raise invalid_field("ids", "the list contains a duplicate task ID; remove it")
+    by_shard: dict[str, list[TaskId]] = {}
+    if service.shards.enabled and not request.is_forwarded:
+        for task in ids:
+            by_shard.setdefault(service.shards.shard_of_id(task), []).append(task)
+        ids = by_shard.pop(service.shards.local, [])
     index, _ = await prepare_read(service, request, None)
     if request.caller.is_namespace_scoped:
         for task in ids:
@@ -51,7 +58,7 @@ async def post_wait(service: HttpService, request: HttpRequest) -> web.StreamRes
             if found is not None:
                 request.authorize_object(found.namespace, "ids")
     with service.waiters.reserve(len(ids)):
-        return await _TaskWaitStream(service, request, index).run(ids, request.clamp_wait_s(body.wait))
+        return await _TaskWaitStream(service, request, index).run(ids, by_shard, request.clamp_wait_s(body.wait))
 
 
 class _TaskWaitStream:
@@ -66,8 +73,28 @@ class _TaskWaitStream:
         self._wakeup = asyncio.Event()
         self._has_expired = False
 
-    async def run(self, ids: Sequence[TaskId], wait_s: float) -> web.StreamResponse:
+    async def run(
+        self, ids: Sequence[TaskId], remote: Mapping[str, Sequence[TaskId]], wait_s: float
+    ) -> web.StreamResponse:
+        """Respond with the tasks of this shard, and with those in `remote`, which is keyed by shard."""
         await self._response.prepare(self._request.raw)
+        relays = [asyncio.create_task(self._relay(shard, tasks, wait_s)) for shard, tasks in remote.items()]
+        try:
+            await self._wait(ids, wait_s)
+            for relay in relays:
+                await relay
+        finally:
+            for relay in relays:
+                relay.cancel()
+        await self._response.write_eof()
+        return self._response
+
+    async def _relay(self, shard: str, ids: Sequence[TaskId], wait_s: float) -> None:
+        async with aclosing(forward_wait(self._service, self._request, shard, ids, wait_s)) as parts:
+            async for lines in parts:
+                await self._write(lines)
+
+    async def _wait(self, ids: Sequence[TaskId], wait_s: float) -> None:
         remaining = dict.fromkeys(ids)
         timer = self._loop.call_later(wait_s, self._expire)
         self._has_expired = wait_s <= 0
@@ -85,8 +112,6 @@ class _TaskWaitStream:
             for unsubscribe in self._unsubscribers:
                 unsubscribe()
         await self._write_tasks(list(remaining))
-        await self._response.write_eof()
-        return self._response
 
     def _expire(self) -> None:
         """End the wait. The clock cannot decide this, because uvloop rounds timers and may fire them early."""

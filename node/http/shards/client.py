@@ -1,0 +1,313 @@
+"""Sends HTTP requests to the peers of other shards.
+
+Invariants:
+- A request is sent at most once. Another peer is tried only if no connection could be established.
+- A failure is reported as 503 if the request cannot have had an effect, and otherwise as 504.
+- The requests in progress are limited per shard, so an unreachable shard cannot use up this peer's connections.
+"""
+
+import asyncio
+from collections import Counter
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping
+from contextlib import asynccontextmanager, contextmanager
+from dataclasses import dataclass
+from typing import Final, NamedTuple
+
+import aiohttp
+import msgspec
+from aiohttp.connector import Connection
+from aiohttp.tracing import Trace
+from yarl import URL
+
+from quorate.api.endpoint import JSON, PROBLEM_TYPE_PREFIX
+from quorate.api.shards import FORWARDED_HEADER, SHARD_HEADER
+from quorate.api.types import ProblemInfo
+from quorate.consensus.protocol.revocations import Certificate
+from quorate.node.admission.errors import ProblemError
+from quorate.node.http.request import MAX_TIMEOUT_S, MIN_TIMEOUT_S, HttpRequest
+from quorate.node.http.shards.credentials import KEY_HEADER, PRINCIPAL_HEADER, Assertion, PeerKeys
+from quorate.node.http.shards.settings import ShardSettings
+from quorate.node.system.open_files import open_file_limit
+
+CONNECT_TIMEOUT_S: Final = 1.0
+GRACE_S: Final = 0.5
+"""Extra time for a response to arrive after the timeout that the other shard was given."""
+STREAM_GRACE_S: Final = 30.0
+"""Extra time between two parts of a response. Event streams send a keepalive more often than this."""
+IDLE_CONNECTION_S: Final = 30.0
+"""Shorter than the server's limit, so that this side closes an idle connection first."""
+FAILING_S: Final = 5.0
+MAX_REQUESTS_PER_SHARD: Final = 512
+MAX_RESPONSE_BYTES: Final = 16 * 1024 * 1024
+
+IsTrusted = Callable[[Mapping[str, object]], bool]
+"""Returns whether a verified server certificate belongs to a peer of this cluster and is not revoked."""
+
+
+class ShardResponse(NamedTuple):
+    status: int
+    headers: Mapping[str, str]
+    body: bytes
+
+    def to_problem(self) -> ProblemError:
+        """Return the error in a response with a status of 400 or more."""
+        try:
+            info = msgspec.json.decode(self.body, type=ProblemInfo)
+        except msgspec.DecodeError:
+            info = ProblemInfo("unknown", "", self.status, f"the other shard responded with status {self.status}", "")
+        retry_after = self.headers.get("Retry-After", "")
+        return ProblemError(
+            self.status,
+            info.kind.removeprefix(PROBLEM_TYPE_PREFIX),
+            info.detail,
+            field=info.field,
+            retry_after_s=int(retry_after) if retry_after.isdecimal() else 0,
+            headers={name: self.headers[name] for name in ["WWW-Authenticate"] if name in self.headers},
+        )
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ShardRequest:
+    """A request to another shard.
+
+    Attributes:
+        method: HTTP method.
+        target: The percent-encoded path and query.
+        headers: The headers, including those from `ShardClient.credentials`.
+        body: The body.
+        timeout_s: Time for the other shard to respond.
+        wait_s: Additional time for which the other shard may wait, for example for a task to finish.
+        has_deadline: Whether to pass on what remains of `timeout_s` as `Quorate-Timeout`.
+        is_critical: Whether the request may exceed the usual limit on requests, as a keepalive must.
+    """
+
+    method: str
+    target: str
+    headers: Mapping[str, str]
+    body: bytes = b""
+    timeout_s: float
+    wait_s: float = 0.0
+    has_deadline: bool = True
+    is_critical: bool = False
+
+
+class ShardStream:
+    """A response whose body has not been read yet."""
+
+    def __init__(self, response: aiohttp.ClientResponse, idle_s: float, fail: Callable[[], ProblemError]) -> None:
+        self.status = response.status
+        self.headers = response.headers
+        self.content_length = response.content_length
+        self._content = response.content
+        self._idle_s = idle_s
+        self._fail = fail
+
+    async def next_chunk(self) -> bytes:
+        """Return the next part of the body, or `b""` at the end. Raise `ProblemError` if the response breaks off."""
+        try:
+            if self._content.is_eof():
+                return self._content.read_nowait()
+            async with asyncio.timeout(self._idle_s):
+                return await self._content.readany()
+        except (aiohttp.ClientError, OSError):
+            raise self._fail() from None
+
+    async def read(self) -> ShardResponse:
+        body = bytearray()
+        while chunk := await self.next_chunk():
+            body += chunk
+            if len(body) > MAX_RESPONSE_BYTES:
+                raise self._fail()
+        return ShardResponse(self.status, self.headers, bytes(body))
+
+
+class _NotSentError(Exception):
+    """No connection could be established."""
+
+
+class _NoResponseError(Exception):
+    """The connection failed after the request may have been sent."""
+
+
+class _Connector(aiohttp.TCPConnector):
+    """Verifies the server before anything is sent, and reports all failures up to that point as `_NotSentError`."""
+
+    def __init__(self, is_trusted: IsTrusted) -> None:
+        super().__init__(limit=0, keepalive_timeout=IDLE_CONNECTION_S)
+        self._is_trusted = is_trusted
+
+    async def connect(
+        self,
+        req: aiohttp.ClientRequest,
+        traces: list[Trace],
+        timeout: aiohttp.ClientTimeout,  # noqa: ASYNC109 - aiohttp defines this signature
+    ) -> Connection:
+        try:
+            async with asyncio.timeout(CONNECT_TIMEOUT_S):
+                connection = await super().connect(req, traces, timeout)
+        except (aiohttp.ClientError, OSError) as error:
+            raise _NotSentError(str(error) or "connection timed out") from error
+        transport = connection.transport
+        if transport is None or (req.is_ssl() and not self._is_trusted(transport.get_extra_info("peercert") or {})):
+            connection.close()
+            raise _NotSentError("the server did not present a valid peer certificate")
+        return connection
+
+
+async def _send_once(request: aiohttp.ClientRequest, send: aiohttp.ClientHandlerType) -> aiohttp.ClientResponse:
+    """Hide connection errors from aiohttp, which would otherwise repeat a PUT or DELETE on a new connection."""
+    try:
+        return await send(request)
+    except (aiohttp.ClientError, OSError) as error:
+        raise _NoResponseError from error
+
+
+class ShardClient:
+    """Its methods raise `ProblemError` if the other shard does not respond."""
+
+    def __init__(self, settings: ShardSettings, me: str, is_trusted: IsTrusted) -> None:
+        self._settings = settings
+        self._me = me
+        self._is_trusted = is_trusted
+        self._session: aiohttp.ClientSession | None = None
+        self._urls = {shard: [peer.http for peer in peers] for shard, peers in settings.peers.items()}
+        """The peers of each shard, in the order in which to try them."""
+        self._in_progress = Counter[str]()
+        self._failed_at: dict[str, float] = {}
+        self.keys = PeerKeys(settings, self._fetch_key_hash)
+
+    async def close(self) -> None:
+        if self._session is not None:
+            await self._session.close()
+
+    def is_failing(self, shard: str) -> bool:
+        """Return whether the latest request to a shard was recent and got no response."""
+        return shard in self._failed_at and asyncio.get_running_loop().time() < self._failed_at[shard] + FAILING_S
+
+    def credentials(self, request: HttpRequest | None) -> dict[str, str]:
+        """Return the headers with which to act as the caller of a request or, given None, as this peer."""
+        if request is None:
+            return self.assert_principal(None)
+        if (authorization := request.raw.headers.get("Authorization")) is not None:
+            return {"Authorization": f"Bearer {authorization.partition(' ')[2].strip()}"}
+        if self._settings.tls is None:
+            return {}  # Without a token, the caller can only be anonymous.
+        return self.assert_principal(request.principal, request.connection.client_certificate)
+
+    def assert_principal(self, principal: str | None, certificate: Certificate | None = None) -> dict[str, str]:
+        """Return the headers with which this peer vouches for a principal."""
+        headers = {PRINCIPAL_HEADER: msgspec.json.encode(Assertion(principal, certificate)).decode()}
+        return headers if self._settings.tls is not None else {**headers, KEY_HEADER: self.keys.key}
+
+    async def call(
+        self, shard: str, method: str, target: str, *, request: HttpRequest | None, body: bytes = b"", timeout_s: float
+    ) -> ShardResponse:
+        """Send a JSON request as the caller of `request` or, if that is None, as this peer."""
+        headers = {**self.credentials(request), "Content-Type": JSON}
+        outgoing = ShardRequest(method=method, target=target, headers=headers, body=body, timeout_s=timeout_s)
+        return await self.send(shard, outgoing)
+
+    async def send(self, shard: str, request: ShardRequest) -> ShardResponse:
+        async with self.open(shard, request) as stream:
+            return await stream.read()
+
+    @asynccontextmanager
+    async def open(self, shard: str, request: ShardRequest) -> AsyncIterator[ShardStream]:
+        """Send a request and yield the response as soon as its headers have arrived."""
+        with self._reserve(shard, is_critical=request.is_critical):
+            url, response = await self._send_to_any(shard, request)
+            try:
+                idle_s = request.timeout_s + request.wait_s + STREAM_GRACE_S
+                stream = ShardStream(response, idle_s, lambda: self._no_response(shard, url, request))
+                if response.status in (401, 421, 429, 503, 504):  # Another peer of that shard may do better.
+                    self._demote(shard, url)
+                if response.status in (401, 421):
+                    problem = (await stream.read()).to_problem()
+                    if problem.kind != "unauthenticated":
+                        raise self._unreachable(shard, f"{url} does not accept this peer: {problem.detail}")
+                    raise problem
+                self._failed_at.pop(shard, None)
+                yield stream
+            finally:
+                response.release()
+
+    @contextmanager
+    def _reserve(self, shard: str, *, is_critical: bool) -> Iterator[None]:
+        limit = min(MAX_REQUESTS_PER_SHARD, open_file_limit() // 16) * (2 if is_critical else 1)
+        if self._in_progress[shard] >= limit or self._in_progress.total() >= 4 * limit:
+            detail = f"this peer is forwarding too many requests; send requests for shard {shard!r} to its own peers"
+            raise ProblemError(429, "too_many", detail)
+        self._in_progress[shard] += 1
+        try:
+            yield
+        finally:
+            self._in_progress[shard] -= 1
+
+    async def _send_to_any(self, shard: str, request: ShardRequest) -> tuple[str, aiohttp.ClientResponse]:
+        loop = asyncio.get_running_loop()
+        deadline = loop.time() + request.timeout_s
+        headers = {**request.headers, FORWARDED_HEADER: self._me, SHARD_HEADER: shard}
+        reason = "it is not in this peer's cluster file"
+        for url in list(self._urls.get(shard, ())):
+            remaining_s = min(max(deadline - loop.time(), MIN_TIMEOUT_S), MAX_TIMEOUT_S)
+            if request.has_deadline:
+                headers["Quorate-Timeout"] = f"{remaining_s:.3f}"
+            try:
+                # The limit exceeds the connection timeout, so that a failure to connect is never taken for a timeout.
+                async with asyncio.timeout(max(remaining_s + request.wait_s, CONNECT_TIMEOUT_S) + GRACE_S):
+                    return url, await self._request(request.method, url + request.target, headers, request.body)
+            except _NotSentError as error:
+                reason = f"{url}: {error}"
+                self._demote(shard, url)
+            except (_NoResponseError, TimeoutError):
+                raise self._no_response(shard, url, request) from None
+            except asyncio.CancelledError:
+                self._demote(shard, url)  # The client gave up, possibly because that peer is frozen.
+                raise
+            if loop.time() >= deadline:
+                break
+        raise self._unreachable(shard, reason)
+
+    async def _request(self, method: str, url: str, headers: Mapping[str, str], body: bytes) -> aiohttp.ClientResponse:
+        if self._session is None:
+            self._session = aiohttp.ClientSession(
+                connector=_Connector(self._is_trusted),
+                cookie_jar=aiohttp.DummyCookieJar(),
+                timeout=aiohttp.ClientTimeout(),
+                skip_auto_headers=("Accept", "Accept-Encoding", "Content-Type", "User-Agent"),
+                auto_decompress=False,
+                middlewares=(_send_once,),
+            )
+        tls = self._settings.tls
+        return await self._session.request(
+            method,
+            URL(url, encoded=True),
+            headers=headers,
+            data=body or None,
+            allow_redirects=False,
+            ssl=True if tls is None else tls(),
+        )
+
+    async def _fetch_key_hash(self, url: str) -> str:
+        try:
+            async with asyncio.timeout(2 * CONNECT_TIMEOUT_S), await self._request("GET", f"{url}/livez", {}, b"") as r:
+                return r.headers.get(KEY_HEADER, "")
+        except (_NotSentError, _NoResponseError, TimeoutError):
+            return ""
+
+    def _demote(self, shard: str, url: str) -> None:
+        urls = self._urls[shard]
+        urls.remove(url)
+        urls.append(url)
+
+    def _unreachable(self, shard: str, reason: str) -> ProblemError:
+        self._failed_at[shard] = asyncio.get_running_loop().time()
+        return ProblemError(503, "shard_unreachable", f"cannot reach shard {shard!r} ({reason})", retry_after_s=1)
+
+    def _no_response(self, shard: str, url: str, request: ShardRequest) -> ProblemError:
+        self._demote(shard, url)
+        unreachable = self._unreachable(shard, f"no response from {url}")
+        if request.method in ("GET", "HEAD"):
+            return unreachable
+        detail = f"shard {shard!r} did not respond ({url}); it is safe to retry with the same Idempotency-Key"
+        return ProblemError(504, "unknown", detail, retry_after_s=1)

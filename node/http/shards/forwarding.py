@@ -1,0 +1,89 @@
+"""Forwards a request to another shard and relays the response, including a stream."""
+
+import asyncio
+import string
+from collections.abc import Mapping
+from typing import Any, Final
+from urllib.parse import quote
+
+from aiohttp import web
+
+from quorate.api.endpoint import Endpoint
+from quorate.api.shards import FORWARDED_HEADER, SHARD_MAP_HEADER
+from quorate.node.admission.errors import invalid_field
+from quorate.node.http.overload import CRITICAL_OPERATIONS
+from quorate.node.http.request import HttpRequest
+from quorate.node.http.response import MEMBERS_HEADER
+from quorate.node.http.service import HttpService
+from quorate.node.http.shards.client import ShardRequest, ShardStream
+from quorate.node.http.shards.subjects import find_wait_s
+
+REQUEST_HEADERS: Final = ("Content-Encoding", "Content-Type", "Idempotency-Key", "If-Match", "If-None-Match")
+LIST_HEADERS: Final = ("Last-Event-ID", "Prefer")
+HOP_HEADERS: Final = frozenset({"connection", "content-length", "date", "transfer-encoding"})
+BUFFERED_BYTES: Final = 8 * 1024 * 1024
+"""A response of a known length up to this size is read completely before it is relayed."""
+
+
+async def forward(
+    service: HttpService, endpoint: Endpoint[Any], request: HttpRequest, shard: str
+) -> web.StreamResponse:
+    async with service.shards.client.open(shard, await build_request(service, endpoint, request)) as stream:
+        return await relay(service, request, shard, stream)
+
+
+async def build_request(service: HttpService, endpoint: Endpoint[Any], request: HttpRequest) -> ShardRequest:
+    """Return a copy of the request with the caller's credentials and the remaining time."""
+    received = request.raw.headers
+    headers = service.shards.client.credentials(request)
+    headers |= {name: received[name] for name in REQUEST_HEADERS if name in received}
+    headers |= {name: ",".join(received.getall(name)) for name in LIST_HEADERS if name in received}
+    for name, value in headers.items():
+        if not (value.isascii() and value.isprintable()):
+            raise invalid_field(name, "the header must contain only printable ASCII characters")
+    if trace := request.trace():
+        headers["traceparent"] = trace
+    body = await request.body()
+    prefix, _, rest = endpoint.path.partition("{")
+    target = prefix + request.raw_path_param + rest.partition("}")[2]
+    if request.query_string:
+        target += "?" + request.query_string
+    has_deadline = "Quorate-Timeout" in received
+    return ShardRequest(
+        method=endpoint.method,
+        target=quote(target, safe=string.punctuation.replace("#", ""), errors="surrogateescape"),
+        headers=headers,
+        body=body,
+        timeout_s=request.timeout_s() - (asyncio.get_running_loop().time() - request.started if has_deadline else 0),
+        wait_s=0.0 if has_deadline else find_wait_s(endpoint, request, body),
+        has_deadline=has_deadline,
+        is_critical=endpoint.name in CRITICAL_OPERATIONS,
+    )
+
+
+async def relay(service: HttpService, request: HttpRequest, shard: str, stream: ShardStream) -> web.StreamResponse:
+    """Send the other shard's response to the caller. An error response is raised as `ProblemError`."""
+    headers = _response_headers(service, stream.headers)
+    if stream.status >= 400 and stream.headers.get("Content-Type", "").startswith("application/problem"):
+        problem = (await stream.read()).to_problem()
+        problem.headers = headers
+        if problem.kind == "wrong_shard":
+            service.shards.ownership.suspect(shard)
+        raise problem
+    if stream.status in (204, 304) or (stream.content_length is not None and stream.content_length <= BUFFERED_BYTES):
+        return web.Response(body=(await stream.read()).body, status=stream.status, headers=headers)
+    response = web.StreamResponse(status=stream.status, headers=headers)
+    await response.prepare(request.raw)
+    while chunk := await stream.next_chunk():
+        await response.write(chunk)
+    await response.write_eof()
+    return response
+
+
+def _response_headers(service: HttpService, received: Mapping[str, str]) -> dict[str, str]:
+    """Keep the other shard's headers, except those by which a client tracks the peer that it has contacted."""
+    own = service.responses.common_headers
+    headers = {name: value for name, value in received.items() if name.lower() not in HOP_HEADERS}
+    headers |= {name: own[name] for name in (MEMBERS_HEADER, SHARD_MAP_HEADER)}
+    headers[FORWARDED_HEADER] = service.peer.id
+    return headers

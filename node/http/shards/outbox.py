@@ -1,0 +1,134 @@
+"""Delivers the submissions that this peer's outbox holds for other shards.
+
+Invariants:
+- The entries for one shard are delivered in order, except that a namespace over its quota does not delay others.
+- Every attempt derives the same task IDs and idempotency keys from the entry's seed, so the tasks are created once.
+"""
+
+import asyncio
+from collections.abc import Callable, Iterator
+from itertools import count
+from typing import Final
+
+import msgspec
+
+from quorate.api import tasks as api
+from quorate.api.endpoint import JSON
+from quorate.consensus.islands.outbox import OutboxEntry
+from quorate.consensus.peer import Peer
+from quorate.consensus.protocol.commands import Done, Refused
+from quorate.node.admission.errors import ProblemError
+from quorate.node.http.ports import Wake
+from quorate.node.http.shards.client import ShardClient, ShardRequest, ShardResponse
+from quorate.node.http.shards.ownership import Ownership
+from quorate.scheduling.model import ulid
+from quorate.scheduling.model.task import TaskId
+
+SEED_HEADER: Final = "Quorate-Outbox-Seed"
+"""The value from which the recipient derives the task IDs. Only a peer may send it."""
+TIMEOUT_S: Final = 4.0
+BYTES_PER_S: Final = 50_000
+"""The slowest link that a large submission is given time for."""
+PAUSE_S: Final = 0.5
+RETRY_STATUSES: Final = frozenset({401, 408, 429, 500, 502, 503, 504})
+
+
+class _Accepted(msgspec.Struct):
+    """The IDs in the response to a single task or a batch."""
+
+    id: str = ""
+    tasks: list["_Accepted"] = []
+
+
+def derive_ids(seed: TaskId, tag: str) -> Callable[[], TaskId]:
+    """Return a function that generates the IDs of a submission for the shard with the given tag."""
+    numbers: Iterator[int] = count()
+    return lambda: ulid.with_tag(ulid.derive(seed, next(numbers)), tag)
+
+
+class OutboxDelivery:
+    def __init__(self, peer: Peer, wake: Wake, ownership: Ownership, client: ShardClient) -> None:
+        self._peer = peer
+        self._wake = wake
+        self._ownership = ownership
+        self._client = client
+        self._workers: dict[str, asyncio.Task[None]] = {}
+
+    def start(self, entry: OutboxEntry) -> None:
+        """Start delivering to the shard of a waiting entry, unless that is already in progress."""
+        shard = self._shard_of(entry)
+        if shard not in self._workers or self._workers[shard].done():
+            self._workers[shard] = asyncio.create_task(self._deliver_all(shard), name=f"outbox to {shard}")
+
+    def stop(self) -> None:
+        for worker in self._workers.values():
+            worker.cancel()
+
+    def _shard_of(self, entry: OutboxEntry) -> str:
+        return self._ownership.map.shard_of(entry.namespaces[0])
+
+    async def _deliver_all(self, shard: str) -> None:
+        waiting = self._peer.islands.outbox.remote
+        while True:
+            for entry in waiting.values():
+                self.start(entry)  # Its namespace may have moved to another shard.
+            entries = [entry for entry in waiting.values() if self._shard_of(entry) == shard]
+            if not entries:
+                return
+            if not await self._deliver_in_order(shard, entries):
+                await asyncio.sleep(PAUSE_S)
+
+    async def _deliver_in_order(self, shard: str, entries: list[OutboxEntry]) -> bool:
+        """Return whether all entries were delivered or permanently rejected."""
+        outbox, over_quota = self._peer.islands.outbox, set[str]()
+        for entry in entries:
+            if entry.number not in outbox.remote or entry.number in outbox.sending_remote:
+                continue  # It was deleted, or the worker of its previous shard is still sending it.
+            if not over_quota.isdisjoint(entry.namespaces):
+                continue
+            outbox.sending_remote.add(entry.number)
+            try:
+                outbox.settle(entry, await self._deliver(shard, entry))
+                self._wake()
+            except ProblemError as problem:
+                if problem.kind == "wrong_shard":
+                    self._ownership.suspect(shard)
+                elif not problem.kind.startswith("quota"):
+                    return False
+                over_quota.update(entry.namespaces)
+            finally:
+                outbox.sending_remote.discard(entry.number)
+        return not any(entry.number in outbox.remote for entry in entries)
+
+    async def _deliver(self, shard: str, entry: OutboxEntry) -> Done | Refused:
+        """Send one entry. Raise `ProblemError` if it must be sent again."""
+        submission = entry.remote
+        assert submission is not None
+        headers = {**self._client.assert_principal(entry.principal), "Content-Type": JSON, SEED_HEADER: submission.seed}
+        optional = {"Idempotency-Key": _quote(submission.key), "traceparent": entry.tasks[0].trace}
+        request = ShardRequest(
+            method=api.SUBMIT.method,
+            target=api.SUBMIT.path,
+            headers=headers | {name: value for name, value in optional.items() if value},
+            body=submission.body,
+            timeout_s=TIMEOUT_S + len(submission.body) / BYTES_PER_S,
+        )
+        return _to_outcome(await self._client.send(shard, request))
+
+
+def _quote(key: str) -> str:
+    """Quote an idempotency key, because the recipient removes the quotes of one that happens to have them."""
+    return '"' + key.replace("\\", "\\\\").replace('"', '\\"') + '"' if key else ""
+
+
+def _to_outcome(response: ShardResponse) -> Done | Refused:
+    if response.status == api.SUBMIT.status:
+        try:
+            accepted = msgspec.json.decode(response.body, type=_Accepted)
+        except msgspec.DecodeError:
+            raise response.to_problem() from None
+        return Done([task.id for task in accepted.tasks or [accepted]])
+    problem = response.to_problem()
+    if problem.status in RETRY_STATUSES or problem.kind == "unknown":
+        raise problem
+    return Refused(problem.kind, problem.detail)

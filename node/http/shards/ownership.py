@@ -1,0 +1,329 @@
+"""Decides which shard serves a namespace, and brings the recorded owners into line with the cluster file.
+
+The cluster file says which shard should own a namespace, and the logs say which shard does. While the two differ, a
+peer reads the other shard's records and proposes the next step to its own shard. No shard changes another's log.
+
+Invariants:
+- A namespace is transferred only if it is empty and the cluster files of both shards ask for the transfer.
+- A peer whose file and log agree sends nothing to other shards.
+"""
+
+import asyncio
+from collections.abc import Mapping
+from contextlib import suppress
+from hashlib import blake2b
+from typing import Final
+
+import msgspec
+import structlog
+
+from quorate.api import shards as api
+from quorate.api.shards import OwnerInfo, OwnershipInfo
+from quorate.consensus.fsm import SeqRange, TaskFilter
+from quorate.consensus.fsm.records.shards import ShardRecord
+from quorate.consensus.peer import Peer
+from quorate.consensus.protocol.commands import ActivateShard, OwnerRecord, RecordOwners, TransferNamespace
+from quorate.consensus.status import ReadinessCheck
+from quorate.node.admission.errors import ProblemError, no_quorum
+from quorate.node.http.gateway import PeerGateway
+from quorate.node.http.ports import HistoryList
+from quorate.node.http.shards.client import ShardClient
+from quorate.node.http.shards.settings import ShardSettings
+from quorate.scheduling.model.shards import ShardMap
+
+MIN_INTERVAL_S: Final = 0.1
+MAX_INTERVAL_S: Final = 3.0
+TIMEOUT_S: Final = 2.0
+TRANSFER_WAIT_S: Final = 2.0
+TRANSFER_POLL_S: Final = 0.02
+REPORT_AFTER_S: Final = 5.0
+"""A difference is logged as an error once it has lasted this long, because it is normal just after a start."""
+MAX_PROBLEMS: Final = 20
+GUIDE: Final = "see docs/operations/sharding.md"
+
+log = structlog.get_logger("quorate.peer")
+
+
+class Ownership:
+    def __init__(
+        self, peer: Peer, settings: ShardSettings, gateway: PeerGateway, history: HistoryList, client: ShardClient
+    ) -> None:
+        self._peer = peer
+        self._settings = settings
+        self._gateway = gateway
+        self._history = history
+        self._client = client
+        self._started_ms = 0 if settings.map is None else peer.wall_ms()
+        self._occupied: dict[str, str] = {}
+        """The kind of data in each namespace that cannot be moved, as last found here or reported by its owner."""
+        self._errors: dict[str, str] = {}
+        """For each shard, why the latest request for its records failed."""
+        self._suspects: set[str] = set()
+        self._wakeup = asyncio.Event()
+        self._cached_for: ShardRecord | None = None
+        self._differences: list[str] = []
+        """The namespaces whose recorded owner is not the one in the cluster file."""
+        self._map = settings.map or ShardMap("", ())
+        self._version = self._compute_version()
+
+    @property
+    def record(self) -> ShardRecord | None:
+        return self._peer.machine.shards.local
+
+    @property
+    def local(self) -> str:
+        """This peer's shard, or "" if neither its cluster file nor its log has shards."""
+        if self._settings.local:
+            return self._settings.local
+        record = self.record
+        return "" if record is None else record.name
+
+    @property
+    def map(self) -> ShardMap:
+        """The owners according to the log or, for a namespace that is not known to have moved yet, the file."""
+        self._refresh()
+        return self._map
+
+    @property
+    def version(self) -> str:
+        """A hash of the map and the peers' addresses. Peers that agree have the same version."""
+        self._refresh()
+        return self._version
+
+    def find(self, namespace: str) -> str | None:
+        """Return the shard to send a request to, or None while this shard waits to give or receive the namespace."""
+        record, local = self.record, self.local
+        wanted = self._wanted(namespace)
+        if record is None:
+            return None if wanted == local else wanted
+        owner = self._recorded(namespace)
+        if owner == wanted or self._is_file_outdated(namespace):
+            return owner if owner != local or record.is_active else None
+        if owner == local:
+            return local if namespace in self._occupied else None
+        return None if wanted == local else self.map.shard_of(namespace)
+
+    async def wait_for_owner(self, namespace: str, timeout_s: float) -> str:
+        """Return the result of `find` once a transfer in progress is complete, or raise `ProblemError` (503)."""
+        deadline = self._peer.now() + min(TRANSFER_WAIT_S, timeout_s)
+        while (shard := self.find(namespace)) is None:
+            if self._peer.now() >= deadline:
+                raise self.reject(namespace)
+            self._wakeup.set()
+            await asyncio.sleep(TRANSFER_POLL_S)
+        return shard
+
+    def reject(self, namespace: str) -> ProblemError:
+        """Return the error for a request that this peer can neither serve nor forward."""
+        record = self.record
+        if record is None:
+            return no_quorum()
+        detail = self._describe(namespace) if record.is_active else self._describe_inactive()
+        return ProblemError(503, "wrong_shard", detail, field="namespace", retry_after_s=1)
+
+    def suspect(self, shard: str) -> None:
+        """Read the records of a shard that has rejected a forwarded request, because it may know a newer owner."""
+        self._suspects.add(shard)
+        self._wakeup.set()
+
+    def problems(self) -> list[str]:
+        """Describe the differences between the cluster file and the log."""
+        record, file = self.record, self._settings.map
+        if record is None:
+            return []
+        if file is None:
+            return [f"this Raft group is shard {record.name!r}, but the cluster file of {self._peer.id} has no shards"]
+        if (record.name, record.default) != (self.local, file.default):
+            return [
+                f"this Raft group is shard {record.name!r} with the default shard {record.default!r}, but the cluster "
+                f"file of {self._peer.id} says {self.local!r} and {file.default!r}; these names cannot change"
+            ]
+        if not record.is_active:
+            return [self._describe_inactive()]
+        self._refresh()
+        return [self._describe(namespace) for namespace in self._differences[:MAX_PROBLEMS]]
+
+    def check_ready(self) -> ReadinessCheck:
+        """Fail while a new shard has nothing to serve. A later conflict does not take a peer out of service."""
+        record = self.record
+        if record is None:
+            return ReadinessCheck(False, "waiting for the shard's first log entry")
+        owners = self._peer.machine.shards.owners.values()
+        is_new = record.name != record.default and not any(entry.owner == record.name for entry in owners)
+        is_ready = record.is_active and not (is_new and self._requested())
+        return ReadinessCheck(is_ready, "; ".join(self.problems()[:1]) or f"shard {record.name!r} owns its namespaces")
+
+    def report(self) -> OwnershipInfo:
+        """Return this shard's records for another shard. They are committed, so it is safe if they are outdated."""
+        record, shards = self.record, self._peer.machine.shards
+        if record is None:
+            raise no_quorum()
+        owners = [OwnerInfo(*msgspec.structs.astuple(entry)) for entry in shards.owners.values()]
+        occupied = {name: kind for name, kind in self._occupied.items() if self._recorded(name) == record.name}
+        return OwnershipInfo(self._peer.cluster, record.name, record.default, owners, self._requested(), occupied)
+
+    # --- Comparing the file with the log ---
+
+    def _recorded(self, namespace: str) -> str:
+        shards = self._peer.machine.shards
+        entry = shards.owners.get(namespace)
+        return entry.owner if entry is not None else "" if shards.local is None else shards.local.default
+
+    def _wanted(self, namespace: str) -> str:
+        file, record = self._settings.map, self.record
+        if file is None:
+            return self._recorded(namespace)
+        return file.namespaces.get(namespace, file.default if record is None else record.default)
+
+    def _is_file_outdated(self, namespace: str, *, even_if_listed: bool = False) -> bool:
+        """Return whether the namespace was moved after this peer had read its file, as during a rolling restart."""
+        entry, file = self._peer.machine.shards.owners.get(namespace), self._settings.map
+        is_listed = file is not None and namespace in file.namespaces
+        return entry is not None and entry.transferred_ms > self._started_ms and (even_if_listed or not is_listed)
+
+    def _movable(self) -> list[str]:
+        """Return the namespaces that the file asks to move. An outdated file must not undo a move."""
+        self._refresh()
+        return [name for name in self._differences if not self._is_file_outdated(name, even_if_listed=True)]
+
+    def _requested(self) -> list[str]:
+        return [namespace for namespace in self._movable() if self._wanted(namespace) == self.local]
+
+    def _refresh(self) -> None:
+        record = self.record
+        if record is None or record is self._cached_for:
+            return
+        self._cached_for = record
+        file, owners = self._settings.map or ShardMap(record.name, (record.name,)), self._peer.machine.shards.owners
+        namespaces = {**file.namespaces, **{name: entry.owner for name, entry in owners.items()}}
+        self._differences = sorted(name for name in namespaces if self._recorded(name) != self._wanted(name))
+        self._occupied = {name: self._occupied[name] for name in self._differences if name in self._occupied}
+        namespaces.update({name: self._recorded(name) for name in self._occupied})
+        names = tuple(dict.fromkeys([*file.names, record.default, *namespaces.values()]))
+        self._map = ShardMap(record.default, names, dict(sorted(namespaces.items())))
+        self._version = self._compute_version()
+
+    def _compute_version(self) -> str:
+        return blake2b(msgspec.json.encode((self._map, self._settings.peers)), digest_size=8).hexdigest()
+
+    def _describe(self, namespace: str) -> str:
+        owner, wanted = self._recorded(namespace), self._wanted(namespace)
+        if owner == wanted:
+            return f"namespace {namespace!r} belongs to shard {owner!r}; the shard map of the sender is outdated"
+        conflict = (
+            f"namespace {namespace!r} belongs to shard {owner!r}, but the cluster file of peer {self._peer.id} assigns "
+            f"it to shard {wanted!r}"
+        )
+        if kind := self._occupied.get(namespace):
+            return f"{conflict}; a namespace that holds data ({kind}) cannot be moved; {GUIDE}"
+        if error := self._errors.get(wanted if owner == self.local else owner):
+            return f"{conflict}, and the transfer is not possible: {error}"
+        return f"{conflict}; restart all peers with the same file; {GUIDE}"
+
+    def _describe_inactive(self) -> str:
+        waiting = f"the new default shard {self.local!r} serves requests once it has reached every other shard"
+        return "; ".join([waiting, *list(self._errors.values())[:3]])
+
+    # --- Resolving differences ---
+
+    async def run(self) -> None:
+        """Resolve differences until the task is cancelled, and log those that persist."""
+        loop, interval_s = asyncio.get_running_loop(), MIN_INTERVAL_S
+        agreed_at, logged = loop.time(), list[str]()
+        while True:
+            before = self.record
+            self._wakeup.clear()
+            with suppress(ProblemError):  # This shard has no quorum.
+                await self._resolve()
+            problems = self.problems()
+            if not problems:
+                agreed_at, logged = loop.time(), []
+            elif loop.time() - agreed_at >= REPORT_AFTER_S and problems != logged:
+                logged = problems
+                for problem in problems:
+                    log.error("shard_conflict", problem=problem)
+            is_stuck = before is not None and self.record is before
+            interval_s = min(interval_s * 1.3, MAX_INTERVAL_S) if is_stuck else MIN_INTERVAL_S
+            await asyncio.sleep(MIN_INTERVAL_S)
+            with suppress(TimeoutError):
+                await asyncio.wait_for(self._wakeup.wait(), interval_s - MIN_INTERVAL_S)
+
+    async def _resolve(self) -> None:
+        record = self.record
+        if record is None or self._peer.superseded:
+            return
+        moves = {name: (self._recorded(name), self._wanted(name)) for name in self._movable()}
+        shards, self._suspects = self._suspects, set()
+        shards |= {wanted if owner == record.name else owner for owner, wanted in moves.values()}
+        if not record.is_active:
+            shards |= self._settings.peers.keys()
+        self._refresh()
+        owned = [name for name in self._differences if self._recorded(name) == record.name]
+        for namespace in owned:
+            self._set_occupied(namespace, await self._find_data(namespace))
+        others = sorted(shards - {record.name})
+        self._errors = {shard: error for shard, error in self._errors.items() if shard in others}
+        found = dict(zip(others, await asyncio.gather(*map(self._fetch, others)), strict=True))
+        reports = {shard: report for shard, report in found.items() if report is not None}
+        accepted = {shard: report for shard, report in reports.items() if self._accept(shard, report, record)}
+        for report in accepted.values():
+            await self._copy_owners(report)
+        if not record.is_active and len(accepted) == len(reports if self._settings.bootstrap else others):
+            await self._gateway.propose(ActivateShard(), TIMEOUT_S)
+        await self._move(moves, accepted)
+
+    async def _move(self, moves: Mapping[str, tuple[str, str]], reports: Mapping[str, OwnershipInfo]) -> None:
+        requested = {shard: set(report.requested) for shard, report in reports.items()}
+        for namespace, (owner, wanted) in moves.items():
+            if owner in reports:
+                self._set_occupied(namespace, reports[owner].occupied.get(namespace, ""))
+            elif self._recorded(namespace) == self.local and namespace in requested.get(wanted, ()):
+                index = self._peer.machine.index
+                if not await self._find_data(namespace):
+                    await self._gateway.propose(TransferNamespace(namespace, wanted, index), TIMEOUT_S)
+                    log.info("namespace_transferred", namespace=namespace, shard=wanted)
+
+    async def _fetch(self, shard: str) -> OwnershipInfo | None:
+        try:
+            response = await self._client.call(shard, "GET", api.OWNERSHIP.path, request=None, timeout_s=TIMEOUT_S)
+            if response.status != api.OWNERSHIP.status:
+                raise response.to_problem()
+            return msgspec.json.decode(response.body, type=OwnershipInfo)
+        except (ProblemError, msgspec.DecodeError) as error:
+            self._errors[shard] = f"shard {shard!r} is not available: {error}"
+            return None
+
+    def _accept(self, shard: str, report: OwnershipInfo, record: ShardRecord) -> bool:
+        """Return whether a report comes from the expected shard of the same cluster."""
+        self._errors.pop(shard, None)
+        if (report.cluster, report.shard, report.default) != (self._peer.cluster, shard, record.default):
+            self._errors[shard] = (
+                f"the cluster files conflict: the peers listed for shard {shard!r} are shard {report.shard!r} of "
+                f"cluster {report.cluster!r} with the default shard {report.default!r}, expected {record.default!r}"
+            )
+        return shard not in self._errors
+
+    async def _copy_owners(self, report: OwnershipInfo) -> None:
+        known = self._peer.machine.shards.owners
+        newer = tuple(
+            OwnerRecord(*msgspec.structs.astuple(info))
+            for info in report.owners
+            if info.namespace not in known or info.epoch > known[info.namespace].epoch
+        )
+        if newer:
+            await self._gateway.propose(RecordOwners(newer), TIMEOUT_S)
+
+    async def _find_data(self, namespace: str) -> str:
+        """Return a kind of data that the namespace holds in the state or the history, or ""."""
+        if kind := self._peer.machine.shards.find_data(namespace):
+            return kind
+        replica = self._peer.replica
+        if not replica.history_complete:
+            raise no_quorum()
+        ended = await self._history(TaskFilter(namespace), SeqRange(), 1, replica.history_floor())
+        return "finished tasks" if ended else ""
+
+    def _set_occupied(self, namespace: str, kind: str) -> None:
+        if kind != self._occupied.get(namespace, ""):
+            self._occupied = {name: found for name, found in {**self._occupied, namespace: kind}.items() if found}
+            self._cached_for = None

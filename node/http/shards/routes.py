@@ -1,0 +1,35 @@
+"""`/v1/shards`: reports the shard map to clients, and the recorded owners to other shards."""
+
+from aiohttp import web
+
+from quorate.api import shards as api
+from quorate.api.shards import ShardInfo, ShardMapInfo
+from quorate.node.admission.errors import ProblemError
+from quorate.node.http.request import HttpRequest
+from quorate.node.http.route import route
+from quorate.node.http.serialization import encode
+from quorate.node.http.service import HttpService
+
+
+@route(api.MAP)
+async def get_map(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    shards, allowed = service.shards, request.caller.permissions.namespaces
+    if not shards.enabled:
+        return service.responses.json(encode(ShardMapInfo(service.peer.cluster)))
+    shard_map = shards.map
+    namespaces: dict[str, list[str]] = {name: [] for name in shard_map.names}
+    for namespace, shard in shard_map.namespaces.items():
+        if allowed is None or namespace in allowed:
+            namespaces[shard].append(namespace)
+    found = [ShardInfo(name, shards.settings.peers.get(name, ()), names) for name, names in namespaces.items()]
+    problems = shards.problems() if allowed is None else []
+    version = shards.ownership.version
+    info = ShardMapInfo(service.peer.cluster, shards.local, shard_map.default, version, found, problems)
+    return service.responses.json(encode(info))
+
+
+@route(api.OWNERSHIP)
+async def get_ownership(service: HttpService, _request: HttpRequest) -> web.StreamResponse:
+    if not service.shards.enabled:
+        raise ProblemError(409, "not_sharded", f"the cluster file of peer {service.peer.id} has no shards")
+    return service.responses.json(encode(service.shards.ownership.report()))

@@ -1,0 +1,72 @@
+"""The components with which a peer takes part in a sharded cluster."""
+
+import asyncio
+
+from quorate.api.shards import SHARD_HEADER, SHARD_MAP_HEADER
+from quorate.consensus.peer import Peer
+from quorate.node.http.gateway import PeerGateway
+from quorate.node.http.ports import HistoryList
+from quorate.node.http.shards.client import IsTrusted, ShardClient
+from quorate.node.http.shards.outbox import OutboxDelivery
+from quorate.node.http.shards.ownership import Ownership
+from quorate.node.http.shards.settings import ShardSettings
+from quorate.scheduling.model.shards import ShardMap
+
+
+class Sharding:
+    """In an unsharded cluster, this starts no task and opens no connection."""
+
+    def __init__(
+        self, peer: Peer, settings: ShardSettings, gateway: PeerGateway, history: HistoryList, is_trusted: IsTrusted
+    ) -> None:
+        self._peer = peer
+        self._task: asyncio.Task[None] | None = None
+        self.settings = settings
+        self.client = ShardClient(settings, peer.id, is_trusted)
+        self.ownership = Ownership(peer, settings, gateway, history, self.client)
+        self.outbox = OutboxDelivery(peer, gateway.wake, self.ownership, self.client)
+
+    @property
+    def enabled(self) -> bool:
+        """Whether the cluster is sharded. The log can say so before this peer has been restarted with the new file."""
+        return bool(self.ownership.local)
+
+    @property
+    def local(self) -> str:
+        """This peer's shard, or "" if the cluster is not sharded."""
+        return self.ownership.local
+
+    @property
+    def map(self) -> ShardMap:
+        """The map by which this peer routes requests."""
+        return self.ownership.map
+
+    @property
+    def tag(self) -> str:
+        """The tag in the IDs of this shard."""
+        return self.map.tag_of_shard(self.local)
+
+    def shard_of_id(self, identifier: str) -> str:
+        """Return the shard of a task, group or session. An ID with an unknown tag is looked up in this shard."""
+        return self.map.shard_of_id(identifier) or self.local
+
+    def problems(self) -> list[str]:
+        """Describe the differences between this peer's cluster file and the recorded owners."""
+        return self.ownership.problems()
+
+    def response_headers(self) -> dict[str, str]:
+        local = self.ownership.local
+        return {SHARD_HEADER: local, SHARD_MAP_HEADER: self.ownership.version} if local else {}
+
+    def start(self) -> None:
+        if self.settings.map is not None:
+            self._task = asyncio.create_task(self.ownership.run(), name="shard ownership")
+            self._peer.islands.outbox.on_remote_entry = self.outbox.start
+            for entry in self._peer.islands.outbox.remote.values():
+                self.outbox.start(entry)
+
+    async def stop(self) -> None:
+        if self._task is not None:
+            self._task.cancel()
+        self.outbox.stop()
+        await self.client.close()

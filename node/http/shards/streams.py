@@ -1,0 +1,98 @@
+"""Sends the parts of a streaming submission or of a wait for many tasks to the shards that they belong to."""
+
+import re
+from collections.abc import AsyncGenerator, Mapping, Sequence
+from typing import Annotated, Final
+
+import msgspec
+
+from quorate.api import tasks as api
+from quorate.api.endpoint import JSON, NDJSON
+from quorate.api.tasks import MissingTaskInfo, WaitRequest
+from quorate.api.types import Ref, UlidString
+from quorate.node.admission.errors import ProblemError
+from quorate.node.http.request import HttpRequest
+from quorate.node.http.serialization import encode
+from quorate.node.http.service import HttpService
+from quorate.node.http.shards.client import ShardRequest
+from quorate.scheduling.model.task import TaskId
+
+_POSSIBLE_REF: Final = re.compile(rb'"([\w.:-]{1,128})"')
+
+
+class StreamPart(msgspec.Struct, forbid_unknown_fields=True):
+    """The first line of a forwarded streaming submission, which says where the other lines were in the original.
+
+    Attributes:
+        lines: The original number of each line, on which its idempotency key depends.
+        refs: The IDs of the earlier tasks that the lines may refer to by name.
+    """
+
+    lines: list[Annotated[int, msgspec.Meta(ge=1, le=1 << 32)]]
+    refs: dict[Ref, UlidString]
+
+
+class LineResult(msgspec.Struct):
+    """The response line for one forwarded line."""
+
+    line: int
+    id: str = ""
+
+
+class _WaitLine(msgspec.Struct):
+    id: str
+
+
+async def forward_lines(
+    service: HttpService, request: HttpRequest, shard: str, texts: Mapping[int, bytes], refs: Mapping[str, TaskId]
+) -> dict[int, tuple[bytes, TaskId]]:
+    """Submit lines to another shard. Return the response line and the task ID, if any, for each line number."""
+    body = b"\n".join(texts.values())
+    names = {name.decode() for name in _POSSIBLE_REF.findall(body)} if refs else set()
+    part = StreamPart(list(texts), {name: refs[name] for name in names if name in refs})
+    headers = {**service.shards.client.credentials(request), "Content-Type": NDJSON}
+    headers |= {name: request.raw.headers[name] for name in ["Idempotency-Key"] if name in request.raw.headers}
+    if trace := request.trace():
+        headers["traceparent"] = trace
+    outgoing = ShardRequest(
+        method=api.SUBMIT.method,
+        target=api.SUBMIT.path,
+        headers=headers,
+        body=encode(part) + b"\n" + body + b"\n",
+        timeout_s=request.timeout_s(),
+    )
+    response = await service.shards.client.send(shard, outgoing)
+    if response.status >= 400:
+        raise response.to_problem()
+    results = [(line, msgspec.json.decode(line, type=LineResult)) for line in response.body.splitlines()]
+    return {result.line: (line, TaskId(result.id)) for line, result in results}
+
+
+async def forward_wait(
+    service: HttpService, request: HttpRequest, shard: str, ids: Sequence[TaskId], wait_s: float
+) -> AsyncGenerator[list[bytes], None]:
+    """Wait for tasks of another shard, and yield one response line for each, also if that shard is unreachable."""
+    client, remaining = service.shards.client, dict.fromkeys(ids)
+    outgoing = ShardRequest(
+        method=api.WAIT.method,
+        target=api.WAIT.path,
+        headers={**client.credentials(request), "Content-Type": JSON},
+        body=encode(WaitRequest(ids=list(ids), wait=wait_s)),
+        timeout_s=request.timeout_s(),
+        wait_s=wait_s,
+        has_deadline=False,
+    )
+    try:
+        async with client.open(shard, outgoing) as stream:
+            if stream.status >= 400:
+                raise (await stream.read()).to_problem()
+            rest = b""
+            while chunk := await stream.next_chunk():
+                *lines, rest = (rest + chunk).split(b"\n")
+                for line in lines:
+                    remaining.pop(TaskId(msgspec.json.decode(line, type=_WaitLine).id), None)
+                yield lines
+    except ProblemError as problem:
+        if problem.status == 504:  # Waiting changes nothing, so its outcome cannot be unknown.
+            problem = ProblemError(503, "shard_unreachable", f"shard {shard!r} did not respond")
+        yield [encode(MissingTaskInfo(task, problem.status, problem.to_info())) for task in remaining]

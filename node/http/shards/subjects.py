@@ -1,0 +1,117 @@
+"""Finds the namespaces and IDs that a request refers to, which determine its shard.
+
+This does not validate anything. A request that cannot be parsed here has no subjects, and its handler rejects it.
+"""
+
+from typing import Any, Final, NamedTuple
+
+import msgspec
+
+from quorate.api.endpoint import Endpoint
+from quorate.api.locks import MAX_QUEUE_WAIT_S
+from quorate.node.http.request import HttpRequest
+
+DEFAULT_NAMESPACE: Final = "default"
+DEFAULT_WAIT_S: Final = 30.0
+"""The highest default among the `wait` fields of all request types."""
+ID_PATHS: Final = ("/v1/tasks/{id}", "/v1/groups/{id}", "/v1/sessions/{id}")
+UNFILTERED_OPERATIONS: Final = frozenset(
+    {"conflicts", "events", "failure_summary", "groups", "health", "list", "queues", "schedules", "statistics"}
+)
+"""The operations that cover all namespaces unless the query names one. The others default to `DEFAULT_NAMESPACE`."""
+
+
+class Subjects(NamedTuple):
+    namespaces: tuple[str, ...] = ()
+    ids: tuple[str, ...] = ()
+    """IDs of tasks, groups or sessions."""
+
+
+class _Filter(msgspec.Struct):
+    namespace: str | None = None
+    group: str | None = None
+    schedule: str | None = None
+
+
+class _Task(msgspec.Struct):
+    namespace: str = DEFAULT_NAMESPACE
+
+
+class _Submission(_Task):
+    tasks: list[_Task] | None = None
+
+
+class _Body(msgspec.Struct):
+    """The fields of all other request types that matter for routing."""
+
+    namespace: str = DEFAULT_NAMESPACE
+    session: str | None = None
+    ids: list[str] = []
+    kind: str = ""
+    name: str = ""
+    filter: _Filter = msgspec.field(default_factory=_Filter)
+    wait: float = DEFAULT_WAIT_S
+
+
+_decode_submission = msgspec.json.Decoder(_Submission).decode
+_decode_body = msgspec.json.Decoder(_Body).decode
+_DECODE_ERRORS: Final = (msgspec.DecodeError, UnicodeDecodeError, RecursionError)
+
+
+async def find_subjects(endpoint: Endpoint[Any], request: HttpRequest) -> Subjects | None:
+    """Return what the request refers to, or None if its body is malformed."""
+    query = request.query
+    if endpoint.path.startswith(ID_PATHS):
+        return Subjects(ids=(request.path_param,))
+    if endpoint.path == "/v1/namespaces/{name}":
+        return Subjects((request.path_param,))
+    if endpoint.name == "resume":
+        return _paused(query.get("kind", ""), query.get("name", ""))
+    if endpoint.name in UNFILTERED_OPERATIONS or query.get("all_namespaces", "false") != "false":
+        return _filtered(
+            _Filter(query.get("namespace"), query.get("group") or query.get("task"), query.get("schedule"))
+        )
+    try:
+        return await _find_in_body(endpoint, request)
+    except _DECODE_ERRORS:
+        return None
+
+
+async def _find_in_body(endpoint: Endpoint[Any], request: HttpRequest) -> Subjects:
+    if endpoint.name == "submit":
+        submission = _decode_submission(await request.body())
+        return Subjects(tuple(dict.fromkeys([task.namespace for task in submission.tasks or [submission]])))
+    if "namespace" in endpoint.query:
+        has_session = any("session" in kind.__struct_fields__ for kind in endpoint.requests)
+        session = _decode_body(await request.body()).session if has_session else None
+        return Subjects((request.query.get("namespace", DEFAULT_NAMESPACE),), (session,) if session else ())
+    if endpoint.name not in ("bulk", "group_submit", "pause", "wait"):
+        return Subjects()
+    body = _decode_body(await request.body())
+    if endpoint.name == "group_submit":
+        return Subjects((body.namespace,))
+    if endpoint.name == "wait":
+        return Subjects(ids=tuple(body.ids))
+    return _filtered(body.filter) if endpoint.name == "bulk" else _paused(body.kind, body.name)
+
+
+def _filtered(task_filter: _Filter) -> Subjects:
+    namespace = task_filter.namespace or (task_filter.schedule or "").partition("/")[0]
+    return Subjects((namespace,)) if namespace else Subjects(ids=(task_filter.group,) if task_filter.group else ())
+
+
+def _paused(kind: str, name: str) -> Subjects:
+    return Subjects((name.partition("/")[0],) if kind in ("namespace", "queue") else ())
+
+
+def find_wait_s(endpoint: Endpoint[Any], request: HttpRequest, body: bytes) -> float:
+    """Return an upper bound for the time that a request asks to wait, in addition to its timeout."""
+    wait_s = request.preferred_wait_s() if "Prefer" in endpoint.headers else 0.0
+    try:
+        if "wait" in request.query:
+            wait_s = max(wait_s, float(request.query["wait"]))
+        if any("wait" in kind.__struct_fields__ for kind in endpoint.requests):
+            wait_s = max(wait_s, _decode_body(body).wait)
+    except (*_DECODE_ERRORS, ValueError):
+        pass  # The other shard rejects the request.
+    return min(wait_s, MAX_QUEUE_WAIT_S)

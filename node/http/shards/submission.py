@@ -1,0 +1,103 @@
+"""`POST /v1/tasks?accept=local` for another shard: forwards the submission, or stores it in this peer's outbox.
+
+Invariant: the forwarded attempt and the outbox derive the same idempotency keys, so it is safe to store a submission
+whose outcome is unknown.
+"""
+
+from dataclasses import replace
+from typing import Any, Final
+
+import msgspec
+from aiohttp import web
+
+from quorate.api.endpoint import Endpoint
+from quorate.api.tasks import TaskRequest
+from quorate.consensus.islands.outbox import RemoteSubmission
+from quorate.consensus.replica.lookup import check_dependency_shards
+from quorate.node.admission.decode import count_tasks, decode, is_batch
+from quorate.node.admission.errors import ProblemError, invalid_field, problem_from_outcome
+from quorate.node.admission.tasks import admit_batch, admit_task
+from quorate.node.http.request import HttpRequest
+from quorate.node.http.service import HttpService
+from quorate.node.http.shards.forwarding import build_request, relay
+from quorate.node.http.shards.outbox import SEED_HEADER, derive_ids
+from quorate.node.http.tasks.outbox import submit_to_outbox
+from quorate.node.http.tasks.submit import decode_batch, submission_context
+from quorate.node.http.tasks.validation import find_invalid_tasks
+from quorate.scheduling.model import ulid
+from quorate.scheduling.model.task import NewTask
+
+FORWARD_TIMEOUT_S: Final = 1.5
+"""The time for the other shard to accept a submission before this peer stores it."""
+
+
+async def forward_or_store(
+    service: HttpService, endpoint: Endpoint[Any], request: HttpRequest, shard: str
+) -> web.StreamResponse:
+    wait_s = request.result_wait_s()
+    seed = ulid.make(service.peer.wall_ms(), service.peer.ports.entropy.getrandbits(ulid.RANDOM_BITS))
+    submission = RemoteSubmission(await request.json_body(), request.idempotency_key(), seed)
+    client = service.shards.client
+    if not client.is_failing(shard):
+        original = await build_request(service, endpoint, request)
+        credentials = client.assert_principal(request.principal, request.connection.client_certificate)
+        timeout_s = min(original.timeout_s / 2, FORWARD_TIMEOUT_S)
+        attempt = replace(
+            original,
+            target=endpoint.path,  # The other shard must not use its own outbox.
+            headers={**original.headers, **credentials, SEED_HEADER: seed},
+            timeout_s=timeout_s + max(0.0, request.clamp_wait_s(wait_s) - timeout_s),
+            wait_s=0.0,
+            has_deadline=True,
+        )
+        try:
+            async with client.open(shard, attempt) as stream:
+                return await relay(service, request, shard, stream)
+        except ProblemError as problem:
+            if problem.status not in (503, 504) or request.raw.writer.output_size:
+                raise
+            if problem.status == 504:
+                return await _store_after_unknown(service, request, shard, submission, problem)
+    return await _store(service, request, shard, submission)
+
+
+async def _store_after_unknown(
+    service: HttpService, request: HttpRequest, shard: str, submission: RemoteSubmission, unknown: ProblemError
+) -> web.StreamResponse:
+    try:
+        return await _store(service, request, shard, submission)
+    except ProblemError:
+        raise unknown from None  # A rejection would wrongly imply that the other shard has not accepted the tasks.
+
+
+async def _store(
+    service: HttpService, request: HttpRequest, shard: str, submission: RemoteSubmission
+) -> web.StreamResponse:
+    body = submission.body
+    async with service.admission.admit_submission(count_tasks(body), len(body), request.timeout_s()):
+        tasks = await _validate(service, request, shard, submission)
+        return await submit_to_outbox(service, request, tasks, submission)
+
+
+async def _validate(
+    service: HttpService, request: HttpRequest, shard: str, submission: RemoteSubmission
+) -> list[NewTask]:
+    """Check what this shard can check, and return the tasks without their arguments.
+
+    Task configs, and handlers that only the other shard provides, are checked on delivery.
+    """
+    shard_map, context = service.shards.map, submission_context(service, request)
+    new_id = derive_ids(submission.seed, shard_map.tag_of_shard(shard))
+    batch = is_batch(submission.body)
+    received = decode_batch(service, submission.body) if batch else [decode(submission.body, TaskRequest)]
+    requests = [msgspec.structs.replace(task, config=None, allow_unknown_handler=True) for task in received]
+    if batch:
+        tasks = await admit_batch(requests, submission.key, context, new_id)
+    else:
+        tasks = [admit_task(requests[0], submission.key, context, {}, new_id)]
+    for position, field, message in find_invalid_tasks(service, requests):
+        if field != "strategy":
+            raise invalid_field(f"tasks[{position}].{field}" if batch else field, message)
+    if (rejection := check_dependency_shards(shard_map, shard, tasks)) is not None:
+        raise problem_from_outcome(rejection)
+    return [msgspec.structs.replace(task, args=b"") for task in tasks]
