@@ -16,7 +16,7 @@ from quorate.node.config.model import PrincipalConfig
 from quorate.node.handlers.effects import StagingSettings
 from quorate.node.handlers.registry import HandlerManifest
 from quorate.node.http import HttpLimits, HttpSettings
-from quorate.node.http.shards.settings import UNSHARDED, ShardSettings
+from quorate.node.http.settings import UNSHARDED, ShardSettings
 from quorate.node.security.authorization import PERMISSIONS, Permissions
 from quorate.node.system.host import HostResources, default_max_threads, detect_resources
 from quorate.node.system.logs import DEFAULT_LOGGING, LogSettings

@@ -14,6 +14,7 @@ from quorate.consensus.fsm.reconciliation.upload import reconcile
 from quorate.consensus.fsm.resources import breakers, configs, join_tokens, kv, rollouts, shards
 from quorate.consensus.fsm.resources.namespaces import set_namespace
 from quorate.consensus.fsm.resources.pauses import pause, resume
+from quorate.consensus.fsm.store.ownership import check_owned
 from quorate.consensus.fsm.store.retention import trim_history
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks import (
@@ -96,7 +97,7 @@ def apply_command(store: Store, data: bytes) -> Applied:
 
 
 def _apply(store: Store, command: Command) -> Applied:
-    rejection = shards.check_owned(store, _namespaces_created_in(command)) if store.shard.records else None
+    rejection = check_owned(store, _namespaces_created_in(command)) if store.shard.records else None
     return rejection or APPLY[type(command)](store, command)
 
 

@@ -29,7 +29,7 @@ from quorate.node.http.resources import (
     schedules,
 )
 from quorate.node.http.route import ROUTES, Route
-from quorate.node.http.shards import routes as shards
+from quorate.node.http.routing import routes as shards
 from quorate.node.http.tasks import actions, bulk, checkpoints, get, logs, outbox, placement, search, submit, wait
 
 HANDLER_MODULES: Final = (

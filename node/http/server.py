@@ -49,9 +49,9 @@ from quorate.node.http.response import ResponseBuilder
 from quorate.node.http.revocation_sync import RevocationSync
 from quorate.node.http.route import Route
 from quorate.node.http.router import Router
+from quorate.node.http.routing.dispatch import route_to_shard
 from quorate.node.http.service import HttpService
 from quorate.node.http.settings import HttpSettings
-from quorate.node.http.shards import routing
 from quorate.node.http.shards.credentials import PRINCIPAL_HEADER
 from quorate.node.http.shards.sharding import Sharding
 from quorate.node.security.authorization import UNLISTED, AccessDeniedError, Caller, identify
@@ -323,7 +323,7 @@ class HttpServer:
 
     def _route(self, route: Route, request: HttpRequest) -> Awaitable[web.StreamResponse]:
         if self._service.shards.enabled:
-            return routing.dispatch(self._service, route, request)
+            return route_to_shard(self._service, route, request)
         if request.shard and not request.is_forwarded:
             raise invalid_field(SHARD_HEADER, "this cluster has no shards; remove `--shard` or the header")
         return route.handler(self._service, request)

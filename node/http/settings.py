@@ -3,16 +3,19 @@
 Invariant: every limit has a finite default, and exceeding it produces a specific problem response.
 """
 
-from collections.abc import Mapping
+import ssl
+from collections.abc import Callable, Mapping
+from typing import Final
 
 import msgspec
 
+from quorate.api.shards import ShardPeerInfo
 from quorate.node.admin.join_bundle import JoinBundleIssuer
-from quorate.node.http.shards.settings import UNSHARDED, ShardSettings
 from quorate.node.security.authorization import Permissions
 from quorate.node.system.open_files import FileBudget
 from quorate.scheduling.model.declaration import Declaration
 from quorate.scheduling.model.islands import IslandRule
+from quorate.scheduling.model.shards import ShardMap
 from quorate.scheduling.model.task import Retry
 from quorate.scheduling.placement.strategies import PlacementPolicy
 
@@ -56,6 +59,23 @@ class HttpLimits(msgspec.Struct, frozen=True, kw_only=True):
     """A client is disconnected when its 64 KiB write buffer stays full for this long."""
     page_bytes: int = 4 * MIB
     """A page of a listing ends early, with a cursor, when it would exceed this size."""
+
+
+class ShardSettings(msgspec.Struct, frozen=True, kw_only=True):
+    """What the cluster file says about the shards. The default value describes a file without shards."""
+
+    local: str = ""
+    """This peer's shard."""
+    map: ShardMap | None = None
+    peers: Mapping[str, tuple[ShardPeerInfo, ...]] = {}
+    """The listed peers of each shard."""
+    tls: Callable[[], ssl.SSLContext] | None = None
+    """Returns the context for HTTPS connections to other peers, or is None without TLS."""
+    bootstrap: bool = False
+    """Whether a new default shard may start without the shards that it cannot reach."""
+
+
+UNSHARDED: Final = ShardSettings()
 
 
 class HttpSettings(msgspec.Struct, frozen=True, kw_only=True):

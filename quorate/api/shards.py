@@ -93,7 +93,7 @@ class OwnershipInfo(msgspec.Struct):
 
     Attributes:
         cluster: Cluster name.
-        shard: The responding shard.
+        shard: The responding shard. Empty if the cluster is not sharded.
         default: The default shard according to its log.
         owners: The namespaces that have been transferred. All others belong to the default shard.
         requested: The namespaces that the responding peer's cluster file assigns to its shard, but that it lacks.

@@ -25,7 +25,7 @@ import quorate
 def touch(kind: str, namespace: str) -> None:
     context = quorate.current()
     if kind == "task":
-        context.submit("builtin.noop", namespace=namespace)
+        context.submit(parent.options(namespace=namespace))
     elif kind == "put":
         context.put("k", 1, namespace=namespace)
     elif kind == "get":
@@ -36,7 +36,7 @@ def touch(kind: str, namespace: str) -> None:
 
 @quorate.task(name="parent")
 def parent() -> str:
-    return str(quorate.current().submit("builtin.noop"))
+    return quorate.current().submit("builtin.noop").id
 """
 
 

@@ -18,7 +18,7 @@ import msgspec
 from quorate.consensus.fsm.coordination.wait_queues import drop_session_if_drained, is_alive
 from quorate.consensus.fsm.records.barriers import BarrierArrival, BarrierGeneration, GenerationState
 from quorate.consensus.fsm.records.locks import MAX_PER_ATTEMPT, Address
-from quorate.consensus.fsm.resources.shards import check_owned
+from quorate.consensus.fsm.store.ownership import check_owned
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.protocol.commands import Applied, Done, Refused, reject
 from quorate.consensus.protocol.commands.barriers import Arrive, CreateLatch, Depart, ResolveBarrier

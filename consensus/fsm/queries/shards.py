@@ -4,6 +4,7 @@ from collections.abc import Mapping
 
 from quorate.consensus.fsm.records.shards import ShardRecord
 from quorate.consensus.fsm.resources import shards
+from quorate.consensus.fsm.store.ownership import check_owned
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.protocol.commands import OwnerRecord, Refused
 
@@ -21,7 +22,7 @@ class ShardQueries:
 
     def check_owned(self, namespace: str) -> Refused | None:
         """Return a rejection if this shard may not serve the namespace."""
-        return shards.check_owned(self._store, (namespace,))
+        return check_owned(self._store, (namespace,))
 
     def find_data(self, namespace: str) -> str:
         """Return a kind of data that the namespace holds, or "". This does not search the task history."""

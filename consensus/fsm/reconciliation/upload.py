@@ -14,7 +14,7 @@ from quorate.consensus.fsm.reconciliation.conflict_policies import decide
 from quorate.consensus.fsm.reconciliation.lookup import is_in_state, match_task
 from quorate.consensus.fsm.records.conflicts import ReconciliationRecord
 from quorate.consensus.fsm.resources import namespaces
-from quorate.consensus.fsm.resources.shards import check_owned
+from quorate.consensus.fsm.store.ownership import check_owned
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks.submit import STALE_LOOKUP
 from quorate.consensus.protocol.commands import Applied, Done, Refused, reject

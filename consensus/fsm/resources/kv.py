@@ -11,7 +11,7 @@ import msgspec
 
 from quorate.consensus.fsm.coordination.wait_queues import drop_session_if_drained, is_alive
 from quorate.consensus.fsm.records.kv import KvRecord, PreviousVersion, ValueKey
-from quorate.consensus.fsm.resources.shards import check_owned
+from quorate.consensus.fsm.store.ownership import check_owned
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.protocol.commands import Applied, ChangeValue, Done, Refused, reject
 from quorate.consensus.protocol.events import ValueEvent

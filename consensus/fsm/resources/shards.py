@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from quorate.consensus.fsm.records.shards import ShardRecord
 from quorate.consensus.fsm.recovery import LATEST_MS, token_floor
+from quorate.consensus.fsm.store.ownership import check_owned
 from quorate.consensus.fsm.store.purged import is_purged, is_retained
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.protocol.commands import (
@@ -23,7 +24,6 @@ from quorate.consensus.protocol.commands import (
     Done,
     OwnerRecord,
     RecordOwners,
-    Refused,
     ShardIdentity,
     TransferNamespace,
     reject,
@@ -50,21 +50,6 @@ def activate(store: Store, _command: ActivateShard) -> Applied:
         return reject("not_sharded")
     store.shard.put("", replace(local, is_active=True))
     return Done()
-
-
-def check_owned(store: Store, namespaces: Iterable[str]) -> Refused | None:
-    """Return a rejection unless this shard owns all the namespaces. An unsharded cluster owns every namespace."""
-    local = store.shard.records.get("")
-    if local is None:
-        return None
-    for namespace in namespaces:
-        record = store.owners.records.get(namespace)
-        owner = local.default if record is None else record.owner
-        if owner != local.name:
-            return reject("cross_shard", field="namespace", namespace=namespace, owner=owner, shard=local.name)
-        if not local.is_active:
-            return reject("wrong_shard", shard=local.name)
-    return None
 
 
 def find_data(store: Store, namespace: str) -> str:

@@ -14,7 +14,7 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from quorate.consensus.fsm.records.schedules import ScheduleRecord, ScheduleSource
-from quorate.consensus.fsm.resources.shards import check_owned
+from quorate.consensus.fsm.store.ownership import check_owned
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.store.tables import encode
 from quorate.consensus.fsm.tasks.schedules import MAX_SCHEDULES

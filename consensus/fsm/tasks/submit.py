@@ -10,10 +10,11 @@ import msgspec
 
 from quorate.consensus.fsm.idempotency import KeyUse, find_duplicate, record_duplicate
 from quorate.consensus.fsm.records.core import NotifyState, Tombstone, unpack_task
-from quorate.consensus.fsm.resources import namespaces, shards
+from quorate.consensus.fsm.resources import namespaces
 from quorate.consensus.fsm.resources.configs import validate_task_configs
 from quorate.consensus.fsm.resources.priority import propagate_urgency
 from quorate.consensus.fsm.store.msgpack_depth import is_shallow
+from quorate.consensus.fsm.store.ownership import check_owned
 from quorate.consensus.fsm.store.purged import is_purged, is_retained, mark_purged
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks.checkpoint_retention import cancel_retention
@@ -94,7 +95,7 @@ def plan_submission(
     plan = SubmissionPlan()
     stale = lookup_index < store.now.lookup_floor
     return (
-        (shards.check_owned(store, [task.namespace for task in tasks]) if store.shard.records else None)
+        (check_owned(store, [task.namespace for task in tasks]) if store.shard.records else None)
         or _deduplicate(store, plan, tasks, stale, ending)
         or _resolve_dependencies(store, plan, {finished.id: finished for finished in found}, stale)
         or _check_limits(store, plan)
@@ -354,7 +355,7 @@ def _retry(store: Store, command: RetryTask, allowed: tuple[State, ...]) -> Appl
     if task.state not in allowed:
         return reject("not_failed", task=task.id, state=task.state)
     return (
-        shards.check_owned(store, (task.namespace,))
+        check_owned(store, (task.namespace,))
         or validate_member_retry(store, task)
         or _check_unique_key(store, task)
         or _readmit(store, command, task, tombstone)

@@ -1,1 +1,1 @@
-"""Routing between the shards of a cluster. A shard is an ordinary Raft group; this package adds no consensus."""
+"""Communication between the shards of a cluster. A shard is an ordinary Raft group; this adds no consensus."""

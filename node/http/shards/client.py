@@ -25,8 +25,8 @@ from quorate.api.types import ProblemInfo
 from quorate.consensus.protocol.revocations import Certificate
 from quorate.node.admission.errors import ProblemError
 from quorate.node.http.request import MAX_TIMEOUT_S, MIN_TIMEOUT_S, HttpRequest
+from quorate.node.http.settings import ShardSettings
 from quorate.node.http.shards.credentials import KEY_HEADER, PRINCIPAL_HEADER, Assertion, PeerKeys
-from quorate.node.http.shards.settings import ShardSettings
 from quorate.node.system.open_files import open_file_limit
 
 CONNECT_TIMEOUT_S: Final = 1.0

@@ -16,7 +16,7 @@ import msgspec
 from quorate.api.shards import FORWARDED_HEADER
 from quorate.consensus.protocol.revocations import Certificate
 from quorate.node.admission.errors import ProblemError
-from quorate.node.http.shards.settings import ShardSettings
+from quorate.node.http.settings import ShardSettings
 from quorate.node.security.tokens import hash_token
 
 PRINCIPAL_HEADER: Final = "Quorate-Principal"

@@ -27,8 +27,8 @@ from quorate.consensus.status import ReadinessCheck
 from quorate.node.admission.errors import ProblemError, no_quorum
 from quorate.node.http.gateway import PeerGateway
 from quorate.node.http.ports import HistoryList
+from quorate.node.http.settings import ShardSettings
 from quorate.node.http.shards.client import ShardClient
-from quorate.node.http.shards.settings import ShardSettings
 from quorate.scheduling.model.shards import ShardMap
 
 MIN_INTERVAL_S: Final = 0.1

@@ -6,10 +6,10 @@ from quorate.api.shards import SHARD_HEADER, SHARD_MAP_HEADER
 from quorate.consensus.peer import Peer
 from quorate.node.http.gateway import PeerGateway
 from quorate.node.http.ports import HistoryList
+from quorate.node.http.settings import ShardSettings
 from quorate.node.http.shards.client import IsTrusted, ShardClient
 from quorate.node.http.shards.outbox import OutboxDelivery
 from quorate.node.http.shards.ownership import Ownership
-from quorate.node.http.shards.settings import ShardSettings
 from quorate.scheduling.model.shards import ShardMap
 
 

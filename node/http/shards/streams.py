@@ -13,8 +13,7 @@ from quorate.api.types import Ref, UlidString
 from quorate.node.admission.errors import ProblemError
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.serialization import encode
-from quorate.node.http.service import HttpService
-from quorate.node.http.shards.client import ShardRequest
+from quorate.node.http.shards.client import ShardClient, ShardRequest
 from quorate.scheduling.model.task import TaskId
 
 _POSSIBLE_REF: Final = re.compile(rb'"([\w.:-]{1,128})"')
@@ -44,13 +43,13 @@ class _WaitLine(msgspec.Struct):
 
 
 async def forward_lines(
-    service: HttpService, request: HttpRequest, shard: str, texts: Mapping[int, bytes], refs: Mapping[str, TaskId]
+    client: ShardClient, request: HttpRequest, shard: str, texts: Mapping[int, bytes], refs: Mapping[str, TaskId]
 ) -> dict[int, tuple[bytes, TaskId]]:
     """Submit lines to another shard. Return the response line and the task ID, if any, for each line number."""
     body = b"\n".join(texts.values())
     names = {name.decode() for name in _POSSIBLE_REF.findall(body)} if refs else set()
     part = StreamPart(list(texts), {name: refs[name] for name in names if name in refs})
-    headers = {**service.shards.client.credentials(request), "Content-Type": NDJSON}
+    headers = {**client.credentials(request), "Content-Type": NDJSON}
     headers |= {name: request.raw.headers[name] for name in ["Idempotency-Key"] if name in request.raw.headers}
     if trace := request.trace():
         headers["traceparent"] = trace
@@ -61,7 +60,7 @@ async def forward_lines(
         body=encode(part) + b"\n" + body + b"\n",
         timeout_s=request.timeout_s(),
     )
-    response = await service.shards.client.send(shard, outgoing)
+    response = await client.send(shard, outgoing)
     if response.status >= 400:
         raise response.to_problem()
     results = [(line, msgspec.json.decode(line, type=LineResult)) for line in response.body.splitlines()]
@@ -69,10 +68,10 @@ async def forward_lines(
 
 
 async def forward_wait(
-    service: HttpService, request: HttpRequest, shard: str, ids: Sequence[TaskId], wait_s: float
+    client: ShardClient, request: HttpRequest, shard: str, ids: Sequence[TaskId], wait_s: float
 ) -> AsyncGenerator[list[bytes], None]:
     """Wait for tasks of another shard, and yield one response line for each, also if that shard is unreachable."""
-    client, remaining = service.shards.client, dict.fromkeys(ids)
+    remaining = dict.fromkeys(ids)
     outgoing = ShardRequest(
         method=api.WAIT.method,
         target=api.WAIT.path,

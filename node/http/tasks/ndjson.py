@@ -146,7 +146,7 @@ class _SubmitStream:
         problem = problem_from_outcome(Unknown(f"shard {shard!r} did not report the result of this line"))
         try:
             texts = {line.number: text for line, text in lines}
-            results = await forward_lines(self._service, self._request, shard, texts, self._refs)
+            results = await forward_lines(self._service.shards.client, self._request, shard, texts, self._refs)
         except ProblemError as error:
             results, problem = {}, error
         for line, _ in lines:

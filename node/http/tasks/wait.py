@@ -90,7 +90,7 @@ class _TaskWaitStream:
         return self._response
 
     async def _relay(self, shard: str, ids: Sequence[TaskId], wait_s: float) -> None:
-        async with aclosing(forward_wait(self._service, self._request, shard, ids, wait_s)) as parts:
+        async with aclosing(forward_wait(self._service.shards.client, self._request, shard, ids, wait_s)) as parts:
             async for lines in parts:
                 await self._write(lines)
 

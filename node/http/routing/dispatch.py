@@ -15,10 +15,10 @@ from quorate.api.shards import SHARD_HEADER
 from quorate.node.admission.errors import ProblemError, invalid_field
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import Route
+from quorate.node.http.routing.forwarding import forward
+from quorate.node.http.routing.subjects import Subjects, find_subjects
+from quorate.node.http.routing.submission import forward_or_store
 from quorate.node.http.service import HttpService
-from quorate.node.http.shards.forwarding import forward
-from quorate.node.http.shards.subjects import Subjects, find_subjects
-from quorate.node.http.shards.submission import forward_or_store
 from quorate.node.http.tasks.outbox import accepts_locally
 
 PEER_OPERATIONS: Final = frozenset(
@@ -30,7 +30,7 @@ ALL_SHARD_PATHS: Final = ("/v1/cluster/revocations",)
 """The writes that apply to all shards, and therefore need not select one."""
 
 
-async def dispatch(service: HttpService, route: Route, request: HttpRequest) -> web.StreamResponse:
+async def route_to_shard(service: HttpService, route: Route, request: HttpRequest) -> web.StreamResponse:
     """Handle an authenticated request in a sharded cluster."""
     endpoint, shards = route.endpoint, service.shards
     if endpoint.public or endpoint.name in PEER_OPERATIONS:

@@ -14,9 +14,9 @@ from quorate.node.admission.errors import invalid_field
 from quorate.node.http.overload import CRITICAL_OPERATIONS
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.response import MEMBERS_HEADER
+from quorate.node.http.routing.subjects import find_wait_s
 from quorate.node.http.service import HttpService
 from quorate.node.http.shards.client import ShardRequest, ShardStream
-from quorate.node.http.shards.subjects import find_wait_s
 
 REQUEST_HEADERS: Final = ("Content-Encoding", "Content-Type", "Idempotency-Key", "If-Match", "If-None-Match")
 LIST_HEADERS: Final = ("Last-Event-ID", "Prefer")

@@ -3,8 +3,7 @@
 from aiohttp import web
 
 from quorate.api import shards as api
-from quorate.api.shards import ShardInfo, ShardMapInfo
-from quorate.node.admission.errors import ProblemError
+from quorate.api.shards import OwnershipInfo, ShardInfo, ShardMapInfo
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route
 from quorate.node.http.serialization import encode
@@ -31,5 +30,5 @@ async def get_map(service: HttpService, request: HttpRequest) -> web.StreamRespo
 @route(api.OWNERSHIP)
 async def get_ownership(service: HttpService, _request: HttpRequest) -> web.StreamResponse:
     if not service.shards.enabled:
-        raise ProblemError(409, "not_sharded", f"the cluster file of peer {service.peer.id} has no shards")
+        return service.responses.json(encode(OwnershipInfo(service.peer.cluster, "", "", [], [], {})))
     return service.responses.json(encode(service.shards.ownership.report()))

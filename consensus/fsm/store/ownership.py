@@ -1,0 +1,21 @@
+"""The check that keeps a shard from writing to the namespaces of other shards. See `resources.shards`."""
+
+from collections.abc import Iterable
+
+from quorate.consensus.fsm.store.store import Store
+from quorate.consensus.protocol.commands import Refused, reject
+
+
+def check_owned(store: Store, namespaces: Iterable[str]) -> Refused | None:
+    """Return a rejection unless this shard owns all the namespaces. An unsharded cluster owns every namespace."""
+    local = store.shard.records.get("")
+    if local is None:
+        return None
+    for namespace in namespaces:
+        record = store.owners.records.get(namespace)
+        owner = local.default if record is None else record.owner
+        if owner != local.name:
+            return reject("cross_shard", field="namespace", namespace=namespace, owner=owner, shard=local.name)
+        if not local.is_active:
+            return reject("wrong_shard", shard=local.name)
+    return None
