@@ -14,10 +14,10 @@ from collections.abc import Iterable
 from msgspec.structs import replace
 
 from quorate.consensus.fsm.records.shards import ShardRecord
-from quorate.consensus.fsm.recovery import LATEST_MS, token_floor
 from quorate.consensus.fsm.store.ownership import check_owned
 from quorate.consensus.fsm.store.purged import is_purged, is_retained
 from quorate.consensus.fsm.store.store import Store
+from quorate.consensus.protocol.bounds import TOKEN_CEILING
 from quorate.consensus.protocol.commands import (
     ActivateShard,
     Applied,
@@ -30,7 +30,7 @@ from quorate.consensus.protocol.commands import (
 )
 from quorate.consensus.protocol.commands.shards import MAX_EPOCH, MAX_OWNER_RECORDS
 
-MAX_INHERITED_TOKEN = token_floor(LATEST_MS) + (1 << 44)
+MAX_INHERITED_TOKEN = TOKEN_CEILING - (1 << 46)
 """The highest token that a shard takes over from another. It leaves enough tokens for the shard's own use."""
 
 
