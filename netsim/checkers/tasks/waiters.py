@@ -41,9 +41,7 @@ class WaitersWoken:
         if current.restarted or host.id not in self._waits:
             self._waits[host.id] = {}
             self._registered[host.id] = len(self._sampled)
-        waits = self._waits[host.id]
-        if waits and current.applied != current.applied_before:
-            self._check(host, waits)
+        # The events come first, because this peer may be the first to apply the entry in which a task ended.
         for index, event in self._event_log.tasks:
             if event.kind == "submitted":
                 self._number += 1
@@ -51,6 +49,9 @@ class WaitersWoken:
                     self._sampled.append((index, event.task))
             elif event.state in TERMINAL_STATES:
                 self._ended.add(event.task)
+        waits = self._waits[host.id]
+        if waits and current.applied != current.applied_before:
+            self._check(host, waits)
         if self._registered[host.id] < len(self._sampled):
             self._register_waiters(host, waits)
 
