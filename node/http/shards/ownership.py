@@ -234,7 +234,7 @@ class Ownership:
             before = self.record
             self._wakeup.clear()
             with suppress(ProblemError):  # This shard has no quorum.
-                await self._resolve()
+                await self.resolve()
             problems = self.problems()
             if not problems:
                 agreed_at, logged = loop.time(), []
@@ -248,7 +248,8 @@ class Ownership:
             with suppress(TimeoutError):
                 await asyncio.wait_for(self._wakeup.wait(), interval_s - MIN_INTERVAL_S)
 
-    async def _resolve(self) -> None:
+    async def resolve(self) -> None:
+        """Take one step towards the cluster file. Raise `ProblemError` if this shard rejects it or has no quorum."""
         record = self.record
         if record is None or self._peer.superseded:
             return
