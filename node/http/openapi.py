@@ -52,6 +52,7 @@ _QUERY: Final[dict[str, dict[str, Any]]] = {
     "handler": {**msgspec.json.schema(HandlerName), "description": "Handler name."},
     "state": {"type": "string", "enum": list(State), "description": "Task state."},
     "peer": {"type": "string", "description": "Peer ID."},
+    "newer_in": {"type": "string", "description": "A shard with newer records, which the peer should read."},
     "reconciliation": {"type": "integer", "minimum": 0, "description": "Reconciliation number."},
     "task": {"type": "string", "description": "Task ID."},
     "phase": {

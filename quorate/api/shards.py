@@ -126,4 +126,5 @@ OWNERSHIP: Final = Endpoint(
     OwnershipInfo,
     permission="admin",
     retry=RetrySafety.READ_ONLY,
+    query=("newer_in",),
 )

@@ -58,7 +58,7 @@ def tag_of(identifier: str) -> str:
     """Return the shard tag of a task, group or session ID, or "" if it belongs to the default shard."""
     _, separator, suffix = identifier.rpartition("-")
     if separator:  # A session ID that is derived from a name ends in the tag.
-        return suffix if len(suffix) == ulid.TAG_LENGTH else ""
+        return suffix if len(suffix) == ulid.TAG_LENGTH and not suffix.strip(ulid.ALPHABET) else ""
     return ulid.tag_of(identifier)
 
 

@@ -165,6 +165,11 @@ def test_stream_and_wait_cover_several_shards(cluster: ShardedCluster) -> None:
     ]
 
 
+def test_id_of_a_shard_that_the_peer_does_not_know_is_not_reported_as_missing(cluster: ShardedCluster) -> None:
+    task = cluster.submit("b", "builtin.noop", namespace="north").replace(derive_tag("north"), derive_tag("west"))
+    assert_problem(cluster.send("a", "GET", f"/v1/tasks/{task}"), 503, "shard_unreachable", "cluster file")
+
+
 def test_forwarded_request_is_not_forwarded_again(cluster: ShardedCluster) -> None:
     response = cluster.send("a", "POST", "/v1/tasks", echo("north"), headers={"Quorate-Forwarded-By": "c"})
     assert_problem(response, 503, "wrong_shard", "'office'", "'north'")

@@ -125,7 +125,7 @@ def _select_shard(service: HttpService, endpoint: Endpoint[Any], request: HttpRe
 async def _wait_for_owner(service: HttpService, request: HttpRequest, namespace: str) -> str:
     ownership = service.shards.ownership
     needs_no_quorum = request.query.get("consistency") == "stale" or request.query.get("accept") == "local"
-    if ownership.record is None and needs_no_quorum:
+    if needs_no_quorum and service.peer.raft.leader is None:
         return ownership.local  # A peer that restarts without a quorum cannot replay its log.
     return await ownership.wait_for_owner(namespace, request.timeout_s())
 

@@ -28,7 +28,8 @@ async def get_map(service: HttpService, request: HttpRequest) -> web.StreamRespo
 
 
 @route(api.OWNERSHIP)
-async def get_ownership(service: HttpService, _request: HttpRequest) -> web.StreamResponse:
+async def get_ownership(service: HttpService, request: HttpRequest) -> web.StreamResponse:
     if not service.shards.enabled:
         return service.responses.json(encode(OwnershipInfo(service.peer.cluster, "", "", [], [], {})))
+    service.shards.ownership.suspect(request.query.get("newer_in", ""))
     return service.responses.json(encode(service.shards.ownership.report()))

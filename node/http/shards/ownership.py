@@ -59,6 +59,8 @@ class Ownership:
         self._errors: dict[str, str] = {}
         """For each shard, why the latest request for its records failed."""
         self._suspects: set[str] = set()
+        self._lagging: set[str] = set()
+        """The shards that have received a namespace but, according to their latest report, do not know it."""
         self._wakeup = asyncio.Event()
         self._cached_for: ShardRecord | None = None
         self._differences: list[str] = []
@@ -122,9 +124,10 @@ class Ownership:
         return ProblemError(503, "wrong_shard", detail, field="namespace", retry_after_s=1)
 
     def suspect(self, shard: str) -> None:
-        """Read the records of a shard that has rejected a forwarded request, because it may know a newer owner."""
-        self._suspects.add(shard)
-        self._wakeup.set()
+        """Read the records of another shard soon, because there is a sign that they are newer."""
+        if shard in self._settings.peers:
+            self._suspects.add(shard)
+            self._wakeup.set()
 
     def problems(self) -> list[str]:
         """Describe the differences between the cluster file and the log."""
@@ -285,8 +288,10 @@ class Ownership:
                     log.info("namespace_transferred", namespace=namespace, shard=wanted)
 
     async def _fetch(self, shard: str) -> OwnershipInfo | None:
+        # A recipient whose file has changed again since the transfer has no other reason to ask for the new record.
+        target = api.OWNERSHIP.path + (f"?newer_in={self.local}" if shard in self._lagging else "")
         try:
-            response = await self._client.call(shard, "GET", api.OWNERSHIP.path, request=None, timeout_s=TIMEOUT_S)
+            response = await self._client.call(shard, "GET", target, request=None, timeout_s=TIMEOUT_S)
             if response.status != api.OWNERSHIP.status:
                 raise response.to_problem()
             return msgspec.json.decode(response.body, type=OwnershipInfo)
@@ -305,7 +310,10 @@ class Ownership:
         return shard not in self._errors
 
     async def _copy_owners(self, report: OwnershipInfo) -> None:
-        known = self._peer.machine.shards.owners
+        known, epochs = self._peer.machine.shards.owners, {info.namespace: info.epoch for info in report.owners}
+        self._lagging.discard(report.shard)
+        if any(entry.owner == report.shard and entry.epoch > epochs.get(name, 0) for name, entry in known.items()):
+            self._lagging.add(report.shard)
         newer = tuple(
             OwnerRecord(*msgspec.structs.astuple(info))
             for info in report.owners

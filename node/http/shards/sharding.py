@@ -1,6 +1,7 @@
 """The components with which a peer takes part in a sharded cluster."""
 
 import asyncio
+from typing import Final
 
 from quorate.api.shards import SHARD_HEADER, SHARD_MAP_HEADER
 from quorate.consensus.peer import Peer
@@ -11,6 +12,9 @@ from quorate.node.http.shards.client import IsTrusted, ShardClient
 from quorate.node.http.shards.outbox import OutboxDelivery
 from quorate.node.http.shards.ownership import Ownership
 from quorate.scheduling.model.shards import ShardMap
+
+UNKNOWN_SHARD: Final = "(unknown)"
+"""Stands for a shard that is missing from this peer's cluster file, and is therefore unreachable."""
 
 
 class Sharding:
@@ -47,8 +51,8 @@ class Sharding:
         return self.map.tag_of_shard(self.local)
 
     def shard_of_id(self, identifier: str) -> str:
-        """Return the shard of a task, group or session. An ID with an unknown tag is looked up in this shard."""
-        return self.map.shard_of_id(identifier) or self.local
+        """Return the shard of a task, group or session. The object may exist even if this peer knows no such shard."""
+        return self.map.shard_of_id(identifier) or UNKNOWN_SHARD
 
     def problems(self) -> list[str]:
         """Describe the differences between this peer's cluster file and the recorded owners."""

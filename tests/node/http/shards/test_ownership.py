@@ -1,0 +1,226 @@
+"""Ownership and routing with stale and conflicting cluster files.
+
+Each shard is a real state machine with the real `Ownership` of one peer. Only Raft and HTTP are replaced by calls.
+"""
+
+import asyncio
+from collections.abc import Mapping
+from contextlib import suppress
+from random import Random
+from types import SimpleNamespace
+from typing import Any, cast
+
+import msgspec
+import pytest
+
+from quorate.consensus.protocol.commands import (
+    ChangeValue,
+    Command,
+    Done,
+    OpenSession,
+    PeerDescriptor,
+    ShardIdentity,
+)
+from quorate.node.admission.errors import ProblemError, problem_from_outcome
+from quorate.node.http.settings import ShardSettings
+from quorate.node.http.shards.client import ShardResponse
+from quorate.node.http.shards.ownership import Ownership
+from quorate.scheduling.model.effects import DeleteValue, PutValue
+from quorate.scheduling.model.shards import ShardMap
+from tests.consensus.fsm.harness import START_MS, LogHarness
+
+NAMES = ("office", "north", "south")
+
+
+class Shard:
+    def __init__(self, cluster: "Cluster", name: str, default: str) -> None:
+        self.cluster, self.name, self.default = cluster, name, default
+        self.log = LogHarness()
+        self.log.done(OpenSession("p", 1, 1 << 30, PeerDescriptor("", 1, ("h",)), shard=ShardIdentity(name, default)))
+        self.finished: set[str] = set()
+        """The namespaces that have tasks in the history."""
+        self.restart({})
+
+    def restart(self, namespaces: Mapping[str, str], *, bootstrap: bool = False) -> None:
+        settings = ShardSettings(
+            local=self.name,
+            map=ShardMap(self.default, NAMES, namespaces),
+            peers=dict.fromkeys(NAMES, ()),
+            bootstrap=bootstrap,
+        )
+        replica = SimpleNamespace(history_complete=True, history_floor=lambda: (0, 0))
+        peer = SimpleNamespace(
+            id="p", cluster="shop", superseded="", machine=self.log.machine, replica=replica, wall_ms=self.cluster.tick
+        )
+        self.ownership = Ownership(cast(Any, peer), settings, cast(Any, self), self.list_history, cast(Any, self))
+
+    async def list_history(self, task_filter: Any, *_: object) -> list[Any]:
+        return [object()] if task_filter.namespace in self.finished else []
+
+    async def propose(self, command: Command, _timeout_s: float) -> None:
+        await self.cluster.pause()
+        self.log.wall_ms = self.cluster.tick()
+        outcome = self.log.do(command)
+        if not isinstance(outcome, Done):
+            raise problem_from_outcome(outcome)
+
+    async def call(self, shard: str, _method: str, target: str, **_: object) -> ShardResponse:
+        self.cluster.requests += 1
+        if not self.cluster.down.isdisjoint([shard, self.name]):
+            raise ProblemError(503, "shard_unreachable", "the link is down")
+        self.cluster[shard].ownership.suspect(target.partition("?newer_in=")[2])
+        report = msgspec.json.encode(self.cluster[shard].ownership.report())
+        await self.cluster.pause()
+        return ShardResponse(200, {}, report)
+
+    async def resolve(self) -> None:
+        with suppress(ProblemError):
+            await self.ownership.resolve()
+
+    def owns(self, namespace: str) -> bool:
+        return self.log.machine.shards.check_owned(namespace) is None
+
+
+class Cluster(dict[str, Shard]):
+    def __init__(self, defaults: Mapping[str, str] = {}, seed: int = 0) -> None:
+        self.random = Random(seed)
+        self.down: set[str] = set()
+        self.requests = 0
+        self._wall_ms = START_MS
+        super().__init__({name: Shard(self, name, defaults.get(name, "office")) for name in NAMES})
+
+    def tick(self) -> int:
+        self._wall_ms += 10
+        return self._wall_ms
+
+    async def pause(self) -> None:
+        """Let other coroutines run for a seeded number of turns, so that reports and proposals arrive late."""
+        for _ in range(self.random.randrange(6)):
+            await asyncio.sleep(0)
+
+    async def settle(self) -> None:
+        for _ in range(8):
+            await asyncio.gather(*[shard.resolve() for shard in self.values()])
+
+    async def deploy(self, namespaces: Mapping[str, str], *names: str) -> None:
+        for name in names or NAMES:
+            self[name].restart(namespaces)
+        await self.settle()
+
+    def owners(self, namespace: str) -> list[str]:
+        return [name for name, shard in self.items() if shard.owns(namespace)]
+
+    def routes(self, namespace: str) -> list[str | None]:
+        return [shard.ownership.find(namespace) for shard in self.values()]
+
+
+async def test_shards_agree_and_then_send_nothing() -> None:
+    cluster = Cluster()
+    await cluster.deploy({"bakery": "north"})
+    assert (cluster.owners("bakery"), cluster.routes("bakery")) == (["north"], ["north"] * 3)
+    assert (cluster.owners("other"), cluster.routes("other")) == (["office"], ["office"] * 3)
+    assert len({shard.ownership.version for shard in cluster.values()}) == 1
+    before = cluster.requests
+    await cluster.deploy({"bakery": "north"})
+    assert cluster.requests == before
+    assert not any(shard.ownership.problems() for shard in cluster.values())
+
+
+async def test_namespace_is_not_served_until_its_new_shard_is_reachable() -> None:
+    cluster = Cluster()
+    await cluster.settle()
+    cluster.down = {"north"}
+    await cluster.deploy({"bakery": "north"})
+    assert cluster.routes("bakery") == [None, None, "north"]
+    assert not cluster["north"].ownership.check_ready().ok
+    assert cluster["office"].ownership.check_ready().ok
+    assert "the link is down" in cluster["office"].ownership.reject("bakery").detail
+
+
+async def test_new_default_shard_waits_for_all_shards_unless_it_is_bootstrapped() -> None:
+    cluster = Cluster()
+    cluster.down = {"south"}
+    await cluster.settle()
+    assert cluster.owners("default") == []
+    cluster["office"].restart({}, bootstrap=True)
+    await cluster.settle()
+    assert cluster.owners("default") == ["office"]
+
+
+async def test_two_default_shards_serve_nothing_even_if_bootstrapped() -> None:
+    cluster = Cluster({"north": "north"})
+    for name in NAMES:
+        cluster[name].restart({}, bootstrap=True)
+    await cluster.settle()
+    assert cluster.owners("default") == []
+    assert "the cluster files conflict" in cluster["north"].ownership.problems()[0]
+
+
+async def test_two_shards_that_claim_one_namespace_leave_it_to_the_choice_of_its_owner() -> None:
+    cluster = Cluster()
+    cluster["south"].restart({"bakery": "south"})
+    await cluster.deploy({"bakery": "north"}, "office", "north")
+    assert (cluster.owners("bakery"), cluster.routes("bakery")) == (["north"], ["north", "north", None])
+    detail = cluster["south"].ownership.reject("bakery").detail
+    assert "belongs to shard 'north'" in detail
+    assert "assigns it to shard 'south'" in detail
+
+
+@pytest.mark.parametrize("kind", ["keys", "finished tasks"])
+async def test_namespace_with_data_stays_with_its_owner(kind: str) -> None:
+    cluster = Cluster()
+    await cluster.settle()
+    if kind == "keys":
+        cluster["office"].log.done(ChangeValue(PutValue("bakery", "k", b"1")))
+    else:
+        cluster["office"].finished.add("bakery")
+    await cluster.deploy({"bakery": "north"})
+    assert (cluster.owners("bakery"), cluster.routes("bakery")) == (["office"], ["office", None, "office"])
+    assert all(f"holds data ({kind})" in shard.ownership.problems()[0] for shard in cluster.values())
+
+
+async def test_stale_peer_follows_the_log_and_does_not_undo_the_move() -> None:
+    cluster = Cluster()
+    stale = cluster["office"].ownership, cluster["north"].ownership
+    await cluster.deploy({"bakery": "north"}, "office", "north")
+    assert cluster.routes("bakery") == ["north", "north", "office"]
+    cluster["south"].ownership.suspect("office")
+    cluster["office"].ownership, cluster["north"].ownership = stale  # Two peers that have not been restarted.
+    await cluster.settle()
+    assert (cluster.owners("bakery"), cluster.routes("bakery")) == (["north"], ["north"] * 3)
+
+
+@pytest.mark.parametrize("seed", range(40))
+async def test_no_two_shards_own_a_namespace_whatever_the_files_say(seed: int) -> None:
+    cluster = Cluster(seed=seed)
+    random, last_version = cluster.random, 0
+    running: list[asyncio.Task[None]] = []
+    wanted = "office"
+    for _ in range(300):
+        shard = cluster[random.choice(NAMES)]
+        action = random.randrange(20)
+        if action == 0:
+            wanted = random.choice(NAMES)
+        elif action == 1:
+            cluster.down = set(random.sample(NAMES, random.randrange(2)))
+        elif action < 6:
+            shard.restart({"bakery": wanted if action > 2 else random.choice(NAMES)})
+        elif action < 8 and isinstance(written := shard.log.do(ChangeValue(PutValue("bakery", "k", b"1"))), Done):
+            assert int(written.value[0]) > last_version
+            last_version = int(written.value[0])
+        elif action < 12:
+            shard.log.do(ChangeValue(DeleteValue("bakery", "k")))
+        else:
+            running.append(asyncio.create_task(shard.resolve()))
+        await asyncio.sleep(0)
+        holders = [name for name in NAMES if cluster[name].log.machine.shards.find_data("bakery")]
+        assert len(cluster.owners("bakery")) <= 1
+        assert holders in ([], cluster.owners("bakery"))
+    await asyncio.gather(*running)
+
+    cluster.down = set()
+    for shard in cluster.values():
+        shard.log.do(ChangeValue(DeleteValue("bakery", "k")))
+    for _ in range(2):  # A transfer that was in progress makes the files of the first restart outdated.
+        await cluster.deploy({"bakery": wanted})
+    assert (cluster.owners("bakery"), cluster.routes("bakery")) == ([wanted], [wanted] * 3)

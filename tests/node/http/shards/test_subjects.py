@@ -1,0 +1,60 @@
+"""Every operation that can name a namespace or an ID is routed by it."""
+
+from types import SimpleNamespace
+from typing import Any, cast
+
+import msgspec
+import pytest
+
+from quorate.api.endpoint import Endpoint
+from quorate.node.http.route import ROUTES
+from quorate.node.http.router import HANDLER_MODULES
+from quorate.node.http.routing.subjects import Subjects, find_subjects
+
+assert HANDLER_MODULES
+ENDPOINTS = {route.endpoint.name: route.endpoint for route in ROUTES}
+PER_SHARD = {
+    *("cluster", "config", "configs", "conflict", "conflict_resolve", "namespaces", "openapi"),
+    *("outbox", "outbox_delete", "outbox_entry"),
+}
+"""The operations that a namespace-scoped principal may call, but that name no namespace, task, group or session."""
+
+
+async def subjects_of(name: str, body: object = None, /, **query: str) -> Subjects | None:
+    async def read_body() -> bytes:
+        return body if isinstance(body, bytes) else msgspec.json.encode(body or {})
+
+    return await find_subjects(ENDPOINTS[name], cast(Any, SimpleNamespace(query=query, path_param="p", body=read_body)))
+
+
+@pytest.mark.parametrize("name", [name for name, endpoint in ENDPOINTS.items() if endpoint.namespaced])
+async def test_namespaced_operation_is_routed_or_known_to_be_per_shard(name: str) -> None:
+    endpoint: Endpoint[Any] = ENDPOINTS[name]
+    body = {"namespace": "n", "filter": {"namespace": "n"}, "kind": "namespace", "name": "n", "ids": ["p"]}
+    query = {key: value for key, value in body.items() if key in endpoint.query and isinstance(value, str)}
+    subjects = await subjects_of(name, body, **query)
+    assert (subjects == Subjects()) == (name in PER_SHARD)
+    assert subjects is not None
+    if "namespace" in endpoint.query:
+        assert subjects.namespaces == ("n",)
+
+
+@pytest.mark.parametrize(
+    ("name", "body", "query", "expected"),
+    [
+        ("submit", {"tasks": [{"namespace": "a"}, {}, {"namespace": "a"}]}, {}, Subjects(("a", "default"))),
+        ("submit", b'{"name\\u0073pace": "a"}', {}, Subjects(("a",))),
+        ("submit", b"{", {}, None),
+        ("kv_put", {"namespace": "a", "session": "s"}, {}, Subjects(("default",))),
+        ("lock_acquire", {"session": "s"}, {"namespace": "a"}, Subjects(("a",), ("s",))),
+        ("locks", None, {}, Subjects(("default",))),
+        ("locks", None, {"all_namespaces": ""}, Subjects()),
+        ("list", None, {}, Subjects()),
+        ("list", None, {"group": "g"}, Subjects(ids=("g",))),
+        ("bulk", {"filter": {"schedule": "a/nightly"}}, {}, Subjects(("a",))),
+        ("pause", {"kind": "queue", "name": "a/slow"}, {}, Subjects(("a",))),
+        ("pause", {"kind": "handler", "name": "a"}, {}, Subjects()),
+    ],
+)
+async def test_subjects_are_found(name: str, body: object, query: dict[str, str], expected: Subjects | None) -> None:
+    assert await subjects_of(name, body, **query) == expected
