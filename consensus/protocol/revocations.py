@@ -91,6 +91,8 @@ def find_entry(revocations: Revocations, kind: RevocationKind, subject: str) -> 
 
 def is_newer(revocations: Revocations, entry: Revocation) -> bool:
     """Return whether adding an entry would change the list."""
+    if entry.deleted_ms and entry.at_ms == MAX_TIME_MS:
+        return False  # No revocation could override this tombstone.
     stored = find_entry(revocations, entry.kind, entry.subject)
     return stored is None or (entry.at_ms, entry.deleted_ms) > (stored.at_ms, stored.deleted_ms)
 

@@ -12,12 +12,13 @@ from typing import Any, Final, Protocol
 
 from multidict import CIMultiDictProxy
 
+from quorate.api.shards import PRINCIPAL_HEADER
 from quorate.consensus.protocol.members import RaftConfig
 from quorate.consensus.protocol.revocations import Certificate, is_certificate_revoked, revocation_id
 from quorate.node.admission.errors import ProblemError
 from quorate.node.http.ports import IdentifyCertificate
 from quorate.node.http.settings import HttpSettings
-from quorate.node.http.shards.credentials import PRINCIPAL_HEADER, parse_assertion, untrusted_peer
+from quorate.node.http.shards.credentials import parse_assertion, untrusted_peer
 from quorate.node.http.shards.sharding import Sharding
 from quorate.node.security.authorization import UNRESTRICTED, Caller, identify
 from quorate.node.security.tokens import hash_token

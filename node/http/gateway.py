@@ -6,18 +6,19 @@ Invariants:
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Container, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from functools import partial
 from typing import Final, TypeVar
 
 from quorate.consensus.admin.backup import BackupStream
+from quorate.consensus.fsm.resources.join_tokens import REVOKED_DIGEST
 from quorate.consensus.islands.outbox import RemoteSubmission
 from quorate.consensus.peer import Peer
-from quorate.consensus.protocol.commands import Command, Done, Outcome, Unknown
+from quorate.consensus.protocol.commands import Command, Done, Outcome, RevokeJoinToken, Unknown
 from quorate.consensus.protocol.events import GroupEvent
 from quorate.consensus.protocol.members import ConfChange
-from quorate.consensus.protocol.revocations import RevocationChange
+from quorate.consensus.protocol.revocations import Revocation, RevocationChange
 from quorate.consensus.replica.reactor import IndexedEvent
 from quorate.consensus.replica.waiters import WaitResult
 from quorate.node.admission.errors import ProblemError, no_quorum, problem_from_outcome
@@ -131,6 +132,30 @@ class PeerGateway:
         if not isinstance(outcome, Done):
             raise problem_from_outcome(outcome)
         return outcome.value, index
+
+    async def revoke(self, entries: Sequence[Revocation], timeout_s: float) -> tuple[list[str], int]:
+        """Commit revocations and tombstones. The result is that of `change_config`."""
+        holders = {entry.name for entry in entries if entry.kind == "certificate" and not entry.deleted_ms}
+        if holders:
+            # A serial number alone does not name its holder, so it could belong to any peer.
+            peers = None if "" in holders else {name.removeprefix("peer/") for name in holders}
+            await self.prevent_rejoin(peers, timeout_s)
+        return await self.change_config(RevocationChange(tuple(entries)), timeout_s)
+
+    async def prevent_rejoin(self, peers: Container[str] | None, timeout_s: float) -> None:
+        """Stop peers from repeating their join, which would issue a new certificate. None means all that have joined.
+
+        Call this before revoking their certificates, so that no replacement can be issued afterwards.
+        """
+        await self.read_index(timeout_s)  # A peer may have just joined through another member.
+        commands = [
+            RevokeJoinToken(token.name, peer)
+            for token in self._peer.machine.join_tokens.values()
+            for peer, secret in token.joined.items()
+            if secret != REVOKED_DIGEST and (peers is None or peer in peers)
+        ]
+        for command in commands:
+            await self.propose(command, timeout_s)
 
     async def retry(self, task: TaskId, timeout_s: float, key: str = "") -> int:
         deadline = self._peer.now() + timeout_s

@@ -12,7 +12,7 @@ from aiohttp import web
 from aiohttp.web_request import BaseRequest
 
 from quorate.api.endpoint import ANY_PERMISSION, Endpoint, Permission
-from quorate.api.shards import FORWARDED_HEADER, SHARD_HEADER
+from quorate.api.shards import FORWARDED_HEADER, PRINCIPAL_HEADER, SHARD_HEADER
 from quorate.api.types import MAX_WAIT_S, PATTERN_END, Identifier
 from quorate.consensus.protocol.commands import Command, IdempotentCommand
 from quorate.consensus.protocol.commands.idempotency import scope_key
@@ -106,6 +106,11 @@ class HttpRequest:
     def is_forwarded(self) -> bool:
         """Whether a peer of another shard sent the request. A client can claim this, so it grants nothing."""
         return FORWARDED_HEADER in self.raw.headers
+
+    @property
+    def is_from_peer(self) -> bool:
+        """Whether an authenticated peer sent the request. Only the public endpoints let others send this header."""
+        return PRINCIPAL_HEADER in self.raw.headers and self._permission is not None
 
     @property
     def shard(self) -> str:
@@ -224,7 +229,7 @@ class HttpRequest:
 
     def outlive_credential(self) -> None:
         """Let this request finish even if it revokes the caller's own credential."""
-        self.connection.token_hash = self.connection.client_certificate = None
+        self.connection.token_hash = self.connection.client_certificate = self.connection.forwarded_certificate = None
 
     def mark_established(self) -> None:
         """Record that the whole request has arrived, so that the deadline for new connections no longer applies."""

@@ -22,9 +22,11 @@ class RevocationSync:
         self._finished = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
         self.is_pending = False
+        self.is_new_peer = False
 
     def start(self, *, is_new_peer: bool) -> None:
         self.is_pending = True
+        self.is_new_peer = is_new_peer
         self._task = asyncio.create_task(self._catch_up(None if is_new_peer else WAIT_S), name="revocation sync")
 
     def stop(self) -> None:

@@ -23,7 +23,7 @@ from prometheus_client import CollectorRegistry
 
 from quorate.api.cluster import LIVEZ, METRICS, OPENAPI, READYZ
 from quorate.api.endpoint import Endpoint
-from quorate.api.shards import SHARD_HEADER
+from quorate.api.shards import PRINCIPAL_HEADER, SHARD_HEADER
 from quorate.consensus.peer import Peer
 from quorate.consensus.protocol.commands import Refused
 from quorate.consensus.protocol.ports import NoDescriptorError
@@ -52,7 +52,6 @@ from quorate.node.http.router import Router
 from quorate.node.http.routing.dispatch import route_to_shard
 from quorate.node.http.service import HttpService
 from quorate.node.http.settings import HttpSettings
-from quorate.node.http.shards.credentials import PRINCIPAL_HEADER
 from quorate.node.http.shards.sharding import Sharding
 from quorate.node.security.authorization import UNLISTED, AccessDeniedError, Caller, identify
 from quorate.node.task_logs.exchange import TelemetryExchange
@@ -113,7 +112,7 @@ def create_server(  # noqa: PLR0913 - one parameter for each dependency
         revocations = peer.raft.config.revocations
         return found is not None and found.role == "peer" and not is_certificate_revoked(revocations, found)
 
-    shards = Sharding(peer, settings.shards, gateway, history, is_trusted_peer)
+    shards = Sharding(peer, settings.shards, gateway, history, is_trusted_peer, requires_auth=settings.requires_auth)
     service = HttpService(
         peer=peer,
         settings=settings,
@@ -202,6 +201,7 @@ class HttpServer:
     def _sweep(self) -> None:
         self._limiter.sweep(self._loop.time())
         self._close_revoked()
+        self._service.shards.revocations.poll()
         self._service.timeline.observe(self._service.peer.status(), self._service.peer.wall_ms())
         self._service.monitor.sample_if_due()
         self._sweeper = self._loop.call_later(SWEEP_INTERVAL_S, self._sweep)
@@ -295,6 +295,8 @@ class HttpServer:
         if self.revocation_sync.is_pending and not route.endpoint.public and not self._service.peer.superseded:
             await self._authenticate(raw)  # Invalid credentials need not wait.
             await self.revocation_sync.wait()
+        if self._service.shards.enabled and not route.endpoint.public and PRINCIPAL_HEADER not in raw.headers:
+            await self._service.shards.revocations.wait_if_new_shard(is_new_peer=self.revocation_sync.is_new_peer)
         if not route.endpoint.public or "verbose" in unquote(query):
             caller = self._authorize(route.endpoint, await self._authenticate(raw))
         principal = caller.principal

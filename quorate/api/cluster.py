@@ -213,11 +213,13 @@ class MemberChangeInfo(msgspec.Struct):
         id: Peer ID.
         role: Membership role, such as `voter` or `nonvoter`.
         pending: After a removal, the members that have not stored it yet.
+        pending_shards: After a removal, the other shards that have not been reached yet and still trust the peer.
     """
 
     id: str
     role: str | None
     pending: list[str] = []
+    pending_shards: list[str] = []
 
 
 class PeerAddressInfo(msgspec.Struct):

@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 from datetime import datetime
-from typing import Annotated, Final
+from typing import Annotated, Final, Literal
 
 import msgspec
 from msgspec import Meta
@@ -18,6 +18,11 @@ _Token = Annotated[
     ),
 ]
 _Certificate = Annotated[str, Meta(min_length=1, max_length=16_384, description="a PEM certificate or a serial number")]
+_Text = Annotated[str, Meta(max_length=80)]
+_Time = Annotated[int, Meta(ge=0, le=253_402_300_799_000)]
+
+MAX_EXCHANGED: Final = 128
+"""The maximum number of entries that a peer sends to another shard in one request."""
 
 
 class RevocationRequest(msgspec.Struct, forbid_unknown_fields=True):
@@ -40,12 +45,14 @@ class RevocationInfo(msgspec.Struct):
         kind: `token`, `certificate`, or `peer` for all certificates that a peer had when it was removed.
         principal: Principal that the credential belonged to. Empty if it is unknown.
         revoked_at: When the credential was revoked.
+        pending_shards: Shards that have not confirmed the revocation to the responding peer yet.
     """
 
     id: str
     kind: str
     principal: str
     revoked_at: datetime
+    pending_shards: Sequence[str] = ()
 
 
 class RevocationResultInfo(msgspec.Struct):
@@ -54,10 +61,12 @@ class RevocationResultInfo(msgspec.Struct):
     Attributes:
         revoked: The revoked credentials.
         pending: Members that have not stored the revocation yet. They apply it when they reach the leader.
+        pending_shards: Shards that have not been reached yet. They receive the revocation when they become reachable.
     """
 
     revoked: Sequence[RevocationInfo]
     pending: Sequence[str]
+    pending_shards: Sequence[str] = ()
 
 
 class RevocationListInfo(msgspec.Struct):
@@ -68,6 +77,46 @@ class RevocationListInfo(msgspec.Struct):
     """
 
     revocations: Sequence[RevocationInfo]
+
+
+class RevocationEntry(msgspec.Struct, forbid_unknown_fields=True):
+    """A revocation or its deletion, as shards exchange it.
+
+    Attributes:
+        kind: The kind of credential.
+        subject: The token's hash, the certificate's serial number or the peer's ID.
+        principal: Principal that the credential belonged to. Empty if it is unknown.
+        revoked_ms: Unix time of the revocation.
+        deleted_ms: Unix time at which the revocation was deleted, or 0.
+    """
+
+    kind: Literal["token", "certificate", "peer"]
+    subject: _Text
+    principal: _Text
+    revoked_ms: _Time
+    deleted_ms: _Time
+
+
+class RevocationExchangeRequest(msgspec.Struct, forbid_unknown_fields=True):
+    """Entries that the receiving shard may lack.
+
+    Attributes:
+        entries: Entries that the sending shard has committed.
+    """
+
+    entries: Annotated[list[RevocationEntry], Meta(max_length=MAX_EXCHANGED)]
+
+
+class RevocationExchangeInfo(msgspec.Struct):
+    """A shard's revocation list after an exchange.
+
+    Attributes:
+        entries: All entries that the shard has committed.
+        pending: Members of the shard that have not stored them yet.
+    """
+
+    entries: Sequence[RevocationEntry]
+    pending: Sequence[str]
 
 
 REVOKE: Final = Endpoint(
@@ -100,4 +149,15 @@ DELETE: Final = Endpoint(
     permission="admin",
     retry=RetrySafety.NOT_IDEMPOTENT,
     status=204,
+)
+EXCHANGE: Final = Endpoint(
+    "POST",
+    "/v1/shards/revocations",
+    "revocation_exchange",
+    "Exchange revocations with a peer of another shard (internal)",
+    RevocationExchangeInfo,
+    permission="admin",
+    retry=RetrySafety.IDEMPOTENT,
+    requests=(RevocationExchangeRequest,),
+    body_required=True,
 )

@@ -14,6 +14,8 @@ SHARD_MAP_HEADER: Final = "Quorate-Shard-Map"
 """Response header with the version of the contacted peer's shard map. A client refreshes its map when it changes."""
 FORWARDED_HEADER: Final = "Quorate-Forwarded-By"
 """The ID of the peer that forwarded a request to another shard. It is sent with the request and with the response."""
+PRINCIPAL_HEADER: Final = "Quorate-Principal"
+"""The caller for which a peer sends a request, as JSON. It is accepted only from an authenticated peer."""
 
 
 class ShardPeerInfo(msgspec.Struct):

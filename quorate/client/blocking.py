@@ -827,7 +827,8 @@ class Operations(BlockingWrapper[AsyncOperations]):
             certificates: Client or peer certificates, each as PEM text or as a serial number in hex.
 
         Returns:
-            The revocations, and the members that have not stored them yet. Repeat the call to check again.
+            The revocations, and the members and shards that have not stored them yet. They receive them automatically.
+            Repeat the call to check again.
 
         Raises:
             TypeError: An argument is a single string instead of a sequence of strings.
@@ -843,7 +844,7 @@ class Operations(BlockingWrapper[AsyncOperations]):
             consistency: "linearizable", or "stale" to read one peer's local state without quorum.
 
         Returns:
-            The revocations, oldest first.
+            The revocations, oldest first, each with the shards that have not confirmed it yet.
         """
         return self._call(lambda target: target.revocations(consistency))
 
@@ -1478,7 +1479,7 @@ class Resources(BlockingWrapper[AsyncResources]):
             peer: Peer ID.
 
         Returns:
-            The peer's ID, with the role None, and the members that have not stored the removal yet.
+            The peer's ID, with the role None, and the members and shards that have not stored the removal yet.
 
         Raises:
             NotFoundError: The peer is not a member.

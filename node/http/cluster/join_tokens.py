@@ -10,7 +10,6 @@ Invariants:
 import hmac
 import re
 import secrets
-from collections.abc import Container
 from hashlib import sha256
 from typing import Final
 
@@ -26,7 +25,6 @@ from quorate.api.join_tokens import (
     NewJoinTokenInfo,
 )
 from quorate.consensus.fsm.records.join_tokens import JoinTokenRecord
-from quorate.consensus.fsm.resources.join_tokens import REVOKED_DIGEST
 from quorate.consensus.protocol.commands import CreateJoinToken, Done, Join, RevokeJoinToken
 from quorate.consensus.protocol.members import ConfChange
 from quorate.node.admin.join_bundle import JoinBundleIssuer, JoinRejectedError
@@ -135,22 +133,6 @@ async def join(service: HttpService, request: HttpRequest) -> web.StreamResponse
     bundle = issuer.issue(peer, body.raft, body.http, body.csr, members.values())
     headers = {"Cache-Control": "no-store"}
     return service.responses.json(encode(JoinInfo(peer, role, bundle)), index=index, headers=headers)
-
-
-async def prevent_rejoin(service: HttpService, peers: Container[str] | None, timeout_s: float) -> None:
-    """Stop peers from repeating their join, which would issue a new certificate. None means all peers that have joined.
-
-    Call this before revoking their certificates, so that no replacement can be issued afterwards.
-    """
-    await service.gateway.read_index(timeout_s)  # A peer may have just joined through another member.
-    commands = [
-        RevokeJoinToken(token.name, peer)
-        for token in service.peer.machine.join_tokens.values()
-        for peer, secret in token.joined.items()
-        if secret != REVOKED_DIGEST and (peers is None or peer in peers)
-    ]
-    for command in commands:
-        await service.gateway.propose(command, timeout_s)
 
 
 def _require_issuer(service: HttpService) -> JoinBundleIssuer:

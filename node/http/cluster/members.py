@@ -14,7 +14,6 @@ from quorate.api.cluster import PEER_ID_PATTERN, MemberChangeInfo, MemberRequest
 from quorate.consensus.protocol.members import ConfChange
 from quorate.node.admission.decode import decode
 from quorate.node.admission.errors import ProblemError
-from quorate.node.http.cluster.join_tokens import prevent_rejoin
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route
 from quorate.node.http.serialization import encode, format_time
@@ -39,7 +38,7 @@ async def add_member(service: HttpService, request: HttpRequest) -> web.StreamRe
 async def remove_member(service: HttpService, request: HttpRequest) -> web.StreamResponse:
     if not re.match(PEER_ID_PATTERN, request.path_param):
         raise ProblemError(404, "not_found", f"peer {request.path_param[:40]!r} not found", field="id")
-    await prevent_rejoin(service, {request.path_param}, request.timeout_s())
+    await service.gateway.prevent_rejoin({request.path_param}, request.timeout_s())
     request.outlive_credential()
     response = await _change(service, request, ConfChange(request.path_param, None))
     if request.raw.secure:
@@ -51,8 +50,12 @@ async def remove_member(service: HttpService, request: HttpRequest) -> web.Strea
 
 async def _change(service: HttpService, request: HttpRequest, change: ConfChange) -> web.StreamResponse:
     pending, index = await service.gateway.change_config(change, request.timeout_s())
-    role = None if change.role is None else _role(service, change)
-    return service.responses.json(encode(MemberChangeInfo(change.peer, role, pending)), index=index)
+    if change.role is None:
+        members, shards = await service.shards.revocations.flush(index, request.clamp_wait_s(request.timeout_s()))
+        info = MemberChangeInfo(change.peer, None, [*pending, *members], shards)
+    else:
+        info = MemberChangeInfo(change.peer, _role(service, change), pending)
+    return service.responses.json(encode(info), index=index)
 
 
 def _role(service: HttpService, change: ConfChange) -> str:

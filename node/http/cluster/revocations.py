@@ -7,19 +7,20 @@ import re
 from typing import Final
 
 from aiohttp import web
+from msgspec.structs import replace
 
 from quorate.api import revocations as api
 from quorate.api.revocations import RevocationInfo, RevocationListInfo, RevocationRequest, RevocationResultInfo
-from quorate.consensus.protocol.revocations import Revocation, RevocationChange
+from quorate.consensus.protocol.revocations import Revocation, RevocationChange, supersede
 from quorate.node.admission.decode import decode
 from quorate.node.admission.errors import ProblemError, invalid_field
-from quorate.node.http.cluster.join_tokens import prevent_rejoin
-from quorate.node.http.consistency import prepare_read
+from quorate.node.http.consistency import STALE, prepare_read
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route
 from quorate.node.http.serialization import encode, format_time
 from quorate.node.http.service import HttpService
 from quorate.node.security import certs
+from quorate.node.security.authorization import AccessDeniedError
 
 HASH_LENGTH: Final = 64
 _SERIAL: Final = re.compile(r"[0-9a-fA-F]{1,64}")
@@ -34,33 +35,51 @@ async def revoke(service: HttpService, request: HttpRequest) -> web.StreamRespon
         *(_token_revocation(service, token) for token in body.tokens),
         *(_certificate_revocation(service, certificate) for certificate in body.certificates),
     ]
-    holders = {entry.name for entry in entries if entry.kind == "certificate"}
-    if holders:
-        # A serial number alone does not name its holder, so it could belong to any peer.
-        peers = None if "" in holders else {name.removeprefix("peer/") for name in holders}
-        await prevent_rejoin(service, peers, request.timeout_s())
+    if service.shards.enabled:
+        # A repeated revocation gets a new time, so that it overrides a deletion that this shard has not received yet.
+        await service.gateway.read_index(request.timeout_s())
+        entries = [supersede(service.peer.raft.config.revocations, entry) for entry in entries]
+    else:
+        entries = [service.peer.raft.config.revocations.get(entry.id, entry) for entry in entries]
     request.outlive_credential()
-    pending, index = await service.gateway.change_config(RevocationChange(tuple(entries)), request.timeout_s())
-    stored = service.peer.raft.config.revocations
-    revoked = [_render(stored.get(entry.id, entry)) for entry in entries]
-    return service.responses.json(encode(RevocationResultInfo(revoked, pending)), index=index)
+    pending, index = await service.gateway.revoke(entries, request.timeout_s())
+    members, shards = await service.shards.revocations.flush(index, request.clamp_wait_s(request.timeout_s()))
+    info = RevocationResultInfo([_render(service, entry) for entry in entries], [*pending, *members], shards)
+    return service.responses.json(encode(info), index=index)
 
 
 @route(api.LIST)
 async def list_revocations(service: HttpService, request: HttpRequest) -> web.StreamResponse:
-    index, headers = await prepare_read(service, request, request.query.get("consistency"))
-    info = RevocationListInfo([_render(entry) for entry in service.peer.raft.config.revocations.values()])
+    consistency = request.query.get("consistency")
+    index, headers = await prepare_read(service, request, consistency)
+    if consistency != STALE:
+        await service.shards.revocations.flush(0, request.clamp_wait_s(request.timeout_s()))
+    entries = sorted(service.peer.raft.config.revocations.values(), key=lambda entry: entry.at_ms)
+    info = RevocationListInfo([_render(service, entry) for entry in entries if not entry.deleted_ms])
     return service.responses.json(encode(info), index=index, headers=headers)
 
 
 @route(api.DELETE)
 async def delete_revocation(service: HttpService, request: HttpRequest) -> web.StreamResponse:
     await service.gateway.read_index(request.timeout_s())
-    if request.path_param not in service.peer.raft.config.revocations:
+    entry = service.peer.raft.config.revocations.get(request.path_param)
+    if entry is None or entry.deleted_ms:
         detail = f"revocation {request.path_param[:100]!r} not found; see `quorate cluster revocations list`"
         raise ProblemError(404, "not_found", detail, field="id")
-    _, index = await service.gateway.change_config(RevocationChange(delete=(request.path_param,)), request.timeout_s())
+    tombstone = replace(entry, deleted_ms=service.peer.wall_ms())
+    change = RevocationChange((tombstone,)) if service.shards.enabled else RevocationChange(delete=(entry.id,))
+    _, index = await service.gateway.change_config(change, request.timeout_s())
+    await service.shards.revocations.flush(index, request.clamp_wait_s(request.timeout_s()))
     return service.responses.build(b"", "text/plain", status=204, index=index)
+
+
+@route(api.EXCHANGE)
+async def exchange_revocations(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    if not request.is_from_peer:  # An administrator could otherwise forge entries with any time.
+        raise AccessDeniedError("principal", "only the peers of a sharded cluster may exchange revocations")
+    body = decode(await request.json_body(), api.RevocationExchangeRequest)
+    request.outlive_credential()  # A peer may report its own removal.
+    return service.responses.json(encode(await service.shards.revocations.merge(body.entries, request.timeout_s())))
 
 
 def _token_revocation(service: HttpService, token: str) -> Revocation:
@@ -90,5 +109,6 @@ def _certificate_revocation(service: HttpService, certificate: str) -> Revocatio
     return Revocation("certificate", serial, principal[:80], service.peer.wall_ms())
 
 
-def _render(entry: Revocation) -> RevocationInfo:
-    return RevocationInfo(entry.id, entry.kind, entry.name, format_time(entry.at_ms))
+def _render(service: HttpService, entry: Revocation) -> RevocationInfo:
+    shards = service.shards.revocations.pending_shards([entry])
+    return RevocationInfo(entry.id, entry.kind, entry.name, format_time(entry.at_ms), shards)

@@ -22,7 +22,8 @@ from quorate.node.http.service import HttpService
 from quorate.node.http.tasks.outbox import accepts_locally
 
 PEER_OPERATIONS: Final = frozenset(
-    {"metrics", "openapi", "outbox", "outbox_delete", "outbox_entry", "peers", "shard_ownership", "shards"}
+    {"metrics", "openapi", "outbox", "outbox_delete", "outbox_entry", "peers"}
+    | {"revocation_exchange", "shard_ownership", "shards"}
 )
 """The operations that concern the contacted peer. They are never forwarded."""
 PEER_PATHS: Final = ("/v1/peers/{id}", "/v1/cluster/peers/{id}")

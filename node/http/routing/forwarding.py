@@ -28,7 +28,10 @@ BUFFERED_BYTES: Final = 8 * 1024 * 1024
 async def forward(
     service: HttpService, endpoint: Endpoint[Any], request: HttpRequest, shard: str
 ) -> web.StreamResponse:
-    async with service.shards.client.open(shard, await build_request(service, endpoint, request)) as stream:
+    outgoing = await build_request(service, endpoint, request)
+    if endpoint.name == "revoke":
+        request.outlive_credential()
+    async with service.shards.client.open(shard, outgoing) as stream:
         return await relay(service, request, shard, stream)
 
 

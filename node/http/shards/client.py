@@ -20,13 +20,13 @@ from aiohttp.tracing import Trace
 from yarl import URL
 
 from quorate.api.endpoint import JSON, PROBLEM_TYPE_PREFIX
-from quorate.api.shards import FORWARDED_HEADER, SHARD_HEADER
+from quorate.api.shards import FORWARDED_HEADER, PRINCIPAL_HEADER, SHARD_HEADER
 from quorate.api.types import ProblemInfo
 from quorate.consensus.protocol.revocations import Certificate
 from quorate.node.admission.errors import ProblemError
 from quorate.node.http.request import MAX_TIMEOUT_S, MIN_TIMEOUT_S, HttpRequest
 from quorate.node.http.settings import ShardSettings
-from quorate.node.http.shards.credentials import KEY_HEADER, PRINCIPAL_HEADER, Assertion, PeerKeys
+from quorate.node.http.shards.credentials import KEY_HEADER, Assertion, PeerKeys
 from quorate.node.system.open_files import open_file_limit
 
 CONNECT_TIMEOUT_S: Final = 1.0
@@ -224,7 +224,9 @@ class ShardClient:
                 if response.status in (401, 421):
                     problem = (await stream.read()).to_problem()
                     if problem.kind != "unauthenticated":
-                        raise self._unreachable(shard, f"{url} does not accept this peer: {problem.detail}")
+                        raise self._unreachable(
+                            shard, f"{url} does not accept this peer: {problem.detail}"
+                        ) from problem
                     raise problem
                 self._failed_at.pop(shard, None)
                 yield stream

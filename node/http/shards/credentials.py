@@ -13,14 +13,12 @@ from typing import Final
 
 import msgspec
 
-from quorate.api.shards import FORWARDED_HEADER
+from quorate.api.shards import FORWARDED_HEADER, PRINCIPAL_HEADER
 from quorate.consensus.protocol.revocations import Certificate
 from quorate.node.admission.errors import ProblemError
 from quorate.node.http.settings import ShardSettings
 from quorate.node.security.tokens import hash_token
 
-PRINCIPAL_HEADER: Final = "Quorate-Principal"
-"""The `Assertion` of a forwarded request, as JSON."""
 KEY_HEADER: Final = "Quorate-Peer-Key"
 """In a request, the sender's key. In a response of `/livez`, the hash of the responding peer's key."""
 REFETCH_INTERVAL_S: Final = 0.5

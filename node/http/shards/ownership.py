@@ -9,7 +9,7 @@ Invariants:
 """
 
 import asyncio
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from hashlib import blake2b
 from typing import Final
@@ -58,6 +58,8 @@ class Ownership:
         """The kind of data in each namespace that cannot be moved, as last found here or reported by its owner."""
         self._errors: dict[str, str] = {}
         """For each shard, why the latest request for its records failed."""
+        self.fetch_revocations: Callable[[str], Awaitable[object]]
+        """Commits the revocations of a shard, or raises `ProblemError`. `Sharding` sets it."""
         self._suspects: set[str] = set()
         self._lagging: set[str] = set()
         """The shards that have received a namespace but, according to their latest report, do not know it."""
@@ -151,10 +153,12 @@ class Ownership:
         record = self.record
         if record is None:
             return ReadinessCheck(False, "waiting for the shard's first log entry")
-        owners = self._peer.machine.shards.owners.values()
-        is_new = record.name != record.default and not any(entry.owner == record.name for entry in owners)
+        is_new = record.name != record.default and not self.has_received_namespace()
         is_ready = record.is_active and not (is_new and self._requested())
         return ReadinessCheck(is_ready, "; ".join(self.problems()[:1]) or f"shard {record.name!r} owns its namespaces")
+
+    def has_received_namespace(self) -> bool:
+        return any(entry.owner == self.local for entry in self._peer.machine.shards.owners.values())
 
     def report(self) -> OwnershipInfo:
         """Return this shard's records for another shard. They are committed, so it is safe if they are outdated."""
@@ -320,6 +324,7 @@ class Ownership:
             if info.namespace not in known or info.epoch > known[info.namespace].epoch
         )
         if newer:
+            await self.fetch_revocations(report.shard)  # They must apply before this shard serves a namespace.
             await self._gateway.propose(RecordOwners(newer), TIMEOUT_S)
 
     async def _find_data(self, namespace: str) -> str:

@@ -11,6 +11,7 @@ from quorate.node.http.settings import ShardSettings
 from quorate.node.http.shards.client import IsTrusted, ShardClient
 from quorate.node.http.shards.outbox import OutboxDelivery
 from quorate.node.http.shards.ownership import Ownership
+from quorate.node.http.shards.revocations import RevocationExchange
 from quorate.scheduling.model.shards import ShardMap
 
 UNKNOWN_SHARD: Final = "(unknown)"
@@ -21,7 +22,14 @@ class Sharding:
     """In an unsharded cluster, this starts no task and opens no connection."""
 
     def __init__(
-        self, peer: Peer, settings: ShardSettings, gateway: PeerGateway, history: HistoryList, is_trusted: IsTrusted
+        self,
+        peer: Peer,
+        settings: ShardSettings,
+        gateway: PeerGateway,
+        history: HistoryList,
+        is_trusted: IsTrusted,
+        *,
+        requires_auth: bool,
     ) -> None:
         self._peer = peer
         self._task: asyncio.Task[None] | None = None
@@ -29,6 +37,8 @@ class Sharding:
         self.client = ShardClient(settings, peer.id, is_trusted)
         self.ownership = Ownership(peer, settings, gateway, history, self.client)
         self.outbox = OutboxDelivery(peer, gateway.wake, self.ownership, self.client)
+        self.revocations = RevocationExchange(peer, gateway, self.ownership, self.client, requires_auth=requires_auth)
+        self.ownership.fetch_revocations = self.revocations.exchange
 
     @property
     def enabled(self) -> bool:
@@ -73,4 +83,5 @@ class Sharding:
         if self._task is not None:
             self._task.cancel()
         self.outbox.stop()
+        self.revocations.stop()
         await self.client.close()

@@ -17,7 +17,6 @@ from quorate.node.http.response import Headers
 from quorate.node.http.route import route
 from quorate.node.http.serialization import encode
 from quorate.node.http.service import HttpService
-from quorate.node.http.shards.credentials import PRINCIPAL_HEADER
 from quorate.node.http.shards.outbox import SEED_HEADER, derive_ids
 from quorate.node.http.task_info import render_task
 from quorate.node.http.tasks import outbox
@@ -74,7 +73,7 @@ def _id_source(service: HttpService, request: HttpRequest) -> Callable[[], TaskI
     seed = request.raw.headers.get(SEED_HEADER)
     if seed is None:
         return service.peer.new_id
-    if PRINCIPAL_HEADER not in request.raw.headers or not is_task_id(seed):  # Only a peer can assert a principal.
+    if not request.is_from_peer or not is_task_id(seed):
         raise invalid_field(SEED_HEADER, "this header is reserved for the peers of the cluster; remove it")
     return derive_ids(TaskId(seed), service.shards.tag)
 

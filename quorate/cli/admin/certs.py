@@ -79,7 +79,8 @@ def revoke_certs(connection: CliConnection, certificates: tuple[str, ...]) -> No
 
     CERTIFICATE is a PEM file or a serial number in hex. Open connections that use the certificate are closed. A peer
     whose certificate is revoked stays a member, but is cut off until it has a new one. The command reports peers that
-    have not applied the revocation yet; repeat it to check again.
+    have not applied the revocation yet; repeat it to check again. The exit code is 6 if a shard has not been reached
+    yet.
     """
     revoke(connection, certificates=[_read_certificate(argument) for argument in certificates])
 

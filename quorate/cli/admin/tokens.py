@@ -41,6 +41,7 @@ def revoke_tokens(connection: CliConnection, names: tuple[str, ...]) -> None:
     """Revoke tokens on all peers.
 
     NAME is the name or the hash of a token, as in the token file. Open requests and streams that use the token end. The
-    command reports peers that have not applied the revocation yet; repeat it to check again.
+    command reports peers that have not applied the revocation yet; repeat it to check again. The exit code is 6 if a
+    shard has not been reached yet.
     """
     revoke(connection, tokens=names)

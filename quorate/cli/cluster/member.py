@@ -12,7 +12,7 @@ from quorate.cli.common.errors import CommandError, ExitCode
 from quorate.cli.common.help import examples
 from quorate.cli.common.options import CONSISTENCY, GRACE_PERIOD, REASON
 from quorate.cli.common.output import to_dict
-from quorate.cli.common.revocations import warn_if_pending
+from quorate.cli.common.revocations import report_pending
 from quorate.client.protocol.filters import Consistency
 from quorate.client.resources.cluster import MemberRole
 from quorate.client.sync import Client
@@ -97,7 +97,8 @@ def remove_member(connection: CliConnection, peer: str) -> None:
     """Remove a peer and revoke its identity.
 
     The peer does not need to be running. Its running tasks are requeued for other peers. All certificates issued to it
-    so far are revoked, so it needs a new one if it is added again.
+    so far are revoked, so it needs a new one if it is added again. The exit code is 6 if the peer was removed but
+    another shard has not received the revocation yet.
     """
     _change(connection, lambda client: client.remove_member(peer))
 
@@ -132,9 +133,9 @@ def _set_role(client: Client, peer: str, role: MemberRole) -> MemberChangeInfo:
 def _change(connection: CliConnection, change: Callable[[Client], MemberChangeInfo]) -> None:
     with connection.client() as client:
         changed = change(client)
-    pending = {"pending": changed.pending} if changed.pending else {}
+    pending = {field: names for field in ("pending", "pending_shards") if (names := getattr(changed, field))}
     connection.output.record({"id": changed.id, "role": changed.role or "none"} | pending)
-    warn_if_pending(changed.pending)
+    report_pending(changed.pending, changed.pending_shards)
 
 
 @member.command()

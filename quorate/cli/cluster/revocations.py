@@ -21,10 +21,13 @@ def revocations() -> None:
 def list_revocations(connection: CliConnection, consistency: Consistency) -> None:
     """List all revocations, oldest first.
 
-    They are made by `quorate tokens revoke`, `quorate certs revoke` and `quorate member remove`.
+    They are made by `quorate tokens revoke`, `quorate certs revoke` and `quorate member remove`. PENDING SHARDS lists
+    the shards that have not confirmed a revocation yet.
     """
     with connection.client() as client:
-        connection.output.rows(REVOCATION_COLUMNS, map(to_dict, client.operations.revocations(consistency)))
+        found = client.operations.revocations(consistency)
+    pending = ["pending_shards"] if any(entry.pending_shards for entry in found) else []
+    connection.output.rows([*REVOCATION_COLUMNS, *pending], map(to_dict, found))
 
 
 @revocations.command("delete", epilog=examples("cluster revocations delete certificate:5f3a9c"))

@@ -5,6 +5,7 @@ from collections.abc import Sequence
 import click
 
 from quorate.cli.common.connection import CliConnection
+from quorate.cli.common.errors import CommandError, ExitCode
 from quorate.cli.common.output import to_dict
 
 REVOCATION_COLUMNS = ("id", "principal", "revoked_at")
@@ -18,13 +19,21 @@ def revoke(connection: CliConnection, *, tokens: Sequence[str] = (), certificate
         connection.output.document(result)
     else:
         connection.output.rows(REVOCATION_COLUMNS, map(to_dict, result.revoked))
-    warn_if_pending(result.pending)
+    report_pending(result.pending, result.pending_shards)
 
 
-def warn_if_pending(pending: Sequence[str]) -> None:
+def report_pending(pending: Sequence[str], pending_shards: Sequence[str]) -> None:
+    """Warn about lagging members. Fail if a shard was not reached, because the credentials can still write there."""
     if pending:
         click.echo(
             f"Warning: not applied yet by {', '.join(pending)}. A peer that is running but cannot reach the leader "
             "still accepts the revoked credentials.",
             err=True,
+        )
+    if pending_shards:
+        raise CommandError(
+            f"the revocation is committed, but has not reached these shards yet: {', '.join(pending_shards)}",
+            "They accept the revoked credentials until they are reachable again, and then receive the revocation "
+            "automatically. Check with `quorate cluster revocations list`.",
+            ExitCode.UNKNOWN,
         )

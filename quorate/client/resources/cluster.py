@@ -66,7 +66,7 @@ class AsyncClusterMethods(AsyncResource):
             peer: Peer ID.
 
         Returns:
-            The peer's ID, with the role None, and the members that have not stored the removal yet.
+            The peer's ID, with the role None, and the members and shards that have not stored the removal yet.
 
         Raises:
             NotFoundError: The peer is not a member.
@@ -233,7 +233,8 @@ class AsyncOperations(AsyncResource):
             certificates: Client or peer certificates, each as PEM text or as a serial number in hex.
 
         Returns:
-            The revocations, and the members that have not stored them yet. Repeat the call to check again.
+            The revocations, and the members and shards that have not stored them yet. They receive them automatically.
+            Repeat the call to check again.
 
         Raises:
             TypeError: An argument is a single string instead of a sequence of strings.
@@ -252,7 +253,7 @@ class AsyncOperations(AsyncResource):
             consistency: "linearizable", or "stale" to read one peer's local state without quorum.
 
         Returns:
-            The revocations, oldest first.
+            The revocations, oldest first, each with the shards that have not confirmed it yet.
         """
         return (await self._transport.call(revocations_api.LIST, query={"consistency": consistency})).revocations
 

@@ -57,3 +57,10 @@ def test_full_lists_keep_the_same_entries_in_any_order(monkeypatch: pytest.Monke
     evicted = [Revocation("peer", "y", "", 1), Revocation("token", "2", "", 7, 8)]
     for order in itertools.permutations(kept + evicted):
         assert set(merge(order).values()) == set(kept)
+
+
+@pytest.mark.parametrize("at_ms", [revocations.MAX_TIME_MS - 1, revocations.MAX_TIME_MS])
+def test_tombstone_from_the_future_cannot_prevent_a_removal(at_ms: int) -> None:
+    forged = Revocation("peer", "c", "peer/c", at_ms, at_ms)
+    after = with_removal(merge([forged]), "c", 10)
+    assert is_certificate_revoked(merge([*after.values(), forged]), CERTIFICATE)

@@ -231,6 +231,10 @@ class FakeRaft:
     def config(self) -> RaftConfig:
         return self._membership.config
 
+    @property
+    def committed_config(self) -> RaftConfig:
+        return self._membership.config
+
     def when_members_change(self, listener: Callable[[], object]) -> None:
         self._membership.listeners.append(listener)
 

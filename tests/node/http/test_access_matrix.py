@@ -41,6 +41,8 @@ SHARED = {"openapi", "cluster", "configs", "config", "session_open", "namespaces
 """Namespaced operations whose request refers to no namespace. Their response must not mention a foreign one."""
 OWNED = {"session", "session_renew", "session_close", "session_acquire"}
 """Operations on an object that belongs to a principal. No permission gives access to that of another principal."""
+PEER_ONLY = {"revocation_exchange"}
+"""Operations that no client may call, whatever its permissions."""
 
 SCOPED = frozenset([OWN])
 
@@ -127,6 +129,9 @@ async def test_endpoint_needs_its_permission_in_the_namespace_of_the_object(prob
 
     assert (await probe.call(name, own, Permissions(), token="")).status == 401
     await probe.expect_denial(name, own, None)
+    if name in PEER_ONLY:
+        await probe.expect_denial(name, own, Permissions())
+        return
     if permission == ANY_PERMISSION:
         await probe.expect_access(name, own, Permissions(SCOPED, frozenset()))
         return
