@@ -14,6 +14,7 @@ from typing import Any
 import pytest
 
 from tests.live.processes import ROOT, LiveCluster
+from tests.live.shards import ShardedCluster
 from tests.polling import eventually
 
 SEED = "1"
@@ -241,3 +242,19 @@ def test_chaos_drill_refuses_to_start_with_forbidden_options_or_on_an_unhealthy_
     assert "peer c" in result.stderr
     assert "The cluster was not changed" in result.stderr
     assert list_tasks(drillable) == []
+
+
+@pytest.mark.slow  # Runs a 10 s drill.
+def test_chaos_drill_on_a_sharded_cluster_tests_the_shard_that_owns_its_namespace(tmp_path: Path) -> None:
+    cluster = ShardedCluster(tmp_path, {"office": "a", "drill": "bcd"}, "drills: {allowed: true}\n")
+    cluster.start()
+    try:
+        cluster.wait_until_ready()
+        result = run_live(tmp_path, "--cluster", str(cluster.file), "--seconds", "10", "--seed", "5", "-o", "json")
+    finally:
+        cluster.stop()
+    assert result.returncode == 0, f"{result.stdout}\n{result.stderr}"
+    assert "tests only shard drill" in result.stderr
+    report = json.loads(result.stdout)
+    assert report["mechanisms"] == "signals to b, c, d"
+    assert report["tasks"] > 0
