@@ -31,6 +31,9 @@ EXIT_FATAL = 70
 READY_TIMEOUT_S = 15.0
 RECOVERY_TIMEOUT_S = 60.0
 STARTUP_FAILURE_TIMEOUT_S = 30.0
+SHUTDOWN_TIMEOUT_S = 30.0
+DISK_ERROR_DELAY_S = 0.5
+"""Seconds that a peer may take to log a write that failed just before its disk had space again."""
 POLL_INTERVAL_S = 0.05
 MAX_RESTARTS = 3
 MAX_HEADROOM_BYTES = 64 * 1024
@@ -232,10 +235,14 @@ class LiveFaultInjector:
         )
         self._down.add(peer)
         self._limited.add(peer)
+        log_length = len(self._cluster.processes.read_log(peer))
         self._cluster.limit_file_size(peer, limit_bytes)
-        code = await self._wait_for_exit(peer, fault.for_s or 0.0)
+        await self._wait_for_exit(peer, fault.for_s or 0.0)
+        self._cluster.limit_file_size(peer, None)
+        code = await self._wait_for_exit(peer, DISK_ERROR_DELAY_S)
+        if code is None and "disk_failed" in self._cluster.processes.read_log(peer)[log_length:]:
+            code = await self._wait_for_exit(peer, SHUTDOWN_TIMEOUT_S)  # The peer is still stopping its workers.
         if code is None:
-            self._cluster.limit_file_size(peer, None)
             self._down.discard(peer)
         else:
             if code != EXIT_FATAL:
