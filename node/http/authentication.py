@@ -153,7 +153,8 @@ class Authenticator:
             return _unauthenticated(f"the client certificate with serial number {certificate.serial} is revoked")
         # A shard does not know the members of the others. It relies on the revocation that a removal causes.
         is_unknown_peer = certificate.role == "peer" and config.members and certificate.name not in config.members
-        if is_unknown_peer and not self._shards.enabled:
+        listed_here = self._settings.shards.peers.get(self._shards.local, ())
+        if is_unknown_peer and (not self._shards.enabled or any(peer.id == certificate.name for peer in listed_here)):
             return _unauthenticated(f"the client certificate belongs to {certificate.name!r}, which is not a member")
         return None
 

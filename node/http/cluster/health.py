@@ -62,7 +62,11 @@ async def get_readyz(service: HttpService, request: HttpRequest) -> web.StreamRe
     status = service.peer.status()
     checks = {**status.checks, **service.extra_checks(), "regions": check_regions(status.members)}
     if service.shards.enabled:
-        checks["shard"] = service.shards.ownership.check_ready()
+        check = service.shards.ownership.check_ready()
+        is_open = not service.settings.requires_auth and not service.settings.principals
+        if request.caller.is_namespace_scoped and not is_open and service.shards.problems():  # They name namespaces.
+            check = ReadinessCheck(check.ok, "namespace ownership is pending or in conflict; see `quorate status`")
+        checks["shard"] = check
     return _health_response(service, checks, request.query)
 
 

@@ -50,6 +50,7 @@ async def forward_lines(
     names = {name.decode() for name in _POSSIBLE_REF.findall(body)} if refs else set()
     part = StreamPart(list(texts), {name: refs[name] for name in names if name in refs})
     headers = {**client.credentials(request), "Content-Type": NDJSON}
+    headers |= client.assert_principal(request.principal, request.connection.client_certificate)
     headers |= {name: request.raw.headers[name] for name in ["Idempotency-Key"] if name in request.raw.headers}
     if trace := request.trace():
         headers["traceparent"] = trace

@@ -93,7 +93,8 @@ class _SubmitStream:
         return self._response
 
     def _without_header(self, texts: Sequence[bytes]) -> Sequence[bytes]:
-        if self._original_numbers is not None or not self._request.is_forwarded:
+        # A dependency on a `ref` needs no read permission, so only a peer may say which task a `ref` stands for.
+        if self._original_numbers is not None or not self._request.is_from_peer:
             return texts
         part = decode(texts[0], StreamPart)
         self._original_numbers = iter(part.lines)
