@@ -111,9 +111,10 @@ class Exchange:
             yield "the status is not documented"
             return
         described = _resolve(self._operation["responses"][str(status)])
+        documented = {name.lower(): header for name, header in described["headers"].items()}
         for name, value in headers.items():
-            if name in described["headers"]:
-                yield from _check_text(name, _resolve(described["headers"][name])["schema"], value)
+            if name.lower() in documented:
+                yield from _check_text(name, _resolve(documented[name.lower()])["schema"], value)
             elif name.lower() not in GENERIC_HEADERS:
                 yield f"the header {name} is not documented"
         media_type = headers.get("Content-Type", "").partition(";")[0]

@@ -258,6 +258,7 @@ _RESPONSE_HEADERS: Final[dict[str, dict[str, Any]]] = {
     "Quorate-Shard": {"type": "string", "description": "The shard that served the request, in a sharded cluster."},
     "Quorate-Shard-Map": {"type": "string", "description": "Version of the contacted peer's shard map."},
     "Quorate-Forwarded-By": {"type": "string", "description": "The peer that forwarded the request to another shard."},
+    "Quorate-Peer-Key": {"type": "string", "description": "Hash of the key that identifies a peer without TLS."},
     "Quorate-Index": {"type": "integer", "description": "Log index of the state that the response reflects."},
     "Quorate-Stale-Seconds": {
         "type": "string",

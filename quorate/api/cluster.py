@@ -393,6 +393,7 @@ LIVEZ: Final = Endpoint(
     retry=RetrySafety.READ_ONLY,
     content_type="text/plain",
     variants=(ResponseVariant(503, "text/plain", "A check failed; the body lists every check"),),
+    response_headers=("Quorate-Peer-Key",),
     query=("verbose", "exclude"),
     headers=(),
     public=True,

@@ -41,6 +41,8 @@ async def route_to_shard(service: HttpService, route: Route, request: HttpReques
     is_stream = endpoint.accepts_stream and request.content_type() == NDJSON
     subjects = None if is_stream else await find_subjects(endpoint, request)  # A stream is routed line by line.
     allowed = request.caller.permissions.namespaces
+    if endpoint.name == "session_open" and allowed is not None and request.shard and "namespace" not in request.query:
+        subjects = Subjects()  # A tenant may open a session without access to the namespace `default`.
     if subjects is None or (allowed is not None and not allowed.issuperset(subjects.namespaces)):
         return await route.handler(service, request)
     shard = await _choose_shard(service, endpoint, request, subjects)

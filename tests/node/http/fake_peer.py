@@ -223,6 +223,7 @@ class FakeRaft:
     leader = None
     leader_contact = 0.0
     applied_index = 0
+    removed = False
 
     def __init__(self, membership: FakeMembership) -> None:
         self._membership = membership

@@ -9,9 +9,11 @@ import importlib
 import json
 import pkgutil
 from collections.abc import Iterator
+from contextlib import AbstractAsyncContextManager
 from typing import Any, NamedTuple
 
 import pytest
+from aiohttp import ClientResponse
 
 import quorate.api
 from quorate.api.endpoint import ANY_PERMISSION, Endpoint
@@ -66,26 +68,28 @@ class Reply(NamedTuple):
 class Probe:
     """Calls the endpoints of one server with varying permissions."""
 
-    def __init__(self, site: Site, principals: dict[str, Permissions]) -> None:
+    def __init__(self, site: Site, principals: dict[str, Permissions], principal: str = CALLER) -> None:
         self.site = site
+        self.principal = principal
         self._principals = principals
 
     async def call(self, name: str, call: Call, permissions: Permissions | None, token: str = CALLER) -> Reply:
         """Send a request while the caller has `permissions`, or is unlisted if they are None."""
         endpoint = ENDPOINTS[name]
-        del self._principals[CALLER]
+        del self._principals[self.principal]
         if permissions is not None:
-            self._principals[CALLER] = permissions
-        headers = {"Prefer": "wait=0", **({"Authorization": f"Bearer {token}"} if token else {})}
-        path = endpoint.format_path(call.parameter)
+            self._principals[self.principal] = permissions
         try:
-            async with self.site.http.request(
-                endpoint.method, path, params=call.query, json=call.body, headers=headers
-            ) as response:
+            async with self.send(endpoint, call, token) as response:
                 is_endless = response.content_type == "text/event-stream"
                 return Reply(response.status, "" if is_endless else (await response.read()).decode(errors="replace"))
         finally:
-            self._principals[CALLER] = Permissions()
+            self._principals[self.principal] = Permissions()
+
+    def send(self, endpoint: Endpoint[Any], call: Call, token: str) -> AbstractAsyncContextManager[ClientResponse]:
+        headers = {"Prefer": "wait=0", **({"Authorization": f"Bearer {token}"} if token else {})}
+        path = endpoint.format_path(call.parameter)
+        return self.site.http.request(endpoint.method, path, params=call.query, json=call.body, headers=headers)
 
     async def expect_denial(self, name: str, call: Call, permissions: Permissions | None) -> None:
         peer = self.site.peer
@@ -115,6 +119,10 @@ async def probe(open_site: OpenSite) -> Probe:
 
 @pytest.mark.parametrize("name", sorted(ENDPOINTS))
 async def test_endpoint_needs_its_permission_in_the_namespace_of_the_object(probe: Probe, name: str) -> None:
+    await check_endpoint(probe, name)
+
+
+async def check_endpoint(probe: Probe, name: str) -> None:
     endpoint = ENDPOINTS[name]
     assert endpoint.public == (name in PUBLIC)
     if endpoint.public:
@@ -193,7 +201,7 @@ def skip_object_check(patch: pytest.MonkeyPatch) -> None:
 async def test_matrix_detects_a_handler_that_skips_its_check(probe: Probe, monkeypatch: pytest.MonkeyPatch) -> None:
     skip_object_check(monkeypatch)
     with pytest.raises(AssertionError, match="200"):
-        await test_endpoint_needs_its_permission_in_the_namespace_of_the_object(probe, "group")
+        await check_endpoint(probe, "group")
 
 
 async def test_each_item_of_a_batch_acquisition_is_authorized(probe: Probe) -> None:
