@@ -3,7 +3,7 @@
 Peers do not need the CA key to run. Store it on a peer only if that peer should issue certificates to joining peers.
 
 Invariants:
-- `create` never overwrites a file. `rotate` keeps the CA and replaces each other file atomically.
+- `create` and `add` never overwrite a file. `rotate` keeps the CA and replaces each other file atomically.
 - Private keys are created with mode 0600.
 """
 
@@ -83,7 +83,7 @@ def create(config: ClusterConfig, directory: Path) -> list[Path]:
     if existing:
         raise CertsError(
             f"{directory} already contains {', '.join(existing)}; use `quorate certs rotate` to renew the "
-            "certificates, or choose a different directory"
+            "certificates or `quorate certs add` to issue those of new peers, or choose a different directory"
         )
     _write_files(files)
     return list(files)
@@ -97,6 +97,25 @@ def rotate(config: ClusterConfig, directory: Path) -> list[Path]:
     Raises:
         CertsError: The CA is missing or belongs to another cluster.
     """
+    files = _reissue_all(config, directory)
+    _write_files(files)
+    return list(files)
+
+
+def add(config: ClusterConfig, directory: Path) -> list[Path]:
+    """Issue a certificate and key from the existing CA for each peer that has neither, and return the new files.
+
+    Raises:
+        CertsError: The CA is missing or belongs to another cluster.
+    """
+    issued = _reissue_all(config, directory)
+    existing = {path.stem for path in issued if os.path.lexists(path)}
+    files = {path: content for path, content in issued.items() if path.stem not in {*existing, ADMIN}}
+    _write_files(files)
+    return list(files)
+
+
+def _reissue_all(config: ClusterConfig, directory: Path) -> dict[Path, bytes]:
     _check_names(config)
     ca, ca_key = _read_ca(directory)
     if ca.subject != _ca_name(config.cluster):
@@ -104,9 +123,7 @@ def rotate(config: ClusterConfig, directory: Path) -> list[Path]:
             f"the CA in {directory} ({ca.subject.rfc4514_string()}) does not belong to cluster "
             f"{config.cluster!r}; use the directory with this cluster's certificates"
         )
-    files = _issue_all(config, directory, ca, ca_key)
-    _write_files(files)
-    return list(files)
+    return _issue_all(config, directory, ca, ca_key)
 
 
 def issue(

@@ -46,6 +46,24 @@ def create_certs(file: Path, directory: Path | None) -> None:
         click.echo(f"Add to {file}:\n\n{_tls_section(target, file.absolute().parent)}", err=True)
 
 
+@certs.command("add", epilog=examples("certs add cluster.yaml"))
+@CLUSTER_FILE
+@DIRECTORY
+def add_certs(file: Path, directory: Path | None) -> None:
+    """Issue certificates for new peers from the existing CA.
+
+    Run this after you add peers or a shard to FILE. Existing certificates and keys are not changed.
+    """
+    from quorate.node.config import load
+    from quorate.node.security import certs as security_certs
+
+    config = load(file)
+    added = security_certs.add(config, directory or security_certs.certificate_directory(config))
+    _print_paths(added)
+    if not added:
+        click.echo(f"Every peer in {file} already has a certificate or a key. No files were written.", err=True)
+
+
 @certs.command("rotate", epilog=examples("certs rotate cluster.yaml"))
 @CLUSTER_FILE
 @DIRECTORY

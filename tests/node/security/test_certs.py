@@ -65,6 +65,20 @@ def test_create_never_overwrites_files(tmp_path: Path) -> None:
     assert contents(tmp_path) == {"b.key": b"precious"}
 
 
+def test_add_issues_certificates_only_for_new_peers(tmp_path: Path) -> None:
+    with_certificates(tmp_path)
+    (tmp_path / "a.key").unlink()  # An operator may keep a private key only on the host that uses it.
+    before = contents(tmp_path)
+    grown = cluster(tmp_path, ids=("a", "b", "c", "d"))
+    assert {path.name for path in certs.add(grown, tmp_path)} == {"d.pem", "d.key"}
+    assert before.items() < contents(tmp_path).items()
+    files = files_of(grown, "d")
+    bundle = certificate.read_bundle(files.ca, files.cert, files.key)
+    assert isinstance(bundle, certificate.CertificateBundle)
+    assert certificate.validate_bundle(bundle, "shop", CertificateIdentity("peer", "d"), certificate.now_utc()) == []
+    assert certs.add(grown, tmp_path) == []
+
+
 def test_rotate_replaces_everything_except_ca(tmp_path: Path) -> None:
     config = with_certificates(tmp_path)
     before = contents(tmp_path)
