@@ -2,6 +2,7 @@
 
 Invariants:
 - The caller has already verified the join token.
+- The joining peer belongs to the shard of the peer that admits it. Its file also lists all other shards.
 - The joining peer's private key never leaves its host.
 - A peer issues certificates only if `ca.key` is next to its `ca.pem`.
 """
@@ -35,6 +36,7 @@ class JoinBundleIssuer:
     def __init__(self, config: ClusterConfig, me: str) -> None:
         self._config = config
         self._me = config.peer(me)
+        self._group = config.group_of(me)
         self._certs = None if config.tls is None else config.tls.ca.parent
 
     @property
@@ -60,10 +62,20 @@ class JoinBundleIssuer:
 
         `csr` is the peer's certificate signing request, or "" if it needs no certificate.
         """
-        new_peer = PeerConfig(peer, parse_address(raft), parse_address(http), Path("data") / peer)
+        new_peer = self._describe_peer(peer, raft, http)
+        other_shards = [
+            PeerConfig(
+                other.id, other.raft, other.http, Path("data") / other.id, region=other.region, shard=other.shard
+            )
+            for other in self._config.peers
+            if other not in self._group
+        ]
+        if any(other.id == peer for other in other_shards):
+            message = f"the peer ID {peer!r} is in use in shard {self._config.shard_of(peer)!r}; choose another ID"
+            raise JoinRejectedError("id", message)
         config = replace(
             self._config,
-            peers=(*self._existing_peers(members, peer), new_peer),
+            peers=(*self._existing_peers(members, peer), new_peer, *other_shards),
             tls=None if self._config.tls is None else CERTIFICATES,
             tokens=None if self._config.tokens is None else TOKENS,
             source=ConfigSource(),
@@ -83,16 +95,19 @@ class JoinBundleIssuer:
         This peer's own cluster file cannot simply be copied, because members may have joined or left since it was
         written.
         """
-        configured = {peer.id: peer for peer in self._config.peers}
+        configured = {peer.id: peer for peer in self._group}
         for member in members:
             known = configured.get(member.id)
             raft = member.address or (str(known.raft) if known else "")
             http = member.http.partition("://")[2] or (str(known.http) if known else "")
             if raft and http and member.id != new_peer:
                 region = member.region or (known.region if known else "")
-                yield PeerConfig(
-                    member.id, parse_address(raft), parse_address(http), Path("data") / member.id, region=region
-                )
+                yield self._describe_peer(member.id, raft, http, region)
+
+    def _describe_peer(self, peer: str, raft: str, http: str, region: str = "") -> PeerConfig:
+        """Return the `peers` entry of a peer in this peer's shard."""
+        data = Path("data") / peer
+        return PeerConfig(peer, parse_address(raft), parse_address(http), data, region=region, shard=self._me.shard)
 
     def _issue_certificate(self, new_peer: PeerConfig, csr: str) -> str:
         if self._certs is None or not csr:

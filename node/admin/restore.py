@@ -66,7 +66,7 @@ def _plausible_wall_ms() -> int:
 
 
 def _require_identity(directory: OfflineDirectory, config: ClusterConfig, peer_id: str) -> DiskIdentity:
-    identity = read_identity(directory, config.cluster, peer_id) if directory.names() else None
+    identity = read_identity(directory, config.group_name(peer_id), peer_id) if directory.names() else None
     if identity is None or not identity.bootstrap_id:
         raise RestoreError(
             f"{config.peer(peer_id).data} contains no cluster data; run the recovery on a peer that still has "
@@ -81,18 +81,20 @@ def restore(config: ClusterConfig, peer_id: str, file: Path) -> BackupContents:
     The other peers then join with empty directories.
 
     Raises:
-        RestoreError: The data directory is not empty, or the clock is obviously wrong.
+        RestoreError: The backup is from another shard, the data directory is not empty, or the clock is obviously
+            wrong.
         DirectoryInUseError: The peer is running.
         OSError: A file cannot be read or written.
     """
     with file.open("rb") as stream:
         backup = verify_backup(stream)
+    _require_same_shard(config, peer_id, backup)
     data, wall_ms = config.peer(peer_id).data, _plausible_wall_ms()
     with open_offline(data) as directory:
         if names := directory.names():
             raise RestoreError(f"{data} is not empty (found {names[0]}); move it aside or restore to another peer")
         identity = DiskIdentity(
-            cluster=config.cluster,
+            cluster=config.group_name(peer_id),
             peer=peer_id,
             disk=secrets.token_hex(16),
             incarnation=wall_ms << 6,
@@ -104,7 +106,7 @@ def restore(config: ClusterConfig, peer_id: str, file: Path) -> BackupContents:
             lineage=backup.header.lineage,
         )
         _restore_history(data, file, backup)
-        peer_ids = [peer.id for peer in config.peers]
+        peer_ids = [peer.id for peer in config.group_of(peer_id)]
         with file.open("rb") as stream:
             state = (part.data for part in backup_format.read(stream) if isinstance(part, backup_format.BackupState))
             for batch in admin_restore.restore_from_backup(
@@ -112,6 +114,20 @@ def restore(config: ClusterConfig, peer_id: str, file: Path) -> BackupContents:
             ):
                 directory.execute(batch)
     return backup
+
+
+def _require_same_shard(config: ClusterConfig, peer_id: str, backup: BackupContents) -> None:
+    """Reject the backup of another shard. The name of the cluster may differ, so that a backup can be tested."""
+    record, default = backup.machine.shards.local, config.default_shard or ""
+    # An unsharded cluster can have become the default shard since the backup.
+    saved = (default, default) if record is None else (record.name, record.default)
+    if saved != (config.shard_of(peer_id), default):
+        source = "an unsharded cluster" if record is None else f"shard {saved[0]!r} (default shard {saved[1]!r})"
+        target = f"in shard {config.shard_of(peer_id)!r} (default shard {default!r})" if default else "in no shard"
+        raise RestoreError(
+            f"the backup is from {source}, but peer {peer_id!r} is {target}; restore it on a peer of "
+            + ("the default shard" if record is None else "its own shard")
+        )
 
 
 def _restore_history(data: Path, file: Path, backup: BackupContents) -> None:

@@ -11,5 +11,7 @@ class ShardRecord(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The name of the default shard."""
     is_active: bool
     """False while a new default shard has not yet seen that the other shards accept it as the default."""
+    recovery_ms: int = 0
+    """The time of the latest recovery or restore after which this shard has read the other shards' records."""
     revision: Count = 0
     """Increases whenever the owner of a namespace changes, so that peers can cache what they derive from the owners."""

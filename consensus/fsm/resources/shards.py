@@ -44,11 +44,11 @@ def identify(store: Store, identity: ShardIdentity) -> None:
         store.shard.put("", ShardRecord(identity.name, identity.default, is_active))
 
 
-def activate(store: Store, _command: ActivateShard) -> Applied:
+def activate(store: Store, command: ActivateShard) -> Applied:
     local = store.shard.records.get("")
     if local is None:
         return reject("not_sharded")
-    store.shard.put("", replace(local, is_active=True))
+    store.shard.put("", replace(local, is_active=True, recovery_ms=max(local.recovery_ms, command.recovery_ms)))
     return Done()
 
 

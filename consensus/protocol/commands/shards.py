@@ -39,7 +39,10 @@ class OwnerRecord(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_f
 
 
 class ActivateShard(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag="shard_activate"):
-    """Let a new default shard serve, after the proposer has seen that the other shards accept it as the default."""
+    """Let a new default shard or a recovered shard serve, after the proposer has read the other shards' records."""
+
+    recovery_ms: Instant = 0
+    """The time of the shard's latest recovery or restore, or 0."""
 
 
 class TransferNamespace(

@@ -108,7 +108,7 @@ async def join(service: HttpService, request: HttpRequest) -> web.StreamResponse
     body = decode(await request.json_body(), JoinRequest)
     issuer, peer_hash = _require_issuer(service), _hash_secret(body.peer_secret)
     if not TOKEN.fullmatch(body.token):
-        raise _invalid_token()
+        raise _invalid_token(service)
     await service.gateway.read_index(request.timeout_s())
     name, secret = _verify_token(service, body.token)
     requested_id = body.id or "peer-" + "".join(secrets.choice(ID_ALPHABET) for _ in range(5))
@@ -151,12 +151,14 @@ def _verify_token(service: HttpService, token: str) -> tuple[str, bytes]:
     found = TOKEN.fullmatch(token)
     record: JoinTokenRecord | None = service.peer.machine.join_tokens.get(found[1]) if found else None
     if found is None or record is None or not hmac.compare_digest(record.secret, _hash_secret(found[2])):
-        raise _invalid_token()
+        raise _invalid_token(service)
     return record.name, record.secret
 
 
-def _invalid_token() -> ProblemError:
+def _invalid_token(service: HttpService) -> ProblemError:
     detail = "invalid join token; create a new one with `quorate member join-token create`"
+    if service.shards.enabled:
+        detail += f", or join through a peer of the token's shard (this peer is in shard {service.shards.local!r})"
     return ProblemError(403, "unknown_join_token", detail, field="token")
 
 

@@ -5,7 +5,9 @@ peer reads the other shard's records and proposes the next step to its own shard
 
 Invariants:
 - A namespace is transferred only if it is empty and the cluster files of both shards ask for the transfer.
-- A peer whose file and log agree sends nothing to other shards.
+- A recovery or restore can lose a transfer. Until the shard has read the other shards' records again, it therefore
+  serves no request for a namespace and transfers none.
+- Otherwise, a peer whose file and log agree sends nothing to other shards.
 """
 
 import asyncio
@@ -102,9 +104,9 @@ class Ownership:
             return None if wanted == local else wanted
         owner = self._recorded(namespace)
         if owner == wanted or self._is_file_outdated(namespace):
-            return owner if owner != local or record.is_active else None
+            return owner if owner != local or self._is_serving(record) else None
         if owner == local:
-            return local if namespace in self._occupied else None
+            return local if namespace in self._occupied and self._is_serving(record) else None
         return None if wanted == local else self.map.shard_of(namespace)
 
     async def wait_for_owner(self, namespace: str, timeout_s: float) -> str:
@@ -122,7 +124,7 @@ class Ownership:
         record = self.record
         if record is None:
             return no_quorum()
-        detail = self._describe(namespace) if record.is_active else self._describe_inactive()
+        detail = self._describe(namespace) if self._is_serving(record) else self._describe_inactive()
         return ProblemError(503, "wrong_shard", detail, field="namespace", retry_after_s=1)
 
     def suspect(self, shard: str) -> None:
@@ -143,7 +145,7 @@ class Ownership:
                 f"this Raft group is shard {record.name!r} with the default shard {record.default!r}, but the cluster "
                 f"file of {self._peer.id} says {self.local!r} and {file.default!r}; these names cannot change"
             ]
-        if not record.is_active:
+        if not self._is_serving(record):
             return [self._describe_inactive()]
         self._refresh()
         return [self._describe(namespace) for namespace in self._differences[:MAX_PROBLEMS]]
@@ -154,7 +156,7 @@ class Ownership:
         if record is None:
             return ReadinessCheck(False, "waiting for the shard's first log entry")
         is_new = record.name != record.default and not self.has_received_namespace()
-        is_ready = record.is_active and not (is_new and self._requested())
+        is_ready = self._is_serving(record) and not (is_new and self._requested())
         return ReadinessCheck(is_ready, "; ".join(self.problems()[:1]) or f"shard {record.name!r} owns its namespaces")
 
     def has_received_namespace(self) -> bool:
@@ -170,6 +172,14 @@ class Ownership:
         return OwnershipInfo(self._peer.cluster, record.name, record.default, owners, self._requested(), occupied)
 
     # --- Comparing the file with the log ---
+
+    def _recovery_ms(self) -> int:
+        # The data directory has the lineage from the start, whereas the state shows a recovery only after an election.
+        recoveries = self._peer.raft.lineage.recoveries
+        return recoveries[-1].at_ms if recoveries else 0
+
+    def _is_serving(self, record: ShardRecord) -> bool:
+        return record.is_active and record.recovery_ms >= self._recovery_ms()
 
     def _recorded(self, namespace: str) -> str:
         shards = self._peer.machine.shards
@@ -228,7 +238,11 @@ class Ownership:
         return f"{conflict}; restart all peers with the same file; {GUIDE}"
 
     def _describe_inactive(self) -> str:
-        waiting = f"the new default shard {self.local!r} serves requests once it has reached every other shard"
+        kind = "recovered" if self._recovery_ms() else "new default"
+        waiting = (
+            f"the {kind} shard {self.local!r} serves requests once it has reached every other shard, or after a start "
+            "with --bootstrap"
+        )
         return "; ".join([waiting, *list(self._errors.values())[:3]])
 
     # --- Resolving differences ---
@@ -263,7 +277,8 @@ class Ownership:
         moves = {name: (self._recorded(name), self._wanted(name)) for name in self._movable()}
         shards, self._suspects = self._suspects, set()
         shards |= {wanted if owner == record.name else owner for owner, wanted in moves.values()}
-        if not record.is_active:
+        is_serving = self._is_serving(record)
+        if not is_serving:
             shards |= self._settings.peers.keys()
         self._refresh()
         owned = [name for name in self._differences if self._recorded(name) == record.name]
@@ -276,8 +291,10 @@ class Ownership:
         accepted = {shard: report for shard, report in reports.items() if self._accept(shard, report, record)}
         for report in accepted.values():
             await self._copy_owners(report)
-        if not record.is_active and len(accepted) == len(reports if self._settings.bootstrap else others):
-            await self._gateway.propose(ActivateShard(), TIMEOUT_S)
+        if not is_serving and len(accepted) == len(reports if self._settings.bootstrap else others):
+            await self._gateway.propose(ActivateShard(self._recovery_ms()), TIMEOUT_S)
+        elif not is_serving:
+            return
         await self._move(moves, accepted)
 
     async def _move(self, moves: Mapping[str, tuple[str, str]], reports: Mapping[str, OwnershipInfo]) -> None:

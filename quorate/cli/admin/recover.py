@@ -26,7 +26,7 @@ def recover(file: Path, peer_id: str, yes: bool) -> None:
 
     FILE is the cluster file, and ID names a surviving peer. Stop that peer and run this command on its host.
     Acknowledged writes that never reached this peer are lost. The other peers must rejoin with empty data directories,
-    and they vote again once they have caught up.
+    and they vote again once they have caught up. In a sharded cluster, this recovers only the shard of that peer.
     """
     from quorate.node.admin.restore import read_last_entry
     from quorate.node.admin.restore import recover as force_new_cluster
@@ -36,7 +36,7 @@ def recover(file: Path, peer_id: str, yes: bool) -> None:
     _require_quorum_loss(config, peer_id)
     with translate_storage_errors():
         survivor = read_last_entry(config, peer_id)
-        for voter in sorted(set(survivor.voters) - {peer.id for peer in config.peers}):
+        for voter in sorted(set(survivor.voters) - {peer.id for peer in config.group_of(peer_id)}):
             click.echo(f"{voter} was not checked, because this voter is not in {file}. Make sure that it is stopped.")
         click.echo(f"{peer_id} holds the log up to entry {survivor.index} of term {survivor.term}.")
         click.echo("Writes acknowledged after that entry will be lost. If several peers survived, recover the one")
@@ -45,15 +45,26 @@ def recover(file: Path, peer_id: str, yes: bool) -> None:
             click.echo("This was a dry run. Add --yes to recover the cluster.")
             return
         force_new_cluster(config, peer_id)
-    click.echo(f"Recovered. Start {peer_id}, then start the other peers with empty data directories.")
+    click.echo(f"Recovered. {describe_next_steps(config, peer_id)}")
+
+
+def describe_next_steps(config: ClusterConfig, peer_id: str) -> str:
+    """Return the instructions for starting the peers after a recovery or a restore."""
+    if not (shard := config.shard_of(peer_id)):
+        return f"Start {peer_id}, then start the other peers with empty data directories."
+    return (
+        f"Start {peer_id}, then start the other peers of shard {shard} with empty data directories. Do not change the "
+        "peers of other shards. The shard serves requests once it has reached all of them; if that is not possible, "
+        f"start {peer_id} with --bootstrap."
+    )
 
 
 def _require_quorum_loss(config: ClusterConfig, peer_id: str) -> None:
     from quorate.node import reachability
 
-    reachable = []
+    reachable, group = [], config.group_of(peer_id)
     credentials = reachability.load_credentials(config, peer_id)
-    for peer in config.peers:
+    for peer in group:
         if peer.id == peer_id:
             continue
         try:
@@ -67,10 +78,10 @@ def _require_quorum_loss(config: ClusterConfig, peer_id: str) -> None:
             # A certificate problem does not show that the peer is down.
             click.echo(f"{peer.id} counts as running, because it accepts connections ({error}).")
         reachable.append(peer.id)
-    if len(reachable) + 1 > len(config.peers) // 2:
+    if len(reachable) + 1 > len(group) // 2:
         survivors = f"{', '.join(reachable)} and {peer_id}"
         raise CommandError(
-            f"Recovery is not needed: {survivors} still form a majority of the {len(config.peers)} peers.",
+            f"Recovery is not needed: {survivors} still form a majority of the {len(group)} peers.",
             f"Start {peer_id} normally. Nothing was changed.",
             ExitCode.REJECTED,
         )

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import click
 
-from quorate.cli.admin.recover import translate_storage_errors
+from quorate.cli.admin.recover import describe_next_steps, translate_storage_errors
 from quorate.cli.common.connection import CliConnection, with_connection
 from quorate.cli.common.errors import CommandError, ExitCode
 from quorate.cli.common.help import examples
@@ -24,7 +24,8 @@ def save(connection: CliConnection, file: Path) -> None:
     """Write a backup of the whole cluster to FILE.
 
     The backup contains all acknowledged tasks, schedules, key-value entries, settings and history. FILE is created or
-    replaced only after the backup is complete and verified. Only its owner can read it (mode 0600).
+    replaced only after the backup is complete and verified. Only its owner can read it (mode 0600). In a sharded
+    cluster, a backup covers one shard, which you select with --shard.
     """
     from quorate.node.system.private_files import replace_file
 
@@ -58,9 +59,10 @@ def _verify_backup(file: Path) -> dict[str, object]:
             raise CommandError(
                 f"{file} is not a valid backup: {error}.", "Use another backup file.", ExitCode.REJECTED
             ) from error
-    header = summary.header
+    header, shard = summary.header, summary.machine.shards.local
     return {
-        "cluster": header.cluster,
+        "cluster": header.cluster.partition("/")[0],
+        **({} if shard is None else {"shard": shard.name}),
         "saved_at": datetime.fromtimestamp(header.at_ms / 1000, UTC).isoformat(timespec="seconds"),
         "index": header.index,
         "by": f"{header.peer}, quorate {header.quorate_version}",
@@ -80,7 +82,7 @@ def restore(backup: Path, file: Path, peer_id: str) -> None:
 
     FILE is the cluster file, and ID names the peer to restore the backup on. Run this command on that peer's host. Its
     data directory must be empty. The other peers start with empty data directories and vote once they have caught up.
-    Peers of the old cluster cannot join.
+    Peers of the old cluster cannot join. The backup of a shard can only be restored on a peer of that shard.
     """
     from quorate.node.admin.restore import restore as restore_backup
     from quorate.node.config import load
@@ -89,4 +91,4 @@ def restore(backup: Path, file: Path, peer_id: str) -> None:
     with translate_storage_errors():
         summary = restore_backup(config, peer_id, backup)
     click.echo(f"Restored {summary.live_tasks} unfinished and {summary.ended_tasks} finished tasks on {peer_id}.")
-    click.echo(f"Start {peer_id}, then start the other peers with empty data directories.")
+    click.echo(describe_next_steps(config, peer_id))

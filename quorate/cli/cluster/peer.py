@@ -45,7 +45,8 @@ JOIN_TIMEOUT_S = 60.0
 @click.option(
     "--bootstrap",
     is_flag=True,
-    help=("On the first start, form the cluster as soon as a majority of its peers is up, instead of all of them."),
+    help="On the first start, form the cluster as soon as a majority of its peers is up, instead of all of them. A new "
+    "or recovered shard also does not wait for unreachable shards.",
 )
 @click.option(
     "--log-format",

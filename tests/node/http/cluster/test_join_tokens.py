@@ -7,11 +7,12 @@ import pytest
 from msgspec.structs import replace
 
 from quorate.consensus.protocol.members import ConfChange
-from quorate.node.admin.join_bundle import JoinBundleIssuer
-from quorate.node.config import Address, ClusterConfig, PeerConfig, TokensConfig, load
+from quorate.node.admin.join_bundle import JoinBundleIssuer, JoinRejectedError
+from quorate.node.config import Address, ClusterConfig, PeerConfig, ShardConfig, TokensConfig, load
 from quorate.node.http import HttpSettings
 from quorate.node.security import certs
 from quorate.node.security.tokens import create
+from quorate.scheduling.model.shards import ShardMap
 from tests.node.http.conftest import OpenSite, Site
 
 JOIN_TOKENS = "/v1/cluster/join-tokens"
@@ -137,3 +138,27 @@ async def test_peer_cannot_replace_its_revoked_certificate_by_repeating_its_join
     assert (await site.post("/v1/cluster/join", request(token, id="d")))[0] in (403, 409)
     if not by_serial:
         assert (await site.post("/v1/cluster/join", request(token, "e" * 43, id="e")))[0] == 200
+
+
+def sharded_issuer(tmp_path: Path) -> JoinBundleIssuer:
+    """Return the issuer of the peer `n`, which is the only peer of the shard `north`."""
+    peers = (
+        PeerConfig("o", at(7101), at(8101), tmp_path / "o"),
+        PeerConfig("n", at(7201), at(8201), tmp_path / "n", shard="north"),
+    )
+    shards = {"office": ShardConfig(), "north": ShardConfig(("shop",))}
+    return JoinBundleIssuer(ClusterConfig(cluster="shop", peers=peers, shards=shards, default_shard="office"), "n")
+
+
+def test_join_bundle_has_shard_of_admitting_peer_and_whole_map(tmp_path: Path) -> None:
+    bundle = sharded_issuer(tmp_path).issue("d", "127.0.0.1:7109", "127.0.0.1:8109", "", [])
+    (tmp_path / "cluster.yaml").write_text(bundle.file)
+    config = load(tmp_path / "cluster.yaml")
+    assert (config.shard_of("d"), config.group_name("d")) == ("north", "shop/north")
+    assert config.shard_map == ShardMap("office", ("office", "north"), {"shop": "north"})
+    assert [peer.http for peer in config.peers_in("office")] == [at(8101)]
+
+
+def test_join_with_peer_id_of_another_shard_is_rejected(tmp_path: Path) -> None:
+    with pytest.raises(JoinRejectedError, match="in use in shard 'office'"):
+        sharded_issuer(tmp_path).issue("o", "127.0.0.1:7109", "127.0.0.1:8109", "", [])

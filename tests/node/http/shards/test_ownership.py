@@ -21,6 +21,7 @@ from quorate.consensus.protocol.commands import (
     PeerDescriptor,
     ShardIdentity,
 )
+from quorate.consensus.protocol.lineage import Lineage
 from quorate.node.admission.errors import ProblemError, problem_from_outcome
 from quorate.node.http.settings import ShardSettings
 from quorate.node.http.shards.client import ShardResponse
@@ -39,6 +40,7 @@ class Shard:
         self.log.done(OpenSession("p", 1, 1 << 30, PeerDescriptor("", 1, ("h",)), shard=ShardIdentity(name, default)))
         self.finished: set[str] = set()
         """The namespaces that have tasks in the history."""
+        self.raft = SimpleNamespace(lineage=Lineage())
         self.restart({})
 
     def restart(self, namespaces: Mapping[str, str], *, bootstrap: bool = False) -> None:
@@ -52,7 +54,14 @@ class Shard:
         peer = SimpleNamespace(
             id="p", cluster="shop", superseded="", machine=self.log.machine, replica=replica, wall_ms=self.cluster.tick
         )
+        peer.raft = self.raft
         self.ownership = Ownership(cast(Any, peer), settings, cast(Any, self), self.list_history, cast(Any, self))
+        self.ownership.fetch_revocations = lambda _shard: asyncio.sleep(0)
+
+    def restore(self, backup: LogHarness, namespaces: Mapping[str, str], *, bootstrap: bool = False) -> None:
+        self.log = backup
+        self.raft.lineage = self.raft.lineage.descendant(self.cluster.tick(), "p", "")
+        self.restart(namespaces, bootstrap=bootstrap)
 
     async def list_history(self, task_filter: Any, *_: object) -> list[Any]:
         return [object()] if task_filter.namespace in self.finished else []
@@ -224,3 +233,47 @@ async def test_no_two_shards_own_a_namespace_whatever_the_files_say(seed: int) -
     for _ in range(2):  # A transfer that was in progress makes the files of the first restart outdated.
         await cluster.deploy({"bakery": wanted})
     assert (cluster.owners("bakery"), cluster.routes("bakery")) == ([wanted], [wanted] * 3)
+
+
+async def restore_office_before_transfer(namespaces: Mapping[str, str], *, bootstrap: bool = False) -> Cluster:
+    """Move `bakery` to north, and then return the office to its state before the move while north is unreachable."""
+    cluster, earlier = Cluster(), Cluster()
+    await earlier.settle()
+    await cluster.deploy({"bakery": "north"}, "office", "north")  # South does not learn of the move.
+    cluster.down = {"north"}
+    cluster["office"].restore(earlier["office"].log, namespaces, bootstrap=bootstrap)
+    return cluster
+
+
+@pytest.mark.parametrize("namespaces", [{}, {"bakery": "north"}, {"bakery": "south"}])
+async def test_restored_shard_does_not_serve_or_transfer_a_namespace_that_it_gave_away(
+    namespaces: Mapping[str, str],
+) -> None:
+    cluster = await restore_office_before_transfer(namespaces)
+    office = cluster["office"]
+    assert office.ownership.find("bakery") is None
+    await cluster.deploy(namespaces, "south")
+    assert (office.ownership.find("bakery"), office.ownership.check_ready().ok) == (None, False)
+    assert "the recovered shard 'office'" in office.ownership.problems()[0]
+    assert not cluster["south"].owns("bakery")
+    cluster.down = set()
+    await cluster.settle()
+    assert cluster.owners("bakery") == ["north"]
+    assert office.ownership.find("bakery") == ("north" if namespaces else None)  # The old file conflicts with the log.
+    assert (office.ownership.find("other"), office.ownership.check_ready().ok) == ("office", True)
+
+
+async def test_restored_shard_needs_the_other_shards_only_once() -> None:
+    cluster = await restore_office_before_transfer({"bakery": "north"})
+    cluster.down = set()
+    await cluster.settle()
+    cluster.down = {"north", "south"}
+    cluster["office"].restart({"bakery": "north"})
+    assert cluster["office"].ownership.find("other") == "office"
+
+
+async def test_restored_shard_with_bootstrap_skips_unreachable_shards() -> None:
+    cluster = await restore_office_before_transfer({"bakery": "north"}, bootstrap=True)
+    await cluster.settle()
+    assert cluster["office"].ownership.find("other") == "office"
+    assert cluster["office"].ownership.find("bakery") != "office"
