@@ -26,7 +26,6 @@ PEER_OPERATIONS: Final = frozenset(
     | {"revocation_exchange", "shard_ownership", "shards"}
 )
 """The operations that concern the contacted peer. They are never forwarded."""
-PEER_PATHS: Final = ("/v1/peers/{id}", "/v1/cluster/peers/{id}")
 ALL_SHARD_PATHS: Final = ("/v1/cluster/revocations",)
 """The writes that apply to all shards, and therefore need not select one."""
 
@@ -104,17 +103,18 @@ async def _choose_shard(service: HttpService, endpoint: Endpoint[Any], request: 
         )
         detail = f"{first}, but {second}; one session or atomic operation cannot span shards, so {fix}"
         raise ProblemError(400, "cross_shard", detail, field="session" if subjects.ids else "tasks")
-    return next(iter(found)) if found else _select_shard(service, endpoint, request)
+    return next(iter(found)) if found else _select_shard(service, endpoint, request, subjects.peer)
 
 
-def _select_shard(service: HttpService, endpoint: Endpoint[Any], request: HttpRequest) -> str:
+def _select_shard(service: HttpService, endpoint: Endpoint[Any], request: HttpRequest, peer_id: str) -> str:
     """Return the shard of a request that names no namespace, task, group or session."""
     shards = service.shards
-    if endpoint.path.startswith(PEER_PATHS):
+    if peer_id:
         for shard, peers in shards.settings.peers.items():
-            if any(peer.id == request.path_param for peer in peers):
+            if any(peer.id == peer_id for peer in peers):
                 return shard
-        return request.shard or shards.local
+        if any(member.id == peer_id for member in service.peer.status().members):  # It has joined with a token.
+            return shards.local
     is_read = endpoint.retry is RetrySafety.READ_ONLY and endpoint.name != "snapshot"
     if request.shard or is_read or endpoint.path.startswith(ALL_SHARD_PATHS):
         return request.shard or shards.local

@@ -15,6 +15,7 @@ DEFAULT_NAMESPACE: Final = "default"
 DEFAULT_WAIT_S: Final = 30.0
 """The highest default among the `wait` fields of all request types."""
 ID_PATHS: Final = ("/v1/tasks/{id}", "/v1/groups/{id}", "/v1/sessions/{id}")
+PEER_PATHS: Final = ("/v1/peers/{id}", "/v1/cluster/peers/{id}")
 UNFILTERED_OPERATIONS: Final = frozenset(
     {"conflicts", "events", "failure_summary", "groups", "health", "list", "queues", "schedules", "statistics"}
 )
@@ -25,6 +26,7 @@ class Subjects(NamedTuple):
     namespaces: tuple[str, ...] = ()
     ids: tuple[str, ...] = ()
     """IDs of tasks, groups or sessions."""
+    peer: str = ""
 
 
 class _Filter(msgspec.Struct):
@@ -63,6 +65,8 @@ async def find_subjects(endpoint: Endpoint[Any], request: HttpRequest) -> Subjec
     query = request.query
     if endpoint.path.startswith(ID_PATHS):
         return Subjects(ids=(request.path_param,))
+    if endpoint.path.startswith(PEER_PATHS):
+        return Subjects(peer=request.path_param)
     if endpoint.path == "/v1/namespaces/{name}":
         return Subjects((request.path_param,))
     if endpoint.name == "resume":
@@ -101,6 +105,8 @@ def _filtered(task_filter: _Filter) -> Subjects:
 
 
 def _paused(kind: str, name: str) -> Subjects:
+    if kind == "peer":
+        return Subjects(peer=name)
     return Subjects((name.partition("/")[0],) if kind in ("namespace", "queue") else ())
 
 
