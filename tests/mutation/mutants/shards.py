@@ -1,7 +1,5 @@
 """Deliberate bugs in the ownership of namespaces."""
 
-from types import SimpleNamespace
-
 from msgspec.structs import replace
 
 from quorate.consensus.fsm import dispatch
@@ -24,7 +22,7 @@ from tests.mutation.patch import Patcher
 
 def accept_tasks_in_foreign_namespace(patch: Patcher) -> None:
     """Accept a task without checking that this shard owns its namespace."""
-    patch.setattr(submit, "shards", SimpleNamespace(check_owned=always(None)))
+    patch.setattr(submit, "check_owned", always(None))
 
 
 def accept_keys_in_foreign_namespace(patch: Patcher) -> None:
