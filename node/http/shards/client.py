@@ -13,35 +13,33 @@ from contextlib import asynccontextmanager, contextmanager
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
-import aiohttp
 import msgspec
-from aiohttp.connector import Connection
-from aiohttp.tracing import Trace
-from yarl import URL
 
 from quorate.api.endpoint import JSON, PROBLEM_TYPE_PREFIX
 from quorate.api.shards import FORWARDED_HEADER, PRINCIPAL_HEADER, SHARD_HEADER
 from quorate.api.types import ProblemInfo
 from quorate.consensus.protocol.revocations import Certificate
+from quorate.http_wire import ResponseParser
 from quorate.node.admission.errors import ProblemError
 from quorate.node.http.request import MAX_TIMEOUT_S, MIN_TIMEOUT_S, HttpRequest
 from quorate.node.http.settings import ShardSettings
+from quorate.node.http.shards.connections import (
+    CONNECT_TIMEOUT_S,
+    ConnectionPool,
+    IsTrusted,
+    NotSentError,
+    ShardConnection,
+)
 from quorate.node.http.shards.credentials import KEY_HEADER, Assertion, PeerKeys
 from quorate.node.system.open_files import open_file_limit
 
-CONNECT_TIMEOUT_S: Final = 1.0
 GRACE_S: Final = 0.5
 """Extra time for a response to arrive after the timeout that the other shard was given."""
 STREAM_GRACE_S: Final = 30.0
 """Extra time between two parts of a response. Event streams send a keepalive more often than this."""
-IDLE_CONNECTION_S: Final = 30.0
-"""Shorter than the server's limit, so that this side closes an idle connection first."""
 FAILING_S: Final = 5.0
 MAX_REQUESTS_PER_SHARD: Final = 512
 MAX_RESPONSE_BYTES: Final = 16 * 1024 * 1024
-
-IsTrusted = Callable[[Mapping[str, object]], bool]
-"""Returns whether a verified server certificate belongs to a peer of this cluster and is not revoked."""
 
 
 class ShardResponse(NamedTuple):
@@ -94,23 +92,27 @@ class ShardRequest:
 class ShardStream:
     """A response whose body has not been read yet."""
 
-    def __init__(self, response: aiohttp.ClientResponse, idle_s: float, fail: Callable[[], ProblemError]) -> None:
+    def __init__(
+        self, connection: ShardConnection, response: ResponseParser, idle_s: float, fail: Callable[[], ProblemError]
+    ) -> None:
         self.status = response.status
         self.headers = response.headers
-        self.content_length = response.content_length
-        self._content = response.content
+        length = response.headers.get("Content-Length")
+        self.content_length = None if length is None else int(length)
+        self._connection = connection
+        self._response = response
         self._idle_s = idle_s
         self._fail = fail
 
     async def next_chunk(self) -> bytes:
         """Return the next part of the body, or `b""` at the end. Raise `ProblemError` if the response breaks off."""
         try:
-            if self._content.is_eof():
-                return self._content.read_nowait()
-            async with asyncio.timeout(self._idle_s):
-                return await self._content.readany()
-        except (aiohttp.ClientError, OSError):
+            while not (chunk := self._response.take_body()) and not self._response.is_complete:
+                async with asyncio.timeout(self._idle_s):
+                    await self._connection.receive()
+        except OSError:
             raise self._fail() from None
+        return chunk
 
     async def read(self) -> ShardResponse:
         body = bytearray()
@@ -121,64 +123,21 @@ class ShardStream:
         return ShardResponse(self.status, self.headers, bytes(body))
 
 
-class _NotSentError(Exception):
-    """No connection could be established."""
-
-
-class _NoResponseError(Exception):
-    """The connection failed after the request may have been sent."""
-
-
-class _Connector(aiohttp.TCPConnector):
-    """Verifies the server before anything is sent, and reports all failures up to that point as `_NotSentError`."""
-
-    def __init__(self, is_trusted: IsTrusted) -> None:
-        super().__init__(limit=0, keepalive_timeout=IDLE_CONNECTION_S)
-        self._is_trusted = is_trusted
-
-    async def connect(
-        self,
-        req: aiohttp.ClientRequest,
-        traces: list[Trace],
-        timeout: aiohttp.ClientTimeout,  # noqa: ASYNC109 - aiohttp defines this signature
-    ) -> Connection:
-        try:
-            async with asyncio.timeout(CONNECT_TIMEOUT_S):
-                connection = await super().connect(req, traces, timeout)
-        except (aiohttp.ClientError, OSError) as error:
-            raise _NotSentError(str(error) or "connection timed out") from error
-        transport = connection.transport
-        if transport is None or (req.is_ssl() and not self._is_trusted(transport.get_extra_info("peercert") or {})):
-            connection.close()
-            raise _NotSentError("the server did not present a valid peer certificate")
-        return connection
-
-
-async def _send_once(request: aiohttp.ClientRequest, send: aiohttp.ClientHandlerType) -> aiohttp.ClientResponse:
-    """Hide connection errors from aiohttp, which would otherwise repeat a PUT or DELETE on a new connection."""
-    try:
-        return await send(request)
-    except (aiohttp.ClientError, OSError) as error:
-        raise _NoResponseError from error
-
-
 class ShardClient:
     """Its methods raise `ProblemError` if the other shard does not respond."""
 
     def __init__(self, settings: ShardSettings, me: str, is_trusted: IsTrusted) -> None:
         self._settings = settings
         self._me = me
-        self._is_trusted = is_trusted
-        self._session: aiohttp.ClientSession | None = None
+        self._pool = ConnectionPool(settings.tls, is_trusted)
         self._urls = {shard: [peer.http for peer in peers] for shard, peers in settings.peers.items()}
         """The peers of each shard, in the order in which to try them."""
         self._in_progress = Counter[str]()
         self._failed_at: dict[str, float] = {}
         self.keys = PeerKeys(settings, self._fetch_key_hash)
 
-    async def close(self) -> None:
-        if self._session is not None:
-            await self._session.close()
+    def close(self) -> None:
+        self._pool.close()
 
     def is_failing(self, shard: str) -> bool:
         """Return whether the latest request to a shard was recent and got no response."""
@@ -215,10 +174,11 @@ class ShardClient:
     async def open(self, shard: str, request: ShardRequest) -> AsyncIterator[ShardStream]:
         """Send a request and yield the response as soon as its headers have arrived."""
         with self._reserve(shard, is_critical=request.is_critical):
-            url, response = await self._send_to_any(shard, request)
+            connection, response = await self._send_to_any(shard, request)
+            url = connection.url
             try:
                 idle_s = request.timeout_s + request.wait_s + STREAM_GRACE_S
-                stream = ShardStream(response, idle_s, lambda: self._no_response(shard, url, request))
+                stream = ShardStream(connection, response, idle_s, lambda: self._no_response(shard, url, request))
                 if response.status in (401, 421, 429, 503, 504):  # Another peer of that shard may do better.
                     self._demote(shard, url)
                 if response.status in (401, 421):
@@ -231,7 +191,7 @@ class ShardClient:
                 self._failed_at.pop(shard, None)
                 yield stream
             finally:
-                response.release()
+                self._pool.release(connection)
 
     @contextmanager
     def _reserve(self, shard: str, *, is_critical: bool) -> Iterator[None]:
@@ -245,7 +205,7 @@ class ShardClient:
         finally:
             self._in_progress[shard] -= 1
 
-    async def _send_to_any(self, shard: str, request: ShardRequest) -> tuple[str, aiohttp.ClientResponse]:
+    async def _send_to_any(self, shard: str, request: ShardRequest) -> tuple[ShardConnection, ResponseParser]:
         loop = asyncio.get_running_loop()
         deadline = loop.time() + request.timeout_s
         headers = {**request.headers, FORWARDED_HEADER: self._me, SHARD_HEADER: shard}
@@ -257,11 +217,11 @@ class ShardClient:
             try:
                 # The limit exceeds the connection timeout, so that a failure to connect is never taken for a timeout.
                 async with asyncio.timeout(max(remaining_s + request.wait_s, CONNECT_TIMEOUT_S) + GRACE_S):
-                    return url, await self._request(request.method, url + request.target, headers, request.body)
-            except _NotSentError as error:
+                    return await self._request(url, request.method, request.target, headers, request.body)
+            except NotSentError as error:
                 reason = f"{url}: {error}"
                 self._demote(shard, url)
-            except (_NoResponseError, TimeoutError):
+            except OSError:  # This includes a timeout.
                 raise self._no_response(shard, url, request) from None
             except asyncio.CancelledError:
                 self._demote(shard, url)  # The client gave up, possibly because that peer is frozen.
@@ -270,32 +230,25 @@ class ShardClient:
                 break
         raise self._unreachable(shard, reason)
 
-    async def _request(self, method: str, url: str, headers: Mapping[str, str], body: bytes) -> aiohttp.ClientResponse:
-        if self._session is None:
-            self._session = aiohttp.ClientSession(
-                connector=_Connector(self._is_trusted),
-                cookie_jar=aiohttp.DummyCookieJar(),
-                timeout=aiohttp.ClientTimeout(),
-                skip_auto_headers=("Accept", "Accept-Encoding", "Content-Type", "User-Agent"),
-                auto_decompress=False,
-                middlewares=(_send_once,),
-            )
-        tls = self._settings.tls
-        return await self._session.request(
-            method,
-            URL(url, encoded=True),
-            headers=headers,
-            data=body or None,
-            allow_redirects=False,
-            ssl=True if tls is None else tls(),
-        )
+    async def _request(
+        self, url: str, method: str, target: str, headers: Mapping[str, str], body: bytes
+    ) -> tuple[ShardConnection, ResponseParser]:
+        """Send a request and wait for the response headers. The caller must release the connection."""
+        connection = await self._pool.acquire(url)
+        try:
+            return connection, await connection.send(method, target, headers, body)
+        except BaseException:
+            self._pool.release(connection)
+            raise
 
     async def _fetch_key_hash(self, url: str) -> str:
         try:
-            async with asyncio.timeout(2 * CONNECT_TIMEOUT_S), await self._request("GET", f"{url}/livez", {}, b"") as r:
-                return r.headers.get(KEY_HEADER, "")
-        except (_NotSentError, _NoResponseError, TimeoutError):
+            async with asyncio.timeout(2 * CONNECT_TIMEOUT_S):
+                connection, response = await self._request(url, "GET", "/livez", {}, b"")
+        except (NotSentError, OSError):
             return ""
+        self._pool.release(connection)
+        return response.headers.get(KEY_HEADER, "")
 
     def _demote(self, shard: str, url: str) -> None:
         urls = self._urls[shard]

@@ -8,7 +8,8 @@ from quorate.consensus.peer import Peer
 from quorate.node.http.gateway import PeerGateway
 from quorate.node.http.ports import HistoryList
 from quorate.node.http.settings import ShardSettings
-from quorate.node.http.shards.client import IsTrusted, ShardClient
+from quorate.node.http.shards.client import ShardClient
+from quorate.node.http.shards.connections import IsTrusted
 from quorate.node.http.shards.outbox import OutboxDelivery
 from quorate.node.http.shards.ownership import Ownership
 from quorate.node.http.shards.revocations import RevocationExchange
@@ -84,4 +85,4 @@ class Sharding:
             self._task.cancel()
         self.outbox.stop()
         self.revocations.stop()
-        await self.client.close()
+        self.client.close()

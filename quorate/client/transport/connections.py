@@ -20,7 +20,7 @@ from urllib.parse import urlsplit
 from quorate.client.protocol.messages import ClientRequest
 from quorate.client.protocol.settings import ConnectionSettings
 from quorate.client.transport.backend import CONNECT_S, IDLE_CONNECTION_S, MAX_CONNECTIONS, UnreachableError
-from quorate.client.transport.wire import ResponseParser, encode_request
+from quorate.http_wire import ResponseParser, encode_request
 
 T = TypeVar("T")
 
@@ -57,7 +57,10 @@ class Connection:
         response = self._response = ResponseParser(request.method)
         # A server may respond to a large request and disconnect without reading all of it.
         with contextlib.suppress(ConnectionError, ssl.SSLEOFError):
-            self._socket.send_all(encode_request(request, self._host_header, self._url.path))
+            target = self._url.path + request.target
+            self._socket.send_all(
+                encode_request(request.method, target, self._host_header, request.headers, request.body)
+            )
         while not response.status:
             response.feed(self._socket.receive())
         self.status, self.headers = response.status, response.headers

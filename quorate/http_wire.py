@@ -1,29 +1,30 @@
-"""Encode HTTP/1.1 requests and parse responses for the blocking client (RFC 9112). httptools does the parsing."""
+"""Encode HTTP/1.1 requests and parse responses (RFC 9112), for the blocking client and for requests between shards.
+
+httptools does the parsing.
+"""
 
 import re
+from collections.abc import Mapping
 
 import httptools
-
-from quorate.client.protocol.messages import ClientRequest
 
 MAX_HEAD_BYTES = 1024 * 1024
 _LINE_BREAK = re.compile(r"[\r\n\0]")
 _INVALID_TARGET = re.compile(r"[^!-~]")
 
 
-def encode_request(request: ClientRequest, host: str, prefix: str) -> bytes:
+def encode_request(method: str, target: str, host: str, headers: Mapping[str, str], body: bytes) -> bytes:
     """Return the bytes of a request. Raise `ValueError` if its path or a header cannot be sent."""
-    target = prefix + request.target
     if _INVALID_TARGET.search(target):
         raise ValueError(f"the request path {target!r:.200} contains a space, a control or a non-ASCII character")
-    lines = [f"{request.method} {target} HTTP/1.1", f"Host: {host}", "Accept-Encoding: identity"]
-    if request.body or request.method not in ("GET", "HEAD"):
-        lines.append(f"Content-Length: {len(request.body)}")
-    for name, value in request.headers.items():
+    lines = [f"{method} {target} HTTP/1.1", f"Host: {host}", "Accept-Encoding: identity"]
+    if body or method not in ("GET", "HEAD"):
+        lines.append(f"Content-Length: {len(body)}")
+    for name, value in headers.items():
         if _LINE_BREAK.search(value):
             raise ValueError(f"the value of the {name} header contains a line break or a null character")
         lines.append(f"{name}: {value}")
-    return "\r\n".join(lines).encode() + b"\r\n\r\n" + request.body
+    return "\r\n".join(lines).encode() + b"\r\n\r\n" + body
 
 
 class ResponseParser:

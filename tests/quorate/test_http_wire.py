@@ -1,10 +1,8 @@
-"""Tests for the blocking client's HTTP framing."""
+"""Tests for the HTTP framing of the blocking client and of requests between shards."""
 
 import pytest
 
-from quorate.api.tasks import GET
-from quorate.client.protocol.messages import build_request
-from quorate.client.transport.wire import MAX_HEAD_BYTES, ResponseParser, encode_request
+from quorate.http_wire import MAX_HEAD_BYTES, ResponseParser, encode_request
 
 OK = b"HTTP/1.1 200 OK\r\n"
 
@@ -62,6 +60,6 @@ def test_headers_are_bounded() -> None:
 
 def test_line_break_cannot_inject_a_header() -> None:
     with pytest.raises(ValueError, match="Idempotency-Key"):
-        encode_request(build_request(GET, "id", key="a\r\nX-A: 1"), "host", "")
+        encode_request("GET", "/", "host", {"Idempotency-Key": "a\r\nX-A: 1"}, b"")
     with pytest.raises(ValueError, match="path"):
-        encode_request(build_request(GET, "id"), "host", "/a b")
+        encode_request("GET", "/a b", "host", {}, b"")

@@ -1,0 +1,164 @@
+"""Keep-alive HTTP connections to the peers of other shards.
+
+aiohttp's client is not used, because it repeats some requests after a connection error and because it adds too much
+CPU time to each forwarded request.
+
+Invariants:
+- A connection is handed out only after the server's certificate has been checked, each time that it is used.
+- A connection is reused only after a complete response, so a response cannot reach the wrong caller.
+"""
+
+import asyncio
+import ssl
+from collections import defaultdict
+from collections.abc import Callable, Mapping
+from typing import Final, cast
+from urllib.parse import urlsplit
+
+from quorate.http_wire import ResponseParser, encode_request
+
+CONNECT_TIMEOUT_S: Final = 1.0
+IDLE_CONNECTION_S: Final = 30.0
+"""Shorter than the server's limit, so that this side closes an idle connection first."""
+MAX_UNREAD_BYTES: Final = 256 * 1024
+"""Reading pauses when this much of a response is waiting for the caller."""
+
+IsTrusted = Callable[[Mapping[str, object]], bool]
+"""Returns whether a verified server certificate belongs to a peer of this cluster and is not revoked."""
+
+
+class NotSentError(Exception):
+    """No connection could be established, so the request was not sent."""
+
+
+class ShardConnection(asyncio.Protocol):
+    """Carries one request at a time. Its methods raise `ConnectionError` if the response is invalid or breaks off."""
+
+    transport: asyncio.Transport
+
+    def __init__(self, url: str, tls: ssl.SSLContext | None) -> None:
+        self.url = url
+        self.tls = tls
+        self._response: ResponseParser | None = None
+        self._host = urlsplit(url).netloc
+        self._changed = asyncio.Event()
+        self._unread_bytes = 0
+        self._idle_timer: asyncio.TimerHandle | None = None
+        self._is_lost = False
+
+    @property
+    def is_closed(self) -> bool:
+        return self._is_lost or self.transport.is_closing()
+
+    async def send(self, method: str, target: str, headers: Mapping[str, str], body: bytes) -> ResponseParser:
+        """Send a request and return its response as soon as the headers have arrived."""
+        if self._idle_timer is not None:
+            self._idle_timer.cancel()
+        response = self._response = ResponseParser(method)
+        self.transport.write(encode_request(method, target, self._host, headers, body))
+        while not response.status:
+            await self.receive()
+        return response
+
+    async def receive(self) -> None:
+        """Wait for more of the response. The caller must have taken the part of the body that has arrived."""
+        if self.is_closed:
+            raise ConnectionError("the connection was closed before the end of the response")
+        self._resume_reading()
+        self._changed.clear()
+        await self._changed.wait()
+
+    def finish(self) -> bool:
+        """End the current request, and return whether the connection stays open for another one."""
+        response, self._response = self._response, None
+        if response is not None:
+            response.close()
+        is_reusable = response is not None and response.is_complete and response.keep_alive
+        if not is_reusable or self.is_closed or self.transport.get_write_buffer_size():
+            self.close()
+            return False
+        self._resume_reading()
+        self._idle_timer = asyncio.get_running_loop().call_later(IDLE_CONNECTION_S, self.close)
+        return True
+
+    def close(self) -> None:
+        if not self.is_closed:
+            self.transport.abort()  # An orderly close would wait for a frozen peer.
+
+    def _resume_reading(self) -> None:
+        if self._unread_bytes > MAX_UNREAD_BYTES:
+            self.transport.resume_reading()
+        self._unread_bytes = 0
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self.transport = cast(asyncio.Transport, transport)
+
+    def data_received(self, data: bytes) -> None:
+        self._changed.set()
+        if self._response is None:  # For example, a peer reports an error before it closes an idle connection.
+            self.close()
+            return
+        self._unread_bytes += len(data)
+        if self._unread_bytes > MAX_UNREAD_BYTES:
+            self.transport.pause_reading()
+        try:
+            self._response.feed(data)
+        except ConnectionError:
+            self.close()
+
+    def connection_lost(self, _error: Exception | None) -> None:
+        self._is_lost = True
+        self._changed.set()
+
+
+class ConnectionPool:
+    """Opens connections and keeps the idle ones. The caller limits how many are in use."""
+
+    def __init__(self, tls: Callable[[], ssl.SSLContext] | None, is_trusted: IsTrusted) -> None:
+        self._tls = tls
+        self._is_trusted = is_trusted
+        self._idle: defaultdict[str, list[ShardConnection]] = defaultdict(list)
+        self._is_closed = False
+
+    async def acquire(self, url: str) -> ShardConnection:
+        """Return a connection to a trusted peer, which the caller must release. Raise `NotSentError` on failure."""
+        tls = None if self._tls is None else self._tls()
+        connection = self._pop_idle(url, tls) or await self._connect(url, tls)
+        if tls is not None and not self._is_trusted(connection.transport.get_extra_info("peercert") or {}):
+            connection.close()
+            raise NotSentError("the server did not present a valid peer certificate")
+        return connection
+
+    def release(self, connection: ShardConnection) -> None:
+        if self._is_closed:
+            connection.close()
+        if connection.finish():
+            self._idle[connection.url].append(connection)
+
+    def close(self) -> None:
+        """Close the idle connections now, and the others when they are released."""
+        self._is_closed = True
+        while self._idle:
+            for connection in self._idle.popitem()[1]:
+                connection.close()
+
+    def _pop_idle(self, url: str, tls: ssl.SSLContext | None) -> ShardConnection | None:
+        idle = self._idle[url]
+        while idle:
+            connection = idle.pop()
+            if connection.tls is tls and not connection.is_closed:  # A new certificate has a new context.
+                return connection
+            connection.close()
+        return None
+
+    async def _connect(self, url: str, tls: ssl.SSLContext | None) -> ShardConnection:
+        address, connection = urlsplit(url), ShardConnection(url, tls)
+        try:
+            async with asyncio.timeout(CONNECT_TIMEOUT_S):
+                loop = asyncio.get_running_loop()
+                await loop.create_connection(lambda: connection, address.hostname or "", address.port or 0, ssl=tls)
+        except (OSError, UnicodeError) as error:
+            raise NotSentError(str(error) or "connection timed out") from error
+        if connection.is_closed:
+            raise NotSentError("the server closed the connection")
+        return connection
