@@ -257,6 +257,7 @@ _RESPONSE_HEADERS: Final[dict[str, dict[str, Any]]] = {
     },
     "Quorate-Shard": {"type": "string", "description": "The shard that served the request, in a sharded cluster."},
     "Quorate-Shard-Map": {"type": "string", "description": "Version of the contacted peer's shard map."},
+    "Quorate-Leader": {"type": "string", "description": "The leader of the shard that served the request, if known."},
     "Quorate-Forwarded-By": {"type": "string", "description": "The peer that forwarded the request to another shard."},
     "Quorate-Peer-Key": {"type": "string", "description": "Hash of the key that identifies a peer without TLS."},
     "Quorate-Index": {"type": "integer", "description": "Log index of the state that the response reflects."},
@@ -283,6 +284,7 @@ _COMMON_RESPONSE_HEADERS: Final = (
     "Quorate-Island",
     "Quorate-Shard",
     "Quorate-Shard-Map",
+    "Quorate-Leader",
     "Quorate-Forwarded-By",
 )
 _ERRORS: Final = {

@@ -86,6 +86,17 @@ def test_any_peer_accepts_a_task_and_finds_it_by_id(
         assert cluster.task(reader, response.json()["id"])["namespace"] == namespace
 
 
+def test_peer_forwards_to_the_current_leader_of_the_other_shard(tmp_path: Path) -> None:
+    with ShardedCluster(tmp_path, {"office": "a", "north": "bcd"}).running() as cluster:
+
+        def is_forwarded_to(leader: str) -> bool:
+            cluster.send(leader, "POST", "/v1/cluster/leader", {"to": leader}, headers={"Quorate-Shard": "north"})
+            return cluster.send("a", "POST", "/v1/tasks", echo("north")).headers["Quorate-Peer"] == leader
+
+        for leader in "db":
+            eventually(partial(is_forwarded_to, leader), 30.0, f"requests are forwarded to peer {leader}")
+
+
 def test_idempotency_key_holds_across_direct_and_forwarded_requests(cluster: ShardedCluster) -> None:
     key = {"Idempotency-Key": "order-1"}
     assert len({cluster.send(p, "POST", "/v1/tasks", echo("north"), headers=key).json()["id"] for p in "abc"}) == 1

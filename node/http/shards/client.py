@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 from quorate.api.endpoint import JSON, PROBLEM_TYPE_PREFIX
-from quorate.api.shards import FORWARDED_HEADER, PRINCIPAL_HEADER, SHARD_HEADER
+from quorate.api.shards import FORWARDED_HEADER, LEADER_HEADER, PRINCIPAL_HEADER, SHARD_HEADER
 from quorate.api.types import ProblemInfo
 from quorate.consensus.protocol.revocations import Certificate
 from quorate.http_wire import ResponseParser
@@ -132,6 +132,7 @@ class ShardClient:
         self._pool = ConnectionPool(settings.tls, is_trusted)
         self._urls = {shard: [peer.http for peer in peers] for shard, peers in settings.peers.items()}
         """The peers of each shard, in the order in which to try them."""
+        self._leaders: dict[str, str] = {}
         self._in_progress = Counter[str]()
         self._failed_at: dict[str, float] = {}
         self.keys = PeerKeys(settings, self._fetch_key_hash)
@@ -181,6 +182,8 @@ class ShardClient:
                 stream = ShardStream(connection, response, idle_s, lambda: self._no_response(shard, url, request))
                 if response.status in (401, 421, 429, 503, 504):  # Another peer of that shard may do better.
                     self._demote(shard, url)
+                elif leader := response.headers.get(LEADER_HEADER):
+                    self._prefer_leader(shard, leader)
                 if response.status in (401, 421):
                     problem = (await stream.read()).to_problem()
                     if problem.kind != "unauthenticated":
@@ -249,6 +252,13 @@ class ShardClient:
             return ""
         self._pool.release(connection)
         return response.headers.get(KEY_HEADER, "")
+
+    def _prefer_leader(self, shard: str, leader: str) -> None:
+        """Try a new leader first, which saves a hop. Do so only once, because this peer may be unable to reach it."""
+        if self._leaders.get(shard) != leader:
+            self._leaders[shard] = leader
+            urls = {peer.http for peer in self._settings.peers[shard] if peer.id == leader}
+            self._urls[shard].sort(key=lambda url: url not in urls)
 
     def _demote(self, shard: str, url: str) -> None:
         urls = self._urls[shard]

@@ -3,7 +3,7 @@
 import asyncio
 from typing import Final
 
-from quorate.api.shards import SHARD_HEADER, SHARD_MAP_HEADER
+from quorate.api.shards import LEADER_HEADER, SHARD_HEADER, SHARD_MAP_HEADER
 from quorate.consensus.peer import Peer
 from quorate.node.http.gateway import PeerGateway
 from quorate.node.http.ports import HistoryList
@@ -71,7 +71,12 @@ class Sharding:
 
     def response_headers(self) -> dict[str, str]:
         local = self.ownership.local
-        return {SHARD_HEADER: local, SHARD_MAP_HEADER: self.ownership.version} if local else {}
+        if not local:
+            return {}
+        headers = {SHARD_HEADER: local, SHARD_MAP_HEADER: self.ownership.version}
+        if leader := self._peer.raft.leader:
+            headers[LEADER_HEADER] = leader
+        return headers
 
     def start(self) -> None:
         if self.settings.map is not None:
