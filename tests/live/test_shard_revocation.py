@@ -11,6 +11,8 @@ import pytest
 
 from quorate.cli.common.errors import ExitCode
 from quorate.node.http.shards.revocations import MAX_RETRY_S
+from quorate.netsim.live.network.proxy import LinkProxy, ResetConnections
+from tests.live.loop_thread import LoopThread
 from tests.live.secure_shards import SecureCluster
 from tests.polling import eventually
 
@@ -77,6 +79,25 @@ def test_unreached_shard_is_reported_and_catches_up_after_the_sender_restarts(tm
             cluster.signal("b", signal.SIGCONT)
         wait_for_status(cluster, "b", "ci", 401)
         assert pending_shards(cluster, "a") == [[]]
+
+
+def test_other_members_deliver_a_revocation_when_the_link_returns_after_their_leader_died(tmp_path: Path) -> None:
+    cluster, loop = SecureCluster(tmp_path, {"office": "abc", "north": "d"}, tls=False), LoopThread("link")
+    link, cut = LinkProxy(cluster.http_port["d"]), ResetConnections()
+    loop.run(link.open())
+    for peer in "abc":
+        cluster.use_file(peer, cluster.describe().replace(f':{link.target}"', f':{link.port}"'))
+    try:
+        with cluster.running():
+            leader = eventually(lambda: cluster.view("a")["leader"], 30.0, "the office has a leader")
+            loop.run(link.add(cut))
+            assert cluster.send(leader, "POST", PATH, {"tokens": ["ci"]}).json()["pending_shards"] == ["north"]
+            cluster.kill(leader)
+            assert cluster.status("d", "ci") == 200
+            loop.run(link.remove(cut))
+            wait_for_status(cluster, "d", "ci", 401)
+    finally:
+        loop.stop(link.close)
 
 
 def test_shards_exchange_nothing_once_their_lists_are_equal(tmp_path: Path) -> None:
