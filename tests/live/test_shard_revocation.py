@@ -10,8 +10,8 @@ import httpx
 import pytest
 
 from quorate.cli.common.errors import ExitCode
-from quorate.node.http.shards.revocations import MAX_RETRY_S
 from quorate.netsim.live.network.proxy import LinkProxy, ResetConnections
+from quorate.node.http.shards.revocations import MAX_RETRY_S
 from tests.live.loop_thread import LoopThread
 from tests.live.secure_shards import SecureCluster
 from tests.polling import eventually

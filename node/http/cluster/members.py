@@ -16,7 +16,7 @@ from quorate.node.admission.decode import decode
 from quorate.node.admission.errors import ProblemError
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route
-from quorate.node.http.serialization import encode, format_time
+from quorate.node.http.serialization import OMITTED, encode, format_time
 from quorate.node.http.service import HttpService
 
 
@@ -52,9 +52,9 @@ async def _change(service: HttpService, request: HttpRequest, change: ConfChange
     pending, index = await service.gateway.change_config(change, request.timeout_s())
     if change.role is None:
         members, shards = await service.shards.revocations.flush(index, request.clamp_wait_s(request.timeout_s()))
-        info = MemberChangeInfo(change.peer, None, [*pending, *members], shards)
+        info = MemberChangeInfo(change.peer, None, [*pending, *members], shards if service.shards.enabled else OMITTED)
     else:
-        info = MemberChangeInfo(change.peer, _role(service, change), pending)
+        info = MemberChangeInfo(change.peer, _role(service, change), pending, OMITTED)
     return service.responses.json(encode(info), index=index)
 
 

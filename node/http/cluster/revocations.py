@@ -17,7 +17,7 @@ from quorate.node.admission.errors import ProblemError, invalid_field
 from quorate.node.http.consistency import STALE, prepare_read
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route
-from quorate.node.http.serialization import encode, format_time
+from quorate.node.http.serialization import OMITTED, encode, format_time
 from quorate.node.http.service import HttpService
 from quorate.node.security import certs
 from quorate.node.security.authorization import AccessDeniedError
@@ -44,6 +44,7 @@ async def revoke(service: HttpService, request: HttpRequest) -> web.StreamRespon
     request.outlive_credential()
     pending, index = await service.gateway.revoke(entries, request.timeout_s())
     members, shards = await service.shards.revocations.flush(index, request.clamp_wait_s(request.timeout_s()))
+    shards = shards if service.shards.enabled else OMITTED
     info = RevocationResultInfo([_render(service, entry) for entry in entries], [*pending, *members], shards)
     return service.responses.json(encode(info), index=index)
 
@@ -110,5 +111,5 @@ def _certificate_revocation(service: HttpService, certificate: str) -> Revocatio
 
 
 def _render(service: HttpService, entry: Revocation) -> RevocationInfo:
-    shards = service.shards.revocations.pending_shards([entry])
+    shards = service.shards.revocations.pending_shards([entry]) if service.shards.enabled else OMITTED
     return RevocationInfo(entry.id, entry.kind, entry.name, format_time(entry.at_ms), shards)

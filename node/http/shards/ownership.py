@@ -340,8 +340,9 @@ class Ownership:
             for info in report.owners
             if info.namespace not in known or info.epoch > known[info.namespace].epoch
         )
-        if newer:
+        if any(record.owner == self.local for record in newer):
             await self.fetch_revocations(report.shard)  # They must apply before this shard serves a namespace.
+        if newer:
             await self._gateway.propose(RecordOwners(newer), TIMEOUT_S)
 
     async def _find_data(self, namespace: str) -> str:
