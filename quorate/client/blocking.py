@@ -34,6 +34,7 @@ from quorate.api.reconciliation import ConflictInfo, ReconciliationInfo
 from quorate.api.revocations import RevocationInfo, RevocationResultInfo
 from quorate.api.rollouts import RolloutInfo
 from quorate.api.schedules import OccurrenceInfo, ScheduleInfo
+from quorate.api.shards import ShardMapInfo
 from quorate.api.tasks import (
     CheckpointInfo,
     TaskInfo,
@@ -876,10 +877,14 @@ class OutboxEntries(BlockingWrapper[AsyncOutboxEntries]):
 
     Each peer has its own outbox, so use a client with a single endpoint. A waiting entry is stored only on that peer's
     disk until the cluster accepts it.
+
+    In a sharded cluster, the outbox also stores tasks for a shard that the peer cannot reach. `put` uses a peer of
+    the client's `shard`, or else the first endpoint that responds. The other methods then use the peer that stored the
+    latest entry.
     """
 
     def put(self, task: Mapping[str, Any]) -> OutboxEntryInfo:
-        """Submit a task to the cluster, or store it in the outbox if the peer has no quorum.
+        """Submit a task to the cluster, or store it in the outbox if the peer cannot reach a quorum of its shard.
 
         Args:
             task: A task request, such as `charge.request("o-1", 999)`.
@@ -1447,7 +1452,8 @@ class Resources(BlockingWrapper[AsyncResources]):
         """Stream cluster events. If a peer fails, the stream resumes on another without repeating events.
 
         Args:
-            after: ID of the last event already seen. If empty, the stream starts with the next event.
+            after: ID of the last event already seen. If empty, the stream starts with the next event. In a sharded
+                cluster, an ID is valid only in its shard, so pass `namespace` or create the client with `shard`.
             **filters: See `StreamFilters`.
 
         Returns:
@@ -1458,6 +1464,10 @@ class Resources(BlockingWrapper[AsyncResources]):
     def cluster(self) -> ClusterInfo:
         """Return the members, leader and Raft progress as seen by one peer. This works without quorum."""
         return self._call(lambda target: target.cluster())
+
+    def shards(self) -> ShardMapInfo:
+        """Return the shards with their peers and namespaces, as one peer knows them. An unsharded cluster has none."""
+        return self._call(lambda target: target.shards())
 
     def add_member(self, peer: str, role: MemberRole = "voter", raft: str = "") -> MemberChangeInfo:
         """Add a peer to the cluster, or change its role or address.

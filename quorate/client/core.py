@@ -5,7 +5,9 @@ Every task is sent with an idempotency key, so a retried submission never create
 
 import asyncio
 import os
+import re
 import weakref
+from collections import defaultdict
 from collections.abc import AsyncIterator, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import Future, InvalidStateError
 from contextlib import AbstractContextManager, asynccontextmanager, contextmanager, nullcontext, suppress
@@ -18,7 +20,7 @@ from quorate.api.endpoint import NDJSON
 from quorate.api.tasks import AcceptedLineInfo, RejectedLineInfo, TaskBatchInfo, TaskInfo
 from quorate.client.instrumentation import PROCESS_MIDDLEWARE
 from quorate.client.protocol.failover import MAX_BACKOFF_S, TRANSIENT_STATUSES, UNKNOWN_STATUSES
-from quorate.client.protocol.messages import build_request, format_seconds
+from quorate.client.protocol.messages import build_request, format_seconds, namespace_of
 from quorate.client.protocol.responses import decode_submit_line, line_error
 from quorate.client.protocol.settings import ConnectionSettings
 from quorate.client.protocol.tasks import encode_tasks, ensure_key, resolve_refs
@@ -27,8 +29,9 @@ from quorate.client.sessions.session import SessionPool
 from quorate.client.transport.backend import Backend
 from quorate.client.transport.http import LONG_POLL_S, REOPEN_PAUSE_S, HttpTransport
 from quorate.client.transport.waiter import MAX_STREAMS, TaskWaiter, WaitOutcome
-from quorate.errors import OutcomeUnknownError, QuorateError
+from quorate.errors import OutcomeUnknownError, QuorateError, RequestRejectedError
 from quorate.scheduling.model.hooks import Hook, apply_submit_middleware
+from quorate.scheduling.model.shards import tag_of
 
 TIMEOUT_S = 30.0
 CONNECT_TIMEOUT_S = 10.0
@@ -66,7 +69,8 @@ class ClientCore:
 
     def _reset(self) -> None:
         self.pid = os.getpid()
-        self.waiter = TaskWaiter(self.transport)
+        self._waiters = defaultdict[str, TaskWaiter](partial(TaskWaiter, self.transport))
+        """One waiter for each shard, by tag."""
         self._read_ahead = ReadAhead(self.transport)
         self.sessions = SessionPool(self.transport)
         self._direct_waits = 0
@@ -90,7 +94,8 @@ class ClientCore:
         try:
             await self.sessions.close()
         finally:
-            await self.waiter.close()
+            for waiter in list(self._waiters.values()):
+                await waiter.close()
             await self.transport.close()
 
     def set_middleware(self, middleware: Iterable[Hook]) -> None:
@@ -140,7 +145,8 @@ class ClientCore:
         if not 1 <= count <= MAX_BATCH_SIZE:
             raise ValueError(f"got {count} tasks, expected 1 to {MAX_BATCH_SIZE} per batch; use submit_stream for more")
         body = b'{"tasks":[' + b",".join(prepared.bodies) + b"]}"
-        response = await self.transport.send(build_request(tasks_api.SUBMIT, body=body))
+        request = build_request(tasks_api.SUBMIT, body=body, namespace=namespace_of(prepared.tasks[0]))
+        response = await self.transport.send(request)
         return [task.id for task in tasks_api.SUBMIT.decode_as(response.body, TaskBatchInfo).tasks]
 
     async def submit_stream(self, prepared: PreparedTasks) -> list[str]:
@@ -155,15 +161,45 @@ class ClientCore:
             bodies = prepared.bodies[offset : offset + STREAM_BATCH_SIZE]
             if ids_by_ref:
                 bodies = encode_tasks(resolve_refs(task, ids_by_ref) for task in tasks)
-            accepted = await self._submit_lines(bodies, offset)
+            accepted = await self._submit_by_shard(tasks, bodies, offset)
             ids_by_ref |= {
                 task["ref"]: task_id for task, task_id in zip(tasks, accepted, strict=True) if task.get("ref")
             }
             ids += accepted
         return ids
 
-    async def _submit_lines(self, bodies: Sequence[bytes], offset: int) -> list[str]:
-        request = build_request(tasks_api.SUBMIT, body=b"\n".join(bodies) + b"\n", content_type=NDJSON)
+    async def _submit_by_shard(
+        self, tasks: Sequence[Mapping[str, Any]], bodies: Sequence[bytes], offset: int
+    ) -> list[str]:
+        """Submit one batch of a stream, with a concurrent request for each shard."""
+        router = self.transport.router
+        parts = defaultdict[str, list[int]](list)
+        # A reference to another shard must be in the same request, so that the peer can name both shards in its error.
+        if router.is_sharded and not any(task.get("ref") for task in tasks):
+            for n, task in enumerate(tasks):
+                parts[router.shard_of(namespace_of(task))].append(n)
+        if len(parts) < 2:
+            return await self._submit_lines(bodies, range(offset, offset + len(bodies)), namespace_of(tasks[0]))
+        ids: dict[int, str] = {}
+        errors: list[QuorateError] = []
+
+        async def submit(part: list[int]) -> None:
+            lines, positions = [bodies[n] for n in part], [offset + n for n in part]
+            try:
+                ids.update(
+                    zip(part, await self._submit_lines(lines, positions, namespace_of(tasks[part[0]])), strict=True)
+                )
+            except QuorateError as error:
+                errors.append(error)
+
+        await self.backend.gather([partial(submit, part) for part in parts.values()])
+        if errors:
+            raise min(errors, key=_rank_stream_error)
+        return [ids[n] for n in range(len(tasks))]
+
+    async def _submit_lines(self, bodies: Sequence[bytes], positions: Sequence[int], namespace: str) -> list[str]:
+        body = b"\n".join(bodies) + b"\n"
+        request = build_request(tasks_api.SUBMIT, body=body, content_type=NDJSON, namespace=namespace)
         deadline = self.backend.now() + self.transport.timeout_s
         pause_s = REOPEN_PAUSE_S
         while True:
@@ -183,7 +219,7 @@ class ClientCore:
                         "same idempotency keys"
                     )
             elif is_last_try or rejected.status not in TRANSIENT_STATUSES:
-                raise line_error(rejected, offset)
+                raise line_error(rejected, positions[rejected.line - 1])
             # Resend every line, because a line may refer to an earlier one. The keys prevent duplicates.
             await self.backend.sleep(pause_s)
             pause_s = min(2 * pause_s, MAX_BACKOFF_S)
@@ -191,7 +227,10 @@ class ClientCore:
     async def submit_and_poll(self, prepared: PreparedTasks) -> TaskInfo:
         """Submit one task, and wait for it for the duration of one long poll in the same HTTP request."""
         headers = {"Prefer": f"wait={format_seconds(LONG_POLL_S)}"}
-        return await self.transport.call(tasks_api.SUBMIT, body=prepared.bodies[0], headers=headers, wait_s=LONG_POLL_S)
+        body, namespace = prepared.bodies[0], namespace_of(prepared.tasks[0])
+        return await self.transport.call(
+            tasks_api.SUBMIT, body=body, headers=headers, wait_s=LONG_POLL_S, namespace=namespace
+        )
 
     async def wait_directly(self, task: str, slot: ResultSlot | None, timeout_s: float | None) -> TaskInfo | None:
         """Wait for one task with a long poll of its own, which avoids the cost of a background task.
@@ -223,10 +262,20 @@ class ClientCore:
             if info.has_ended:
                 return info
 
+    def waiter_for(self, task: str) -> TaskWaiter:
+        """Return the waiter of a task's shard. No poll spans shards, so an unreachable shard delays no other."""
+        return self._waiters[tag_of(task)]
+
     def watch(self, futures: Sequence[tuple[str, AnyFuture]]) -> None:
         """Start polling for the given tasks, and resolve each task's future when it finishes or when polling fails."""
         for task, future in futures:
-            self.waiter.watch(task, _FutureListener(future))
+            self.waiter_for(task).watch(task, _FutureListener(future))
+
+
+def _rank_stream_error(error: QuorateError) -> int:
+    """Order the errors of several shards. A rejected task may be reported only if all earlier tasks were accepted."""
+    match = re.match(r"tasks\[(\d+)\]", error.field) if isinstance(error, RequestRejectedError) else None
+    return int(match[1]) if match else -2 if isinstance(error, OutcomeUnknownError) else -1
 
 
 _cores: weakref.WeakSet[ClientCore] = weakref.WeakSet()

@@ -228,7 +228,7 @@ def iter_results(runner: BlockingRunner, handles: Sequence[Handle[R]]) -> Iterat
 
     async def watch(core: ClientCore) -> None:
         for handle in handles:
-            core.waiter.watch(handle.id, collector)
+            core.waiter_for(handle.id).watch(handle.id, collector)
 
     try:
         runner.run(watch)

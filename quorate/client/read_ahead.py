@@ -8,6 +8,7 @@ quick, the client asks for the result in the submission itself, which saves the 
 
 Invariants:
 - Only successful results are kept, because a failed or cancelled task may be retried before its result is requested.
+- A batch contains tasks of one shard only, so an unreachable shard cannot delay the results of another.
 - A result is stored in the handle of its task, so it is fetched and kept only while the caller holds that handle.
 """
 
@@ -19,10 +20,11 @@ from typing import Any, NamedTuple
 from quorate.api import tasks as tasks_api
 from quorate.api.tasks import TaskInfo, WaitRequest
 from quorate.client.protocol.failover import TRANSIENT_STATUSES
-from quorate.client.protocol.messages import build_request
+from quorate.client.protocol.messages import build_request, namespace_of
 from quorate.client.protocol.responses import decode_wait_line
 from quorate.client.transport.http import HttpTransport
 from quorate.errors import RequestRejectedError
+from quorate.scheduling.model.shards import tag_of
 from quorate.scheduling.model.task import State
 
 MIN_BATCH_SIZE = 5
@@ -76,24 +78,27 @@ class ReadAhead:
 
     def __init__(self, transport: HttpTransport) -> None:
         self._transport = transport
-        self._last: weakref.ref[ResultSlot] | None = None
+        self._last: dict[str, weakref.ref[ResultSlot]] = {}
+        """The latest submission to each shard, by tag."""
         self._quick_call: Call | None = None
         """The previous submission, if it was a quick call."""
 
     async def submit(self, request: Mapping[str, Any], body: bytes) -> ResultSlot:
         """Submit one task, given as a request and its encoding, and return the slot for its handle."""
-        now, target = self._transport.backend.now, (request.get("handler"), request.get("namespace"))
+        namespace = namespace_of(request)
+        now, target = self._transport.backend.now, (request.get("handler"), namespace)
         previous, self._quick_call = self._quick_call, None
         streak = previous.streak + 1 if previous is not None and previous.target == target else 0
         sent_at, is_call = now(), streak >= CALL_STREAK
         headers = {"Prefer": f"wait={QUICK_CALL_S}"} if is_call else {}
-        info = await self._transport.call(tasks_api.SUBMIT, body=body, headers=headers)
+        info = await self._transport.call(tasks_api.SUBMIT, body=body, headers=headers, namespace=namespace)
         slot = ResultSlot(info.id, Call(target, streak, sent_at, now()))
         if is_call and info.state is State.SUCCEEDED:
             slot.info, slot.is_requested = info, True
-        if self._last is not None and (last := self._last()) is not None:
+        tag = tag_of(info.id)
+        if tag in self._last and (last := self._last[tag]()) is not None:
             last.next = weakref.ref(slot)
-        self._last = weakref.ref(slot)
+        self._last[tag] = weakref.ref(slot)
         return slot
 
     async def result(self, slot: ResultSlot, wait: Callable[[str], Awaitable[TaskInfo]]) -> TaskInfo:
@@ -122,7 +127,8 @@ class ReadAhead:
         return slot.info
 
     async def _fetch_batch(self, batch: list[ResultSlot]) -> None:
-        request = build_request(tasks_api.WAIT, body=WaitRequest(list(dict.fromkeys(slot.task for slot in batch)), 0))
+        body = WaitRequest(list(dict.fromkeys(slot.task for slot in batch)), 0)
+        request = build_request(tasks_api.WAIT, body=body, identifier=batch[0].task)
         try:
             response = await self._transport.send(request)
         except RequestRejectedError as error:

@@ -8,7 +8,7 @@ import msgspec
 from quorate.cli.common.arguments import submit_with_args
 from quorate.cli.common.connection import CliConnection, with_connection
 from quorate.cli.common.help import examples
-from quorate.cli.common.options import KEY, with_options
+from quorate.cli.common.options import KEY, NAMESPACE, with_options
 from quorate.cli.common.task_options import DELAY, PARTITION_OPTIONS, UNIQUE_KEY
 
 COLUMNS = ("number", "state", "accepted_at", "ids", "committed_ids", "offline_results", "reason")
@@ -25,6 +25,7 @@ def outbox() -> None:
 @outbox.command(epilog=examples("island outbox put shop.count shelf=A-12 --island run"))
 @click.argument("handler")
 @click.argument("args", nargs=-1, metavar="[NAME=VALUE...]")
+@NAMESPACE
 @KEY
 @UNIQUE_KEY
 @DELAY
@@ -34,7 +35,8 @@ def put(connection: CliConnection, handler: str, args: tuple[str, ...], **fields
     """Submit a task, or store it if there is no quorum.
 
     A peer without a quorum keeps the task in its local outbox and delivers it to the cluster later. With `--island
-    run`, the peers that are cut off from the majority may run the task in the meantime.
+    run`, the peers that are cut off from the majority may run the task in the meantime. In a sharded cluster, a peer
+    also keeps the task if it cannot reach the shard of its namespace.
     """
     given = {name: value for name, value in fields.items() if value is not None}
     with connection.client() as client:

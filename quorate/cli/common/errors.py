@@ -95,7 +95,7 @@ def _describe_cluster_error(error: QuorateError) -> ErrorReport:
                 "Without a quorum, you can read with `--consistency stale` and store tasks with `quorate "
                 "island outbox put`."
             )
-            return ErrorReport(message, hint, ExitCode.NO_QUORUM)
+            return ErrorReport(message, _UNAVAILABLE_HINTS.get(error.kind, hint), ExitCode.NO_QUORUM)
         case RequestRejectedError():
             hint = _STATUS_HINTS.get(error.status, "Nothing was changed. Correct the request and try again.")
             return ErrorReport(message, _SHARD_HINT if error.field == "Quorate-Shard" else hint, ExitCode.REJECTED)
@@ -103,6 +103,15 @@ def _describe_cluster_error(error: QuorateError) -> ErrorReport:
 
 
 _SHARD_HINT = "Nothing was changed. Select a shard with --shard NAME or QUORATE_SHARD. `quorate status` lists them."
+
+_UNAVAILABLE_HINTS = {
+    "shard_unreachable": (
+        "Nothing was changed. Check the shard with `quorate status`, or store the task for later delivery with "
+        "`quorate island outbox put`."
+    ),
+    "wrong_shard": "Nothing was changed. `quorate status` reports conflicts between the cluster files.",
+}
+"""Hints for HTTP 503 responses, by problem kind."""
 
 _STATUS_HINTS = {
     401: "Authenticate with --token or QUORATE_TOKEN, or with --cert and --tls-key.",

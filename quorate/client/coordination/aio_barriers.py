@@ -162,7 +162,7 @@ class AsyncBarrier(AsyncBarrierBase):
 
     async def _arrive(self, timeout_s: float | None) -> tuple[GenerationInfo, _Participation]:
         party, ttl_s = self._party_name(), self._spec.ttl_s
-        session = await self._core.sessions.get(ttl_s)
+        session = await self._core.sessions.get(ttl_s, namespace=self._spec.namespace)
         participation = _Participation(session)
         body = {"party": party, "session": session.id, **self._spec.options}
         try:

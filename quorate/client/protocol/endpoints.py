@@ -19,6 +19,8 @@ class EndpointPool:
         self._configured = configured
         self._discovered: tuple[str, ...] = ()
         self._order = configured
+        self.direct: tuple[str, ...] = ()
+        """If the pool is for one shard, the endpoints that belong to it. The others have to forward its requests."""
         self._discovery_enabled = len(configured) > 1 and not any(
             urlsplit(url).path.startswith("/") for url in configured
         )
@@ -46,6 +48,12 @@ class EndpointPool:
     def mark_failed(self, endpoint: str) -> None:
         if endpoint in self._order:
             self._order = (*(other for other in self._order if other != endpoint), endpoint)
+
+    def set_direct(self, endpoints: Iterable[str]) -> None:
+        """Set the endpoints of the pool's shard. With none, the discovered ones are kept, because they may return."""
+        self.direct = tuple(dict.fromkeys(endpoints))[:MAX_DISCOVERED]
+        if self.direct:
+            self.update_members(self.direct)
 
     def update_members(self, members: Iterable[str]) -> None:
         """Replace the discovered endpoints with the addresses of the current cluster members.

@@ -5,11 +5,12 @@ Invariants:
 - A peer is not contacted again before its `Retry-After` time.
 - If an unanswered attempt may have taken effect, reaching the deadline raises `OutcomeUnknownError`, even if later
   attempts were rejected.
+- The peers of a request's shard are tried before the peers of other shards, which would forward the request.
 - A proxy's 5xx response counts as an unanswered attempt, because the proxy may have forwarded the request.
 """
 
 import random
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
 from quorate.api.endpoint import RetrySafety
@@ -32,6 +33,11 @@ MAX_BATCH_S = 10.0
 """A busy cluster needs longer for a large batch, and sending the batch again would only add to its load."""
 INITIAL_BACKOFF_S = 0.05
 MAX_BACKOFF_S = 1.0
+DIRECT_RETRY_S = 5.0
+"""Seconds for which a request stays with its shard while a peer of that shard responds, as during an election.
+
+The peers of other shards may be unreachable, and each of them would delay the request by a timeout.
+"""
 TRANSIENT_STATUSES = frozenset({408, 429, 503})
 """HTTP statuses which mean that the request had no effect, and may succeed later or on another peer."""
 UNKNOWN_STATUSES = frozenset({500, 504})
@@ -66,7 +72,9 @@ class Failover:
     ) -> None:
         self._jitter = jitter
         self._request = request
-        self._pool = pool
+        self.pool = pool
+        """The peers to try. The caller replaces it when the shard map changes."""
+        self._direct_until: float | None = None
         self._deadline = deadline
         self._connect_by = connect_by
         self._sent_at = 0.0
@@ -78,7 +86,7 @@ class Failover:
 
     def next_attempt(self, now: float) -> RequestAttempt:
         """Return which peer to try next and when, or raise an error if there is no time left to retry."""
-        order = self._pool.order()
+        order = self._candidates(now) if self.pool.direct else self.pool.order()
         # A powered-off host consumes a full connection timeout, so try every peer before applying `connect_by`.
         keep_trying = self._reached or any(peer not in self._failures for peer in order)
         until = self._deadline if keep_trying else min(self._deadline, self._connect_by)
@@ -102,11 +110,18 @@ class Failover:
         timeout_s = min(timeout_s, self._deadline - self._sent_at)
         return RequestAttempt(endpoint, pause_s, timeout_s + self._request.wait_s)
 
+    def _candidates(self, now: float) -> Sequence[str]:
+        order = self.pool.order()
+        direct = [peer for peer in order if peer in self.pool.direct]
+        if self._direct_until is None or now >= self._direct_until:
+            direct = [peer for peer in direct if peer not in self._failures]
+        return direct or order
+
     def on_unreachable(self, endpoint: str, reason: str, now: float) -> None:
         """Record a failure to connect. The request was definitely not sent."""
         if self._last_error is None or isinstance(self._last_error, ConnectError):
             self._last_error = ConnectError(
-                f"cannot connect to {', '.join(self._pool.endpoints)} ({endpoint}: {reason})"
+                f"cannot connect to {', '.join(self.pool.endpoints)} ({endpoint}: {reason})"
             )
         self._back_off(endpoint, now, 0.0)
 
@@ -128,9 +143,11 @@ class Failover:
         """
         self._reached = True
         if response.is_success:
-            self._pool.mark_healthy(endpoint)
+            self.pool.mark_healthy(endpoint)
             return True
         is_from_peer = response.is_peer_error
+        if is_from_peer and self._direct_until is None and endpoint in self.pool.direct:
+            self._direct_until = now + DIRECT_RETRY_S
         if response.status in UNKNOWN_STATUSES or (response.status >= 500 and not is_from_peer):
             self.on_no_response(endpoint, response.to_error().detail, now)
             self._retry_at[endpoint] = max(self._retry_at[endpoint], now + response.retry_after_s)
@@ -140,9 +157,9 @@ class Failover:
             self._back_off(endpoint, now, response.retry_after_s)
             return False
         if not is_from_peer:
-            self._pool.mark_failed(endpoint)
+            self.pool.mark_failed(endpoint)
             raise self._proxy_error(endpoint, response)
-        self._pool.mark_healthy(endpoint)
+        self.pool.mark_healthy(endpoint)
         if response.status in {409, 412} and self._in_doubt and self._request.retry is RetrySafety.NOT_IDEMPOTENT:
             raise OutcomeUnknownError(
                 f"an earlier attempt may have succeeded ({self._in_doubt}); the retry was rejected: "
@@ -176,7 +193,7 @@ class Failover:
         return response.to_error()
 
     def _back_off(self, endpoint: str, now: float, retry_after_s: float) -> None:
-        self._pool.mark_failed(endpoint)
+        self.pool.mark_failed(endpoint)
         failures = self._failures[endpoint] = self._failures.get(endpoint, 0) + 1
         pause_s = min(MAX_BACKOFF_S, INITIAL_BACKOFF_S * 2 ** min(failures - 1, 16))
         jitter = self._jitter()
@@ -190,4 +207,4 @@ class Failover:
                 f"the request timed out and may have been applied ({self._in_doubt}); retrying with the "
                 "same idempotency key is safe"
             )
-        return self._last_error or ConnectError(f"timed out before contacting {', '.join(self._pool.endpoints)}")
+        return self._last_error or ConnectError(f"timed out before contacting {', '.join(self.pool.endpoints)}")

@@ -1,6 +1,7 @@
 """HTTP requests and responses as plain values."""
 
 import math
+import re
 from collections.abc import Mapping
 from typing import Any, NamedTuple, TypedDict, Unpack
 from urllib.parse import quote, urlencode
@@ -8,9 +9,11 @@ from urllib.parse import quote, urlencode
 import msgspec
 
 from quorate.api.endpoint import JSON, PROBLEM_TYPE_PREFIX, Endpoint, RetrySafety
+from quorate.client.protocol.filters import DEFAULT_NAMESPACE
 from quorate.errors import RequestRejectedError, make_rejection_error
 
 Query = Mapping[str, str | int | None]
+_SUBJECT_PATH = re.compile(r"/v1/(?:namespaces/([^/]+)|(?:tasks|groups|sessions)/(?!wait$|bulk$)([^/]+))")
 
 
 class ClientRequest(NamedTuple):
@@ -25,10 +28,20 @@ class ClientRequest(NamedTuple):
     headers: Mapping[str, str] = {}
     wait_s: float = 0.0
     peer_timeout_s: float = 0.0
+    namespace: str = ""
+    identifier: str = ""
+    shard: str = ""
 
     def __repr__(self) -> str:
         """Omit the headers and the body, because error trackers record local variables."""
         return f"<ClientRequest {self.method} {self.path}>"
+
+    def find_subject(self) -> tuple[str, str]:
+        """Return the namespace and the task, group or session ID that determine the shard. Both may be empty."""
+        if match := _SUBJECT_PATH.match(self.path):
+            return match[1] or "", match[2] or ""
+        namespace = self.namespace or self.query.get("namespace", "")
+        return namespace, "" if namespace else self.identifier or self.query.get("group", "")
 
     @property
     def target(self) -> str:
@@ -48,6 +61,9 @@ class RequestOptions(TypedDict, total=False):
         retry: Whether the request is safe to resend, if that differs from the endpoint's default.
         wait_s: Time for which the peer may deliberately delay its response (a long poll).
         peer_timeout_s: Seconds to wait beyond `wait_s` before trying the next peer, or 0 for the default.
+        namespace: The namespace in the body, by which the client chooses a shard.
+        identifier: A task or group ID in the body, by which the client chooses a shard.
+        shard: The shard for a request without a namespace or ID, instead of the one in the client's settings.
     """
 
     body: msgspec.Struct | Mapping[str, Any] | bytes
@@ -58,6 +74,9 @@ class RequestOptions(TypedDict, total=False):
     retry: RetrySafety
     wait_s: float
     peer_timeout_s: float
+    namespace: str
+    identifier: str
+    shard: str
 
 
 def build_request(
@@ -76,7 +95,15 @@ def build_request(
         {**headers, "Idempotency-Key": options["key"]} if "key" in options else headers,
         options.get("wait_s", 0.0),
         options.get("peer_timeout_s", 0.0),
+        options.get("namespace", ""),
+        options.get("identifier", ""),
+        options.get("shard", ""),
     )
+
+
+def namespace_of(request: Mapping[str, Any]) -> str:
+    """Return the namespace of a task or group request."""
+    return str(request.get("namespace") or DEFAULT_NAMESPACE)
 
 
 def format_seconds(seconds: float) -> str | None:

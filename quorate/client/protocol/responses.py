@@ -62,12 +62,12 @@ def _decode_either(endpoint: Endpoint[Any], line: bytes, usual: type[T], alterna
         raise
 
 
-def line_error(line: RejectedLineInfo, offset: int) -> RequestRejectedError:
+def line_error(line: RejectedLineInfo, position: int) -> RequestRejectedError:
     """Return the exception for a task that was rejected in a streamed submission.
 
-    `offset` is the number of tasks sent in earlier requests, which gives the task's position in the caller's input.
+    `position` is the task's index in the caller's input.
     """
-    task = f"tasks[{offset + line.line - 1}]"
+    task = f"tasks[{position}]"
     field = f"{task}.{line.field}" if line.field else task
     problem = {"status": line.status, "type": line.kind, "title": line.title, "detail": line.detail, "field": field}
     return make_rejection_error(line.status, problem)

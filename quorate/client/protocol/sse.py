@@ -14,6 +14,7 @@ LAST_EVENT_OF_ENTRY = 999_999_999
 Event IDs have the form `<Raft log index>.<event number>`. Resuming a stream after this number skips all events of that
 log entry.
 """
+START_OF_LOG = "0.0"
 
 
 class Event(msgspec.Struct, frozen=True):

@@ -7,10 +7,10 @@ from typing import Any, Unpack
 
 from quorate.api import bulk as bulk_api
 from quorate.api.bulk import BulkAction, BulkPreviewInfo, BulkSummaryInfo
-from quorate.api.endpoint import RetrySafety
+from quorate.api.endpoint import Endpoint, RetrySafety
 from quorate.client.core import AsyncResource
 from quorate.client.protocol.bulk import BulkFilters, BulkReport, BulkTally, build_bulk_request, decode_bulk_line
-from quorate.client.protocol.messages import build_request
+from quorate.client.protocol.messages import ClientRequest, build_request
 from quorate.client.transport.http import REOPEN_PAUSE_S
 
 _PREVIEW = replace(bulk_api.APPLY, retry=RetrySafety.READ_ONLY)
@@ -34,7 +34,7 @@ class AsyncBulk(AsyncResource):
             The number of matching tasks, and a sample of them.
         """
         body = build_bulk_request(action, filters, dry_run=True, priority=0 if action == "priority" else None)
-        response = await self._transport.send(build_request(_PREVIEW, body=body))
+        response = await self._transport.send(_build_request(_PREVIEW, body))
         return _PREVIEW.decode_as(response.body, BulkPreviewInfo)
 
     async def cancel(self, message: str = "", /, **filters: Unpack[BulkFilters]) -> BulkReport:
@@ -104,9 +104,7 @@ class AsyncBulk(AsyncResource):
         deadline = self._backend.now() + self._transport.timeout_s
         stopped = ""
         while tally.matched < limit:
-            request = build_request(
-                bulk_api.APPLY, body={**body, "limit": limit - tally.matched, "cursor": cursor or None}
-            )
+            request = _build_request(bulk_api.APPLY, {**body, "limit": limit - tally.matched, "cursor": cursor or None})
             summary: BulkSummaryInfo | None = None
             try:
                 async with aclosing(self._transport.stream_lines(request)) as batches:
@@ -127,3 +125,10 @@ class AsyncBulk(AsyncResource):
                 return tally.report(cursor, stopped)
             await self._backend.sleep(REOPEN_PAUSE_S)
         return tally.report(cursor, "limit")
+
+
+def _build_request(endpoint: Endpoint[Any], body: Mapping[str, Any]) -> ClientRequest:
+    selector = body["filter"]
+    return build_request(
+        endpoint, body=body, namespace=selector.get("namespace", ""), identifier=selector.get("group", "")
+    )

@@ -11,6 +11,7 @@ from quorate.api import join_tokens as join_tokens_api
 from quorate.api import pauses as pauses_api
 from quorate.api import peer_failures as peer_failures_api
 from quorate.api import revocations as revocations_api
+from quorate.api import shards as shards_api
 from quorate.api.breakers import BreakerInfo, BreakerResetRequest
 from quorate.api.cluster import (
     DRAIN_S,
@@ -29,6 +30,7 @@ from quorate.api.join_tokens import JoinTokenInfo, JoinTokenRequest, NewJoinToke
 from quorate.api.pauses import PauseInfo, PauseRequest, PauseScope
 from quorate.api.peer_failures import PeerFailureInfo
 from quorate.api.revocations import RevocationInfo, RevocationRequest, RevocationResultInfo
+from quorate.api.shards import SHARD_HEADER, ShardMapInfo
 from quorate.client.core import AsyncResource
 from quorate.client.protocol.filters import Consistency
 from quorate.client.protocol.messages import build_request
@@ -45,6 +47,10 @@ class AsyncClusterMethods(AsyncResource):
     async def cluster(self) -> ClusterInfo:
         """Return the members, leader and Raft progress as seen by one peer. This works without quorum."""
         return await self._transport.call(cluster_api.STATUS)
+
+    async def shards(self) -> ShardMapInfo:
+        """Return the shards with their peers and namespaces, as one peer knows them. An unsharded cluster has none."""
+        return await self._transport.call(shards_api.MAP)
 
     async def add_member(self, peer: str, role: MemberRole = "voter", raft: str = "") -> MemberChangeInfo:
         """Add a peer to the cluster, or change its role or address.
@@ -88,7 +94,9 @@ class AsyncClusterMethods(AsyncResource):
         Returns:
             The active pause.
         """
-        return await self._transport.call(pauses_api.PAUSE, body=PauseRequest(kind, name, reason))
+        return await self._transport.call(
+            pauses_api.PAUSE, body=PauseRequest(kind, name, reason), namespace=_paused_namespace(kind, name)
+        )
 
     async def resume(self, kind: PauseScope, name: str = "") -> None:
         """Let tasks start again after a pause or a drain. This succeeds even if the target is not paused.
@@ -97,7 +105,9 @@ class AsyncClusterMethods(AsyncResource):
             kind: "cluster", "namespace", "queue", "handler" or "peer".
             name: Name of the target. Use `namespace/queue` for a queue, and omit it for the cluster.
         """
-        await self._transport.call(pauses_api.RESUME, query={"kind": kind, "name": name or None})
+        await self._transport.call(
+            pauses_api.RESUME, query={"kind": kind, "name": name or None}, namespace=_paused_namespace(kind, name)
+        )
 
     async def breakers(self) -> list[BreakerInfo]:
         """Return the circuit breakers that are not closed or have recent failures."""
@@ -118,6 +128,10 @@ class AsyncClusterMethods(AsyncResource):
     async def openapi(self) -> dict[str, Any]:
         """Return the OpenAPI document of the HTTP API."""
         return cluster_api.OPENAPI.decode_as(await self._transport.call(cluster_api.OPENAPI), dict[str, Any])
+
+
+def _paused_namespace(kind: PauseScope, name: str) -> str:
+    return name.partition("/")[0] if kind in ("namespace", "queue") else ""
 
 
 class AsyncOperations(AsyncResource):
@@ -171,13 +185,15 @@ class AsyncOperations(AsyncResource):
             OutcomeUnknownError: The peer is still draining after the grace period and the client's timeout.
         """
         grace_period = to_seconds(grace_period)
-        drain = await self._transport.call(cluster_api.DRAIN, peer, body=DrainRequest(grace_period, reason))
+        request = build_request(cluster_api.DRAIN, peer, body=DrainRequest(grace_period, reason))
+        response = await self._transport.send(request)
+        drain, shard = cluster_api.DRAIN.decode(response.body), response.headers.get(SHARD_HEADER, "")
         deadline = self._backend.deadline_after(grace_period + self._transport.timeout_s)
         while drain.state != "drained":
             if self._backend.now() > deadline:
                 raise OutcomeUnknownError(f"peer {peer} is still draining, with {drain.running} running tasks")
             await self._backend.sleep(DRAIN_POLL_INTERVAL_S)
-            status = await self._transport.call(cluster_api.STATUS)
+            status = await self._transport.call(cluster_api.STATUS, shard=shard)
             member = next(member for member in status.peers if member.id == peer)
             drain = DrainInfo(peer, member.state, member.running)
         return drain

@@ -24,7 +24,7 @@ from quorate.client.protocol.groups import (
     group_tasks,
     select_result_members,
 )
-from quorate.client.protocol.messages import build_request, format_seconds
+from quorate.client.protocol.messages import build_request, format_seconds, namespace_of
 from quorate.client.protocol.responses import task_result
 from quorate.client.protocol.tasks import ensure_key
 from quorate.client.transport.http import LONG_POLL_S
@@ -302,7 +302,7 @@ class AsyncGroups(AsyncResource):
         """
         async with self._core.intercept(group_tasks(group)) as requests:
             body = ensure_key(encode_group(group, requests), self._backend.new_key)
-            info = await self._transport.call(groups_api.SUBMIT, body=body)
+            info = await self._transport.call(groups_api.SUBMIT, body=body, namespace=namespace_of(body))
         return AsyncGroupHandle(self._core, info.id, find_converters(requests))
 
     def handle(self, group: str) -> AsyncGroupHandle:

@@ -20,10 +20,14 @@ class AsyncOutboxEntries(AsyncResource):
 
     Each peer has its own outbox, so use a client with a single endpoint. A waiting entry is stored only on that peer's
     disk until the cluster accepts it.
+
+    In a sharded cluster, the outbox also stores tasks for a shard that the peer cannot reach. `put` uses a peer of
+    the client's `shard`, or else the first endpoint that responds. The other methods then use the peer that stored the
+    latest entry.
     """
 
     async def put(self, task: Mapping[str, Any]) -> OutboxEntryInfo:
-        """Submit a task to the cluster, or store it in the outbox if the peer has no quorum.
+        """Submit a task to the cluster, or store it in the outbox if the peer cannot reach a quorum of its shard.
 
         Args:
             task: A task request, such as `charge.request("o-1", 999)`.
@@ -34,6 +38,7 @@ class AsyncOutboxEntries(AsyncResource):
         async with self._core.intercept([task]) as (request,):
             request.update(ensure_key(request, self._backend.new_key))
             (body,) = encode_tasks([request])
+            # The request is not routed by its namespace, because that shard may be unreachable.
             response = await self._transport.send(build_request(tasks_api.SUBMIT, body=body, query={"accept": "local"}))
         if response.status == HTTPStatus.ACCEPTED:
             return tasks_api.SUBMIT.decode_as(response.body, OutboxEntryInfo)

@@ -212,7 +212,8 @@ class AsyncTaskMethods(AsyncResource):
         """Stream cluster events. If a peer fails, the stream resumes on another without repeating events.
 
         Args:
-            after: ID of the last event already seen. If empty, the stream starts with the next event.
+            after: ID of the last event already seen. If empty, the stream starts with the next event. In a sharded
+                cluster, an ID is valid only in its shard, so pass `namespace` or create the client with `shard`.
             **filters: See `StreamFilters`.
 
         Returns:

@@ -187,15 +187,20 @@ async def acquire(sessions: SessionPool, spec: LockSpec, owner: str, wait_s: flo
     If the client's session expires during the wait, open a new session and rejoin the lock's wait queue at the back.
     """
     deadline = sessions.backend.lease_time() + (MAX_QUEUE_WAIT_S if wait_s is None else wait_s)
+    has_changed_shard = False
     while True:
-        session = await sessions.get(spec.ttl_s, spec.renew_interval_s, spec.slots(owner, ""))
+        session = await sessions.get(spec.ttl_s, spec.renew_interval_s, spec.slots(owner, ""), spec.namespace)
         acquisition = Acquisition(session, spec, owner)
         try:
             await acquisition.acquire(deadline)
-        except NotFoundError as error:
-            if error.kind != "no_session":
+        except RequestRejectedError as error:
+            if error.kind == "no_session":
+                session.mark_ended()
+            elif error.kind == "cross_shard" and not has_changed_shard:  # The client's shard map is outdated.
+                session.foreign_namespaces.add(spec.namespace)
+                has_changed_shard = True
+            else:
                 raise
-            acquisition.session.mark_ended()
             continue
         if not acquisition.has_ended:
             return acquisition

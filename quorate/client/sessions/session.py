@@ -20,12 +20,13 @@ from quorate.api import sessions as sessions_api
 from quorate.api.endpoint import Endpoint
 from quorate.api.locks import ReleaseRequest
 from quorate.api.sessions import SessionInfo, SessionRequest
+from quorate.client.protocol.filters import DEFAULT_NAMESPACE
 from quorate.client.protocol.messages import RequestOptions
 from quorate.client.sessions.batcher import AcquireBatcher
 from quorate.client.sessions.specs import LockSpec, Slot
 from quorate.client.transport.backend import BackgroundTask
 from quorate.client.transport.http import HttpTransport
-from quorate.errors import NotFoundError, QuorateError
+from quorate.errors import NotFoundError, QuorateError, RequestRejectedError
 from quorate.scheduling.model.limits import PrimitiveKind
 from quorate.scheduling.policy.lease import safe_lease_s
 
@@ -59,12 +60,20 @@ class KeepaliveSession:
     Only the client's coroutines may use it. Other code may only check whether the lease is still valid.
     """
 
-    def __init__(self, transport: HttpTransport, ttl_s: float, renew_interval_s: float) -> None:
-        """Create an unopened session. An infinite `renew_interval_s` disables automatic renewal."""
+    def __init__(
+        self, transport: HttpTransport, ttl_s: float, renew_interval_s: float, namespace: str = DEFAULT_NAMESPACE
+    ) -> None:
+        """Create an unopened session in the shard of `namespace`.
+
+        An infinite `renew_interval_s` disables automatic renewal.
+        """
         self.id = ""
         """The session ID, which is empty until the session has been opened."""
         self.ttl_s = ttl_s
         self._renew_interval_s = renew_interval_s
+        self._namespace = namespace
+        self.foreign_namespaces: set[str] = set()
+        """The namespaces for which the cluster has rejected this session, although the client's map allowed them."""
         self.trusted_until = float("-inf")
         """Lease deadline, on the `Backend.lease_time` clock."""
         self.has_ended = False
@@ -96,6 +105,15 @@ class KeepaliveSession:
     def closes_at(self) -> float:
         """The `Backend.lease_time` after which the next keepalive closes the session because nothing uses it."""
         return math.inf if self._resources else self._idle_since + self.ttl_s * IDLE_TTLS
+
+    def serves(self, namespace: str, timing: tuple[float, float]) -> bool:
+        """Return whether the session is live, is in the shard of `namespace`, and has this TTL and renewal interval."""
+        if self.has_ended or timing != (self.ttl_s, self._renew_interval_s) or namespace in self.foreign_namespaces:
+            return False
+        if namespace == self._namespace or self.transport.router.is_sharded is False:
+            return True
+        shard = self.transport.router.shard_of(namespace)
+        return bool(shard) and shard == self.transport.router.shard_of(self._namespace, self.id)
 
     def agrees_with(self, acquisition_count: int) -> bool:
         """Return whether the cluster's count of this session's locks and lock requests matches the client's list."""
@@ -154,8 +172,10 @@ class KeepaliveSession:
 
     async def _open(self) -> None:
         body = SessionRequest(self.ttl_s, self._backend.process_label())
+        namespace = self._namespace
+        query = {"namespace": None if namespace == DEFAULT_NAMESPACE else namespace}
         try:
-            await self._send_keepalive(sessions_api.OPEN, body=body, key=self._key)
+            await self._send_keepalive(sessions_api.OPEN, body=body, key=self._key, query=query, namespace=namespace)
         except NotFoundError as error:
             # An earlier try opened the session, but its response was lost and the session has since ended.
             if error.kind == "no_session":
@@ -265,50 +285,57 @@ async def withdraw(session: KeepaliveSession, spec: LockSpec, owner: str, key: s
 
 
 class SessionPool:
-    """The sessions of one client: one for each combination of TTL and renewal interval."""
+    """The sessions of one client: one for each combination of shard, TTL and renewal interval."""
 
     def __init__(self, transport: HttpTransport) -> None:
         self._transport = transport
         self.backend = transport.backend
-        self._sessions: dict[tuple[float, float], KeepaliveSession] = {}
+        self._sessions: list[KeepaliveSession] = []
 
     def __iter__(self) -> Iterator[KeepaliveSession]:
-        return iter(self._sessions.values())
+        return iter(self._sessions)
 
     async def get(
-        self, ttl_s: float, renew_interval_s: float | None = None, slots: Iterable[Slot] = ()
+        self,
+        ttl_s: float,
+        renew_interval_s: float | None = None,
+        slots: Iterable[Slot] = (),
+        namespace: str = DEFAULT_NAMESPACE,
     ) -> KeepaliveSession:
-        """Return a session with a valid lease.
+        """Return a session with a valid lease, in the shard of `namespace`.
 
         If a session already holds one of the requested locks (`slots`), return it even if its TTL differs, because a
         lock is reentrant only within one session.
         """
         timing = ttl_s, ttl_s * RENEWAL_TTL_FRACTION if renew_interval_s is None else renew_interval_s
         while True:
-            session = self._find_holder(slots) or self._sessions.get(timing)
-            if session is None or session.has_ended:
-                session = self._sessions[timing] = KeepaliveSession(self._transport, *timing)
+            matching = (session for session in self._sessions if session.serves(namespace, timing))
+            session = self._find_holder(slots) or next(matching, None)
+            if session is None:
+                session = KeepaliveSession(self._transport, *timing, namespace)
+                self._sessions = [*(other for other in self._sessions if not other.has_ended), session]
             try:
                 await session.ensure_trusted()
             except NotFoundError:
                 if not session.has_ended:
                     raise
                 continue
+            except RequestRejectedError:
+                if not session.id:  # The error may be specific to its namespace, so other callers need a new session.
+                    session.mark_ended()
+                raise
             return session
 
     def _find_holder(self, slots: Iterable[Slot]) -> KeepaliveSession | None:
         held = (
-            session
-            for session in self._sessions.values()
-            for slot in slots
-            if not session.has_ended and session.holds(slot)
+            session for session in self._sessions for slot in slots if not session.has_ended and session.holds(slot)
         )
         return next(held, None)
 
     async def close(self) -> None:
-        await self.backend.gather([session.close for session in self._sessions.values()])
+        await self.backend.gather([session.close for session in self._sessions])
 
     def disown(self) -> None:
         """In a forked child, give up all sessions, which remain with the parent."""
-        for session in self._sessions.values():
+        for session in self._sessions:
             session.disown()

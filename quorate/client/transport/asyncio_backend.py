@@ -37,8 +37,8 @@ class AsyncioBackend(Backend):
 
     def __init__(self, settings: ConnectionSettings) -> None:
         self._ssl = settings.ssl_context()
-        self._sessions: dict[int, aiohttp.ClientSession] = {}
-        """The aiohttp sessions, keyed by their maximum number of connections (0 means unlimited)."""
+        self._sessions: dict[tuple[int, str], aiohttp.ClientSession] = {}
+        """The aiohttp sessions, keyed by their maximum number of connections (0 means unlimited) and shard."""
         self._tasks: set[asyncio.Task[None]] = set()
         self._loop: asyncio.AbstractEventLoop | None = None
         """The event loop to which the sessions belong."""
@@ -48,7 +48,7 @@ class AsyncioBackend(Backend):
 
     async def open(self, endpoint: str, request: ClientRequest) -> ResponseStream:
         try:
-            response = await self._session(0 if request.wait_s else MAX_CONNECTIONS).request(
+            response = await self._session(0 if request.wait_s else MAX_CONNECTIONS, request.shard).request(
                 request.method,
                 URL(endpoint + request.target, encoded=True),  # do not normalize names such as `..`
                 data=request.body or None,
@@ -113,14 +113,14 @@ class AsyncioBackend(Backend):
         _inherited.extend((*self._sessions.values(), *self._tasks))
         self._sessions, self._tasks = {}, set()
 
-    def _session(self, connections: int) -> aiohttp.ClientSession:
+    def _session(self, connections: int, shard: str) -> aiohttp.ClientSession:
         loop = asyncio.get_running_loop()
         if self._sessions and loop is not self._loop:
             raise RuntimeError(
                 "this AsyncClient was first used on another event loop; create one for each loop, or use quorate.Client"
             )
         self._loop = loop
-        session = self._sessions.get(connections)
+        session = self._sessions.get((connections, shard))
         if session is None:
             connector = aiohttp.TCPConnector(
                 limit=connections, keepalive_timeout=IDLE_CONNECTION_S, ssl=True if self._ssl is None else self._ssl
@@ -128,7 +128,7 @@ class AsyncioBackend(Backend):
             session = aiohttp.ClientSession(connector=connector, raise_for_status=False)
             # aiohttp would silently retry PUT and DELETE, hiding that the first attempt may have succeeded.
             session._retry_connection = False
-            self._sessions[connections] = session
+            self._sessions[connections, shard] = session
         return session
 
 

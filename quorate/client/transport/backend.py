@@ -28,7 +28,10 @@ T = TypeVar("T")
 CONNECT_S = 2.0
 """Timeout for one connection attempt, including the TLS handshake."""
 MAX_CONNECTIONS = 256
-"""Limit on concurrent short requests, across all peers. Long polls are exempt, so they cannot starve keepalives."""
+"""Limit on concurrent short requests, across all peers. Long polls are exempt, so they cannot starve keepalives.
+
+The limit applies to each shard separately, so that the requests for an unreachable shard cannot delay the others.
+"""
 IDLE_CONNECTION_S = 30.0
 """Seconds for which an idle connection is kept open.
 

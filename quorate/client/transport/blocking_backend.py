@@ -15,7 +15,7 @@ import math
 import socket
 import threading
 import types
-from collections import deque
+from collections import defaultdict, deque
 from collections.abc import Awaitable, Callable, Coroutine, Generator, Iterable, Sequence
 from functools import partial
 from typing import Any, TypeVar, cast
@@ -82,7 +82,7 @@ class BlockingBackend(Backend):
     def _reset(self) -> None:
         # The lock is reentrant because a signal handler or a finalizer may use the client at any point.
         self._lock = threading.RLock()
-        self._request_slots = _Semaphore(self, MAX_CONNECTIONS)
+        self._request_slots = defaultdict[str, _Semaphore](lambda: _Semaphore(self, MAX_CONNECTIONS))
         self._background: dict[_Task, threading.Lock] = {}
         """The background tasks, each with a lock that is held until the task's thread ends."""
         self._unstarted: dict[_Task, Callable[[], None]] = {}
@@ -175,7 +175,7 @@ class BlockingBackend(Backend):
         await _block(partial(wakeup.acquire, timeout=max(0.0, timeout_s) if timeout_s < threading.TIMEOUT_MAX else -1))
 
     async def open(self, endpoint: str, request: ClientRequest) -> ResponseStream:
-        async with contextlib.nullcontext() if request.wait_s else self._request_slots:
+        async with contextlib.nullcontext() if request.wait_s else self._request_slots[request.shard]:
             response = _Response(self, self._connections.acquire(endpoint))
             try:
                 await self._use(response.connection, partial(response.connection.send, request))

@@ -7,6 +7,7 @@ Invariants:
 - A new address is used only after the peer at that address has confirmed that it is the process named in the member
   list.
 - The client ignores a member list that it received through a proxy, so it never bypasses the proxy.
+- In a sharded cluster, the peers of each shard are discovered separately, and each must confirm its shard.
 - Discovery runs in the background, at most once per `DEBOUNCE_S`, and never delays a request.
 """
 
@@ -17,6 +18,7 @@ from urllib.parse import urlsplit
 
 from quorate.api import cluster as cluster_api
 from quorate.api.cluster import PeerAddressInfo, PeerListInfo
+from quorate.api.shards import SHARD_HEADER, ShardMapInfo
 from quorate.client.protocol.endpoints import MAX_DISCOVERED, EndpointPool
 from quorate.client.protocol.messages import ClientRequest, ClientResponse, build_request
 from quorate.client.protocol.settings import ConnectionSettings, parse_endpoint
@@ -28,6 +30,8 @@ DEBOUNCE_S = 1.0
 REFRESH_INTERVAL_S = 30.0
 """Seconds between periodic refreshes of the member list."""
 PEER_TIMEOUT_S = 3.0
+MAX_PROBES = 32
+"""The maximum number of endpoints that one search for a responsive peer contacts."""
 
 MEMBERS = build_request(cluster_api.PEERS)
 
@@ -37,6 +41,8 @@ SendToPeer = Callable[[str, ClientRequest, float], Awaitable[ClientResponse]]
 
 class EndpointDiscovery:
     """Keeps the client's list of peer addresses up to date with the cluster's membership. Not thread-safe."""
+
+    is_first_refresh_urgent = False
 
     def __init__(self, backend: Backend, settings: ConnectionSettings, pool: EndpointPool, send: SendToPeer) -> None:
         self._settings = settings
@@ -63,18 +69,28 @@ class EndpointDiscovery:
             self._task = self._backend.spawn(self._run)
 
     async def close(self) -> None:
-        if self._task is not None:
-            await self._backend.cancel([self._task])
+        task, self._task = self._task, None
+        if task is not None:
+            await self._backend.cancel([task])
+
+    async def is_direct(self, endpoint: str) -> bool | None:
+        """Return whether an endpoint is a peer's own address rather than a proxy, or None if that is not known yet."""
+        view = await self._fetch_members(endpoint)
+        if view is None or all(member.id != view.peer for member in view.peers):
+            return None
+        return not await self._is_proxy(endpoint, view)
 
     async def _run(self) -> None:
         pause_s = DEBOUNCE_S
-        while True:
+        if not self.is_first_refresh_urgent:
             await self._backend.sleep(DEBOUNCE_S)
+        while True:
             self._refresh_requested.clear()
             pause_s = REFRESH_INTERVAL_S if await self._refresh() else min(2 * pause_s, REFRESH_INTERVAL_S)
             with contextlib.suppress(TimeoutError):
                 async with self._backend.timeout(pause_s):
                     await self._refresh_requested.wait()
+            await self._backend.sleep(DEBOUNCE_S)
 
     async def _refresh(self) -> bool:
         """Fetch the member list and update the known peer addresses.
@@ -128,6 +144,86 @@ class EndpointDiscovery:
     async def _fetch_members(self, endpoint: str) -> PeerListInfo | None:
         try:
             response = await self._send(endpoint, MEMBERS, PEER_TIMEOUT_S)
-            return cluster_api.PEERS.decode(response.body) if response.status == 200 else None
+            return cluster_api.PEERS.decode(response.body) if self._accepts(endpoint, response) else None
         except (QuorateError, OSError):
             return None
+
+    def _accepts(self, endpoint: str, response: ClientResponse) -> bool:  # noqa: ARG002  # used by the subclass
+        return response.status == 200
+
+
+class ShardDiscovery(EndpointDiscovery):
+    """Finds the peers of one shard that the client can reach, among its endpoints and the addresses in the map.
+
+    Attributes:
+        pool: The endpoints for the shard's requests. The configured endpoints in other shards can forward them.
+    """
+
+    is_first_refresh_urgent = True
+
+    def __init__(
+        self,
+        backend: Backend,
+        settings: ConnectionSettings,
+        send: SendToPeer,
+        shared: EndpointPool,
+        on_change: Callable[[], None],
+    ) -> None:
+        self.pool = EndpointPool(tuple(url for url in shared.order() if url in settings.endpoints))
+        super().__init__(backend, settings, self.pool, send)
+        self._on_change = on_change
+        self._shard = ""
+        self._listed: dict[str, str] = {}
+        """The peer ID at each of the shard's addresses in the map that the client may contact."""
+        self._foreign: set[str] = set()
+        """The configured endpoints that belong to other shards."""
+
+    def update(self, shard: str, info: ShardMapInfo, *, is_proxied: bool) -> None:
+        """Adopt a new map. If it came through a proxy, its addresses only identify configured endpoints."""
+        configured = self._settings.endpoints
+        self._shard, self._cluster, self._listed, self._foreign = shard, info.cluster, {}, set()
+        for entry in info.shards:
+            for peer in entry.peers:
+                with contextlib.suppress(ValueError):
+                    url = parse_endpoint(peer.http, configured[0].partition(":")[0])
+                    if entry.name != shard:
+                        self._foreign.add(url)
+                    elif url in configured or not (is_proxied or self._settings.learned_address_risk(url)):
+                        self._listed[url] = peer.id
+        self._add_direct([url for url in self._listed if url in configured])
+        self.request_refresh()
+
+    async def _refresh(self) -> bool:
+        urls = [url for url in dict.fromkeys([*self._listed, *self.pool.endpoints]) if url not in self._foreign]
+        views = await self._backend.gather([partial(self._probe, url) for url in urls[:MAX_PROBES]])
+        responding = {url: view for url, view in zip(urls, views, strict=False) if view is not None}
+        members: list[str] = []
+        for url, view in responding.items():
+            if view.ready and not await self._is_proxy(url, view):
+                members = await self._backend.gather(
+                    [partial(self._verify_member, member, url) for member in view.peers[:MAX_DISCOVERED]]
+                )
+                break
+        # Without a member list, a silent peer is kept, because it may only be restarting.
+        self.pool.set_direct([*responding, *filter(None, members or self.pool.direct)] if responding else [])
+        self._on_change()
+        return bool(members) and all(members)
+
+    async def _probe(self, url: str) -> PeerListInfo | None:
+        """Use a peer as soon as it has confirmed its identity, without waiting for the other peers."""
+        view = await self._fetch_members(url)
+        if view is None or view.cluster != self._cluster:
+            return None
+        if url not in self.pool.endpoints and view.peer != self._listed.get(url):
+            return None
+        self._add_direct([url])
+        return view
+
+    def _add_direct(self, urls: list[str]) -> None:
+        self.pool.set_direct([*self.pool.direct, *urls])
+
+    def _accepts(self, endpoint: str, response: ClientResponse) -> bool:
+        is_own = response.headers.get(SHARD_HEADER) == self._shard
+        if response.status == 200 and not is_own and endpoint in self._settings.endpoints:
+            self._foreign.add(endpoint)
+        return response.status == 200 and is_own

@@ -11,8 +11,9 @@ from typing import TypeVar, Unpack
 import msgspec
 
 from quorate.api import events as events_api
+from quorate.api import tasks as tasks_api
 from quorate.api.endpoint import Endpoint
-from quorate.client.protocol.endpoints import EndpointPool
+from quorate.api.shards import SHARD_HEADER
 from quorate.client.protocol.failover import (
     PEER_TIMEOUT_S,
     Failover,
@@ -20,9 +21,9 @@ from quorate.client.protocol.failover import (
 )
 from quorate.client.protocol.messages import ClientRequest, ClientResponse, Query, RequestOptions, build_request
 from quorate.client.protocol.settings import ConnectionSettings
-from quorate.client.protocol.sse import Event, EventReader
+from quorate.client.protocol.sse import START_OF_LOG, Event, EventReader
 from quorate.client.transport.backend import Backend, ResponseStream, UnreachableError
-from quorate.client.transport.discovery import EndpointDiscovery
+from quorate.client.transport.routing import ShardRouter
 from quorate.client.transport.streams import AsyncStream, PageT, Paginator
 from quorate.errors import ConnectError
 
@@ -41,6 +42,8 @@ This leaves the server time to report why a request failed before the client tim
 STREAM_READ_TIMEOUT_S = 45.0
 """Seconds of silence after which an event stream counts as broken. A healthy server sends keepalives more often."""
 REOPEN_PAUSE_S = 0.25
+SILENT_S = 0.5
+"""An attempt that fails later than this was not refused at once, so the peer's whole site may be unreachable."""
 
 
 class HttpTransport:
@@ -56,11 +59,8 @@ class HttpTransport:
     def __init__(self, backend: Backend, settings: ConnectionSettings, timeout_s: float, connect_s: float) -> None:
         self.backend = backend
         self._settings = settings
-        self._pool = EndpointPool(settings.endpoints)
-        self._discovery = EndpointDiscovery(backend, settings, self._pool, self._send_to)
+        self.router = ShardRouter(backend, settings, self._send_to)
         self._headers = {"Authorization": f"Bearer {settings.token}"} if settings.token else {}
-        if settings.shard:
-            self._headers["Quorate-Shard"] = settings.shard
         self.island: tuple[str, ...] = ()
         """The peers on the responding peer's side of a network partition, or empty if that peer had a quorum."""
         self.timeout_s = timeout_s
@@ -68,15 +68,16 @@ class HttpTransport:
 
     @property
     def endpoints(self) -> tuple[str, ...]:
-        return self._pool.endpoints
+        return self.router.pool.endpoints
 
     async def close(self) -> None:
-        await self._discovery.close()
+        await self.router.close()
         await self.backend.close()
+        self.router.reset()
 
     def after_fork(self) -> None:
         self.backend.after_fork()
-        self._discovery = EndpointDiscovery(self.backend, self._settings, self._pool, self._send_to)
+        self.router.reset()
 
     async def call(self, endpoint: Endpoint[T], parameter: str | int = "", **options: Unpack[RequestOptions]) -> T:
         """Call an endpoint with failover and return its decoded response, or raise a `QuorateError`."""
@@ -87,9 +88,16 @@ class HttpTransport:
         self, endpoint: Endpoint[PageT], items: Callable[[PageT], Sequence[T]], query: Query, parameter: str = ""
     ) -> AsyncStream[T]:
         """Iterate over the `items` of every page of a list endpoint."""
+        shard = ""
 
         async def fetch(cursor: str | None) -> PageT:
-            return await self.call(endpoint, parameter, query={**query, "cursor": cursor})
+            nonlocal shard
+            response = await self.send(
+                build_request(endpoint, parameter, query={**query, "cursor": cursor}, shard=shard)
+            )
+            if endpoint is not tasks_api.LIST:  # Only the task list has a cursor that covers all shards.
+                shard = response.headers.get(SHARD_HEADER, "")
+            return endpoint.decode(response.body)
 
         return AsyncStream(Paginator(fetch, items))
 
@@ -102,7 +110,7 @@ class HttpTransport:
                 if lines := reader.feed(chunk):
                     yield lines
         except OSError:
-            self._pool.mark_failed(endpoint)
+            self.router.route(request)[1].mark_failed(endpoint)
             raise
         finally:
             response.close()
@@ -124,19 +132,26 @@ class HttpTransport:
                     if lines := reader.feed(chunk):
                         on_lines(lines)
         except OSError:
-            self._pool.mark_failed(endpoint)
+            self.router.route(request)[1].mark_failed(endpoint)
         finally:
             response.close()
 
     async def events(self, after: str, query: Mapping[str, str]) -> AsyncGenerator[list[Event], None]:
         """Yield batches of events indefinitely.
 
-        A broken stream resumes on another peer after the last event received.
+        A broken stream resumes on another peer of the same shard after the last event received.
         """
+        shard = ""
         while True:
             headers = {"Accept": "text/event-stream"} | ({"Last-Event-ID": after} if after else {})
-            request = build_request(events_api.STREAM, query=query, headers=headers)
+            request = build_request(events_api.STREAM, query=query, headers=headers, shard=shard)
             endpoint, response = await self._open(request)
+            previous, shard = shard, response.headers.get(SHARD_HEADER, "")
+            if previous and shard and shard != previous:
+                # The namespace has moved, and the position means nothing in the log of its new shard.
+                response.close()
+                after = START_OF_LOG
+                continue
             reader = EventReader()
             reader.last_id = after
             try:
@@ -144,7 +159,7 @@ class HttpTransport:
                     if events := reader.feed(chunk):
                         yield events
             except OSError:
-                self._pool.mark_failed(endpoint)
+                self.router.route(request)[1].mark_failed(endpoint)
             except (msgspec.DecodeError, ValueError) as error:
                 raise events_api.STREAM.invalid_response(error) from error
             finally:
@@ -165,7 +180,7 @@ class HttpTransport:
 
     async def send(self, request: ClientRequest) -> ClientResponse:
         """Send a request with failover and return the successful response, or raise a `QuorateError`."""
-        return await self._with_failover(request, lambda attempt: self._exchange(request, attempt))
+        return await self._with_failover(request, self._exchange)
 
     async def _send_to(self, endpoint: str, request: ClientRequest, timeout_s: float) -> ClientResponse:
         """Send a request once, to one peer. Raise `OSError` if no response arrives."""
@@ -179,9 +194,9 @@ class HttpTransport:
         """Open a streaming response, which the caller must close. Also return the endpoint that sends it."""
         opened: list[tuple[str, ResponseStream]] = []
 
-        async def exchange(attempt: RequestAttempt) -> ClientResponse:
+        async def exchange(routed: ClientRequest, attempt: RequestAttempt) -> ClientResponse:
             async with self.backend.timeout(attempt.timeout_s):
-                response = await self._request(request, attempt)
+                response = await self._request(routed, attempt)
                 head = ClientResponse(response.status, response.headers, b"")
                 if not head.is_success:
                     return await _read_response(attempt.endpoint, response)
@@ -201,31 +216,39 @@ class HttpTransport:
             return await response.read()
 
     async def _with_failover(
-        self, request: ClientRequest, exchange: Callable[[RequestAttempt], Awaitable[ClientResponse]]
+        self, request: ClientRequest, exchange: Callable[[ClientRequest, RequestAttempt], Awaitable[ClientResponse]]
     ) -> ClientResponse:
-        now = self.backend.now
-        failover = Failover(request, self._pool, now() + self.timeout_s, now() + self._connect_s, self.backend.jitter)
+        now, router = self.backend.now, self.router
+        if selected := request.shard or self._settings.shard:
+            request = request._replace(headers={**request.headers, SHARD_HEADER: selected})
+        deadline, may_search = now() + self.timeout_s, True
+        failover = Failover(request, router.pool, deadline, now() + self._connect_s, self.backend.jitter)
         while not self.backend.is_closed:
+            shard, failover.pool = router.route(request)
             attempt = failover.next_attempt(now())
             if attempt.pause_s > 0:
                 await self.backend.sleep(attempt.pause_s)
+            sent_at = now()
             try:
-                result = await exchange(attempt)
-            except UnreachableError as error:
-                failover.on_unreachable(attempt.endpoint, str(error), now())
+                result = await exchange(request._replace(shard=shard) if shard else request, attempt)
             except OSError as error:
-                reason = str(error) or f"timed out after {attempt.timeout_s:.1f} s"
-                failover.on_no_response(attempt.endpoint, reason, now())
+                if isinstance(error, UnreachableError):
+                    failover.on_unreachable(attempt.endpoint, str(error), now())
+                else:
+                    reason = str(error) or f"timed out after {attempt.timeout_s:.1f} s"
+                    failover.on_no_response(attempt.endpoint, reason, now())
+                if may_search and now() - sent_at >= min(SILENT_S, attempt.timeout_s):
+                    may_search = not await router.skip_silent_peers(failover.pool, attempt.endpoint, deadline - now())
             else:
-                self._discovery.on_members_version(result.headers.get("Quorate-Members", ""))
+                router.on_response(request, shard, attempt.endpoint, result)
                 self.island = tuple(filter(None, result.headers.get("Quorate-Island", "").split(",")))
                 if failover.on_response(attempt.endpoint, result, now()):
                     return result
-            self._discovery.request_refresh()
+            router.on_failure(shard, attempt.endpoint)
         raise failover.closed_error()
 
     async def _request(self, request: ClientRequest, attempt: RequestAttempt) -> ResponseStream:
-        headers = {**self._headers, **request.headers}
+        headers = {**request.headers, **self._headers}
         margin_s = min(RESPONSE_MARGIN_S, attempt.timeout_s * 0.3)
         headers["Quorate-Timeout"] = f"{max(0.01, attempt.timeout_s - margin_s):.3f}"
         if request.method != "GET":

@@ -40,7 +40,7 @@ class CompletionListener(Protocol):
 
 
 class TaskWaiter:
-    """Notifies listeners when their tasks finish. Not thread-safe."""
+    """Notifies listeners when their tasks, which must belong to one shard, finish. Not thread-safe."""
 
     def __init__(self, transport: HttpTransport) -> None:
         self._transport = transport
@@ -98,7 +98,8 @@ class TaskWaiter:
             if not ids:
                 return
             before = len(ids)
-            request = build_request(tasks_api.WAIT, body=WaitRequest(list(ids), LONG_POLL_S), wait_s=LONG_POLL_S)
+            body = WaitRequest(list(ids), LONG_POLL_S)
+            request = build_request(tasks_api.WAIT, body=body, wait_s=LONG_POLL_S, identifier=body.ids[0])
             try:
                 await self._transport.long_poll(request, on_lines)
             except QuorateError as error:

@@ -80,7 +80,7 @@ class QuorateDriver(CoordinationDriverCachedRunWatchers):
 
     def _start(self) -> None:
         with translate_errors():
-            client = HeartbeatClient(self._endpoints, self._timeout_s, self._credentials)
+            client = HeartbeatClient(self._endpoints, self._timeout_s, self._namespace, self._credentials)
             try:
                 client.open_session()
             except BaseException:

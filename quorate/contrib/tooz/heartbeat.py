@@ -28,9 +28,10 @@ RENEW_BELOW_TTL_FRACTION = 9 / 10
 class HeartbeatClient(Client):
     """A client whose session expires `ttl_s` seconds after the last heartbeat."""
 
-    def __init__(self, endpoints: str | None, ttl_s: float, credentials: Mapping[str, Any]) -> None:
+    def __init__(self, endpoints: str | None, ttl_s: float, namespace: str, credentials: Mapping[str, Any]) -> None:
         super().__init__(endpoints, **credentials)
         self.ttl_s = ttl_s
+        self._namespace = namespace
         self._session: KeepaliveSession | None = None
         """The session that the last heartbeat renewed."""
 
@@ -60,7 +61,7 @@ class HeartbeatClient(Client):
     async def _ensure_session(self, core: ClientCore, min_remaining_s: float) -> KeepaliveSession:
         """Return a live session, renewing it if less than `min_remaining_s` of its lease remains."""
         while True:
-            session = await core.sessions.get(self.ttl_s, MANUAL_RENEWAL)
+            session = await core.sessions.get(self.ttl_s, MANUAL_RENEWAL, namespace=self._namespace)
             with contextlib.suppress(NotFoundError):
                 if session.trusted_until < boottime_s() + min_remaining_s:
                     await session.renew()

@@ -56,7 +56,7 @@ async def test_idle_async_client_discovers_replacement_peers() -> None:
 def test_single_endpoint_disables_discovery(cluster: FakeCluster, endpoints: int, is_started: bool) -> None:
     with Client(cluster.endpoints[:endpoints]) as client:
         client.cluster()
-        assert (client._runner.core.transport._discovery._task is not None) is is_started
+        assert (client._runner.core.transport.router._discovery._task is not None) is is_started
 
 
 def view(peer: str, peers: dict[str, str], **more: Any) -> dict[str, Any]:

@@ -231,6 +231,7 @@ def maintenance(cluster: Cluster) -> None:
     assert cluster.cluster().leader == cluster.leader
     assert len(cluster.endpoints) == 3
     assert "/v1/tasks" in cluster.openapi()["paths"]
+    assert not cluster.shards().shards
     follower = next(peer for peer in cluster.peers if peer != cluster.leader)
     assert operations.transfer_leadership(follower).leader == cluster.leader == follower
     assert operations.raise_level().level >= 1

@@ -1,0 +1,178 @@
+"""Send each request directly to the shard that serves it.
+
+Any peer accepts any request, so the shard map only saves the forwarding step. A missing, outdated or conflicting map
+never sends a request to the wrong data.
+
+Invariants:
+- Each shard has its own endpoint order, so failed requests for one shard do not affect the requests for another.
+- The map is fetched in the background, and only after a response has shown that the cluster is sharded.
+- The rules of endpoint discovery also apply to the addresses in the map.
+- The outbox of a sharded cluster is read at the peer that stored the client's latest entry.
+"""
+
+import contextlib
+from functools import partial
+from http import HTTPStatus
+
+from quorate.api import outbox as outbox_api
+from quorate.api import shards as shards_api
+from quorate.api.shards import SHARD_MAP_HEADER, ShardMapInfo
+from quorate.client.protocol.endpoints import EndpointPool
+from quorate.client.protocol.messages import ClientRequest, ClientResponse, build_request
+from quorate.client.protocol.settings import ConnectionSettings
+from quorate.client.transport.backend import CONNECT_S, Backend, Signal
+from quorate.client.transport.discovery import (
+    MAX_PROBES,
+    PEER_TIMEOUT_S,
+    EndpointDiscovery,
+    SendToPeer,
+    ShardDiscovery,
+)
+from quorate.errors import QuorateError
+from quorate.scheduling.model.shards import ShardMap
+
+MAP = build_request(shards_api.MAP)
+MAP_INTERVAL_S = 1.0
+"""The minimum time between two requests for the map, which matters while peers have different maps."""
+
+
+class ShardRouter:
+    """Chooses the endpoints for each request, and keeps them and the shard map up to date. Not thread-safe."""
+
+    def __init__(self, backend: Backend, settings: ConnectionSettings, send: SendToPeer) -> None:
+        self._backend = backend
+        self._settings = settings
+        self._send = send
+        self.pool = EndpointPool(settings.endpoints)
+        """The endpoints for requests whose shard is unknown or does not matter."""
+        self._outbox_pool: EndpointPool | None = None
+        self.is_sharded: bool | None = None
+        """None until a peer has responded."""
+        self._map: ShardMap | None = None
+        self._info = ShardMapInfo("")
+        self._is_proxied = True
+        self.reset()
+
+    def reset(self) -> None:
+        """Forget the background tasks, after they were cancelled or the process has forked."""
+        self._discovery = EndpointDiscovery(self._backend, self._settings, self.pool, self._send)
+        self._shards: dict[str, ShardDiscovery] = {}
+        self._searches: dict[EndpointPool, tuple[float, Signal]] = {}
+        self._next_fetch_at = 0.0
+
+    async def close(self) -> None:
+        for discovery in [self._discovery, *self._shards.values()]:
+            await discovery.close()
+
+    def shard_of(self, namespace: str = "", identifier: str = "") -> str:
+        """Return the shard of a task, group or session ID, or else of a namespace. Return "" if it is unknown."""
+        if self._map is None:
+            return ""
+        return self._map.shard_of_id(identifier) or "" if identifier else self._map.shard_of(namespace)
+
+    def route(self, request: ClientRequest) -> tuple[str, EndpointPool]:
+        """Return the shard of a request, or "" if it is unknown, and the endpoints to try."""
+        if self._outbox_pool is not None and request.path.startswith(outbox_api.LIST.path):
+            return "", self._outbox_pool
+        if self._map is None:
+            return "", self.pool
+        subject = request.find_subject()
+        shard = self.shard_of(*subject) if any(subject) else request.shard or self._settings.shard
+        if shard not in self._map.names:
+            return "", self.pool
+        return shard, self.pool if len(self._settings.endpoints) == 1 else self._discover(shard).pool
+
+    def on_response(self, request: ClientRequest, shard: str, endpoint: str, response: ClientResponse) -> None:
+        """Refresh the map or the member list if a response shows that it has changed."""
+        version = response.headers.get(SHARD_MAP_HEADER, "")
+        if version or response.is_success:  # An error may come from a proxy, which adds no headers.
+            self.is_sharded = bool(version) or self._map is not None
+            if version != self._info.version and self._backend.now() >= self._next_fetch_at:
+                self._next_fetch_at = self._backend.now() + MAP_INTERVAL_S
+                self._backend.spawn(partial(self._fetch_map, endpoint))
+        members = response.headers.get("Quorate-Members", "")
+        if not self.is_sharded:
+            self._discovery.on_members_version(members)
+        elif response.status == HTTPStatus.ACCEPTED and "accept" in request.query:
+            self._outbox_pool = EndpointPool((endpoint,))
+        elif shard in self._shards and endpoint in self._shards[shard].pool.direct:
+            self._shards[shard].on_members_version(members)
+
+    def on_failure(self, shard: str, endpoint: str) -> None:
+        """Refresh the addresses of a shard's peers, because an attempt has failed."""
+        if not self.is_sharded:
+            self._discovery.request_refresh()
+        elif shard in self._shards:
+            self._shards[shard].request_refresh()
+            if endpoint in self._shards[shard].pool.direct:
+                self.pool.mark_failed(endpoint)
+
+    async def skip_silent_peers(self, pool: EndpointPool, silent: str, timeout_s: float) -> bool:
+        """Contact the other endpoints concurrently after a timeout, and move the first that responds to the front.
+
+        The next endpoints are probably at the same site as the silent one, and each would cost another timeout.
+        Return whether there was a search.
+        """
+        others = [endpoint for endpoint in pool.order() if endpoint != silent][:MAX_PROBES]
+        # Before the first response, three endpoints are most likely the peers of an unsharded cluster.
+        if self.is_sharded is False or silent in pool.direct or len(others) < (2 if self.is_sharded else 3):
+            return False
+        now = self._backend.now()
+        until, finished = self._searches.get(pool) or (now, self._backend.signal())
+
+        async def probe(endpoint: str) -> None:
+            with contextlib.suppress(QuorateError, OSError):
+                response = await self._send(endpoint, MAP, CONNECT_S)
+                if response.is_success and others:
+                    others.clear()
+                    pool.mark_healthy(endpoint)
+                    self.on_response(MAP, "", endpoint, response)
+            if endpoint in others:
+                others.remove(endpoint)
+            if not others:
+                finished.set()
+
+        if until <= now:  # Concurrent requests share one search.
+            until, finished = self._searches[pool] = now + CONNECT_S, self._backend.signal()
+            for endpoint in others:
+                self._backend.spawn(partial(probe, endpoint))
+        with contextlib.suppress(TimeoutError):
+            async with self._backend.timeout(max(0.0, min(timeout_s, until - now))):
+                await finished.wait()
+        return True
+
+    async def _fetch_map(self, endpoint: str) -> None:
+        """Adopt the map of a peer. If that fails, a later response causes another attempt."""
+        try:
+            response = await self._send(endpoint, MAP, PEER_TIMEOUT_S)
+            if not response.is_success:
+                return
+            info = shards_api.MAP.decode(response.body)
+        except (QuorateError, OSError):
+            return
+        if self._info.cluster not in ("", info.cluster):
+            return
+        is_direct = self.pool.discovery_enabled and await self._discovery.is_direct(endpoint)
+        if is_direct is None:
+            info.version = "unverified"  # A later response causes another check.
+        self._info, self._map, self._is_proxied = info, info.to_map(), not is_direct
+        names = {shard.name for shard in info.shards}
+        unused = [self._shards.pop(name) for name in self._shards.keys() - names]
+        for name, discovery in self._shards.items():
+            discovery.update(name, info, is_proxied=self._is_proxied)
+        if info.shard and self.pool.discovery_enabled:
+            self._discover(info.shard)
+        for outdated in [self._discovery, *unused]:  # Each shard has its own members.
+            await outdated.close()
+
+    def _discover(self, shard: str) -> ShardDiscovery:
+        """Return the discovery of a shard's peers. It starts when the client first uses the shard."""
+        discovery = self._shards.get(shard)
+        if discovery is None:
+            discovery = ShardDiscovery(self._backend, self._settings, self._send, self.pool, self._share_members)
+            discovery.update(shard, self._info, is_proxied=self._is_proxied)
+            self._shards[shard] = discovery
+        return discovery
+
+    def _share_members(self) -> None:
+        self.pool.update_members(url for discovery in self._shards.values() for url in discovery.pool.direct)
