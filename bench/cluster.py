@@ -172,7 +172,7 @@ class BenchCluster:
     def status(self, name: str) -> dict[str, Any]:
         """Return the peer's `GET /v1/cluster` response, or an empty dict if it is unavailable."""
         try:
-            status, body = self.request(name, "GET", "/v1/cluster")
+            status, body = self.request(name, "GET", "/v1/cluster?local")
         except (OSError, http.client.HTTPException):
             return {}
         return dict(msgspec.json.decode(body)) if status == 200 else {}

@@ -12,6 +12,7 @@ from quorate.cron import Cron
 from quorate.errors import (
     ConflictError,
     ConnectError,
+    IncompleteListWarning,
     InvalidResponseError,
     LeaseLostError,
     NoQuorumError,
@@ -92,6 +93,7 @@ __all__ = [
     "GroupInfo",
     "Handle",
     "HolderInfo",
+    "IncompleteListWarning",
     "InvalidResponseError",
     "KeyValueInfo",
     "Leadership",

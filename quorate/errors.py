@@ -118,6 +118,19 @@ class TaskCancelledError(QuorateError):
         super().__init__(f"task {task} was cancelled" + (f": {reason}" if reason else ""))
 
 
+class IncompleteListWarning(PicklableError, UserWarning):
+    """A listing of all shards lacks the items of some, or has outdated ones if it is a stale read.
+
+    Attributes:
+        shards: The state of each affected shard, "unreachable" or "no_quorum", by name.
+    """
+
+    def __init__(self, shards: Mapping[str, str]) -> None:
+        self.shards = dict(shards)
+        affected = ", ".join(f"{name} ({state.replace('_', ' ')})" for name, state in shards.items())
+        super().__init__(f"the list may be incomplete because these shards are unavailable: {affected}")
+
+
 _BY_STATUS: dict[int, type[RequestRejectedError]] = {
     404: NotFoundError,
     409: ConflictError,

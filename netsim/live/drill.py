@@ -125,7 +125,7 @@ async def _drill(settings: DrillSettings, run_log: RunLog) -> LiveRunResult:
 
 async def _verify_cluster(http: PeerHttpClient, settings: DrillSettings) -> None:
     for peer in http.peers:
-        response = await http.request(peer, "GET", "/v1/cluster", timeout_s=5.0)
+        response = await http.request(peer, "GET", "/v1/cluster?local", timeout_s=5.0)
         if response.status != 200 or not isinstance(response.body, dict):
             raise DrillPreconditionError(f"cannot get the status of peer {peer}: {response.error_text}")
         identity = (response.body.get("cluster"), response.body.get("peer"))

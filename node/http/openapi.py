@@ -184,6 +184,7 @@ _QUERY: Final[dict[str, dict[str, Any]]] = {
         "description": "Seconds to wait for the peer that ran an attempt before reporting it as unreachable.",
     },
     "verbose": {"type": "boolean", "default": False, "description": "List the result of every readiness check."},
+    "local": {"type": "boolean", "default": False, "description": "Do not contact other shards."},
     "exclude": {"type": "string", "description": "Name of a readiness check to ignore."},
 }
 _QUERY_OVERRIDES: Final[dict[tuple[str, str], dict[str, Any]]] = {

@@ -1,5 +1,6 @@
 """The dependencies and state that all request handlers share."""
 
+import asyncio
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, field
@@ -8,6 +9,7 @@ import msgspec
 from aiohttp import web
 from prometheus_client import CollectorRegistry
 
+from quorate.api.shards import ShardStatusInfo
 from quorate.consensus.peer import Peer
 from quorate.consensus.status import ReadinessCheck
 from quorate.node.admission.defaults import TaskDefaults
@@ -52,6 +54,8 @@ class HttpService:
     telemetry: TelemetryExchange | None = None
     """Fetches task logs and progress. A simulated peer has none."""
     group_outlines: GroupOutlines = field(default_factory=GroupOutlines)
+    shard_probes: dict[str, asyncio.Task[ShardStatusInfo]] = field(default_factory=dict)
+    """The latest request for the status of each other shard."""
     ndjson_streams: int = 0
     event_streams: int = 0
     event_stream_bytes: int = 0

@@ -8,6 +8,7 @@ import msgspec
 from msgspec import Meta
 
 from quorate.api.endpoint import ANY_PERMISSION, Endpoint, ResponseVariant, RetrySafety
+from quorate.api.shards import ShardStatusInfo
 from quorate.api.types import PATTERN_END, Reason
 from quorate.scheduling.model.task import State
 
@@ -147,6 +148,9 @@ class ClusterInfo(msgspec.Struct):
         level: Feature level of the cluster.
         next_level: Highest feature level that all voters support, or 0 if a voter is disconnected.
         regions: Connectivity and replication lag by region.
+        shard: The responding peer's shard, which all of the above describes. Empty if the cluster is not sharded.
+        shards: The status of every shard, or only of this one if the request selects it. A caller that is restricted
+            to some namespaces sees their shards and this one.
     """
 
     cluster: str
@@ -174,6 +178,8 @@ class ClusterInfo(msgspec.Struct):
     level: int
     next_level: int
     regions: Sequence[RegionInfo]
+    shard: str = ""
+    shards: Sequence[ShardStatusInfo] = ()
 
 
 class ClusterEventInfo(msgspec.Struct):
@@ -298,6 +304,7 @@ STATUS: Final = Endpoint(
     ClusterInfo,
     permission="read",
     retry=RetrySafety.READ_ONLY,
+    query=("local",),
     headers=(),
     response_headers=("Quorate-Stale-Seconds",),
     namespaced=True,

@@ -8,6 +8,7 @@ import msgspec
 from msgspec import Meta
 
 from quorate.api.endpoint import TIMEOUT_HEADERS, WAIT_HEADERS, Endpoint, ResponseVariant, RetrySafety
+from quorate.api.shards import MergedListInfo
 from quorate.api.tasks import CancelRequest, TaskRequest
 from quorate.api.types import EmptyRequest, Identifier, Key, Labels
 from quorate.scheduling.model.group import Mode
@@ -249,7 +250,7 @@ class GroupInfo(msgspec.Struct):
         return self.phase == "ended"
 
 
-class GroupListInfo(msgspec.Struct):
+class GroupListInfo(MergedListInfo):
     """A page of groups, newest first.
 
     Attributes:

@@ -6,6 +6,7 @@ import msgspec
 from msgspec import Meta
 
 from quorate.api.endpoint import Endpoint, RetrySafety
+from quorate.api.shards import MergedListInfo
 from quorate.api.tasks import RetryInfo, RetryRequest
 from quorate.api.types import MAX_QUOTA, Identifier
 from quorate.scheduling.model.limits import MAX_QUEUE_WEIGHTS, MAX_WEIGHT
@@ -74,7 +75,7 @@ class NamespaceInfo(msgspec.Struct):
     running_now: int
 
 
-class NamespaceListInfo(msgspec.Struct):
+class NamespaceListInfo(MergedListInfo):
     """A page of the namespaces that have settings or unfinished tasks, sorted by name.
 
     Attributes:

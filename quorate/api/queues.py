@@ -8,6 +8,7 @@ import msgspec
 
 from quorate.api.endpoint import Endpoint, RetrySafety
 from quorate.api.pauses import PauseInfo
+from quorate.api.shards import MergedListInfo
 
 
 class QueueInfo(msgspec.Struct):
@@ -33,7 +34,7 @@ class QueueInfo(msgspec.Struct):
     paused_with: str | None
 
 
-class QueueListInfo(msgspec.Struct):
+class QueueListInfo(MergedListInfo):
     """A page of queues, sorted by namespace and name.
 
     It includes the queues that have unfinished tasks, a pause or a weight, and idle queues that the responding peer

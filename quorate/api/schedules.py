@@ -7,6 +7,7 @@ import msgspec
 from msgspec import Meta
 
 from quorate.api.endpoint import JSON, TIMEOUT_HEADERS, Endpoint, ResponseVariant, RetrySafety
+from quorate.api.shards import MergedListInfo
 from quorate.api.tasks import TaskRequest
 from quorate.api.types import MAX_TIMEOUT_S, EmptyRequest
 from quorate.scheduling.model.schedules import MAX_JITTER_S, MAX_WINDOW_S, CatchUp, Overlap
@@ -114,7 +115,7 @@ class ScheduleInfo(msgspec.Struct):
     declared_by: list[str] = []
 
 
-class ScheduleListInfo(msgspec.Struct):
+class ScheduleListInfo(MergedListInfo):
     """Schedules, sorted by namespace and name.
 
     Attributes:

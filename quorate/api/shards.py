@@ -1,12 +1,13 @@
 """The shards of a cluster, and the headers with which requests are routed between them."""
 
 from collections.abc import Mapping, Sequence
-from typing import Final
+from typing import Final, Literal
 
 import msgspec
 
 from quorate.api.endpoint import ANY_PERMISSION, Endpoint, RetrySafety
 from quorate.scheduling.model.shards import ShardMap
+from quorate.scheduling.model.task import State
 
 SHARD_HEADER: Final = "Quorate-Shard"
 """In a request, selects the shard of an operation that names no namespace. In a response, the shard that served it."""
@@ -18,6 +19,8 @@ FORWARDED_HEADER: Final = "Quorate-Forwarded-By"
 """The ID of the peer that forwarded a request to another shard. It is sent with the request and with the response."""
 PRINCIPAL_HEADER: Final = "Quorate-Principal"
 """The caller for which a peer sends a request, as JSON. It is accepted only from an authenticated peer."""
+
+ShardState = Literal["ok", "no_quorum", "unreachable"]
 
 
 class ShardPeerInfo(msgspec.Struct):
@@ -110,6 +113,46 @@ class OwnershipInfo(msgspec.Struct):
     owners: Sequence[OwnerInfo]
     requested: Sequence[str]
     occupied: Mapping[str, str]
+
+
+class ShardStatusInfo(msgspec.Struct):
+    """The status of one shard, as seen by one of its peers.
+
+    Attributes:
+        name: Shard name.
+        state: `ok`, `no_quorum`, or `unreachable` if none of its peers responded in time.
+        detail: The cause, unless the state is `ok`.
+        leader: ID of the leader. Null without a quorum.
+        peers: IDs of the members. For an unreachable shard, they are taken from the cluster file.
+        online: The members that are connected and hold a lease. Empty without a quorum.
+        namespaces: Up to 200 namespaces that are assigned to the shard or in use there.
+        tasks: Number of unfinished tasks in each state. Empty if the caller is restricted to some namespaces.
+        problems: The shard's ownership problems, as in `ShardMapInfo`.
+    """
+
+    name: str
+    state: ShardState
+    detail: str = ""
+    leader: str | None = None
+    peers: Sequence[str] = ()
+    online: Sequence[str] = ()
+    namespaces: Sequence[str] = ()
+    tasks: Mapping[State, int] = {}
+    problems: Sequence[str] = ()
+
+
+class MergedListInfo(msgspec.Struct, kw_only=True):
+    """A page of a listing that covers all shards unless the request names a namespace or selects a shard.
+
+    Attributes:
+        unreachable_shards: The shards whose items are missing from this page and all later ones, or are outdated in a
+            stale read without a quorum. Only a page that covers all shards has this field.
+        positions: The position of each item, from which a peer builds the cursor of a merged page. Only a page of
+            tasks or groups that covers a single shard has this field.
+    """
+
+    unreachable_shards: dict[str, ShardState] | msgspec.UnsetType = msgspec.UNSET
+    positions: list[int] | msgspec.UnsetType = msgspec.UNSET
 
 
 MAP: Final = Endpoint(

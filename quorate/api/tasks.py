@@ -8,6 +8,7 @@ import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
 from quorate.api.endpoint import NDJSON, TIMEOUT_HEADERS, WAIT_HEADERS, Endpoint, ResponseVariant, RetrySafety
+from quorate.api.shards import MergedListInfo
 from quorate.api.types import (
     MAX_QUOTA,
     MAX_TIMEOUT_S,
@@ -505,7 +506,7 @@ class TaskBatchInfo(msgspec.Struct):
     tasks: list[TaskInfo]
 
 
-class TaskListInfo(msgspec.Struct):
+class TaskListInfo(MergedListInfo):
     """A page of tasks, newest first.
 
     Attributes:

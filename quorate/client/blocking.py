@@ -1287,6 +1287,8 @@ class Resources(BlockingWrapper[AsyncResources]):
     def tasks(self, **filters: Unpack[TaskFilters]) -> Iterator[TaskInfo]:
         """List unfinished and finished tasks, fetching pages as needed.
 
+        Without a namespace, the list covers all shards. It issues an `IncompleteListWarning` if one is unavailable.
+
         Args:
             **filters: See `TaskFilters`.
 
@@ -1461,9 +1463,16 @@ class Resources(BlockingWrapper[AsyncResources]):
         """
         return self._iterate(lambda target: target.events(after, **filters))
 
-    def cluster(self) -> ClusterInfo:
-        """Return the members, leader and Raft progress as seen by one peer. This works without quorum."""
-        return self._call(lambda target: target.cluster())
+    def cluster(self, *, all_shards: bool = False) -> ClusterInfo:
+        """Return the members, leader and Raft progress as seen by one peer. This works without quorum.
+
+        Args:
+            all_shards: Also report the other shards in `shards`. This takes up to two seconds if one is unreachable.
+
+        Returns:
+            The status.
+        """
+        return self._call(lambda target: target.cluster(all_shards=all_shards))
 
     def shards(self) -> ShardMapInfo:
         """Return the shards with their peers and namespaces, as one peer knows them. An unsharded cluster has none."""

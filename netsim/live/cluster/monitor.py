@@ -42,7 +42,7 @@ class ClusterMonitor:
         return max(samples, key=lambda sample: (sample.term, sample.at)).leader if samples else None
 
     async def _poll(self, peer: str) -> StatusSample | None:
-        response = await self._http.request(peer, "GET", "/v1/cluster", timeout_s=1.0)
+        response = await self._http.request(peer, "GET", "/v1/cluster?local", timeout_s=1.0)
         if response.status != 200 or not isinstance(response.body, dict):
             return None
         try:

@@ -3,6 +3,7 @@
 Invariants:
 - A peer is ready only if it is in contact with a leader and keeps up with the log. A running process is not enough.
 - These endpoints report this peer's own view and work without a quorum.
+- Only `/v1/cluster` contacts other shards, and not if the request selects one shard or has `local`.
 """
 
 import math
@@ -15,10 +16,11 @@ from quorate.api import cluster as api
 from quorate.api.cluster import ClusterInfo, MemberInfo, RegionInfo
 from quorate.consensus.status import MemberStatus, ReadinessCheck
 from quorate.node.admission.errors import invalid_field
+from quorate.node.http.fanout.status import fetch_statuses, select_shards, spans_shards
 from quorate.node.http.request import HttpRequest, parse_flag
 from quorate.node.http.response import TEXT
 from quorate.node.http.route import route
-from quorate.node.http.serialization import encode
+from quorate.node.http.serialization import OMITTED, encode
 from quorate.node.http.service import HttpService
 from quorate.node.http.shards.credentials import KEY_HEADER
 from quorate.node.security.tokens import hash_token
@@ -93,6 +95,11 @@ def _health_response(
 
 @route(api.STATUS)
 async def get_cluster(service: HttpService, request: HttpRequest) -> web.StreamResponse:
+    is_local = parse_flag(request.query, "local") or not spans_shards(service, request)
+    shards = OMITTED
+    if service.shards.enabled:
+        names = [service.shards.local] if is_local else select_shards(service, request.caller)
+        shards = await fetch_statuses(service, request, names)
     status, machine = service.peer.status(), service.peer.machine
     by_state: Counter[State] = Counter()
     live_tasks = status.live_tasks
@@ -149,6 +156,8 @@ async def get_cluster(service: HttpService, request: HttpRequest) -> web.StreamR
         level=status.level,
         next_level=status.next_level,
         regions=summarize_regions(status.members),
+        shard=service.shards.local or OMITTED,
+        shards=shards,
     )
     headers = {"Quorate-Stale-Seconds": f"{status.stale_s:.3f}"}
     return service.responses.json(encode(info), index=status.applied_index, headers=headers)

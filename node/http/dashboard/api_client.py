@@ -1,6 +1,7 @@
 """Calls this peer's HTTP API on behalf of a dashboard visitor, without a network round trip."""
 
 import asyncio
+import copy
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, TypeVar
 from urllib.parse import urlencode
@@ -14,6 +15,7 @@ from multidict import CIMultiDict, CIMultiDictProxy
 from yarl import URL
 
 from quorate.api.endpoint import JSON, Endpoint
+from quorate.api.shards import SHARD_HEADER
 
 T = TypeVar("T")
 Dispatch = Callable[[BaseRequest], Awaitable[web.StreamResponse]]
@@ -36,6 +38,14 @@ class ApiClient:
         if authorization is not None:
             self._headers["Authorization"] = authorization
 
+    def for_shard(self, shard: str) -> "ApiClient":
+        """Return a client whose requests are for one shard. If `shard` is empty, return this client."""
+        if not shard:
+            return self
+        client = copy.copy(self)
+        client._headers = {**self._headers, SHARD_HEADER: shard}
+        return client
+
     async def get(self, endpoint: Endpoint[T], parameter: str | int = "", /, **query: QueryValue) -> T:
         """Read from this peer's replica, which also works without a quorum."""
         if "consistency" in endpoint.query:
@@ -56,16 +66,16 @@ class ApiClient:
         body: object = None,
         query: Mapping[str, QueryValue] = {},
     ) -> bytes:
-        """Return the undecoded response body. Of a streamed response, return only the last part."""
+        """Return the undecoded response body. Of a streamed response, return only the last line."""
         target = endpoint.format_path(parameter)
         if parameters := urlencode({name: value for name, value in query.items() if value not in (None, "")}):
             target += "?" + parameters
-        writer = _LastChunkWriter()
+        writer = _LastLineWriter()
         data = b"" if body is None else msgspec.json.encode(body)
         response = await self._dispatch(self._build_request(endpoint.method, target, data, writer))
         if isinstance(response, web.Response) and isinstance(response.body, bytes):
             return response.body
-        return writer.last_chunk
+        return writer.last_line
 
     def _build_request(self, method: str, target: str, body: bytes, writer: AbstractStreamWriter) -> BaseRequest:
         raw, loop = self._raw, asyncio.get_running_loop()
@@ -90,13 +100,14 @@ class ApiClient:
         return BaseRequest(message, content, raw.protocol, writer, raw.task, loop)
 
 
-class _LastChunkWriter(AbstractStreamWriter):
-    """Receives a streamed response. Keeping only the last part, its summary, bounds the memory."""
+class _LastLineWriter(AbstractStreamWriter):
+    """Receives a streamed response. Keeping only the last line, its summary, bounds the memory."""
 
-    last_chunk = b""
+    last_line = b""
 
     async def write(self, chunk: bytes | bytearray | memoryview) -> None:
-        self.last_chunk = bytes(chunk) or self.last_chunk
+        data = self.last_line + chunk  # The chunks of a forwarded response need not end with a line.
+        self.last_line = data[data.rfind(b"\n", 0, -1) + 1 :]
 
     async def write_eof(self, chunk: bytes = b"") -> None:
         await self.write(chunk)

@@ -23,6 +23,7 @@ from quorate.node.http.dashboard.navigation import MENU
 from quorate.node.http.dashboard.page import HANDLERS, HOME, PageRequest, Redirect, View, safe_page_url
 from quorate.node.http.dashboard.rendering import render
 from quorate.node.http.dashboard.sessions import LoginSessions
+from quorate.node.http.dashboard.shards import MERGED_PAGES, ShardPages
 from quorate.node.http.service import HttpService
 from quorate.node.security.authorization import identify
 
@@ -61,6 +62,7 @@ class Dashboard:
         self._authenticator = authenticator
         self._dispatch = dispatch
         self._sessions = LoginSessions()
+        self._shard_pages = ShardPages(service)
         # Browsers do not separate cookies by port, and several peers can share a host.
         self._session_cookie = f"quorate_session_{service.peer.id}"
         self._static = {file.name: file.read_bytes() for file in (files(__package__) / "static").iterdir()}
@@ -88,7 +90,7 @@ class Dashboard:
             return self._service.responses.build(self._static[name], content_type, headers=headers)
         if "/" in name:  # Relative URLs would not resolve from here.
             return self._redirect(raw, Redirect("../" * name.count("/") + HOME))
-        frame: dict[str, object] = {"page": name if ("GET", name) in HANDLERS else "", "request": None}
+        frame: dict[str, object] = {"page": name if ("GET", name) in HANDLERS else "", "request": None, "shards": ()}
         try:
             result = await self._route(raw, name, frame)
         except ProblemError as problem:
@@ -117,13 +119,16 @@ class Dashboard:
             return Redirect("login")
         api = ApiClient(self._dispatch, raw, authorization)
         caller = identify(self._service.settings.principals, principal)
-        request = PageRequest(api, caller, await api.get(cluster.STATUS), query, form, self._now())
+        shards = self._service.shards
+        local_api, shard_map = api.for_shard(shards.local), shards.map if shards.enabled else None
+        status = await local_api.get(cluster.STATUS)
+        request = PageRequest(api, caller, local_api, status.peer, status, query, form, self._now(), shard_map)
         frame.update(request=request, namespaces=await _list_namespaces(request))
         handler = HANDLERS.get((method, name))
         if handler is None:
             raise ProblemError(404, "not_found", f"the dashboard has no page {name[:100]!r}")
         try:
-            return await handler(request)
+            return await (self._shard_pages.run(method, name, request, frame) if shard_map else handler(request))
         except ProblemError as problem:
             if method == "GET":
                 raise
@@ -182,6 +187,7 @@ class Dashboard:
             **frame,
             "csrf": csrf,
             "menu": MENU,
+            "merged_pages": MERGED_PAGES,
             "notice": notice[1:],
             "notice_failed": notice.startswith("!"),
             "now": self._now(),
@@ -206,7 +212,7 @@ async def _list_namespaces(request: PageRequest) -> list[str]:
     """Return the namespaces that the visitor can select."""
     names = request.caller.permissions.namespaces
     if names is None:
-        listing = await request.api.get(namespaces.LIST, limit=MAX_LISTED_NAMESPACES)
+        listing = await request.local_api.get(namespaces.LIST, limit=MAX_LISTED_NAMESPACES)
         names = frozenset(["default", request.namespace or "default", *(item.name for item in listing.namespaces)])
     return sorted(names)
 

@@ -14,6 +14,7 @@ from quorate.api.endpoint import Endpoint
 from quorate.node.admission.errors import invalid_field
 from quorate.node.http.dashboard.api_client import ApiClient, QueryValue
 from quorate.node.security.authorization import AccessDeniedError, Caller
+from quorate.scheduling.model.shards import ShardMap
 
 Choice = TypeVar("Choice", bound=str)
 HOME: Final = "overview"
@@ -27,18 +28,26 @@ class PageRequest:
     Attributes:
         api: Calls the HTTP API as the visitor.
         caller: The visitor. Use it only to hide controls, because the API enforces the permissions.
-        cluster: The cluster status as seen by this peer.
+        local_api: Like `api`, but always for this peer's shard.
+        local_peer: The ID of this peer.
+        cluster: The status of the page's shard, as seen by this peer or, for another shard, by one of its peers.
         query: The query parameters, without empty ones.
         form: The fields of a submitted form.
         now: This peer's wall clock.
+        shard_map: The shards, or None if the cluster is not sharded.
+        shard: The page's shard. Empty if the page covers all shards, or if the cluster is not sharded.
     """
 
     api: ApiClient
     caller: Caller
+    local_api: ApiClient
+    local_peer: str
     cluster: ClusterInfo
     query: Mapping[str, str]
     form: MultiDict[str]
     now: datetime
+    shard_map: ShardMap | None
+    shard: str = ""
 
     @property
     def namespace(self) -> str | None:
@@ -83,8 +92,8 @@ class PageRequest:
         return True
 
     def url(self, page: str, /, **query: QueryValue) -> str:
-        """Return the relative URL of a page or action. It keeps the selected namespace unless `query` has another."""
-        query = {"namespace": self.query.get("namespace"), **query}
+        """Return the relative URL of a page or action. It keeps the selected namespace and shard by default."""
+        query = {"namespace": self.query.get("namespace"), "shard": self.query.get("shard"), **query}
         parameters = urlencode({name: value for name, value in query.items() if value not in (None, "")})
         return f"{page}?{parameters}" if parameters else page
 

@@ -19,6 +19,7 @@ from quorate.node.admission.errors import ProblemError, invalid_field
 from quorate.node.admission.groups import NO_UNIQUE_MEMBERS, encode_items
 from quorate.node.admission.tasks import admit_batch
 from quorate.node.http.consistency import prepare_read
+from quorate.node.http.fanout.listing import list_positions, merge_shards
 from quorate.node.http.pagination import invalid_cursor, parse_limit
 from quorate.node.http.request import HttpRequest, make_idempotent, parse_namespace_filter, parse_seconds
 from quorate.node.http.resources.group_info import (
@@ -151,6 +152,7 @@ async def add_items(service: HttpService, request: HttpRequest) -> web.StreamRes
 
 
 @route(api.LIST)
+@merge_shards(api.LIST, "groups", position_cursor=str)
 async def list_groups(service: HttpService, request: HttpRequest) -> web.StreamResponse:
     query = request.query
     namespace = parse_namespace_filter(request)
@@ -176,7 +178,8 @@ async def list_groups(service: HttpService, request: HttpRequest) -> web.StreamR
     page = matching[:limit]
     cursor = str(page[-1].seq) if len(matching) > limit else None
     now_ms = service.peer.replica.cluster_time.wall_ms()
-    body = encode(GroupListInfo([render_group(group, machine, now_ms, request.caller) for group in page], cursor))
+    rendered = [render_group(group, machine, now_ms, request.caller) for group in page]
+    body = encode(GroupListInfo(rendered, cursor, positions=list_positions(service, request, page)))
     return service.responses.json(body, index=index, headers=headers)
 
 

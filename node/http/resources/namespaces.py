@@ -16,6 +16,7 @@ from quorate.node.admission.decode import decode
 from quorate.node.admission.defaults import build_retry
 from quorate.node.admission.errors import invalid_field
 from quorate.node.http.consistency import prepare_read
+from quorate.node.http.fanout.listing import merge_shards
 from quorate.node.http.pagination import parse_limit
 from quorate.node.http.request import HttpRequest, check_namespace_name
 from quorate.node.http.route import route
@@ -25,6 +26,7 @@ from quorate.scheduling.model.task import Retry
 
 
 @route(api.LIST)
+@merge_shards(api.LIST, "namespaces")
 async def list_namespaces(service: HttpService, request: HttpRequest) -> web.StreamResponse:
     query = request.query
     limit = parse_limit(query.get("limit"))

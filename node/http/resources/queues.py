@@ -7,6 +7,7 @@ from quorate.api.queues import QueueInfo, QueueListInfo
 from quorate.consensus.fsm import StateMachine
 from quorate.consensus.fsm.queries.queues import QueueAddress
 from quorate.node.http.consistency import prepare_read
+from quorate.node.http.fanout.listing import merge_shards
 from quorate.node.http.pagination import decode_address_cursor, encode_address_cursor, parse_limit
 from quorate.node.http.request import HttpRequest, parse_namespace_filter
 from quorate.node.http.resources.pauses import render_pause
@@ -17,6 +18,7 @@ from quorate.scheduling.model.task import Task
 
 
 @route(api.LIST)
+@merge_shards(api.LIST, "queues")
 async def list_queues(service: HttpService, request: HttpRequest) -> web.StreamResponse:
     query = request.query
     namespace = parse_namespace_filter(request)

@@ -38,6 +38,7 @@ from quorate.node.admission.defaults import require_config
 from quorate.node.admission.errors import ProblemError, invalid_field, problem_from_outcome
 from quorate.node.admission.tasks import build_task
 from quorate.node.http.consistency import prepare_read
+from quorate.node.http.fanout.listing import merge_shards
 from quorate.node.http.pagination import decode_address_cursor, encode_address_cursor, parse_limit
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route
@@ -122,6 +123,7 @@ def _format_local_time(at_ms: int, zone: tzinfo) -> WireTime:
 
 
 @route(api.LIST)
+@merge_shards(api.LIST, "schedules")
 async def list_schedules(service: HttpService, request: HttpRequest) -> web.StreamResponse:
     query = request.query
     namespace = _parse_identifier(query["namespace"], "namespace") if "namespace" in query else ""

@@ -77,6 +77,7 @@ class ShardRequest:
         wait_s: Additional time for which the other shard may wait, for example for a task to finish.
         has_deadline: Whether to pass on what remains of `timeout_s` as `Quorate-Timeout`.
         is_critical: Whether the request may exceed the usual limit on requests, as a keepalive must.
+        url: The only peer to try, from `ShardClient.peers_of`. By default, all are tried.
     """
 
     method: str
@@ -87,6 +88,7 @@ class ShardRequest:
     wait_s: float = 0.0
     has_deadline: bool = True
     is_critical: bool = False
+    url: str = ""
 
 
 class ShardStream:
@@ -143,6 +145,14 @@ class ShardClient:
     def is_failing(self, shard: str) -> bool:
         """Return whether the latest request to a shard was recent and got no response."""
         return shard in self._failed_at and asyncio.get_running_loop().time() < self._failed_at[shard] + FAILING_S
+
+    def peers_of(self, shard: str) -> list[str]:
+        """Return the URLs of a shard's peers, in the order in which requests try them."""
+        return list(self._urls.get(shard, ()))
+
+    def prefer(self, shard: str, url: str) -> None:
+        """Make later requests try this peer first."""
+        self._urls[shard].sort(key=lambda other: other != url)
 
     def credentials(self, request: HttpRequest | None) -> dict[str, str]:
         """Return the headers with which to act as the caller of a request or, given None, as this peer."""
@@ -213,7 +223,7 @@ class ShardClient:
         deadline = loop.time() + request.timeout_s
         headers = {**request.headers, FORWARDED_HEADER: self._me, SHARD_HEADER: shard}
         reason = "it is not in this peer's cluster file"
-        for url in list(self._urls.get(shard, ())):
+        for url in [request.url] if request.url else self.peers_of(shard):
             remaining_s = min(max(deadline - loop.time(), MIN_TIMEOUT_S), MAX_TIMEOUT_S)
             if request.has_deadline:
                 headers["Quorate-Timeout"] = f"{remaining_s:.3f}"

@@ -20,6 +20,7 @@ from quorate.consensus.protocol.events import TaskEvent
 from quorate.consensus.replica.reactor import IndexedEvent
 from quorate.node.history.reader import LIST_BYTES
 from quorate.node.http.consistency import prepare_read
+from quorate.node.http.fanout.listing import list_positions, merge_shards
 from quorate.node.http.pagination import invalid_cursor, parse_limit
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route
@@ -30,7 +31,24 @@ from quorate.node.http.tasks.filters import parse_filter
 from quorate.scheduling.model.task import TERMINAL_STATES, Task, TaskId
 
 
+def encode_cursor(seq: int) -> str:
+    return urlsafe_b64encode(seq.to_bytes(8)).rstrip(b"=").decode()
+
+
+def decode_cursor(cursor: str | None) -> int:
+    if cursor is None:
+        return LAST_SEQ
+    try:
+        data = urlsafe_b64decode(cursor.encode("ascii") + b"=")
+    except (binascii.Error, ValueError):
+        data = b""
+    if len(data) != 8 or encode_cursor(int.from_bytes(data)) != cursor:
+        raise invalid_cursor()
+    return int.from_bytes(data)
+
+
 @route(api.LIST)
+@merge_shards(api.LIST, "tasks", position_cursor=encode_cursor)
 async def list_tasks(service: HttpService, request: HttpRequest) -> web.StreamResponse:
     query = request.query
     task_filter = parse_filter(query)
@@ -41,7 +59,9 @@ async def list_tasks(service: HttpService, request: HttpRequest) -> web.StreamRe
     found = await find_tasks(service, task_filter, before_seq, limit + 1)
     page = _encode_page(service, request, found[:limit])
     cursor = encode(encode_cursor(found[len(page) - 1].seq)) if len(found) > len(page) else b"null"
-    body = b'{"tasks":[' + b",".join(page) + b'],"cursor":' + cursor + b"}"
+    positions = list_positions(service, request, found[: len(page)])
+    extra = b',"positions":' + encode(positions) if positions else b""
+    body = b'{"tasks":[' + b",".join(page) + b'],"cursor":' + cursor + extra + b"}"
     return service.responses.json(body, index=index, headers=headers)
 
 
@@ -129,19 +149,3 @@ async def find_live_tasks(service: HttpService, task_filter: TaskFilter, before_
         if below is not None and len(found) < limit:
             await service.admission.background.yield_to_others()
     return found
-
-
-def encode_cursor(seq: int) -> str:
-    return urlsafe_b64encode(seq.to_bytes(8)).rstrip(b"=").decode()
-
-
-def decode_cursor(cursor: str | None) -> int:
-    if cursor is None:
-        return LAST_SEQ
-    try:
-        data = urlsafe_b64decode(cursor.encode("ascii") + b"=")
-    except (binascii.Error, ValueError):
-        data = b""
-    if len(data) != 8 or encode_cursor(int.from_bytes(data)) != cursor:
-        raise invalid_cursor()
-    return int.from_bytes(data)

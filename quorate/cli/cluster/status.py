@@ -1,13 +1,16 @@
 """The `quorate status` command."""
 
+from typing import Any
+
 import click
 
 from quorate.cli.common.connection import CliConnection, with_connection
-from quorate.cli.common.output import to_dict
+from quorate.cli.common.output import format_value, to_dict
 
 STATUS_FIELDS = (
     "cluster", "peer", "leader", "ready", "level", "next_level", "live_tasks", "stale_s", "unreachable", "quarantined",
 )  # fmt: skip
+SHARD_COLUMNS = ("shard", "state", "leader", "peers", "online", "live_tasks", "namespaces")
 
 
 @click.command()
@@ -17,7 +20,23 @@ def status(connection: CliConnection) -> None:
 
     In the output, `level` is the feature level, a version number that determines which features the peers may use.
     `unreachable` lists the members that this peer cannot reach.
+
+    In a sharded cluster, these fields describe the peer's own shard, and a table of all shards follows. A shard that is
+    unreachable or has no quorum is marked there and does not make the command fail.
     """
     with connection.client() as client:
-        cluster = to_dict(client.cluster())
-    connection.output.record({name: cluster.get(name) for name in STATUS_FIELDS})
+        cluster = to_dict(client.cluster(all_shards=True))
+    output, shards = connection.output, cluster["shards"]
+    sharded_fields = () if not shards else ("shard", "shards") if output.is_json else ("shard",)
+    output.record({name: cluster.get(name) for name in (*STATUS_FIELDS, *sharded_fields)})
+    if shards and not output.is_json:
+        click.echo()
+        output.rows(SHARD_COLUMNS, map(_shard_row, shards))
+        for shard in shards:
+            for problem in filter(None, [shard["detail"], *shard["problems"]]):
+                click.echo(format_value(f"Shard {shard['name']}: {problem}"))
+
+
+def _shard_row(shard: dict[str, Any]) -> dict[str, Any]:
+    lists = {name: ", ".join(shard[name]) for name in ("peers", "online", "namespaces")}
+    return {**shard, **lists, "shard": shard["name"], "live_tasks": sum(shard["tasks"].values()) or None}

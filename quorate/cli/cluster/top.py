@@ -1,6 +1,6 @@
 """The `quorate top` command.
 
-It reads one peer's local state, so it works without a quorum and puts no load on other peers. After the first
+It reads the local state of one peer per shard, so it works without a quorum. After the first
 successful sample, connection errors are displayed and retried.
 """
 
@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import sys
 import time
+import warnings
 from collections.abc import Iterator
 from contextlib import suppress
 from datetime import UTC, datetime
@@ -19,7 +20,7 @@ import msgspec
 
 from quorate.api.cluster import ClusterInfo
 from quorate.cli.common.connection import CliConnection, with_connection
-from quorate.errors import QuorateError
+from quorate.errors import IncompleteListWarning, QuorateError
 
 if TYPE_CHECKING:
     from quorate.api.tasks import TaskInfo
@@ -50,11 +51,12 @@ class ClusterSampler:
         self._previous: tuple[float, ClusterInfo] | None = None
 
     def sample(self) -> ClusterSample:
-        cluster, at = self._client.cluster(), time.monotonic()
-        found = islice(self._client.tasks(state="running", consistency="stale"), MAX_RUNNING_TASKS)
+        cluster, at = self._client.cluster(all_shards=True), time.monotonic()
+        with warnings.catch_warnings(action="ignore", category=IncompleteListWarning):  # The sample has the shards.
+            found = list(islice(self._client.tasks(state="running", consistency="stale"), MAX_RUNNING_TASKS))
         running = sorted(found, key=lambda task: (task.started_at or _LATEST, task.id))
         before, self._previous = self._previous, (at, cluster)
-        if before is None:
+        if before is None or before[1].shard != cluster.shard:
             return ClusterSample(cluster, running)
         previous, elapsed_s = before[1], at - before[0]
         accepted = (cluster.accepted - previous.accepted) / elapsed_s
@@ -82,7 +84,8 @@ class ClusterSampler:
 def top(connection: CliConnection, interval: float, iterations: int | None) -> None:
     """Show a live view of peers and running tasks.
 
-    With -o json, each refresh prints one line.
+    With -o json, each refresh prints one line. In a sharded cluster, the running tasks are those of all shards, and the
+    peers and totals are those of the responding peer's shard.
     """
     if iterations is None and not sys.stdout.isatty():
         iterations = 1

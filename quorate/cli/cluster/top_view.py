@@ -41,12 +41,17 @@ def render(sample: ClusterSample, height: int | None, last_error: str = "") -> R
 
 def _status_line(cluster: ClusterInfo, last_error: str) -> Text:
     line = Text.assemble((format_value(cluster.cluster), "bold"), f" (via {cluster.peer}): ")
+    if cluster.shard:
+        line.append(f"shard {cluster.shard}, ")
     if cluster.leader:
         line.append(f"leader {cluster.leader}, term {cluster.term}")
     else:
         line.append("no leader", style=ALERT_STYLE)
     if cluster.unreachable:
         line.append(f"; cannot reach {', '.join(cluster.unreachable)}", style=ALERT_STYLE)
+    for shard in cluster.shards:
+        if shard.state != "ok":
+            line.append(f"; shard {shard.name}: {shard.state.replace('_', ' ')}", style=ALERT_STYLE)
     if last_error:
         line.append(f"; refresh failed: {format_value(last_error)}", style=ALERT_STYLE)
     return _one_line(line)

@@ -11,6 +11,7 @@ Settings are taken from these sources, in order of precedence:
 
 from __future__ import annotations
 
+import warnings
 from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
@@ -21,6 +22,7 @@ from click.core import ParameterSource
 from quorate.cli.common.errors import CommandError, ExitCode
 from quorate.cli.common.options import EXISTING_FILE, OUTPUT
 from quorate.cli.common.output import TABLE, Output
+from quorate.errors import IncompleteListWarning
 
 if TYPE_CHECKING:
     from quorate.client.sync import Client
@@ -88,7 +90,9 @@ def with_connection(command: Callable[..., Any]) -> Callable[..., Any]:
     def wrapped(*args: Any, **kwargs: Any) -> Any:
         for name in _NAMES:
             del kwargs[name]
-        return command(CliConnection(click.get_current_context()), *args, **kwargs)
+        with warnings.catch_warnings(action="always", category=IncompleteListWarning):
+            warnings.showwarning = lambda message, *_, **__: click.echo(f"Warning: {message}.", err=True)
+            return command(CliConnection(click.get_current_context()), *args, **kwargs)
 
     wrapped.__name__ = command.__name__
     wrapped.__doc__ = command.__doc__

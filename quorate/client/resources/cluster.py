@@ -44,9 +44,16 @@ DRAIN_POLL_INTERVAL_S = 0.2
 class AsyncClusterMethods(AsyncResource):
     """The client methods for cluster status, membership, pauses and circuit breakers."""
 
-    async def cluster(self) -> ClusterInfo:
-        """Return the members, leader and Raft progress as seen by one peer. This works without quorum."""
-        return await self._transport.call(cluster_api.STATUS)
+    async def cluster(self, *, all_shards: bool = False) -> ClusterInfo:
+        """Return the members, leader and Raft progress as seen by one peer. This works without quorum.
+
+        Args:
+            all_shards: Also report the other shards in `shards`. This takes up to two seconds if one is unreachable.
+
+        Returns:
+            The status.
+        """
+        return await self._transport.call(cluster_api.STATUS, query={"local": None if all_shards else "true"})
 
     async def shards(self) -> ShardMapInfo:
         """Return the shards with their peers and namespaces, as one peer knows them. An unsharded cluster has none."""
@@ -193,7 +200,7 @@ class AsyncOperations(AsyncResource):
             if self._backend.now() > deadline:
                 raise OutcomeUnknownError(f"peer {peer} is still draining, with {drain.running} running tasks")
             await self._backend.sleep(DRAIN_POLL_INTERVAL_S)
-            status = await self._transport.call(cluster_api.STATUS, shard=shard)
+            status = await self._transport.call(cluster_api.STATUS, query={"local": "true"}, shard=shard)
             member = next(member for member in status.peers if member.id == peer)
             drain = DrainInfo(peer, member.state, member.running)
         return drain

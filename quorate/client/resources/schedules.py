@@ -9,6 +9,7 @@ from quorate.client.aio_handle import AsyncHandle
 from quorate.client.core import AsyncResource
 from quorate.client.protocol.filters import DEFAULT_NAMESPACE
 from quorate.client.protocol.tasks import RequestFactory
+from quorate.client.transport.streams import collect
 from quorate.conversion.durations import Duration, convert_durations
 from quorate.conversion.requests import normalize_request
 
@@ -90,7 +91,8 @@ class AsyncSchedules(AsyncResource):
         Returns:
             The schedules, sorted by name.
         """
-        return (await self._transport.call(schedules_api.LIST, query={"namespace": namespace})).schedules
+        query = {"namespace": namespace}
+        return await collect(self._transport.paginate(schedules_api.LIST, lambda page: page.schedules, query))
 
     async def next(self, name: str, n: int = 10, *, namespace: str = DEFAULT_NAMESPACE) -> Sequence[OccurrenceInfo]:
         """Preview the upcoming occurrences of a schedule.

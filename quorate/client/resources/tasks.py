@@ -37,6 +37,8 @@ class AsyncTaskMethods(AsyncResource):
     def tasks(self, **filters: Unpack[TaskFilters]) -> AsyncStream[TaskInfo]:
         """List unfinished and finished tasks, fetching pages as needed.
 
+        Without a namespace, the list covers all shards. It issues an `IncompleteListWarning` if one is unavailable.
+
         Args:
             **filters: See `TaskFilters`.
 

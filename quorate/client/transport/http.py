@@ -11,7 +11,6 @@ from typing import TypeVar, Unpack
 import msgspec
 
 from quorate.api import events as events_api
-from quorate.api import tasks as tasks_api
 from quorate.api.endpoint import Endpoint
 from quorate.api.shards import SHARD_HEADER
 from quorate.client.protocol.failover import (
@@ -95,9 +94,10 @@ class HttpTransport:
             response = await self.send(
                 build_request(endpoint, parameter, query={**query, "cursor": cursor}, shard=shard)
             )
-            if endpoint is not tasks_api.LIST:  # Only the task list has a cursor that covers all shards.
+            page = endpoint.decode(response.body)
+            if not isinstance(getattr(page, "unreachable_shards", None), dict):  # The cursor is valid in one shard.
                 shard = response.headers.get(SHARD_HEADER, "")
-            return endpoint.decode(response.body)
+            return page
 
         return AsyncStream(Paginator(fetch, items))
 

@@ -1,8 +1,11 @@
 """Iterators over paginated lists and event streams."""
 
+import warnings
 from collections import deque
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
 from typing import Generic, Protocol, TypeVar
+
+from quorate.errors import IncompleteListWarning
 
 
 class HasCursor(Protocol):
@@ -45,11 +48,16 @@ class Paginator(AsyncIterator[Sequence[T]], Generic[PageT, T]):
         self._items = items
         self._cursor: str | None = None
         self._is_exhausted = False
+        self._reported_shards: set[str] = set()
 
     async def __anext__(self) -> Sequence[T]:
         if self._is_exhausted:
             raise StopAsyncIteration
         page = await self._fetch(self._cursor)
+        shards = getattr(page, "unreachable_shards", None) or {}
+        if shards.keys() - self._reported_shards:
+            self._reported_shards.update(shards)
+            warnings.warn(IncompleteListWarning(shards), stacklevel=1)
         self._cursor, self._is_exhausted = page.cursor, not page.cursor
         return self._items(page)
 

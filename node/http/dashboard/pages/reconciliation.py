@@ -20,7 +20,7 @@ async def show_reconciliation(request: PageRequest) -> View:
         cursor=query.get("cursor"),
     )
     uploads = await api.get(reconciliation.LIST, limit=PAGE_SIZE) if request.may(reconciliation.LIST) else None
-    entries = await api.get(outbox.LIST, limit=PAGE_SIZE, cursor=query.get("outbox_cursor"))
+    entries = await request.local_api.get(outbox.LIST, limit=PAGE_SIZE, cursor=query.get("outbox_cursor"))
     context = {"phase": phase, "conflicts": conflicts, "uploads": uploads, "outbox": entries}
     return View("reconciliation.html", {**context, "may_delete": request.may(outbox.DELETE)})
 
@@ -42,5 +42,5 @@ async def resolve_conflict(request: PageRequest) -> Redirect:
 
 @action("delete-outbox-entry")
 async def delete_outbox_entry(request: PageRequest) -> Redirect:
-    await request.api.call(outbox.DELETE, request.require("number"))
+    await request.local_api.call(outbox.DELETE, request.require("number"))
     return Redirect(request.back, "The outbox entry was deleted.")

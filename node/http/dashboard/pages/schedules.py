@@ -6,6 +6,7 @@ from typing import Final
 import msgspec
 
 from quorate.api import schedules
+from quorate.api.shards import MergedListInfo
 from quorate.node.http.dashboard.page import PageRequest, Redirect, View, action, page
 
 PAGE_SIZE: Final = 25
@@ -32,7 +33,7 @@ class _ScheduleRow(msgspec.Struct):
     problem: str | None
 
 
-class _SchedulePage(msgspec.Struct):
+class _SchedulePage(MergedListInfo):
     schedules: list[_ScheduleRow]
     cursor: str | None
 

@@ -7,8 +7,9 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from quorate.api import bulk, tasks
-from quorate.api.bulk import BulkPreviewInfo, BulkTrailerInfo
+from quorate.api import bulk, cluster, tasks
+from quorate.api.bulk import BulkPreviewInfo, BulkSummaryInfo, BulkTrailerInfo
+from quorate.api.shards import MergedListInfo
 from quorate.api.tasks import ErrorInfo
 from quorate.node.admission.errors import ProblemError, invalid_field
 from quorate.node.http.dashboard.api_client import QueryValue
@@ -41,7 +42,7 @@ class _TaskRow(msgspec.Struct):
     ended_at: datetime | None
 
 
-class _TaskPage(msgspec.Struct):
+class _TaskPage(MergedListInfo):
     tasks: list[_TaskRow]
     cursor: str | None
 
@@ -97,32 +98,76 @@ async def confirm_bulk_action(request: PageRequest) -> View | Redirect:
     if scope == "selected" and not ids:
         return Redirect(request.back, "Select at least one task.", failed=True)
     as_of = (request.now + timedelta(milliseconds=1)).isoformat()
-    body = _bulk_body(request, name, ids, as_of) | {"dry_run": True, "limit": MAX_BULK_TASKS}
-    preview = bulk.APPLY.decode_as(await request.api.call(bulk.APPLY, body=body), BulkPreviewInfo)
-    if not preview.matched:
+    available, skipped = await _find_shards(request, ids)
+    preview, counts = BulkPreviewInfo(name, 0, False, []), {}
+    for shard in available:
+        if preview.matched == MAX_BULK_TASKS:
+            preview.more = True
+            break
+        body = _bulk_body(request, name, _ids_in(request, shard, ids), as_of)
+        body |= {"dry_run": True, "limit": MAX_BULK_TASKS - preview.matched}
+        part = bulk.APPLY.decode_as(await request.api.for_shard(shard).call(bulk.APPLY, body=body), BulkPreviewInfo)
+        sample = [*preview.sample, *part.sample][:PAGE_SIZE]
+        preview = BulkPreviewInfo(name, preview.matched + part.matched, preview.more or part.more, sample)
+        counts[shard] = part.matched
+    if not preview.matched and not skipped:
         states = ", ".join(sorted(ACTIONS[name].states))
         return Redirect(request.back, f"No task to {name}. This action applies to: {states}.", failed=True)
     context = {"page": "tasks", "name": name, "action": ACTIONS[name], "preview": preview, "ids": ids, "as_of": as_of}
+    context |= {"counts": counts, "skipped": skipped}
     return View("confirm_tasks.html", {**context, "filters": request.filters(FILTERS), "here": request.back})
 
 
 @action("change-tasks")
 async def apply_bulk_action(request: PageRequest) -> Redirect:
-    name, count = request.choose("action", ACTIONS), request.require("count")
-    if not (count.isascii() and count.isdigit() and len(count) < 10):
-        raise invalid_field("count", f"got {count[:20]!r}, expected the number of tasks")
-    body = _bulk_body(request, name, request.form.getall("id", []), request.require("as_of"))
-    last_line = await request.api.call(bulk.APPLY, body=body | {"limit": min(int(count), MAX_BULK_TASKS)})
-    summary = bulk.APPLY.decode_as(last_line, BulkTrailerInfo).summary
+    name, ids, as_of = request.choose("action", ACTIONS), request.form.getall("id", []), request.require("as_of")
+    counts = request.form.getall("count", [""])
+    summary = BulkSummaryInfo(0, 0, 0, 0, None, "")
+    for count, _, shard in (value.partition("@") for value in counts):
+        if not (count.isascii() and count.isdigit() and len(count) < 10):
+            raise invalid_field("count", f"got {count[:20]!r}, expected the number of tasks")
+        body = _bulk_body(request, name, _ids_in(request, shard, ids), as_of) | {
+            "limit": min(int(count), MAX_BULK_TASKS)
+        }
+        try:
+            last_line = await request.api.for_shard(shard).call(bulk.APPLY, body=body)
+        except ProblemError as problem:
+            if len(counts) == 1:
+                raise
+            summary.stopped = f"shard {shard}: {problem.detail}"
+            continue
+        part = bulk.APPLY.decode_as(last_line, BulkTrailerInfo).summary
+        summary.done += part.done
+        summary.refused += part.refused
+        summary.unknown += part.unknown
+        if part.stopped not in ("", "limit"):
+            summary.stopped = part.stopped
     notice = f"{ACTIONS[name].past_tense} {format_count(summary.done, 'task')}."
     if summary.refused:
         notice += f" The cluster rejected the action for {summary.refused:,}."
     if summary.unknown:
         notice += f" The outcome is unknown for {summary.unknown:,}; it is safe to repeat the action."
-    interrupted = summary.stopped not in ("", "limit")
-    if interrupted:
+    if summary.stopped:
         notice += f" The action stopped early ({summary.stopped})."
-    return Redirect(request.back, notice, failed=bool(summary.refused or summary.unknown or interrupted))
+    return Redirect(request.back, notice, failed=bool(summary.refused or summary.unknown or summary.stopped))
+
+
+async def _find_shards(request: PageRequest, ids: list[str]) -> tuple[list[str], list[str]]:
+    """Return the available and the unavailable shards of a bulk action. An empty name stands for the page's shard."""
+    if request.shard_map is None or request.shard:
+        return [""], []
+    wanted = set(map(request.shard_map.shard_of_id, ids))
+    shards = [shard for shard in (await request.api.get(cluster.STATUS)).shards if not ids or shard.name in wanted]
+    return [s.name for s in shards if s.state == "ok"], [s.name for s in shards if s.state != "ok"]
+
+
+def _ids_in(request: PageRequest, shard: str, ids: list[str]) -> list[str]:
+    if not (ids and shard and request.shard_map):
+        return ids
+    # An empty selection would stand for all matching tasks.
+    if found := [task for task in ids if request.shard_map.shard_of_id(task) == shard]:
+        return found
+    raise invalid_field("id", f"none of the selected tasks is in shard {shard[:64]!r}; reload the page")
 
 
 def _bulk_body(request: PageRequest, name: str, ids: list[str], as_of: str) -> dict[str, Any]:

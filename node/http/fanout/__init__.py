@@ -1,0 +1,1 @@
+"""The status and the listings that cover all shards."""

@@ -1,0 +1,133 @@
+"""Collects the status of the shards.
+
+Invariants:
+- The status of all shards is known within `PROBE_TIMEOUT_S`, however many are unreachable.
+- Concurrent requests share one probe per shard, so the number of shards bounds the probes in progress.
+"""
+
+import asyncio
+from collections import Counter
+from collections.abc import Iterable
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+
+from quorate.api import cluster
+from quorate.api.shards import ShardStatusInfo
+from quorate.node.admission.errors import ProblemError
+from quorate.node.http.request import HttpRequest
+from quorate.node.http.service import HttpService
+from quorate.node.http.shards.client import ShardClient, ShardRequest
+from quorate.node.security.authorization import Caller
+from quorate.scheduling.model.task import State
+
+PROBE_TIMEOUT_S: Final = 1.8
+MAX_NAMESPACES: Final = 200
+
+
+class _ProbeResponse(msgspec.Struct):
+    shards: tuple[ShardStatusInfo]
+
+
+def spans_shards(service: HttpService, request: HttpRequest) -> bool:
+    """Return whether a request for the status or a listing is for all shards rather than this one."""
+    names_shard = request.shard or any(name in request.query for name in ("namespace", "group", "schedule"))
+    return service.shards.enabled and not (names_shard or request.is_forwarded)
+
+
+def select_shards(service: HttpService, caller: Caller) -> list[str]:
+    """Return this peer's shard and those that hold a namespace of the caller."""
+    shard_map, namespaces = service.shards.map, caller.permissions.namespaces
+    return sorted(
+        {service.shards.local, *(shard_map.names if namespaces is None else map(shard_map.shard_of, namespaces))}
+    )
+
+
+async def fetch_statuses(service: HttpService, request: HttpRequest, names: Iterable[str]) -> list[ShardStatusInfo]:
+    """Return the status of the named shards, without what the caller may not see."""
+    statuses = await asyncio.gather(*(fetch_status(service, name) for name in names))
+    allowed, shard_of = request.caller.permissions.namespaces, service.shards.map.shard_of
+    if allowed is None:
+        return statuses
+    return [
+        replace(status, namespaces=sorted(n for n in allowed if shard_of(n) == status.name), tasks={}, problems=())
+        for status in statuses
+    ]
+
+
+async def fetch_status(service: HttpService, name: str) -> ShardStatusInfo:
+    """Return the complete status of a shard. Later requests for that shard go to the peer that reported it."""
+    if name == service.shards.local:
+        return _describe_local_shard(service)
+    probe = service.shard_probes.get(name)
+    if probe is None or probe.done():
+        probe = service.shard_probes[name] = asyncio.create_task(_probe(service, name))
+    return await asyncio.shield(probe)
+
+
+async def _probe(service: HttpService, name: str) -> ShardStatusInfo:
+    """Ask one peer after another until one has a quorum. A frozen or isolated peer must not speak for its shard."""
+    client, loop = service.shards.client, asyncio.get_running_loop()
+    peers = [peer.id for peer in service.shards.settings.peers.get(name, ())]
+    detail = f"no peer responded to peer {service.peer.id}"
+    best = ShardStatusInfo(name, "unreachable", detail, peers=peers, namespaces=_list_namespaces(service, name))
+    urls, deadline = client.peers_of(name), loop.time() + PROBE_TIMEOUT_S
+    # The delay leaves time to get past a minority that does not respond.
+    delay_s = PROBE_TIMEOUT_S / (len(urls) // 2 + 2)
+    pending: dict[asyncio.Task[ShardStatusInfo | None], str] = {}
+    while (urls or pending) and (left_s := deadline - loop.time()) > 0:
+        if urls:
+            url = urls.pop(0)
+            pending[asyncio.create_task(_ask_peer(client, name, url))] = url
+        done, _ = await asyncio.wait(pending, timeout=min(delay_s, left_s), return_when=asyncio.FIRST_COMPLETED)
+        for attempt in done:
+            url = pending.pop(attempt)
+            if (status := attempt.result()) is not None and best.state != "ok":
+                best = status
+                client.prefer(name, url)
+        if best.state == "ok":
+            break
+    for attempt in pending:
+        attempt.cancel()
+    return best
+
+
+async def _ask_peer(client: ShardClient, shard: str, url: str) -> ShardStatusInfo | None:
+    request = ShardRequest(
+        method="GET",
+        target=cluster.STATUS.path,
+        headers=client.credentials(None),
+        timeout_s=PROBE_TIMEOUT_S,
+        is_critical=True,
+        url=url,
+    )
+    try:
+        return msgspec.json.decode((await client.send(shard, request)).body, type=_ProbeResponse).shards[0]
+    except (ProblemError, msgspec.DecodeError):
+        return None
+
+
+def _describe_local_shard(service: HttpService) -> ShardStatusInfo:
+    status, machine, name = service.peer.status(), service.peer.machine, service.shards.local
+    quorum = status.checks["quorum"]
+    tasks: Counter[State] = Counter()
+    for counts in machine.counts().values():
+        tasks.update(counts)
+    return ShardStatusInfo(
+        name=name,
+        state="ok" if quorum.ok else "no_quorum",
+        detail="" if quorum.ok else f"peer {status.peer} has no quorum",
+        leader=status.leader if quorum.ok else None,
+        peers=[member.id for member in status.members],
+        online=[member.id for member in status.members if quorum.ok and member.connected and member.session],
+        namespaces=_list_namespaces(service, name, [*machine.namespaces, *machine.live_namespaces]),
+        tasks=tasks,
+        problems=service.shards.problems(),
+    )
+
+
+def _list_namespaces(service: HttpService, shard: str, in_use: Iterable[str] = ()) -> list[str]:
+    shard_map = service.shards.map
+    names = {"default", *shard_map.namespaces, *in_use}
+    return sorted(name for name in names if shard_map.shard_of(name) == shard)[:MAX_NAMESPACES]
