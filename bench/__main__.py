@@ -20,6 +20,7 @@ from bench.cases.cpu_bound import cpu_bound
 from bench.cases.dashboard import dashboard_history, dashboard_load
 from bench.cases.edge import slow_disk, slow_link
 from bench.cases.failover import failover
+from bench.cases.group_size import group_size
 from bench.cases.http64 import http64
 from bench.cases.idle_time import idle_time
 from bench.cases.islands import islands
@@ -32,6 +33,7 @@ from bench.cases.million import million
 from bench.cases.ready_queue import ready_queue
 from bench.cases.replacement import replacement
 from bench.cases.rolling_restart import measure_rolling_restart
+from bench.cases.shards import forwarding, shard_cpu, shard_traffic
 from bench.cases.simulator import simulator
 from bench.cases.start_latency import start_latency
 from bench.cases.takeover import takeover
@@ -61,6 +63,10 @@ CASES: dict[str, Case] = {
     "contention": contention,
     "locks": locks,
     "islands": islands,
+    "group-size": group_size,
+    "shard-cpu": shard_cpu,
+    "shard-traffic": shard_traffic,
+    "forwarding": forwarding,
     "dashboard-history": dashboard_history,
     "dashboard-load": dashboard_load,
     "simulator": simulator,

@@ -1,4 +1,4 @@
-"""A local three-process cluster for benchmarks, with default settings and fsync enabled."""
+"""A cluster of local peer processes for benchmarks, with default settings and fsync enabled."""
 
 import http.client
 import shutil
@@ -32,7 +32,7 @@ INSTRUMENTED = ("bench.peer",)
 
 
 class BenchCluster:
-    """A context manager that starts three peers and waits until they are ready.
+    """A context manager that starts the peers, by default three, and waits until they are ready.
 
     Args:
         parent: Directory in which to create the cluster's temporary directory.
@@ -40,6 +40,10 @@ class BenchCluster:
         modules: Handler modules.
         network: Proxies through which the peers connect to each other. By default, they connect directly.
         limits: The `limits` section of the cluster file. Defaults to the default limits.
+        peers: IDs of the peers.
+        shards: Shard of each peer. Each shard owns the namespace of the same name, and the first peer's shard is the
+            default. If omitted, the cluster file has no shards.
+        bind: Address on which the peers listen, if proxies listen on the advertised addresses.
     """
 
     def __init__(
@@ -49,21 +53,30 @@ class BenchCluster:
         modules: Sequence[str] = (),
         network: LoopbackNetwork | None = None,
         limits: Mapping[str, int] | None = None,
+        *,
+        peers: Sequence[str] = IDS,
+        shards: Mapping[str, str] | None = None,
+        bind: str = "",
     ) -> None:
+        self.peers = peers
+        self.shards = dict(shards or {})
+        self._bind = bind
         self._limits = dict(limits or {})
         self._network = network
         self._parent = parent
         self._module = module
         self._modules = modules
         self._instrumented: dict[str, subprocess.Popen[bytes]] = {}
-        self.ports: dict[str, int] = {}
+        free = free_ports(2 * len(peers))
+        self.ports = dict(zip(peers, free, strict=False))
+        self.raft_ports = dict(zip(peers, free[len(peers) :], strict=True))
 
     def __enter__(self) -> "BenchCluster":
         self.directory = Path(tempfile.mkdtemp(prefix="quorate-bench-", dir=self._parent))
         self.processes = ProcessLauncher(self.directory)
         self._write_cluster_files()
         try:
-            for name in IDS:
+            for name in self.peers:
                 self.start(name)
             self.wait_until_ready()
         except BaseException:
@@ -82,19 +95,22 @@ class BenchCluster:
 
     def _write_cluster_files(self) -> None:
         """Write one file per peer, because each peer reaches the others through its own proxies, if there are any."""
-        free = free_ports(2 * len(IDS))
-        self.ports = dict(zip(IDS, free, strict=False))
-        raft = dict(zip(IDS, free[len(IDS) :], strict=True))
         network = self._network
         if network is not None:
-            self.ports = {name: int(network.http(name).rpartition(":")[2]) for name in IDS}
-        for me in IDS:
-            peers = [
-                {"id": name, "raft": f"127.0.0.1:{raft[name]}", "http": f"127.0.0.1:{self.ports[name]}", "data": name}
+            self.ports = {name: int(network.http(name).rpartition(":")[2]) for name in self.peers}
+        config: dict[str, object] = {"cluster": "bench", "modules": list(self._modules), "limits": self._limits}
+        if self.shards:
+            config["default_shard"] = self.shards[self.peers[0]]
+            config["shards"] = {shard: {"namespaces": [shard]} for shard in self.shards.values()}
+        for me in self.peers:
+            config["peers"] = [
+                {"id": name, "data": name}
+                | {"raft": f"127.0.0.1:{self.raft_ports[name]}", "http": f"127.0.0.1:{self.ports[name]}"}
+                | ({"shard": self.shards[name]} if self.shards else {})
+                | ({"bind": self._bind} if self._bind else {})
                 | ({"raft": network.raft(me, name), "bind": network.bind} if network else {})
-                for name in IDS
+                for name in self.peers
             ]
-            config = {"cluster": "bench", "peers": peers, "modules": list(self._modules), "limits": self._limits}
             (self.directory / f"{me}.yaml").write_bytes(msgspec.json.encode(config))  # JSON is valid YAML.
 
     # --- processes
@@ -154,7 +170,7 @@ class BenchCluster:
 
     @property
     def urls(self) -> list[str]:
-        return [self.url(name) for name in IDS]
+        return [self.url(name) for name in self.peers]
 
     def request(
         self, name: str, method: str, path: str, body: object = None, headers: Mapping[str, str] | None = None
@@ -177,14 +193,18 @@ class BenchCluster:
             return {}
         return dict(msgspec.json.decode(body)) if status == 200 else {}
 
-    def leader(self) -> str:
+    def group(self, shard: str = "") -> list[str]:
+        """Return the peers of a shard, or all peers if the cluster has no shards."""
+        return [name for name in self.peers if self.shards.get(name, shard) == shard]
+
+    def leader(self, shard: str = "") -> str:
         """Return the leader according to the peer with the highest term."""
-        statuses = [status for name in IDS if (status := self.status(name)) and status.get("leader")]
+        statuses = [status for name in self.group(shard) if (status := self.status(name)) and status.get("leader")]
         return str(max(statuses, key=lambda status: int(status["term"]))["leader"])
 
-    def follower(self) -> str:
-        leader = self.leader()
-        return next(name for name in IDS if name != leader)
+    def follower(self, shard: str = "") -> str:
+        leader = self.leader(shard)
+        return next(name for name in self.group(shard) if name != leader)
 
     def is_ready(self, name: str) -> bool:
         try:
@@ -193,7 +213,7 @@ class BenchCluster:
             return False
 
     def wait_until_ready(self) -> None:
-        for name in IDS:
+        for name in self.peers:
             try:
                 wait_until(lambda name=name: self.is_ready(name), READY_TIMEOUT_S, f"peer {name} ready")  # type: ignore[misc]  # mypy: default of a lambda
             except TimeoutError as error:

@@ -10,10 +10,11 @@ import sys
 import time
 import timeit
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from bench.measurement import HostCapacity
+from quorate.launcher import list_descendants
 from quorate.node.disk.probe import measure_flush_latency
 
 ROUND_TRIPS = 2_000
@@ -130,6 +131,20 @@ def cpu_s_of_tree(root: int) -> float:
         parents[process] = int(fields[1])
         ticks[process] = sum(map(int, fields[11:15]))  # utime, stime, cutime, cstime
     return sum(ticks[process] for process in ticks if _is_descendant(process, root, parents)) / TICKS_S
+
+
+def precise_cpu_s_of_tree(root: int) -> float:
+    """Return the same time as `cpu_s_of_tree`, but in nanosecond resolution for the processes that are still running.
+
+    Clock ticks of 10 ms are too coarse for short runs that are spread over many processes.
+    """
+    total_s = 0.0
+    for process in (root, *list_descendants(root)):
+        with suppress(OSError):  # The process has just exited.
+            fields = Path(f"/proc/{process}/stat").read_text().rpartition(")")[2].split()
+            cpu_clock = ~process << 3 | 2  # The value of clock_getcpuclockid(3), which Python does not provide.
+            total_s += time.clock_gettime(cpu_clock) + sum(map(int, fields[13:15])) / TICKS_S  # cutime, cstime
+    return total_s
 
 
 def _is_descendant(process: int, root: int, parents: dict[int, int]) -> bool:
