@@ -115,6 +115,8 @@ def test_tenant_sees_nothing_of_other_namespaces(cluster: SecureCluster) -> None
     for name in ("overview", "tasks", "queues", "locks"):
         page = cluster.send("a", "GET", f"/ui/{name}", credential="tenant")
         assert (page.status_code, "south" in page.text) == (200, False)
+    page = cluster.send("a", "GET", "/ui/tasks?namespace=south", credential="tenant")
+    assert (page.status_code, "shard south" in page.text) == (403, False)
 
 
 @pytest.mark.parametrize("limit", [1, 4, 100])

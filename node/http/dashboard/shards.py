@@ -65,7 +65,9 @@ def _select_shard(name: str, request: PageRequest, shard_map: ShardMap) -> str:
         return shard_map.shard_of_id(request.require("id")) or ""
     of_schedule = request.query.get("schedule", "").partition("/")[0]
     if namespace := request.form.get("namespace") or request.namespace or of_schedule:
-        return shard_map.shard_of(namespace)
+        # The error page for a foreign namespace must not reveal its shard.
+        allowed = request.caller.permissions.namespaces
+        return shard_map.shard_of(namespace) if allowed is None or namespace in allowed else request.cluster.shard
     if group := request.query.get("group"):
         return shard_map.shard_of_id(group) or ""
     shard = request.query.get("shard", "" if name in MERGED_PAGES | _BULK_ACTIONS else request.cluster.shard)
