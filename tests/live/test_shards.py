@@ -91,6 +91,7 @@ def test_peer_forwards_to_the_current_leader_of_the_other_shard(tmp_path: Path) 
 
         def is_forwarded_to(leader: str) -> bool:
             cluster.send(leader, "POST", "/v1/cluster/leader", {"to": leader}, headers={"Quorate-Shard": "north"})
+            cluster.send("a", "GET", "/v1/cluster")  # Its probe also changes the order of the peers.
             return cluster.send("a", "POST", "/v1/tasks", echo("north")).headers["Quorate-Peer"] == leader
 
         for leader in "db":

@@ -192,7 +192,7 @@ class ShardClient:
                 stream = ShardStream(connection, response, idle_s, lambda: self._no_response(shard, url, request))
                 if response.status in (401, 421, 429, 503, 504):  # Another peer of that shard may do better.
                     self._demote(shard, url)
-                elif leader := response.headers.get(LEADER_HEADER):
+                elif not request.url and (leader := response.headers.get(LEADER_HEADER)):
                     self._prefer_leader(shard, leader)
                 if response.status in (401, 421):
                     problem = (await stream.read()).to_problem()
