@@ -43,6 +43,7 @@ from quorate.consensus.protocol.commands import (
 )
 from quorate.consensus.protocol.failpoints import NO_FAILPOINTS
 from quorate.consensus.protocol.levels import NEWEST
+from quorate.consensus.protocol.lineage import Lineage
 from quorate.consensus.protocol.members import ConfChange, ConfChangeRejection, RaftConfig, apply_change, initial_config
 from quorate.consensus.protocol.ports import DiskOp
 from quorate.consensus.protocol.revocations import RevocationChange, with_change
@@ -224,6 +225,7 @@ class FakeRaft:
     leader_contact = 0.0
     applied_index = 0
     removed = False
+    lineage = Lineage()
 
     def __init__(self, membership: FakeMembership) -> None:
         self._membership = membership

@@ -100,12 +100,14 @@ async def probe(
     tokens = {hash_token(CALLER): principal, hash_token(OTHER): OTHER}
     base = HttpSettings(requires_auth=True, tokens=tokens, join_issuer=JOIN_BUNDLE)
     scheme = "https" if setup.uses_certificate else "http"
+    peers: dict[str, tuple[ShardPeerInfo, ...]]
     servers: dict[str, HttpServer] = {}
     fakes = {shard: create_peer(shard) for shard in PEER_IDS}
 
     async with AsyncExitStack() as stack:
         ports = dict(zip(PEER_IDS, free_ports(2), strict=True))
         peers = {shard: (ShardPeerInfo(PEER_IDS[shard], f"{scheme}://127.0.0.1:{ports[shard]}"),) for shard in ports}
+        peers[OWNER] += (ShardPeerInfo("b", peers[OWNER][0].http),)  # The cases of peer operations name this member.
         for shard, fake in fakes.items():
             tls = ReloadableTls(config, fake.id) if setup.uses_certificate else None
             shards = ShardSettings(
