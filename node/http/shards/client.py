@@ -60,7 +60,7 @@ class ShardResponse(NamedTuple):
             info.detail,
             field=info.field,
             retry_after_s=int(retry_after) if retry_after.isdecimal() else 0,
-            headers={name: self.headers[name] for name in ["WWW-Authenticate"] if name in self.headers},
+            headers={name: value for name, value in self.headers.items() if name.lower() == "www-authenticate"},
         )
 
 
