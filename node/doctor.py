@@ -1,4 +1,4 @@
-"""The checks behind `quorate doctor`: configuration, host, disk and connectivity.
+"""The checks behind `quorate doctor`: configuration, host, disk, connectivity and shards.
 
 A check fails if its condition prevents startup or correct operation, and warns if it may cause trouble later. Each
 diagnostic gives the measured value, the threshold and a fix. The checks leave no files behind.
@@ -10,13 +10,15 @@ import os
 import resource
 import shutil
 import sys
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any, Literal
 
 import msgspec
 
+from quorate.api import cluster as cluster_api
+from quorate.api import shards as shards_api
 from quorate.consensus.raft.core import pysyncobj_adapter
 from quorate.node import reachability
 from quorate.node.config import ClusterConfig, ConfigError, ConfigProblem, PeerConfig, files, load
@@ -29,6 +31,8 @@ from quorate.node.system import plugins
 
 SLOW_FLUSH_MS = 5.0
 """Warning threshold for median fsync latency. Every write waits for an fsync, and a good disk is ten times faster."""
+MAX_PROBES = 32
+MAX_CONFLICTS = 5
 MIN_PYTHON = (3, 11)
 
 Severity = Literal["ok", "warning", "failed", "skipped"]
@@ -51,6 +55,7 @@ def diagnose(path: Path | str, peer_id: str | None = None) -> list[Diagnostic]:
         skipped = Diagnostic("skipped", "all other checks", "the cluster file is invalid", "fix the cluster file")
         return [*(_from_problem("failed", problem) for problem in error.problems), skipped]
     summary = f"{len(config.peers)} peers, cluster {config.cluster!r}"
+    summary += f", {len(config.shards)} shards" if config.shards else ""
     return [Diagnostic("ok", "cluster file", summary), *check(config, peer_id)]
 
 
@@ -161,7 +166,7 @@ def _check_files(config: ClusterConfig, peer: PeerConfig) -> Iterator[Diagnostic
         checked = {"data directory": True, "certificate and key": config.tls, "token file": config.tokens}
         detail = ", ".join(name for name, configured in checked.items() if configured)
         yield Diagnostic("ok", f"files of peer {peer.id}", f"usable: {detail}")
-        if is_superseded(peer.data, config.cluster, peer.id):
+        if is_superseded(peer.data, config.group_name(peer.id), peer.id):
             fix = "move the directory aside, so that the peer joins the new cluster; see docs/operations/recovery.md"
             yield Diagnostic("failed", f"cluster of peer {peer.id}", "superseded by a recovery or a restore", fix)
     mode = peer.data.stat().st_mode & 0o777 if os.path.isdir(peer.data) else 0
@@ -215,12 +220,82 @@ def _check_other_peers(config: ClusterConfig, peer_id: str | None) -> Iterator[D
     others = [peer for peer in config.peers if peer.id != peer_id]
     credentials = reachability.load_credentials(config, peer_id)
 
-    def check_peer(peer: PeerConfig) -> list[Diagnostic]:
-        return [_check_raft_port(config, peer, credentials), *_check_http_port(config, peer, credentials)]
+    # Shards use only each other's HTTP ports, so a firewall may block the Raft ports of other shards.
+    own = [peer_id] if peer_id is not None else [peer.id for peer in config.peers if reachability.is_local(peer.raft)]
+    own_shards = {config.shard_of(peer) for peer in own or [peer.id for peer in config.peers]}
+    readiness: dict[str, Severity] = {}
 
-    with ThreadPoolExecutor(max_workers=len(config.peers)) as pool:
+    def check_peer(peer: PeerConfig) -> list[Diagnostic]:
+        raft = [_check_raft_port(config, peer, credentials)] if config.shard_of(peer.id) in own_shards else []
+        ready, clock = _check_http_port(config, peer, credentials)
+        readiness[peer.id] = ready.level
+        responds = ready.level in ("ok", "warning")
+        return [*raft, ready, clock, *(_check_shards(config, peer, credentials, responds) if config.shards else ())]
+
+    with ThreadPoolExecutor(max_workers=MAX_PROBES) as pool:
         for diagnostics in pool.map(check_peer, others):
             yield from diagnostics
+    for shard in config.shards:
+        if levels := [readiness[peer.id] for peer in config.peers_in(shard) if peer.id != peer_id]:
+            yield _check_group(shard, levels)
+
+
+def _check_group(shard: str, readiness: Sequence[Severity]) -> Diagnostic:
+    """Check a shard's quorum, given the readiness of its peers. A peer is ready only while its shard has a quorum."""
+    subject, detail = f"shard {shard}", f"{readiness.count('ok')} of the {len(readiness)} checked peers are ready"
+    if "ok" in readiness:
+        return Diagnostic("ok", subject, f"has a quorum; {detail}")
+    return Diagnostic("skipped" if "skipped" in readiness else "failed", subject, detail, "see the checks of its peers")
+
+
+def _check_shards(
+    config: ClusterConfig, peer: PeerConfig, credentials: reachability.ProbeCredentials, responds: bool
+) -> Iterator[Diagnostic]:
+    """Check a running peer's shard map, and its connections to the other shards."""
+    for subject, run in (("shard map", _compare_map), ("links to other shards", _find_unreachable_shards)):
+        label = f"peer {peer.id}, {subject}"
+        if not responds:
+            yield Diagnostic("skipped", label, "the peer did not respond", "fix the peer's HTTP check first")
+            continue
+        try:
+            yield Diagnostic("ok", label, run(config, peer, credentials))
+        except reachability.ProbeError as error:
+            yield _from_probe_error(label, error)
+
+
+def _compare_map(config: ClusterConfig, peer: PeerConfig, credentials: reachability.ProbeCredentials) -> str:
+    # The map hides conflicts from a caller with restricted access. Such a caller cannot read the ownership records.
+    reachability.fetch(config, peer, credentials, shards_api.OWNERSHIP)
+    info = reachability.fetch(config, peer, credentials, shards_api.MAP)
+    expected, actual = config.shard_map, info.to_map()
+    fix = "use the same cluster file on all peers, and restart them; see docs/operations/sharding.md"
+    if expected is None or actual is None:
+        raise reachability.ProbeError("the peer runs without shards", fix)
+    namespaces = sorted({*expected.namespaces, *actual.namespaces})
+    compared = [
+        ("the peer's shard is", info.shard, config.shard_of(peer.id)),
+        ("the default shard is", actual.default, expected.default),
+        ("the shards are", sorted(actual.names), sorted(expected.names)),
+        *[(f"namespace {name!r} is in shard", actual.shard_of(name), expected.shard_of(name)) for name in namespaces],
+    ]
+    conflicts = [
+        f"{what} {found!r}, but this file says {wanted!r}" for what, found, wanted in compared if found != wanted
+    ]
+    if conflicts := [*info.problems, *conflicts]:
+        raise reachability.ProbeError("; ".join(conflicts[:MAX_CONFLICTS]), fix)
+    return "matches this file and the recorded owners"
+
+
+def _find_unreachable_shards(
+    config: ClusterConfig, peer: PeerConfig, credentials: reachability.ProbeCredentials
+) -> str:
+    reachability.fetch(config, peer, credentials, shards_api.OWNERSHIP)  # A restricted caller sees only some shards.
+    status = reachability.fetch(config, peer, credentials, cluster_api.STATUS)
+    reached = {shard.name for shard in status.shards if shard.state != "unreachable"}
+    if missing := [shard for shard in config.shards if shard not in reached]:
+        fix = "start the peers of those shards, or check the firewall and the cluster file of this peer"
+        raise reachability.ProbeError(f"the peer cannot reach {', '.join(missing)}", fix)
+    return "the peer reaches every shard"
 
 
 def _from_probe_error(subject: str, error: reachability.ProbeError) -> Diagnostic:

@@ -1,23 +1,32 @@
-"""Probe another peer's reachability, identity and clock for `quorate doctor` and `quorate recover`.
+"""Probe another peer's reachability, identity and clock for `quorate doctor`, `recover` and `up`.
 
 Invariant: each probe uses one connection with a timeout and a response size limit. With TLS, the remote side is
 untrusted until its certificate is verified.
 """
 
 import http.client
+import os
 import socket
 import ssl
 import time
 from email.utils import parsedate_to_datetime
+from typing import TypeVar
 
 import msgspec
 
+from quorate.api.endpoint import Endpoint
+from quorate.errors import QuorateError
 from quorate.node.admin.http_client import HttpReply, send_request
 from quorate.node.config import Address, ClusterConfig, PeerConfig
 from quorate.node.config.certificate import CertificateIdentity, UntrustedCertificateError
+from quorate.node.security import certs
 from quorate.node.security.tls import ReloadableTls, verify_peer
 
+T = TypeVar("T")
+
 TIMEOUT_S = 2.0
+FETCH_TIMEOUT_S = 5.0
+"""Longer than the time that a peer waits for an unreachable shard."""
 
 
 class ProbeError(Exception):
@@ -143,6 +152,28 @@ def probe_http(config: ClusterConfig, peer: PeerConfig, credentials: ProbeCreden
         tuple(line.removeprefix("[-]") for line in lines if line.startswith("[-]")),
         _parse_offset(response, sent_at_ms + half_rtt_ms, half_rtt_ms),
     )
+
+
+def fetch(config: ClusterConfig, peer: PeerConfig, credentials: ProbeCredentials, endpoint: Endpoint[T]) -> T:
+    """Read an endpoint with `QUORATE_TOKEN` and, if it is on this host, the admin certificate.
+
+    Raises:
+        ProbeSkippedError: The request failed or was rejected.
+    """
+    token, context = os.environ.get("QUORATE_TOKEN"), credentials.http
+    headers = {"Authorization": f"Bearer {token}"} if token else {}
+    try:
+        if config.tls is not None and (context is None or os.access(config.tls.for_peer(certs.ADMIN).key, os.R_OK)):
+            admin, context = config.tls.for_peer(certs.ADMIN), ssl.create_default_context(cafile=config.tls.ca)
+            context.load_cert_chain(admin.cert, admin.key)
+        response = send_request(peer.http, context, "GET", endpoint.path, timeout_s=FETCH_TIMEOUT_S, headers=headers)
+        if response.status == 200:
+            return endpoint.decode(response.body)
+    except (OSError, ValueError, http.client.HTTPException, UntrustedCertificateError, QuorateError) as failure:
+        raise UnreachableError(f"the request for {endpoint.path} failed: {failure}") from failure
+    is_denied = response.status in (401, 403)
+    fix = "set QUORATE_TOKEN to an administrator's token" if is_denied else "see that peer's log"
+    raise ProbeSkippedError(f"the request for {endpoint.path} got status {response.status}", fix)
 
 
 def _parse_offset(response: HttpReply, local_ms: float, half_rtt_ms: float) -> ClockOffset | None:

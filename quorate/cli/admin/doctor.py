@@ -27,6 +27,9 @@ def doctor(file: Path, peer_id: str | None, output: str | None) -> None:
 
     FILE defaults to cluster.yaml. Each check is ok, warning, failed or skipped. The exit code is 1 if a check failed, 6
     if none failed but some were skipped, and otherwise 0. The handler modules are imported in a separate process.
+
+    In a sharded cluster, the command also checks each shard's quorum, and each running peer's shard map and links to
+    the other shards. These checks use the admin certificate or QUORATE_TOKEN if the cluster requires authentication.
     """
     from quorate.node.doctor import diagnose
 

@@ -60,7 +60,7 @@ def list_members(connection: CliConnection) -> None:
 
     A learner becomes a voter once it has caught up. Replication lag is measured in log entries. A peer runs tasks only
     while it has a session, a lease that it keeps renewing. SLOTS is the number of tasks that a peer can have running or
-    prefetched at a time.
+    prefetched at a time. In a sharded cluster, this lists one shard, which --shard selects.
     """
     with connection.client() as client:
         cluster = to_dict(client.cluster())
@@ -124,7 +124,9 @@ def _set_role(client: Client, peer: str, role: MemberRole) -> MemberChangeInfo:
 
     Check first that the member exists, because `add_member` would otherwise add a mistyped ID as a new peer.
     """
-    if peer not in (known := [info.id for info in client.cluster().peers]):
+    status = client.cluster(all_shards=True)
+    known = [name for shard in status.shards for name in shard.peers] or [info.id for info in status.peers]
+    if peer not in known:
         hint = f"The members are {', '.join(known)}. To add a peer, run `quorate member add {peer}`."
         raise CommandError(f"{peer!r} is not a member of this cluster", hint, ExitCode.NOT_FOUND)
     return client.add_member(peer, role)

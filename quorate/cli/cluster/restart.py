@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import subprocess
+from functools import partial
 from urllib.parse import urlsplit
 
 import click
@@ -36,7 +37,8 @@ def restart(
 
     For each peer, this drains the peer, runs COMMAND on the local host, and waits until all peers are healthy and
     caught up. COMMAND must restart the peer. It can contain the placeholders {peer} and {host}, and it does not
-    inherit QUORATE_TOKEN. The restart stops at the first error.
+    inherit QUORATE_TOKEN. The restart stops at the first error. In a sharded cluster, the shards are restarted one
+    after another, unless --shard selects one.
     """
     from quorate.client.rolling_restart import ClientAdapter, RestartTimeouts, RollingRestartError, rolling_restart
     from quorate.node.system.environment import environment_without_tokens
@@ -53,16 +55,16 @@ def restart(
         if code:
             raise RollingRestartError(f"`{' '.join(argv)}` ended with exit code {code}", peer)
 
-    with connection.client() as client:
-        chosen = [name for name in only.split(",") if name]
+    for shard, chosen in _plan(connection, [name for name in only.split(",") if name]).items():
         try:
-            for peer, status in rolling_restart(
-                ClientAdapter(client, connection.client),
-                chosen,
-                restart_peer,
-                RestartTimeouts(grace_period, ready_timeout),
-            ):
-                click.echo(f"{peer}  {status}")
+            with connection.client(shard=shard) as client:
+                for peer, status in rolling_restart(
+                    ClientAdapter(client, partial(connection.client, shard="")),
+                    chosen,
+                    restart_peer,
+                    RestartTimeouts(grace_period, ready_timeout),
+                ):
+                    click.echo(f"{peer}  {status}")
         except RollingRestartError as error:
             resume_hint = (
                 f"{error.drained} is still drained. Once it is healthy, run `quorate cluster resume peer "
@@ -74,3 +76,18 @@ def restart(
                 (resume_hint if error.drained else "") + hint,
                 ExitCode.REJECTED,
             ) from error
+
+
+def _plan(connection: CliConnection, only: list[str]) -> dict[str, list[str]]:
+    """Return the peers to restart in each shard. An empty list means all of its members."""
+    if connection.shard:
+        return {connection.shard: only}
+    with connection.client() as client:
+        members = {shard.name: shard.peers for shard in client.cluster(all_shards=True).shards}
+    if not members:
+        return {"": only}
+    if unknown := [peer for peer in only if not any(peer in peers for peers in members.values())]:
+        message = f"The rolling restart did not begin: {unknown[0]!r} is not a member of any shard."
+        raise CommandError(message, "`quorate status` lists the shards.", ExitCode.REJECTED)
+    plan = {shard: [peer for peer in only if peer in peers] for shard, peers in members.items()}
+    return {shard: peers for shard, peers in plan.items() if peers or not only}

@@ -15,13 +15,15 @@ from types import FrameType
 
 import click
 
+from quorate.api import shards as shards_api
 from quorate.cli.common.errors import ExitCode
 from quorate.cli.common.help import examples
 from quorate.cli.common.options import EXISTING_FILE
 from quorate.client.sync import Client
 from quorate.errors import QuorateError, RequestRejectedError
 from quorate.launcher import ProcessLauncher, peer_command
-from quorate.node.config import ClusterConfig, load
+from quorate.node import reachability
+from quorate.node.config import ClusterConfig, PeerConfig, load
 from quorate.node.security import certs
 
 COLOURS = ("cyan", "magenta", "yellow", "green", "blue", "red")
@@ -107,14 +109,18 @@ class PeerSupervisor:
         while self._starting:
             if self._stopping.wait(POLL_INTERVAL_S) or self._processes.exited():
                 return
-        endpoints = [f"{self._config.http_scheme}://{peer.http}" for peer in self._config.peers]
-        leader = self._wait_for_leader(endpoints)
+        until = time.monotonic() + STARTUP_TIMEOUT_S
+        shards = {shard: self._wait_for_shard(shard, until) for shard in self._config.shards}
+        group = self._config.peers_in(self._config.default_shard or "")
+        endpoints, leader = self._list_endpoints(group), self._wait_for_leader(group)
         if self._stopping.is_set() or self._processes.exited():
             return
+        if shards:
+            self._print("".join(f"\nShard {shard} {state}." for shard, (_, state) in shards.items()))
         # The suggested commands kill the leader, so link to another peer.
-        followers = [url for url, peer in zip(endpoints, self._config.peers, strict=True) if peer.id != leader]
+        followers = [url for url, peer in zip(endpoints, group, strict=True) if peer.id != leader]
         dashboard = describe_dashboard((followers or endpoints)[0], self._file, self._config)
-        if leader is None:
+        if leader is None or not all(is_up for is_up, _ in shards.values()):
             self._print(f"\n{dashboard}\nCtrl-C stops all peers.\n")
             return
         where = f"--cluster {self._file}"
@@ -126,11 +132,25 @@ class PeerSupervisor:
             f"quorate {where} events -f\n{to_kill}\n{dashboard}\nCtrl-C stops all peers.\n"
         )
 
-    def _wait_for_leader(self, endpoints: list[str]) -> str | None:
-        access: dict[str, str] = {}
+    def _wait_for_shard(self, shard: str, until: float) -> tuple[bool, str]:
+        """Wait until a shard has a leader and owns its namespaces. Return whether it does, and a description."""
+        config, peers = self._config, self._config.peers_in(shard)
+        credentials = reachability.load_credentials(config, None)
+        while problem := "; ".join(_find_shard_problems(config, peers[0], credentials)):
+            if time.monotonic() > until or self._stopping.wait(POLL_INTERVAL_S):
+                return False, f"is not ready: {problem}"
+        namespaces = [*config.shards[shard].namespaces, *(["all unlisted"] if shard == config.default_shard else [])]
+        leader = self._wait_for_leader(peers) or "not visible without credentials"
+        return True, f"is ready (leader: {leader}; namespaces: {', '.join(namespaces) or 'none'})"
+
+    def _list_endpoints(self, peers: tuple[PeerConfig, ...]) -> list[str]:
+        return [f"{self._config.http_scheme}://{peer.http}" for peer in peers]
+
+    def _wait_for_leader(self, peers: tuple[PeerConfig, ...]) -> str | None:
+        endpoints, access = self._list_endpoints(peers), {"shard": ""}  # Ignore QUORATE_SHARD.
         if (tls := self._config.tls) is not None:
             admin = tls.for_peer(certs.ADMIN)
-            access = {"ca": str(tls.ca), "cert": str(admin.cert), "key": str(admin.key)}
+            access |= {"ca": str(tls.ca), "cert": str(admin.cert), "key": str(admin.key)}
         until = time.monotonic() + STARTUP_TIMEOUT_S
         try:
             with Client(endpoints, timeout=2.0, **access) as client:  # type: ignore[arg-type]  # All values are strings.
@@ -159,6 +179,20 @@ def describe_dashboard(endpoint: str, file: Path, config: ClusterConfig) -> str:
     return "\n".join(lines)
 
 
+def _find_shard_problems(
+    config: ClusterConfig, peer: PeerConfig, credentials: reachability.ProbeCredentials
+) -> list[str]:
+    try:
+        probe = reachability.probe_http(config, peer, credentials)
+    except reachability.ProbeError as error:
+        return [str(error)]
+    if probe.status != 200:
+        return list(probe.failed_checks) or [f"status {probe.status}"]
+    with contextlib.suppress(reachability.ProbeError):  # Without credentials, only the readiness is known.
+        return list(reachability.fetch(config, peer, credentials, shards_api.MAP).problems)
+    return []
+
+
 def _current_leader(client: Client) -> str | None:
     try:
         leader = client.cluster().leader
@@ -179,6 +213,7 @@ def up(file: Path) -> int:
     """Run all peers of a cluster file on this host.
 
     FILE defaults to cluster.yaml. Each peer runs in its own process until Ctrl-C. A peer that exits is not restarted.
+    If the file has shards, the command waits until each has a leader and owns its namespaces, and then lists them.
     """
     config = load(file)
     return PeerSupervisor(file, config).run()
