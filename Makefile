@@ -1,7 +1,7 @@
 # Every target runs from .venv and creates it if necessary.
 SHELL := /bin/sh
 .DEFAULT_GOAL := help
-.PHONY: help venv upgrade check test test-slow docs docs-serve bench bench-rivals demo explore up soak fuzz mutants mutate-raft stock formats clean
+.PHONY: help venv upgrade check test test-slow docs docs-serve bench bench-rivals demo explore shops up soak fuzz mutants mutate-raft stock formats clean
 
 BIN := .venv/bin
 RIVALS := build/rivals
@@ -62,6 +62,9 @@ demo: venv ## process 5,000 orders while peers fail, then audit the results
 
 explore: venv ## run the demo's cluster under a light load until Ctrl-C, to explore the dashboard
 	@$(BIN)/python -m examples.orders --explore
+
+shops: venv ## run two shops and a head office as three shards, cut the WAN and check the orders
+	@$(BIN)/python -m examples.shops
 
 up: venv ## start the three peers of cluster.example.yaml on this machine
 	@$(BIN)/quorate up cluster.example.yaml
