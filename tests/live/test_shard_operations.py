@@ -156,6 +156,23 @@ def test_restored_shard_does_not_take_back_a_namespace_that_has_moved(tmp_path: 
         cluster.submit("a", "builtin.noop")
 
 
+def test_backup_from_before_sharding_belongs_to_the_default_shard(tmp_path: Path, capsys: Capture) -> None:
+    backup, cluster = tmp_path / "unsharded.backup", ShardedCluster(tmp_path)
+    cluster.use_file("a", cluster.describe(only=["office"], default=""))
+    with cluster.processes:
+        cluster.start("a")
+        cluster.wait_until_ready("a")
+        task = cluster.submit("a", "builtin.noop", held=True)
+        assert cli(cluster, "snapshot", "save", backup) == 0
+        assert main(["snapshot", "restore", str(backup), str(cluster.file), "b"]) == 1
+        assert "restore it on a peer of the default shard" in capsys.readouterr().err
+        cluster.files = {}
+        replace_with_backup(cluster, "a", backup)
+        cluster.start()
+        cluster.wait_until_ready()
+        assert cluster.task("b", task)["state"] == "held"
+
+
 def test_recover_counts_only_its_shard_and_can_start_without_the_others(tmp_path: Path, capsys: Capture) -> None:
     with ShardedCluster(tmp_path, {"office": "ab", "north": "cd"}).running() as cluster:
         task = cluster.submit("c", "builtin.noop", namespace="north", held=True)
