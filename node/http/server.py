@@ -190,7 +190,7 @@ class HttpServer:
         self._service.shutdown.trigger()
         self._server.pre_shutdown()
         await self._server.shutdown(max(timeout_s, MIN_SHUTDOWN_TIMEOUT_S))
-        await self._service.shards.stop()
+        self._service.shards.stop()
         if self._dashboard is not None:
             self._dashboard.close()
 

@@ -1,12 +1,14 @@
 """Delivers the submissions that this peer's outbox holds for other shards.
 
 Invariants:
-- The entries for one shard are delivered in order, except that a namespace over its quota does not delay others.
+- The entries for one shard are delivered in order, except that a namespace that is over its quota or is being
+  transferred does not delay others.
 - Every attempt derives the same task IDs and idempotency keys from the entry's seed, so the tasks are created once.
 """
 
 import asyncio
 from collections.abc import Callable, Iterator
+from functools import partial
 from itertools import count
 from typing import Final
 
@@ -21,6 +23,7 @@ from quorate.node.admission.errors import ProblemError
 from quorate.node.http.ports import Wake
 from quorate.node.http.shards.client import ShardClient, ShardRequest, ShardResponse
 from quorate.node.http.shards.ownership import Ownership
+from quorate.node.http.shards.supervisor import start_supervised
 from quorate.scheduling.model import ulid
 from quorate.scheduling.model.task import TaskId
 
@@ -58,7 +61,7 @@ class OutboxDelivery:
         """Start delivering to the shard of a waiting entry, unless that is already in progress."""
         shard = self._shard_of(entry)
         if shard not in self._workers or self._workers[shard].done():
-            self._workers[shard] = asyncio.create_task(self._deliver_all(shard), name=f"outbox to {shard}")
+            self._workers[shard] = start_supervised(partial(self._deliver_all, shard), f"outbox to {shard}")
 
     def stop(self) -> None:
         for worker in self._workers.values():
@@ -80,11 +83,11 @@ class OutboxDelivery:
 
     async def _deliver_in_order(self, shard: str, entries: list[OutboxEntry]) -> bool:
         """Return whether all entries were delivered or permanently rejected."""
-        outbox, over_quota = self._peer.islands.outbox, set[str]()
+        outbox, blocked = self._peer.islands.outbox, set[str]()
         for entry in entries:
             if entry.number not in outbox.remote or entry.number in outbox.sending_remote:
                 continue  # It was deleted, or the worker of its previous shard is still sending it.
-            if not over_quota.isdisjoint(entry.namespaces):
+            if not blocked.isdisjoint(entry.namespaces):
                 continue
             outbox.sending_remote.add(entry.number)
             try:
@@ -95,7 +98,7 @@ class OutboxDelivery:
                     self._ownership.suspect(shard)
                 elif not problem.kind.startswith("quota"):
                     return False
-                over_quota.update(entry.namespaces)
+                blocked.update(entry.namespaces)
             finally:
                 outbox.sending_remote.discard(entry.number)
         return not any(entry.number in outbox.remote for entry in entries)

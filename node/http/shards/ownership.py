@@ -254,7 +254,7 @@ class Ownership:
         while True:
             before = self.record
             self._wakeup.clear()
-            with suppress(ProblemError):  # This shard has no quorum.
+            with suppress(ProblemError):  # This shard has no quorum or has rejected the step.
                 await self.resolve()
             problems = self.problems()
             if not problems:

@@ -13,6 +13,7 @@ Invariants:
 import asyncio
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Final
 
 import msgspec
@@ -31,6 +32,7 @@ from quorate.node.admission.errors import ProblemError
 from quorate.node.http.gateway import PeerGateway
 from quorate.node.http.shards.client import ShardClient
 from quorate.node.http.shards.ownership import Ownership
+from quorate.node.http.shards.supervisor import start_supervised
 
 TIMEOUT_S: Final = 5.0
 FLUSH_S: Final = 3.0
@@ -70,7 +72,7 @@ class RevocationExchange:
         self._polled = self._committed
         for shard in self._others:
             if shard not in self._tasks or self._tasks[shard].done():
-                self._tasks[shard] = asyncio.create_task(self._retry(shard), name=f"revocations of shard {shard}")
+                self._tasks[shard] = start_supervised(partial(self._retry, shard), f"revocations of shard {shard}")
 
     def stop(self) -> None:
         for task in self._tasks.values():

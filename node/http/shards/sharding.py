@@ -13,6 +13,7 @@ from quorate.node.http.shards.connections import IsTrusted
 from quorate.node.http.shards.outbox import OutboxDelivery
 from quorate.node.http.shards.ownership import Ownership
 from quorate.node.http.shards.revocations import RevocationExchange
+from quorate.node.http.shards.supervisor import start_supervised
 from quorate.scheduling.model.shards import ShardMap
 
 UNKNOWN_SHARD: Final = "(unknown)"
@@ -20,7 +21,7 @@ UNKNOWN_SHARD: Final = "(unknown)"
 
 
 class Sharding:
-    """In an unsharded cluster, this starts no task and opens no connection."""
+    """Creates, starts and stops these components. In an unsharded cluster, it starts no task and sends nothing."""
 
     def __init__(
         self,
@@ -80,12 +81,12 @@ class Sharding:
 
     def start(self) -> None:
         if self.settings.map is not None:
-            self._task = asyncio.create_task(self.ownership.run(), name="shard ownership")
+            self._task = start_supervised(self.ownership.run, "shard ownership")
             self._peer.islands.outbox.on_remote_entry = self.outbox.start
             for entry in self._peer.islands.outbox.remote.values():
                 self.outbox.start(entry)
 
-    async def stop(self) -> None:
+    def stop(self) -> None:
         if self._task is not None:
             self._task.cancel()
         self.outbox.stop()
