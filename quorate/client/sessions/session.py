@@ -37,6 +37,8 @@ PEER_TIMEOUT_RANGE_S = 0.1, 2.0
 IDLE_TTLS = 2
 """A session that holds and awaits no locks is closed after it has been idle for this multiple of its TTL."""
 CLOSE_TIMEOUT_S = 1.0
+FIRST_RESPONSE_S = 1.0
+"""The longest wait for the first response, which shows whether different namespaces can share a session."""
 
 
 class SessionResource(Protocol):
@@ -151,6 +153,11 @@ class KeepaliveSession:
                     await self._renew()
                 else:
                     await self._open()
+
+    async def wait_for_response(self) -> None:
+        """Wait until the request that is opening or renewing the session has ended."""
+        async with self._renew_lock:
+            pass
 
     def run_in_background(self, operation: Callable[[], Coroutine[Any, Any, None]]) -> None:
         """Run a cleanup request, such as a lock release, in the background and ignore cluster errors.
@@ -308,6 +315,11 @@ class SessionPool:
         lock is reentrant only within one session.
         """
         timing = ttl_s, ttl_s * RENEWAL_TTL_FRACTION if renew_interval_s is None else renew_interval_s
+        if self._transport.router.is_sharded is None and self._sessions:
+            # The wait is limited, because the shard of the first session may be unreachable.
+            with contextlib.suppress(TimeoutError):
+                async with self.backend.timeout(FIRST_RESPONSE_S):
+                    await self._sessions[-1].wait_for_response()
         while True:
             matching = (session for session in self._sessions if session.serves(namespace, timing))
             session = self._find_holder(slots) or next(matching, None)

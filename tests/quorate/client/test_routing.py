@@ -297,10 +297,17 @@ async def test_client_keeps_one_session_per_shard(network: Network, connect: Con
     assert len(set(found)) == 2
 
 
-async def test_sessions_are_not_shared_before_the_first_response(connect: Connect) -> None:
+async def test_sessions_are_not_shared_before_the_map_is_known(connect: Connect) -> None:
     sessions = (await connect(warm_up="")).sessions
     found = await asyncio.gather(sessions.get(10.0), sessions.get(10.0, namespace="north"))
     assert [session.id for session in found] == [make_id("office"), make_id("north")]
+
+
+async def test_concurrent_first_locks_share_a_session_without_shards(network: Network, connect: Connect) -> None:
+    network.is_sharded = False
+    sessions = (await connect("abc", warm_up="")).sessions
+    found = await asyncio.gather(*(sessions.get(10.0, namespace=name) for name in ("north", "south", "default")))
+    assert (len(set(found)), network.contacted()) == (1, "a")
 
 
 async def test_event_stream_resumes_in_the_same_shard(network: Network, connect: Connect) -> None:

@@ -16,6 +16,7 @@ from quorate.client.sessions.specs import lock_spec
 from quorate.client.transport import backend
 from quorate.client.transport.asyncio_backend import AsyncioBackend
 from quorate.client.transport.http import HttpTransport
+from quorate.client.transport.routing import ShardRouter
 from quorate.errors import ConnectError, NotFoundError
 
 TTL_S = 10.0
@@ -30,6 +31,7 @@ class SlowPeer(HttpTransport):
 
     def __init__(self) -> None:
         self.backend = AsyncioBackend(resolve_settings())
+        self.router = ShardRouter(self.backend, resolve_settings(), self._send_to)
         self.now = 1_000.0
         self.latencies_s = [0.0]
         """The latency of each successive response. The last value repeats."""
