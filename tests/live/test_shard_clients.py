@@ -2,6 +2,8 @@
 
 import asyncio
 import signal
+import subprocess
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -165,6 +167,12 @@ def test_tooz_driver_holds_locks_in_the_shard_of_its_namespace(cluster: ShardedC
     finally:
         first.stop()
         second.stop()
+
+
+def test_cli_follows_a_task_in_another_shard(cluster: ShardedCluster) -> None:
+    task = cluster.send("a", "POST", "/v1/tasks", echo("north") | {"delay": 3}).json()["id"]
+    command = [sys.executable, "-m", "quorate.cli", "events", task, "--follow", "--endpoints", cluster.url("a")]
+    assert "succeeded" in subprocess.run(command, capture_output=True, text=True, timeout=30, check=True).stdout
 
 
 def test_cli_needs_a_shard_for_a_write_without_a_namespace(

@@ -25,7 +25,10 @@ if TYPE_CHECKING:
 @with_options(STREAM_FILTERS)
 @with_connection
 def events(connection: CliConnection, task: str | None, follow: bool, after: str, **filters: Any) -> None:
-    """Show a task's timeline, or stream all cluster events."""
+    """Show a task's timeline, or stream all cluster events.
+
+    In a sharded cluster, a stream covers one shard. Select it with --namespace or --shard.
+    """
     if task is None and not follow:
         raise click.UsageError("Specify a task ID, or use --follow to stream all events.")
     if task is not None and (after or any(filters.values())):
@@ -35,17 +38,30 @@ def events(connection: CliConnection, task: str | None, follow: bool, after: str
             for event in client.events(after, **filters):
                 _print(connection, {"id": event.id, "event": event.kind, **event.data})
         else:
-            for entry in _task_events(client, task, follow=follow):
+            for entry in _task_events(connection, client, task, follow=follow):
                 _print(connection, entry)
 
 
-def _task_events(client: "Client", task: str, *, follow: bool) -> Iterator[dict[str, Any]]:
-    index = client.cluster().commit_index if follow else 0
+def _task_events(connection: CliConnection, client: "Client", task: str, *, follow: bool) -> Iterator[dict[str, Any]]:
+    if not follow:
+        yield from _read_events(client, task, None)
+        return
+    status = client.cluster()
+    shard_map = client.shards().to_map() if status.shard else None
+    if shard_map is None:
+        yield from _read_events(client, task, status.commit_index)
+        return
+    with connection.client(shard=shard_map.shard_of_id(task)) as selected:  # Each shard has its own log and events.
+        yield from _read_events(selected, task, selected.cluster().commit_index)
+
+
+def _read_events(client: "Client", task: str, index: int | None) -> Iterator[dict[str, Any]]:
+    """Yield a task's timeline and then, unless `index` is None, its events after that log index."""
     seen = set()
     for entry in client.timeline(task):
         seen.add((entry.kind, entry.at, entry.attempt))
         yield to_dict(entry) | {"at": entry.at.isoformat(timespec="milliseconds").replace("+00:00", "Z")}
-    if not follow or client.task(task).has_ended:
+    if index is None or client.task(task).has_ended:
         return
     # The stream starts before the timeline was read, so skip the events that were already printed.
     for event in client.events(f"{index}.{LAST_EVENT_OF_ENTRY}"):
