@@ -119,7 +119,7 @@ class RegionInfo(msgspec.Struct):
     lag: int | None
 
 
-class ClusterInfo(msgspec.Struct):
+class ClusterInfo(msgspec.Struct, omit_defaults=True):
     """The status of the cluster, as seen by the responding peer.
 
     Attributes:

@@ -37,7 +37,7 @@ class RevocationRequest(msgspec.Struct, forbid_unknown_fields=True):
     certificates: Annotated[list[_Certificate], Meta(max_length=128)] = []
 
 
-class RevocationInfo(msgspec.Struct):
+class RevocationInfo(msgspec.Struct, omit_defaults=True):
     """A revoked credential.
 
     Attributes:
@@ -55,7 +55,7 @@ class RevocationInfo(msgspec.Struct):
     pending_shards: Sequence[str] = ()
 
 
-class RevocationResultInfo(msgspec.Struct):
+class RevocationResultInfo(msgspec.Struct, omit_defaults=True):
     """The result of a committed revocation.
 
     Attributes:

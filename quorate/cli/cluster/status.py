@@ -26,7 +26,7 @@ def status(connection: CliConnection) -> None:
     """
     with connection.client() as client:
         cluster = to_dict(client.cluster(all_shards=True))
-    output, shards = connection.output, cluster["shards"]
+    output, shards = connection.output, cluster.get("shards")
     sharded_fields = () if not shards else ("shard", "shards") if output.is_json else ("shard",)
     output.record({name: cluster.get(name) for name in (*STATUS_FIELDS, *sharded_fields)})
     if shards and not output.is_json:

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import warnings
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -91,13 +92,21 @@ def with_connection(command: Callable[..., Any]) -> Callable[..., Any]:
         for name in _NAMES:
             del kwargs[name]
         with warnings.catch_warnings(action="always", category=IncompleteListWarning):
-            warnings.showwarning = lambda message, *_, **__: click.echo(f"Warning: {message}.", err=True)
+            warnings.showwarning = partial(_show_warning, warnings.showwarning)
             return command(CliConnection(click.get_current_context()), *args, **kwargs)
 
     wrapped.__name__ = command.__name__
     wrapped.__doc__ = command.__doc__
     wrapped.__click_params__ = getattr(command, "__click_params__", [])  # type: ignore[attr-defined]  # Click stores parameters here.
     return common_options(wrapped)
+
+
+def _show_warning(default: Callable[..., None], message: Warning | str, *args: Any, **kwargs: Any) -> None:
+    """Print an incomplete listing as a message for the user, and leave other warnings to Python."""
+    if isinstance(message, IncompleteListWarning):
+        click.echo(f"Warning: {message}.", err=True)
+    else:
+        default(message, *args, **kwargs)
 
 
 class CliConnection:

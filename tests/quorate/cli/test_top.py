@@ -47,6 +47,10 @@ def test_top_prints_statistics_once_when_output_is_piped(top: Run) -> None:
     assert (code, out.count("leader a")) == (0, 1)
 
 
+def test_top_in_json_mode_has_no_shard_fields_without_shards(top: Run) -> None:
+    assert not {"shard", "shards"} & json.loads(top("-o", "json")[1])["cluster"].keys()
+
+
 def test_top_in_json_mode_prints_one_line_including_rates_for_each_refresh(top: Run) -> None:
     code, out = top("-o", "json", "--iterations", "2", "--interval", "0.1")
     first, second = map(json.loads, out.splitlines())
