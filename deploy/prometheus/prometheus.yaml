@@ -17,5 +17,6 @@ scrape_configs:
       credentials_file: prometheus.token
     static_configs:
       # List every peer by its `http` address. A load balancer would mix the series of different peers.
+      # In a sharded cluster, add one entry for each shard, each with its own `cluster` label.
       - targets: ["10.0.1.10:8101", "10.0.2.10:8101", "10.0.3.10:8101"]
         labels: {cluster: shop}

@@ -109,7 +109,7 @@ class HttpRequest:
 
     @property
     def is_from_peer(self) -> bool:
-        """Whether an authenticated peer sent the request. Only the public endpoints let others send this header."""
+        """Whether an authenticated peer sent the request. A public endpoint does not verify the header."""
         return PRINCIPAL_HEADER in self.raw.headers and self._permission is not None
 
     @property

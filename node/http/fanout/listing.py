@@ -163,7 +163,7 @@ class _PageMerger:
         return cursor
 
     async def _add_shard(self, tag: str) -> None:
-        # The status tells an unavailable shard from a slow search, and takes no slot while the shard does not respond.
+        # The status distinguishes an unavailable shard from a slow search. Waiting for it does not occupy a slot.
         state = (await fetch_status(self._service, self._names[tag])).state
         if state == "ok" or (state == "no_quorum" and self._request.query.get("consistency") == STALE):
             try:

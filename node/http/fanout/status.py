@@ -67,7 +67,7 @@ async def fetch_status(service: HttpService, name: str) -> ShardStatusInfo:
 
 
 async def _probe(service: HttpService, name: str) -> ShardStatusInfo:
-    """Ask one peer after another until one has a quorum. A frozen or isolated peer must not speak for its shard."""
+    """Query one peer after another until one has a quorum. A frozen or isolated peer does not represent its shard."""
     client, loop = service.shards.client, asyncio.get_running_loop()
     peers = [peer.id for peer in service.shards.settings.peers.get(name, ())]
     detail = f"no peer responded to peer {service.peer.id}"
@@ -79,7 +79,7 @@ async def _probe(service: HttpService, name: str) -> ShardStatusInfo:
     while (urls or pending) and (left_s := deadline - loop.time()) > 0:
         if urls:
             url = urls.pop(0)
-            pending[asyncio.create_task(_ask_peer(client, name, url))] = url
+            pending[asyncio.create_task(_fetch_from_peer(client, name, url))] = url
         done, _ = await asyncio.wait(pending, timeout=min(delay_s, left_s), return_when=asyncio.FIRST_COMPLETED)
         for attempt in done:
             url = pending.pop(attempt)
@@ -93,7 +93,7 @@ async def _probe(service: HttpService, name: str) -> ShardStatusInfo:
     return best
 
 
-async def _ask_peer(client: ShardClient, shard: str, url: str) -> ShardStatusInfo | None:
+async def _fetch_from_peer(client: ShardClient, shard: str, url: str) -> ShardStatusInfo | None:
     request = ShardRequest(
         method="GET",
         target=cluster.STATUS.path,

@@ -38,6 +38,7 @@ GRACE_S: Final = 0.5
 STREAM_GRACE_S: Final = 30.0
 """Extra time between two parts of a response. Event streams send a keepalive more often than this."""
 FAILING_S: Final = 5.0
+"""How long a shard counts as failing after a request to it got no response."""
 MAX_REQUESTS_PER_SHARD: Final = 512
 MAX_RESPONSE_BYTES: Final = 16 * 1024 * 1024
 
@@ -126,7 +127,7 @@ class ShardStream:
 
 
 class ShardClient:
-    """Its methods raise `ProblemError` if the other shard does not respond."""
+    """Sends requests to other shards. Its methods raise `ProblemError` if the other shard does not respond."""
 
     def __init__(self, settings: ShardSettings, me: str, is_trusted: IsTrusted) -> None:
         self._settings = settings

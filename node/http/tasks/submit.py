@@ -69,7 +69,7 @@ async def post_tasks(service: HttpService, request: HttpRequest) -> web.StreamRe
 
 
 def _id_source(service: HttpService, request: HttpRequest) -> Callable[[], TaskId]:
-    """Return the generator of task IDs. A submission from another peer's outbox gets the IDs that it was promised."""
+    """Return the generator of task IDs. A submission from an outbox gets the IDs that its peer has reported."""
     seed = request.raw.headers.get(SEED_HEADER)
     if seed is None:
         return service.peer.new_id

@@ -21,7 +21,7 @@ def snapshot() -> None:
 @click.argument("file", type=click.Path(dir_okay=False, path_type=Path))
 @with_connection
 def save(connection: CliConnection, file: Path) -> None:
-    """Write a backup of the whole cluster to FILE.
+    """Write a backup of the cluster to FILE.
 
     The backup contains all acknowledged tasks, schedules, key-value entries, settings and history. FILE is created or
     replaced only after the backup is complete and verified. Only its owner can read it (mode 0600). In a sharded

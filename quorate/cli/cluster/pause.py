@@ -22,7 +22,8 @@ KINDS = get_args(PauseScope)
 def pause(connection: CliConnection, kind: PauseScope, name: str, reason: str) -> None:
     """Stop starting tasks in all or part of the cluster.
 
-    Running tasks continue. Name a queue as NAMESPACE/QUEUE, and omit NAME to pause the whole cluster.
+    Running tasks continue. Name a queue as NAMESPACE/QUEUE, and omit NAME to pause the whole cluster. In a sharded
+    cluster, a pause of the cluster or of a handler applies to one shard, which you select with --shard.
     """
     with connection.client() as client:
         connection.output.record(msgspec.to_builtins(client.pause(kind, name, reason=reason)))
