@@ -281,6 +281,8 @@ def _compare_map(config: ClusterConfig, peer: PeerConfig, credentials: reachabil
     conflicts = [
         f"{what} {found!r}, but this file says {wanted!r}" for what, found, wanted in compared if found != wanted
     ]
+    if info.problems:
+        fix = "resolve the problem that the peer reports; see docs/operations/sharding.md"
     if conflicts := [*info.problems, *conflicts]:
         raise reachability.ProbeError("; ".join(conflicts[:MAX_CONFLICTS]), fix)
     return "matches this file and the recorded owners"

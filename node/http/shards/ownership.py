@@ -232,7 +232,8 @@ class Ownership:
             f"it to shard {wanted!r}"
         )
         if kind := self._occupied.get(namespace):
-            return f"{conflict}; a namespace that holds data ({kind}) cannot be moved; {GUIDE}"
+            remedy = f"assign it to shard {owner!r} again, or empty it"
+            return f"{conflict}; a namespace that holds data ({kind}) cannot be moved; {remedy}; {GUIDE}"
         if error := self._errors.get(wanted if owner == self.local else owner):
             return f"{conflict}, and the transfer is not possible: {error}"
         return f"{conflict}; restart all peers with the same file; {GUIDE}"

@@ -103,6 +103,19 @@ def test_finished_task_prevents_a_transfer_until_it_is_in_the_history_that_was_s
     log.rejected(searched_before, "stale_lookup")
 
 
+def test_ended_group_does_not_prevent_a_transfer_once_its_tasks_are_purged() -> None:
+    log = office()
+    group = NewGroup(gid(), "parallel", namespace="shop", open=True)
+    log.done(c.SubmitGroup(group, (member(1, namespace="shop"),), log.machine.index))
+    log.run(1)
+    assert log.machine.shards.find_data("shop") == "groups"
+    log.done(c.CloseGroup(gid()))
+    assert log.machine.shards.find_data("shop") == "tasks"
+    log.done(c.PurgeTasks(((id_of(1), 1),), log.machine.index))
+    log.done(transfer(log))
+    assert log.machine.groups.get(gid()) is not None
+
+
 def test_only_the_owner_transfers_and_an_old_record_changes_nothing() -> None:
     old, north = office(), start("north")
     north.rejected(transfer(north, "south"), "cross_shard", "namespace")
