@@ -82,12 +82,16 @@ def rolling_restart(
         A peer ID and the step that the peer has reached.
 
     Raises:
-        RollingRestartError: A peer is unknown, is unhealthy, or did not come back in time.
+        RollingRestartError: A peer is unknown, is the only voter, is unhealthy, or did not come back in time.
     """
     known = {member.id: member for member in cluster.view().peers}
     if unknown := [peer for peer in peers if peer not in known]:
         raise RollingRestartError(f"unknown peer {unknown[0]!r}; the members are {', '.join(known)}")
     remaining = list(peers or known)
+    voters = [member.id for member in known.values() if member.role == "voter"]
+    if len(voters) == 1 and voters[0] in remaining:
+        # The drain would never finish, and the peer would run no tasks until an operator resumed it.
+        raise RollingRestartError(f"{voters[0]} is the only voter, so it cannot be drained; restart it by hand")
     while remaining:
         _wait_for(lambda: _check_health(cluster), timeouts.ready_s, "")
         leader = cluster.view().leader

@@ -90,3 +90,13 @@ def test_only_named_peers_restart_and_unknown_names_are_rejected() -> None:
     assert site.done == ["drain c", "restart c", "resume c"]
     with pytest.raises(RollingRestartError, match="unknown peer 'z'; the members are a, b, c"):
         list(rolling_restart(site, ["z"], site.restart, SHORT))
+
+
+def test_only_voter_is_not_drained() -> None:
+    site = FakeRestartCluster()
+    site.members["a"]["role"] = site.members["c"]["role"] = "nonvoter"
+    with pytest.raises(RollingRestartError, match="b is the only voter") as raised:
+        list(rolling_restart(site, [], site.restart, SHORT))
+    assert (raised.value.drained, site.done) == ("", [])
+    list(rolling_restart(site, ["a"], site.restart, SHORT))
+    assert site.done == ["drain a", "restart a", "resume a"]
