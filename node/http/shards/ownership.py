@@ -290,8 +290,7 @@ class Ownership:
         found = dict(zip(others, await asyncio.gather(*map(self._fetch, others)), strict=True))
         reports = {shard: report for shard, report in found.items() if report is not None}
         accepted = {shard: report for shard, report in reports.items() if self._accept(shard, report, record)}
-        for report in accepted.values():
-            await self._copy_owners(report)
+        await self._copy_reports(list(accepted.values()), self._settings.peers.keys() - {record.name, *others}, record)
         if not is_serving and len(accepted) == len(reports if self._settings.bootstrap else others):
             await self._gateway.propose(ActivateShard(self._recovery_ms()), TIMEOUT_S)
         elif not is_serving:
@@ -331,7 +330,29 @@ class Ownership:
             )
         return shard not in self._errors
 
-    async def _copy_owners(self, report: OwnershipInfo) -> None:
+    async def _copy_reports(self, reports: list[OwnershipInfo], unasked: set[str], record: ShardRecord) -> None:
+        """Commit the latest record of each namespace.
+
+        A transfer to this shard from before this peer started may have been lost with the shard's data, along with a
+        later transfer to a third shard. In that case, also ask the other shards that are reachable.
+        """
+        if any(
+            info.owner == record.name and info.transferred_ms < self._started_ms and self._is_newer(info)
+            for report in reports
+            for info in report.owners
+        ):
+            found = zip(unasked, await asyncio.gather(*map(self._fetch, unasked)), strict=True)
+            reports += [report for shard, report in found if report is not None and self._accept(shard, report, record)]
+        infos = sorted((info for report in reports for info in report.owners), key=lambda info: info.epoch)
+        latest = {info.namespace: info.epoch for info in infos}
+        for report in reports:
+            await self._copy_owners(report, latest)
+
+    def _is_newer(self, info: OwnerInfo) -> bool:
+        known = self._peer.machine.shards.owners.get(info.namespace)
+        return known is None or info.epoch > known.epoch
+
+    async def _copy_owners(self, report: OwnershipInfo, latest: Mapping[str, int]) -> None:
         known, epochs = self._peer.machine.shards.owners, {info.namespace: info.epoch for info in report.owners}
         self._lagging.discard(report.shard)
         if any(entry.owner == report.shard and entry.epoch > epochs.get(name, 0) for name, entry in known.items()):
@@ -339,7 +360,7 @@ class Ownership:
         newer = tuple(
             OwnerRecord(*msgspec.structs.astuple(info))
             for info in report.owners
-            if info.namespace not in known or info.epoch > known[info.namespace].epoch
+            if info.epoch == latest[info.namespace] and self._is_newer(info)
         )
         if any(record.owner == self.local for record in newer):
             await self.fetch_revocations(report.shard)  # They must apply before this shard serves a namespace.

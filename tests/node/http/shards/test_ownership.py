@@ -277,3 +277,15 @@ async def test_restored_shard_with_bootstrap_skips_unreachable_shards() -> None:
     await cluster.settle()
     assert cluster["office"].ownership.find("other") == "office"
     assert cluster["office"].ownership.find("bakery") != "office"
+
+
+async def test_wiped_shard_with_an_old_file_does_not_take_back_a_namespace_that_it_gave_away() -> None:
+    cluster = Cluster()
+    await cluster.deploy({"bakery": "north"})
+    await cluster.deploy({"bakery": "south"}, "north", "south")  # The office does not learn of this move.
+    north = cluster["north"] = Shard(cluster, "north", "office")
+    north.restart({"bakery": "north"})
+    await cluster.settle()
+    assert cluster.owners("bakery") == ["south"]
+    assert north.log.machine.shards.local is not None
+    assert north.log.machine.shards.local.revision == 1  # It did not own the namespace in between.
