@@ -24,7 +24,7 @@ def encode_request(method: str, target: str, host: str, headers: Mapping[str, st
         if _LINE_BREAK.search(value):
             raise ValueError(f"the value of the {name} header contains a line break or a null character")
         lines.append(f"{name}: {value}")
-    return "\r\n".join(lines).encode() + b"\r\n\r\n" + body
+    return "\r\n".join(lines).encode(errors="surrogateescape") + b"\r\n\r\n" + body
 
 
 class ResponseParser:

@@ -189,6 +189,8 @@ class HttpServer:
         self._timeline_subscription.close()
         self._service.shutdown.trigger()
         self._server.pre_shutdown()
+        # A forwarded long poll cannot return the current state, so it must fail while an error can still be sent.
+        self._loop.call_later(timeout_s / 2, self._service.shards.client.close)
         await self._server.shutdown(max(timeout_s, MIN_SHUTDOWN_TIMEOUT_S))
         self._service.shards.stop()
         if self._dashboard is not None:

@@ -182,6 +182,22 @@ def test_id_of_a_shard_that_the_peer_does_not_know_is_not_reported_as_missing(cl
     assert_problem(cluster.send("a", "GET", f"/v1/tasks/{task}"), 503, "shard_unreachable", "cluster file")
 
 
+def test_malformed_id_that_resembles_a_shard_tag_is_not_found(cluster: ShardedCluster) -> None:
+    for path in ("/v1/tasks/order-1234", "/v1/groups/order-1234"):
+        assert_problem(cluster.send("b", "GET", path), 404, "not_found")
+
+
+@pytest.mark.parametrize(
+    ("name", "value", "status"),
+    [("Content-Type", b"application/json;\tx=\xe9", 201), ("Prefer", b"\xff", 201), ("Content-Encoding", b"\xff", 415)],
+)
+def test_unusual_header_has_the_same_effect_when_forwarded(
+    cluster: ShardedCluster, name: str, value: bytes, status: int
+) -> None:
+    responses = [cluster.send(peer, "POST", "/v1/tasks", echo("north"), headers={name: value}) for peer in "ab"]
+    assert [response.status_code for response in responses] == [status, status]
+
+
 def test_forwarded_request_is_not_forwarded_again(cluster: ShardedCluster) -> None:
     response = cluster.send("a", "POST", "/v1/tasks", echo("north"), headers={"Quorate-Forwarded-By": "c"})
     assert_problem(response, 503, "wrong_shard", "'office'", "'north'")
@@ -237,6 +253,17 @@ def test_frozen_shard_gives_unknown_outcome_and_outbox_creates_no_duplicate(two:
     eventually(lambda: two.send("b", "GET", "/v1/outbox").json()["waiting"] == 0, 30.0, "the outbox is empty")
     listed = two.send("a", "GET", "/v1/tasks?namespace=default").json()["tasks"]
     assert [task["id"] for task in listed] == stored.json()["ids"]
+
+
+def test_stopping_peer_reports_the_forwarded_part_of_a_wait(two: ShardedCluster) -> None:
+    two.start()
+    two.wait_until_ready()
+    task = two.submit("b", "builtin.noop", namespace="north", delay=3_600)
+    body = {"ids": [two.submit("a", "builtin.noop"), task], "wait": 60}
+    with httpx.stream("POST", two.url("a") + "/v1/tasks/wait", json=body, timeout=30.0) as response:
+        two.signal("a", signal.SIGTERM)
+        lines = {line["id"]: line for line in map(json.loads, response.iter_lines())}
+    assert (len(lines), lines[task]["status"]) == (2, 503)
 
 
 # --- Ownership ---

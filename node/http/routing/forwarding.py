@@ -1,6 +1,5 @@
 """Forwards a request to another shard and relays the response, including a stream."""
 
-import asyncio
 import string
 from collections.abc import Mapping
 from typing import Any, Final
@@ -10,7 +9,6 @@ from aiohttp import web
 
 from quorate.api.endpoint import Endpoint
 from quorate.api.shards import FORWARDED_HEADER, SHARD_MAP_HEADER
-from quorate.node.admission.errors import invalid_field
 from quorate.node.http.overload import CRITICAL_OPERATIONS
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.response import MEMBERS_HEADER
@@ -21,6 +19,8 @@ from quorate.node.http.shards.client import ShardRequest, ShardStream
 REQUEST_HEADERS: Final = ("Content-Encoding", "Content-Type", "Idempotency-Key", "If-Match", "If-None-Match")
 LIST_HEADERS: Final = ("Last-Event-ID", "Prefer")
 HOP_HEADERS: Final = frozenset({"connection", "content-length", "date", "transfer-encoding"})
+OPEN_ENDED_OPERATIONS: Final = frozenset({"bulk", "events", "snapshot"})
+"""The operations whose response streams are not limited by the timeout of the request."""
 BUFFERED_BYTES: Final = 8 * 1024 * 1024
 """A response of a known length up to this size is read completely before it is relayed."""
 
@@ -41,9 +41,6 @@ async def build_request(service: HttpService, endpoint: Endpoint[Any], request: 
     headers = service.shards.client.credentials(request)
     headers |= {name: received[name] for name in REQUEST_HEADERS if name in received}
     headers |= {name: ",".join(received.getall(name)) for name in LIST_HEADERS if name in received}
-    for name, value in headers.items():
-        if not (value.isascii() and value.isprintable()):
-            raise invalid_field(name, "the header must contain only printable ASCII characters")
     if trace := request.trace():
         headers["traceparent"] = trace
     body = await request.body()
@@ -57,9 +54,10 @@ async def build_request(service: HttpService, endpoint: Endpoint[Any], request: 
         target=quote(target, safe=string.punctuation.replace("#", ""), errors="surrogateescape"),
         headers=headers,
         body=body,
-        timeout_s=request.timeout_s() - (asyncio.get_running_loop().time() - request.started if has_deadline else 0),
+        timeout_s=request.clamp_wait_s(request.timeout_s()),
         wait_s=0.0 if has_deadline else find_wait_s(endpoint, request, body),
         has_deadline=has_deadline,
+        is_open_ended=endpoint.name in OPEN_ENDED_OPERATIONS,
         is_critical=endpoint.name in CRITICAL_OPERATIONS,
     )
 

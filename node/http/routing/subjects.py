@@ -3,6 +3,7 @@
 This does not validate anything. A request that cannot be parsed here has no subjects, and its handler rejects it.
 """
 
+from functools import cache
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -10,10 +11,9 @@ import msgspec
 from quorate.api.endpoint import Endpoint
 from quorate.api.locks import MAX_QUEUE_WAIT_S
 from quorate.node.http.request import HttpRequest
+from quorate.scheduling.model.ulid import is_task_id
 
 DEFAULT_NAMESPACE: Final = "default"
-DEFAULT_WAIT_S: Final = 30.0
-"""The highest default among the `wait` fields of all request types."""
 ID_PATHS: Final = ("/v1/tasks/{id}", "/v1/groups/{id}", "/v1/sessions/{id}")
 PEER_PATHS: Final = ("/v1/peers/{id}", "/v1/cluster/peers/{id}")
 UNFILTERED_OPERATIONS: Final = frozenset(
@@ -52,7 +52,7 @@ class _Body(msgspec.Struct):
     kind: str = ""
     name: str = ""
     filter: _Filter = msgspec.field(default_factory=_Filter)
-    wait: float = DEFAULT_WAIT_S
+    wait: float | None = None
 
 
 _decode_submission = msgspec.json.Decoder(_Submission).decode
@@ -61,10 +61,11 @@ _DECODE_ERRORS: Final = (msgspec.DecodeError, UnicodeDecodeError, RecursionError
 
 
 async def find_subjects(endpoint: Endpoint[Any], request: HttpRequest) -> Subjects | None:
-    """Return what the request refers to, or None if its body is malformed."""
+    """Return what the request refers to, or None if its body or its task or group ID is malformed."""
     query = request.query
     if endpoint.path.startswith(ID_PATHS):
-        return Subjects(ids=(request.path_param,))
+        is_valid = endpoint.path.startswith("/v1/sessions") or is_task_id(request.path_param)
+        return Subjects(ids=(request.path_param,)) if is_valid else None
     if endpoint.path.startswith(PEER_PATHS):
         return Subjects(peer=request.path_param)
     if endpoint.path == "/v1/namespaces/{name}":
@@ -87,7 +88,7 @@ async def _find_in_body(endpoint: Endpoint[Any], request: HttpRequest) -> Subjec
         return Subjects(tuple(dict.fromkeys([task.namespace for task in submission.tasks or [submission]])))
     if "namespace" in endpoint.query:
         has_session = any("session" in kind.__struct_fields__ for kind in endpoint.requests)
-        session = _decode_body(await request.body()).session if has_session else None
+        session = _decode_body(await request.body()).session if has_session else request.query.get("session")
         return Subjects((request.query.get("namespace", DEFAULT_NAMESPACE),), (session,) if session else ())
     if endpoint.name not in ("bulk", "group_submit", "pause", "wait"):
         return Subjects()
@@ -116,8 +117,16 @@ def find_wait_s(endpoint: Endpoint[Any], request: HttpRequest, body: bytes) -> f
     try:
         if "wait" in request.query:
             wait_s = max(wait_s, float(request.query["wait"]))
-        if any("wait" in kind.__struct_fields__ for kind in endpoint.requests):
-            wait_s = max(wait_s, _decode_body(body).wait)
+        for kind in endpoint.requests:
+            if "wait" in kind.__struct_fields__:
+                requested_s = _decode_body(body).wait
+                wait_s = max(wait_s, _default_wait_s(kind) if requested_s is None else requested_s)
     except (*_DECODE_ERRORS, ValueError):
         pass  # The other shard rejects the request.
     return min(wait_s, MAX_QUEUE_WAIT_S)
+
+
+@cache
+def _default_wait_s(kind: type[msgspec.Struct]) -> float:
+    default = next(field.default for field in msgspec.structs.fields(kind) if field.name == "wait")
+    return default if isinstance(default, int | float) else 0.0

@@ -54,7 +54,8 @@ async def forward_or_store(
             async with client.open(shard, attempt) as stream:
                 return await relay(service, request, shard, stream)
         except ProblemError as problem:
-            if problem.status not in (503, 504) or request.raw.writer.output_size:
+            is_unavailable = problem.status in (503, 504) or problem.kind == "too_many"
+            if not is_unavailable or request.raw.writer.output_size:
                 raise
             if problem.status == 504:
                 return await _store_after_unknown(service, request, shard, submission, problem)

@@ -3,7 +3,8 @@
 Invariants:
 - A request is sent at most once. Another peer is tried only if no connection could be established.
 - A failure is reported as 503 if the request cannot have had an effect, and otherwise as 504.
-- The requests in progress are limited per shard, so an unreachable shard cannot use up this peer's connections.
+- The requests in progress are limited per shard and in total, so unreachable shards cannot use up this peer's
+  connections or its memory for request bodies.
 """
 
 import asyncio
@@ -11,6 +12,7 @@ from collections import Counter
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from contextlib import asynccontextmanager, contextmanager
 from dataclasses import dataclass
+from functools import partial
 from typing import Final, NamedTuple
 
 import msgspec
@@ -21,6 +23,7 @@ from quorate.api.types import ProblemInfo
 from quorate.consensus.protocol.revocations import Certificate
 from quorate.http_wire import ResponseParser
 from quorate.node.admission.errors import ProblemError
+from quorate.node.http.overload import SMALL_BODY_BYTES
 from quorate.node.http.request import MAX_TIMEOUT_S, MIN_TIMEOUT_S, HttpRequest
 from quorate.node.http.settings import ShardSettings
 from quorate.node.http.shards.connections import (
@@ -33,13 +36,15 @@ from quorate.node.http.shards.connections import (
 from quorate.node.http.shards.credentials import KEY_HEADER, Assertion, PeerKeys
 from quorate.node.system.open_files import open_file_limit
 
-GRACE_S: Final = 0.5
-"""Extra time for a response to arrive after the timeout that the other shard was given."""
+GRACE_S: Final = 1.0
+"""Extra time for a response, or its next part, to arrive after the timeout. It must exceed the round-trip time."""
 STREAM_GRACE_S: Final = 30.0
-"""Extra time between two parts of a response. Event streams send a keepalive more often than this."""
+"""Extra time between two parts of an open-ended response. Event streams send a keepalive more often."""
 FAILING_S: Final = 5.0
 """How long a shard counts as failing after a request to it got no response."""
 MAX_REQUESTS_PER_SHARD: Final = 512
+MAX_BODIES_BYTES: Final = 32 * 1024 * 1024
+"""The total size of the large request bodies in progress. It is half of what the peer's server admits."""
 MAX_RESPONSE_BYTES: Final = 16 * 1024 * 1024
 
 
@@ -77,6 +82,7 @@ class ShardRequest:
         timeout_s: Time for the other shard to respond.
         wait_s: Additional time for which the other shard may wait, for example for a task to finish.
         has_deadline: Whether to pass on what remains of `timeout_s` as `Quorate-Timeout`.
+        is_open_ended: Whether the response is a stream that may pause after `timeout_s`, such as an event stream.
         is_critical: Whether the request may exceed the usual limit on requests, as a keepalive must.
         url: The only peer to try, from `ShardClient.peers_of`. By default, all are tried.
     """
@@ -88,6 +94,7 @@ class ShardRequest:
     timeout_s: float
     wait_s: float = 0.0
     has_deadline: bool = True
+    is_open_ended: bool = False
     is_critical: bool = False
     url: str = ""
 
@@ -96,7 +103,12 @@ class ShardStream:
     """A response whose body has not been read yet."""
 
     def __init__(
-        self, connection: ShardConnection, response: ResponseParser, idle_s: float, fail: Callable[[], ProblemError]
+        self,
+        connection: ShardConnection,
+        response: ResponseParser,
+        deadline: float,
+        idle_s: float,
+        fail: Callable[[], ProblemError],
     ) -> None:
         self.status = response.status
         self.headers = response.headers
@@ -104,6 +116,7 @@ class ShardStream:
         self.content_length = None if length is None else int(length)
         self._connection = connection
         self._response = response
+        self._deadline = deadline
         self._idle_s = idle_s
         self._fail = fail
 
@@ -111,7 +124,7 @@ class ShardStream:
         """Return the next part of the body, or `b""` at the end. Raise `ProblemError` if the response breaks off."""
         try:
             while not (chunk := self._response.take_body()) and not self._response.is_complete:
-                async with asyncio.timeout(self._idle_s):
+                async with asyncio.timeout_at(max(self._deadline, asyncio.get_running_loop().time() + self._idle_s)):
                     await self._connection.receive()
         except OSError:
             raise self._fail() from None
@@ -137,6 +150,7 @@ class ShardClient:
         """The peers of each shard, in the order in which to try them."""
         self._leaders: dict[str, str] = {}
         self._in_progress = Counter[str]()
+        self._bodies_bytes = 0
         self._failed_at: dict[str, float] = {}
         self.keys = PeerKeys(settings, self._fetch_key_hash)
 
@@ -185,12 +199,14 @@ class ShardClient:
     @asynccontextmanager
     async def open(self, shard: str, request: ShardRequest) -> AsyncIterator[ShardStream]:
         """Send a request and yield the response as soon as its headers have arrived."""
-        with self._reserve(shard, is_critical=request.is_critical):
-            connection, response = await self._send_to_any(shard, request)
+        with self._reserve(shard, request):
+            deadline = asyncio.get_running_loop().time() + request.timeout_s
+            connection, response = await self._send_to_any(shard, request, deadline)
             url = connection.url
             try:
-                idle_s = request.timeout_s + request.wait_s + STREAM_GRACE_S
-                stream = ShardStream(connection, response, idle_s, lambda: self._no_response(shard, url, request))
+                idle_s = request.timeout_s + STREAM_GRACE_S if request.is_open_ended else GRACE_S
+                fail = partial(self._no_response, shard, url, request)
+                stream = ShardStream(connection, response, deadline + request.wait_s + GRACE_S, idle_s, fail)
                 if response.status in (401, 421, 429, 503, 504):  # Another peer of that shard may do better.
                     self._demote(shard, url)
                 elif not request.url and (leader := response.headers.get(LEADER_HEADER)):
@@ -208,30 +224,31 @@ class ShardClient:
                 self._pool.release(connection)
 
     @contextmanager
-    def _reserve(self, shard: str, *, is_critical: bool) -> Iterator[None]:
-        limit = min(MAX_REQUESTS_PER_SHARD, open_file_limit() // 16) * (2 if is_critical else 1)
-        if self._in_progress[shard] >= limit or self._in_progress.total() >= 4 * limit:
+    def _reserve(self, shard: str, request: ShardRequest) -> Iterator[None]:
+        limit = min(MAX_REQUESTS_PER_SHARD, open_file_limit() // 16)
+        limit += limit // 8 if request.is_critical else 0
+        if self._in_progress.total() >= 2 * limit:  # Each shard keeps a share while others do not respond.
+            limit = max(1, limit // max(1, len(self._urls)))
+        size_bytes = len(request.body) if len(request.body) > SMALL_BODY_BYTES else 0
+        if self._in_progress[shard] >= limit or self._bodies_bytes + size_bytes > MAX_BODIES_BYTES:
             detail = f"this peer is forwarding too many requests; send requests for shard {shard!r} to its own peers"
             raise ProblemError(429, "too_many", detail)
         self._in_progress[shard] += 1
+        self._bodies_bytes += size_bytes
         try:
             yield
         finally:
             self._in_progress[shard] -= 1
+            self._bodies_bytes -= size_bytes
 
-    async def _send_to_any(self, shard: str, request: ShardRequest) -> tuple[ShardConnection, ResponseParser]:
-        loop = asyncio.get_running_loop()
-        deadline = loop.time() + request.timeout_s
+    async def _send_to_any(
+        self, shard: str, request: ShardRequest, deadline: float
+    ) -> tuple[ShardConnection, ResponseParser]:
         headers = {**request.headers, FORWARDED_HEADER: self._me, SHARD_HEADER: shard}
         reason = "it is not in this peer's cluster file"
         for url in [request.url] if request.url else self.peers_of(shard):
-            remaining_s = min(max(deadline - loop.time(), MIN_TIMEOUT_S), MAX_TIMEOUT_S)
-            if request.has_deadline:
-                headers["Quorate-Timeout"] = f"{remaining_s:.3f}"
             try:
-                # The limit exceeds the connection timeout, so that a failure to connect is never taken for a timeout.
-                async with asyncio.timeout(max(remaining_s + request.wait_s, CONNECT_TIMEOUT_S) + GRACE_S):
-                    return await self._request(url, request.method, request.target, headers, request.body)
+                return await self._request(url, request, headers, deadline)
             except NotSentError as error:
                 reason = f"{url}: {error}"
                 self._demote(shard, url)
@@ -240,25 +257,31 @@ class ShardClient:
             except asyncio.CancelledError:
                 self._demote(shard, url)  # The client gave up, possibly because that peer is frozen.
                 raise
-            if loop.time() >= deadline:
+            if asyncio.get_running_loop().time() >= deadline:
                 break
         raise self._unreachable(shard, reason)
 
     async def _request(
-        self, url: str, method: str, target: str, headers: Mapping[str, str], body: bytes
+        self, url: str, request: ShardRequest, headers: dict[str, str], deadline: float
     ) -> tuple[ShardConnection, ResponseParser]:
         """Send a request and wait for the response headers. The caller must release the connection."""
         connection = await self._pool.acquire(url)
         try:
-            return connection, await connection.send(method, target, headers, body)
+            remaining_s = min(max(deadline - asyncio.get_running_loop().time(), MIN_TIMEOUT_S), MAX_TIMEOUT_S)
+            if request.has_deadline:
+                headers["Quorate-Timeout"] = f"{remaining_s:.3f}"
+            async with asyncio.timeout(remaining_s + request.wait_s + GRACE_S):
+                return connection, await connection.send(request.method, request.target, headers, request.body)
         except BaseException:
             self._pool.release(connection)
             raise
 
     async def _fetch_key_hash(self, url: str) -> str:
+        request = ShardRequest(method="GET", target="/livez", headers={}, timeout_s=CONNECT_TIMEOUT_S)
         try:
-            async with asyncio.timeout(2 * CONNECT_TIMEOUT_S):
-                connection, response = await self._request(url, "GET", "/livez", {}, b"")
+            connection, response = await self._request(
+                url, request, {}, asyncio.get_running_loop().time() + request.timeout_s
+            )
         except (NotSentError, OSError):
             return ""
         self._pool.release(connection)

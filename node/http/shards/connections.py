@@ -118,6 +118,7 @@ class ConnectionPool:
         self._tls = tls
         self._is_trusted = is_trusted
         self._idle: defaultdict[str, list[ShardConnection]] = defaultdict(list)
+        self._in_use: set[ShardConnection] = set()
         self._is_closed = False
 
     async def acquire(self, url: str) -> ShardConnection:
@@ -127,17 +128,22 @@ class ConnectionPool:
         if tls is not None and not self._is_trusted(connection.transport.get_extra_info("peercert") or {}):
             connection.close()
             raise NotSentError("the server did not present a valid peer certificate")
+        if self._is_closed:
+            connection.close()
+            raise NotSentError("this peer is stopping")
+        self._in_use.add(connection)
         return connection
 
     def release(self, connection: ShardConnection) -> None:
-        if self._is_closed:
-            connection.close()
+        self._in_use.discard(connection)
         if connection.finish():
             self._idle[connection.url].append(connection)
 
     def close(self) -> None:
-        """Close the idle connections now, and the others when they are released."""
+        """Close all connections, which fails the requests in progress, and open no more."""
         self._is_closed = True
+        for connection in self._in_use:
+            connection.close()
         while self._idle:
             for connection in self._idle.popitem()[1]:
                 connection.close()

@@ -72,15 +72,15 @@ async def forward_wait(
     client: ShardClient, request: HttpRequest, shard: str, ids: Sequence[TaskId], wait_s: float
 ) -> AsyncGenerator[list[bytes], None]:
     """Wait for tasks of another shard, and yield one response line for each, also if that shard is unreachable."""
-    remaining = dict.fromkeys(ids)
+    remaining, has_deadline = dict.fromkeys(ids), "Quorate-Timeout" in request.raw.headers
     outgoing = ShardRequest(
         method=api.WAIT.method,
         target=api.WAIT.path,
         headers={**client.credentials(request), "Content-Type": JSON},
         body=encode(WaitRequest(ids=list(ids), wait=wait_s)),
-        timeout_s=request.timeout_s(),
-        wait_s=wait_s,
-        has_deadline=False,
+        timeout_s=request.clamp_wait_s(request.timeout_s()),
+        wait_s=0.0 if has_deadline else wait_s,
+        has_deadline=has_deadline,
     )
     try:
         async with client.open(shard, outgoing) as stream:

@@ -3,14 +3,21 @@
 import asyncio
 import socket
 from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack, closing
+from dataclasses import replace
 
 import pytest
 
-from quorate.node.http.shards import connections
+from quorate.api.shards import ShardPeerInfo
+from quorate.node.admission.errors import ProblemError
+from quorate.node.http.settings import ShardSettings
+from quorate.node.http.shards import client, connections
+from quorate.node.http.shards.client import ShardClient, ShardRequest
 from quorate.node.http.shards.connections import MAX_UNREAD_BYTES, ConnectionPool, NotSentError, ShardConnection
 from tests.polling import wait_until
 
 OK = b"HTTP/1.1 200 OK\r\n"
+WRITE = ShardRequest(method="PUT", target="/", headers={}, timeout_s=30.0)
 COMPLETE = OK + b"Content-Length: 2\r\n\r\nhi"
 
 
@@ -125,14 +132,15 @@ async def test_reading_pauses_until_the_caller_takes_the_body(pool: ConnectionPo
     assert await use_once(pool, server) is connection
 
 
-async def test_connection_that_is_released_after_the_pool_has_closed_is_closed(
-    pool: ConnectionPool, server: Server
-) -> None:
+async def test_closing_the_pool_fails_requests_in_progress_and_new_ones(pool: ConnectionPool, server: Server) -> None:
+    server.reply = b""
     connection = await pool.acquire(server.url)
-    await connection.send("GET", "/", {}, b"")
-    pool.close()
+    asyncio.get_running_loop().call_soon(pool.close)
+    with pytest.raises(ConnectionError):
+        await connection.send("GET", "/", {}, b"")
     pool.release(connection)
-    assert connection.is_closed
+    with pytest.raises(NotSentError):
+        await pool.acquire(server.url)
 
 
 async def test_refused_connection_means_that_nothing_was_sent(pool: ConnectionPool) -> None:
@@ -140,3 +148,40 @@ async def test_refused_connection_means_that_nothing_was_sent(pool: ConnectionPo
         unused.bind(("127.0.0.1", 0))
         with pytest.raises(NotSentError):
             await pool.acquire(f"http://127.0.0.1:{unused.getsockname()[1]}")
+
+
+def create_client(server: Server) -> "closing[ShardClient]":
+    peers = {shard: (ShardPeerInfo(shard, server.url),) for shard in "abcd"}
+    return closing(ShardClient(ShardSettings(peers=peers), "me", lambda _certificate: False))
+
+
+async def test_response_that_stalls_in_its_body_ends_at_the_deadline(
+    server: Server, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(client, "GRACE_S", 0.1)
+    monkeypatch.setattr(client, "STREAM_GRACE_S", 3_600.0)
+    server.reply = COMPLETE[:-1]
+    with create_client(server) as shards, pytest.raises(ProblemError) as raised:
+        await asyncio.wait_for(shards.send("a", replace(WRITE, timeout_s=0.1)), 30.0)
+    assert raised.value.status == 504
+
+
+async def test_stalled_shards_leave_capacity_for_other_requests(
+    server: Server, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(client, "MAX_REQUESTS_PER_SHARD", 4)
+    monkeypatch.setattr(client, "MAX_BODIES_BYTES", 30_000)
+
+    async def count_admitted(shard: str, request: ShardRequest = WRITE) -> int:
+        for count in range(10):
+            try:
+                await held.enter_async_context(shards.open(shard, request))
+            except ProblemError as problem:
+                return count if problem.status == 429 else -1
+        return 10
+
+    with create_client(server) as shards:
+        async with AsyncExitStack() as held:
+            assert [await count_admitted(shard) for shard in "abcd"] == [4, 4, 1, 1]
+        async with AsyncExitStack() as held:
+            assert await count_admitted("a", replace(WRITE, body=bytes(20_000))) == 1

@@ -9,7 +9,7 @@ import pytest
 from quorate.api.endpoint import Endpoint
 from quorate.node.http.route import ROUTES
 from quorate.node.http.router import HANDLER_MODULES
-from quorate.node.http.routing.subjects import Subjects, find_subjects
+from quorate.node.http.routing.subjects import Subjects, find_subjects, find_wait_s
 
 assert HANDLER_MODULES
 ENDPOINTS = {route.endpoint.name: route.endpoint for route in ROUTES}
@@ -24,7 +24,8 @@ async def subjects_of(name: str, body: object = None, /, **query: str) -> Subjec
     async def read_body() -> bytes:
         return body if isinstance(body, bytes) else msgspec.json.encode(body or {})
 
-    return await find_subjects(ENDPOINTS[name], cast(Any, SimpleNamespace(query=query, path_param="p", body=read_body)))
+    request = SimpleNamespace(query=query, path_param="0" * 26, body=read_body)
+    return await find_subjects(ENDPOINTS[name], cast(Any, request))
 
 
 @pytest.mark.parametrize("name", [name for name, endpoint in ENDPOINTS.items() if endpoint.namespaced])
@@ -46,6 +47,7 @@ async def test_namespaced_operation_is_routed_or_known_to_be_per_shard(name: str
         ("submit", b'{"name\\u0073pace": "a"}', {}, Subjects(("a",))),
         ("submit", b"{", {}, None),
         ("kv_put", {"namespace": "a", "session": "s"}, {}, Subjects(("default",))),
+        ("kv_put", 1, {"namespace": "a", "session": "s"}, Subjects(("a",), ("s",))),
         ("lock_acquire", {"session": "s"}, {"namespace": "a"}, Subjects(("a",), ("s",))),
         ("locks", None, {}, Subjects(("default",))),
         ("locks", None, {"all_namespaces": ""}, Subjects()),
@@ -58,3 +60,12 @@ async def test_namespaced_operation_is_routed_or_known_to_be_per_shard(name: str
 )
 async def test_subjects_are_found(name: str, body: object, query: dict[str, str], expected: Subjects | None) -> None:
     assert await subjects_of(name, body, **query) == expected
+
+
+@pytest.mark.parametrize(
+    ("name", "body", "expected_s"),
+    [("lock_acquire", b"{}", 0), ("lock_acquire", b'{"wait": 7}', 7), ("wait", b"{}", 30), ("wait", b'{"wait": 0}', 0)],
+)
+def test_wait_defaults_to_that_of_the_operation(name: str, body: bytes, expected_s: float) -> None:
+    request = SimpleNamespace(query={}, preferred_wait_s=lambda: 0.0)
+    assert find_wait_s(ENDPOINTS[name], cast(Any, request), body) == expected_s
