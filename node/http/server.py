@@ -328,7 +328,12 @@ class HttpServer:
     def _route(self, route: Route, request: HttpRequest) -> Awaitable[web.StreamResponse]:
         if self._service.shards.enabled:
             return route_to_shard(self._service, route, request)
-        if request.shard and not request.is_forwarded:
+        if request.is_forwarded and request.shard:
+            detail = (
+                f"peer {self._service.peer.id} is not in shard {request.shard[:64]!r}, because its file has no shards"
+            )
+            raise ProblemError(503, "wrong_shard", detail, retry_after_s=1)
+        if request.shard:
             raise invalid_field(SHARD_HEADER, "this cluster has no shards; remove `--shard` or the header")
         return route.handler(self._service, request)
 

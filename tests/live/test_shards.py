@@ -284,6 +284,16 @@ def test_unsharded_cluster_gains_a_shard_and_keeps_its_tasks(two: ShardedCluster
     assert (new["peer"], new["fence"] > old["fence"]) == ("b", True)
 
 
+def test_peer_without_shards_rejects_forwarded_requests(two: ShardedCluster) -> None:
+    two.use_file("b", two.describe(only=["north"], default=""))
+    two.start("b")
+    two.wait_until_ready("b")
+    forwarded = {"Quorate-Forwarded-By": "a", "Quorate-Shard": "north"}
+    assert_problem(
+        two.send("b", "POST", "/v1/tasks", echo("north"), headers=forwarded), 503, "wrong_shard", "no shards"
+    )
+
+
 def test_namespace_moves_only_after_it_has_been_emptied(two: ShardedCluster) -> None:
     two.start()
     two.wait_until_ready()
