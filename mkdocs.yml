@@ -109,6 +109,7 @@ nav:
       - operations/deployment.md
       - operations/dashboard.md
       - operations/monitoring.md
+      - operations/capacity.md
       - operations/sharding.md
       - operations/joining.md
       - operations/replacement.md
