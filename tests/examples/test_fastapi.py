@@ -17,6 +17,8 @@ from tests.live.processes import ROOT, START_TIMEOUT_S, LiveCluster
 from tests.polling import eventually
 
 EXAMPLE = ROOT / "examples" / "fastapi_app"
+HEALTH_CHECK_S = 60
+"""Workers start slowly on a busy host. If one is killed during a check, Uvicorn waits this long to replace it."""
 
 
 class Server:
@@ -27,7 +29,7 @@ class Server:
 
     def start(self) -> None:
         command = [sys.executable, "-m", "uvicorn", "main:app", "--workers", "2", "--port", str(self.port)]
-        command += ["--timeout-worker-healthcheck", "120"]  # Workers start slowly on a busy host.
+        command += ["--timeout-worker-healthcheck", str(HEALTH_CHECK_S)]
         self.cluster.processes.start("uvicorn", command, cwd=self.cluster.directory, env=self.cluster.environment({}))
 
     def log(self) -> str:
@@ -38,7 +40,7 @@ class Server:
             assert self.log().count("Application startup complete") >= started, self.log()
             return True
 
-        eventually(are_up, START_TIMEOUT_S, f"{started} workers have started")
+        eventually(are_up, HEALTH_CHECK_S + START_TIMEOUT_S, f"{started} workers have started")
 
     def host(self) -> int:
         return int((self.cluster.directory / "data/a/lock").read_text() or 0)
