@@ -119,9 +119,11 @@ def test_forwarded_path_and_query_cannot_inject_a_request(cluster: SecureCluster
         direct, forwarded = (cluster.send(peer, "GET", path, credential="tenant") for peer in "ba")
         assert direct.status_code in (400, 404)
         assert (forwarded.json(), forwarded.headers["Quorate-Peer"]) == (direct.json(), "b")
-    for name in ("Idempotency-Key", "If-Match", "Prefer", "Last-Event-ID"):
+    # The last two headers are ignored. Without TLS, an injected assertion would cause 401.
+    for name, status in {"Idempotency-Key": 400, "If-Match": 400, "Prefer": 200, "Last-Event-ID": 200}.items():
         headers = {name: "a\u0085Quorate-Principal: {}".encode()}
-        assert cluster.send("a", "PUT", "/v1/kv/k?namespace=north", 1, headers=headers).status_code == 400
+        for peer in "ba":
+            assert cluster.send(peer, "PUT", "/v1/kv/k?namespace=north", 1, headers=headers).status_code == status
 
 
 def test_tenant_cannot_tell_where_a_foreign_namespace_is(cluster: SecureCluster) -> None:
