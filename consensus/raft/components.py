@@ -140,6 +140,7 @@ def assemble(arguments: RaftArguments, host: EngineHost, state: RaftState) -> tu
     components = _connect(arguments, host, state, log, wal, identity)
     components.core.gate.write(contents.cleanup)
     components.core.engine.jump_to(covered)
+    log.restore_commit(max(covered, contents.log.commit_index))
     components.core.contacts.begin(log.config_at(max(covered, identity.config_index)))
     backlog = sum(len(command) for command, index, _ in contents.log.entries if index > covered)
     components.compaction.on_open(contents.snapshot, contents.snapshot_bytes, backlog)

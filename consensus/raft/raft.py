@@ -87,6 +87,7 @@ class Raft(RaftView):
         self._bootstrapped = False
         self._leads = False
         self._commit_seen = 0
+        self._save_commit_at = NEVER
         self._deferred_until = float("-inf")
         self._handlers: MessageHandlers = {}
 
@@ -342,7 +343,11 @@ class Raft(RaftView):
         if components.applier.running is not None:
             raise RuntimeError(f"entry {components.applier.running} could not be applied; this peer has stopped")
         if self._bootstrapped:
-            self._step_member(components, self.clock.monotonic())
+            now = self.clock.monotonic()
+            self._step_member(components, now)
+            if now >= self._save_commit_at:
+                self._save_commit_at = NEVER
+                self._core.log.save_commit()
         elif self._identity_durable:
             self._step_bootstrap(components, self.clock.monotonic())
         self._core.gate.flush()
@@ -387,6 +392,8 @@ class Raft(RaftView):
     def _on_commit(self, core: RaftContext) -> None:
         self.failpoints.hit("commit.advance")
         self._commit_seen = self.commit_index
+        if self.committed > core.log.saved_commit:  # Under load, the flush of the next entries saves it earlier.
+            self._save_commit_at = self.clock.monotonic() + self.settings.heartbeat_s / 2
         core.voters.on_commit(self.commit_index)
         config = self.config
         core.contacts.on_commit(config if config.index <= self.commit_index else core.log.config_at(self.commit_index))
@@ -413,6 +420,7 @@ class Raft(RaftView):
             if self.leading
             else components.elections.wake_at()
         )
+        wake = min(wake, self._save_commit_at)
         if components.read_index.busy:
             wake = min(wake, components.read_index.wake_at())
         return min(wake, components.wake_at()) if self.busy else wake

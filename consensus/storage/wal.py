@@ -3,6 +3,7 @@
 Invariants:
 
 - Each change to the Raft log, term or vote is one record. Records are written in order and never modified.
+- A commit record follows the entries that it covers, so it is never recovered without them.
 - `take()` returns the next batch of disk operations, and `flushed()` reports that this batch is durable. The two calls
   alternate.
 - After a restart, new records go into a new segment, whose header says where the previous segment ends.
@@ -16,6 +17,7 @@ import msgspec
 from quorate.consensus.protocol.failpoints import NO_FAILPOINTS, Failpoints
 from quorate.consensus.protocol.ports import Create, DiskOp, Remove, Write
 from quorate.consensus.storage.wal_format import (
+    COMMIT,
     ENTRY,
     INDEX,
     INDEX_TERM,
@@ -130,6 +132,10 @@ class WriteAheadLog:
             self._hit("vote.save")
         self._put(VOTE, INDEX.pack(term) + (vote or "").encode())
         self.term, self.vote = term, vote
+
+    def save_commit(self, index: int) -> None:
+        """Record that the entries up to `index` are committed."""
+        self._put(COMMIT, INDEX.pack(index))
 
     def _put(self, kind: int, payload: bytes) -> None:
         size = record_bytes(len(payload))

@@ -24,7 +24,7 @@ from quorate.scheduling.model.types import Count
 SECTOR = 512
 MAGIC = b"QRTJRNL1"
 
-ENTRY, TRUNCATE, VOTE, RESET = 1, 2, 3, 4
+ENTRY, TRUNCATE, VOTE, RESET, COMMIT = 1, 2, 3, 4, 5
 
 Position = int
 """A segment number and an offset, packed into one ordered integer."""

@@ -15,6 +15,7 @@ import msgspec
 from quorate.consensus.protocol.ports import Disk, Write
 from quorate.consensus.storage.wal import EMPTY, Segment, WalTail, segment_name, segment_number
 from quorate.consensus.storage.wal_format import (
+    COMMIT,
     ENTRY,
     INDEX,
     INDEX_TERM,
@@ -64,6 +65,8 @@ class RecoveredLog(msgspec.Struct):
     tail: WalTail
     dropped_bytes: int
     """The size of the discarded torn write, or 0."""
+    commit_index: int = 0
+    """The highest index that the log records as committed. The previous process may have known of a higher one."""
 
 
 class _SegmentFile(msgspec.Struct):
@@ -162,6 +165,7 @@ class _WalReplay:
         self._base = (first.last_index, first.last_term)
         self._entries: list[Entry] = []
         self._term, self._vote = first.term, first.vote
+        self._commit_index = 0
         self._proven = flushed
         self._bounds = {after.header.previous: after.header.previous_end for after in chain[1:]}
 
@@ -194,7 +198,7 @@ class _WalReplay:
             rewrites=tuple(self._rewrites(chain, end)),
             stale=tuple(name for name in self._names if name not in keep),
         )
-        return RecoveredLog(*self._base, self._entries, tail, dropped)
+        return RecoveredLog(*self._base, self._entries, tail, dropped, min(self._commit_index, tail.last_index))
 
     def _rewrites(self, chain: list[_SegmentFile], end: int) -> Iterator[Write]:
         """Return operations that write again any data not known to be flushed.
@@ -273,5 +277,7 @@ class _WalReplay:
         elif record.kind == VOTE:
             (self._term,) = INDEX.unpack_from(payload)
             self._vote = payload[INDEX.size :].decode() or None
+        elif record.kind == COMMIT:
+            (self._commit_index,) = INDEX.unpack_from(payload)
         else:
             raise CorruptWalError(file.name, offset, f"a record has the unknown type {record.kind}")

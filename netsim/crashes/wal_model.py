@@ -17,6 +17,7 @@ from quorate.consensus.storage.wal_format import (
     RESET,
     SECTOR,
     TRUNCATE,
+    VOTE,
     WalRecord,
     read_record,
 )
@@ -84,7 +85,7 @@ class WalModel:
         elif record.kind == RESET:
             self.base = INDEX_TERM.unpack_from(payload)
             self.entries = []
-        else:
+        elif record.kind == VOTE:
             (self.term,) = INDEX.unpack_from(payload)
             self.vote = payload[INDEX.size :].decode() or None
 

@@ -4,6 +4,7 @@ Invariants:
 
 - One batch is flushed at a time. Writes made in the meantime form the next batch.
 - A held message is sent once all earlier writes are durable. Held messages keep their order.
+- Every batch includes the commit index. It gets a flush of its own only when commits pause.
 """
 
 from collections import deque
@@ -93,6 +94,7 @@ class FlushGate:
             self._extra_ops.extend(self._wal.preallocate())
             if not self._extra_ops:
                 return
+        self._log.save_commit()
         ops = [*self._extra_ops, *self._wal.take()]
         if proof := self._record_flush(self._wal.taken):
             ops += [*(Sync(name) for name in _wal_files(ops)), *proof]

@@ -70,6 +70,8 @@ class RaftLog:
         self.term, self.vote = wal.term, wal.vote
         self.flushed_term = 0
         self._flushing_term = 0
+        self.saved_commit = 0
+        """The highest commit index that the write-ahead log or a snapshot records, or will after the next flush."""
 
     # --- queries
 
@@ -193,6 +195,17 @@ class RaftLog:
             self.term, self.vote = term, vote
             self._wal.save_hard_state(term, vote)
 
+    def restore_commit(self, index: int) -> None:
+        """Adopt the commit index that was found at startup, so that the entries are applied without a leader."""
+        self.saved_commit = index
+        self._state.committed_to(index)
+
+    def save_commit(self) -> None:
+        """Add the commit index to the write-ahead log if it has advanced."""
+        if self._state.committed > self.saved_commit:
+            self.saved_commit = self._state.committed
+            self._wal.save_commit(self.saved_commit)
+
     def on_flush_started(self) -> None:
         """Remember the last index and the term in the batch being flushed."""
         self._flushing_index = self._state.last_index
@@ -224,7 +237,7 @@ class RaftLog:
         return self.base_index
 
     def setRaftCommitIndex(self, index: int) -> None:  # noqa: N802 - name required by PySyncObj
-        """Do nothing. The commit index is volatile, as in the Raft paper."""
+        """Do nothing. `FlushGate` decides when the commit index is saved."""
 
     def onOneSecondTimer(self) -> None:  # noqa: N802 - name required by PySyncObj
         """Ignore PySyncObj's periodic timer, because `FlushGate` schedules all disk writes."""

@@ -312,6 +312,8 @@ def test_append_holds_entries_up_to_the_byte_limit() -> None:
 
 def test_idle_leader_sends_one_heartbeat_per_interval() -> None:
     solo = leader()
+    solo.now = solo.raft.wake_at()  # The commit index is saved before the next heartbeat.
+    solo.settle()
     for _ in range(2):
         solo.now = solo.raft.wake_at() - 0.01
         assert appends_during_step(solo, "b") == []

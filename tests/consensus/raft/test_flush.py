@@ -6,7 +6,7 @@ from msgspec.structs import replace
 from quorate.consensus.protocol.ports import Create, Remove, Rename, Sync, Write
 from quorate.consensus.storage.wal_recovery import CorruptWalError
 from tests.consensus.raft.lab import SMALL
-from tests.consensus.raft.scripted import follower, leader, restart
+from tests.consensus.raft.scripted import acknowledge, follower, leader, restart
 from tests.consensus.raft.solo import SoloRaft
 
 
@@ -127,3 +127,31 @@ def test_damage_to_an_entry_from_an_earlier_flush_is_not_mistaken_for_a_torn_wri
     segment[start : start + 7] = bytes(7)
     with pytest.raises(CorruptWalError):
         restart(solo)
+
+
+def test_restarted_peer_applies_the_committed_entries_without_a_leader() -> None:
+    solo = follower(entries=3, commit=3)
+    restarted = restart(solo)
+    assert (restarted.raft.leader, restarted.applied) == (None, [b"2", b"3"])
+
+
+def test_commit_index_is_flushed_soon_after_the_last_commit() -> None:
+    solo = follower(entries=2)
+    solo.append("b", 1, (3, 1), [], commit=3)
+    solo.settle()
+    assert solo.raft.wake_at() - solo.now < SMALL.heartbeat_s
+    solo.now = solo.raft.wake_at()
+    solo.settle()
+    assert restart(solo).applied == [b"2", b"3"]
+
+
+def test_commit_index_needs_no_flush_of_its_own_under_load() -> None:
+    solo = leader(settings=replace(SMALL, segment_bytes=1 << 20))
+    flushes = solo.raft.counters["flushes"]
+    for _ in range(20):
+        solo.raft.propose(b"x")
+        acknowledge(solo, "b", "c")
+        solo.now += SMALL.heartbeat_s / 4
+        solo.settle()
+    assert solo.raft.counters["flushes"] == flushes + 20
+    assert len(restart(solo).applied) == 19

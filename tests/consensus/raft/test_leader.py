@@ -356,8 +356,8 @@ def test_task_history_is_written_after_wal_entries_in_one_batch_of_disk_writes()
     solo.step()
     assert done == []
     names = [op.name for op in solo.disk.batches[0][1] if isinstance(op, Write)]
-    assert names[-1] == "history"
     assert names[0].startswith("wal-")
+    assert names[1] == "history"
     solo.flush()
     assert done == ["rows"]
     assert solo.raft.flushed_index == solo.raft.last_index

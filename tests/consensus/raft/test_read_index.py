@@ -176,7 +176,7 @@ def test_new_read_asks_for_an_immediate_step(solo_in_role: Callable[[], SoloRaft
     read(solo, step=False)
     assert wakes_in(solo) == 0
     solo.step()
-    assert solo.raft.wake_at() > solo.now + 0.05
+    assert solo.raft.wake_at() > solo.now + 0.04
 
 
 # --- on a follower
