@@ -1,13 +1,13 @@
 """Detect the CPU and memory available to this process, and their utilization.
 
-Invariant: cgroup limits take precedence over host totals. Unreadable limits fall back to the host totals instead of
-raising.
+Invariant: the lowest limit of the host, the process's own cgroup and that cgroup's ancestors applies. Unreadable limits
+are ignored instead of raising.
 """
 
 import ctypes
 import os
 import time
-from pathlib import Path
+from pathlib import Path, PurePosixPath
 from typing import Final
 
 import msgspec
@@ -26,6 +26,8 @@ _LIBC: Final = ctypes.CDLL(None)
 class HostResources(msgspec.Struct, frozen=True):
     cpus: float
     memory_bytes: int
+    memory_cgroup: Path | None = None
+    """The directory of the cgroup whose limit is `memory_bytes`, or None if that is the memory of the host."""
 
 
 class HostUsage(msgspec.Struct, frozen=True):
@@ -37,16 +39,13 @@ class HostUsage(msgspec.Struct, frozen=True):
 
 def detect_resources(root: Path = ROOT) -> HostResources:
     """Detect the available CPUs and memory from `proc` and `sys` under `root`."""
-    cpus = float(_cpu_count())
-    quota = _cpu_quota(root)
-    total = _meminfo(root).get("MemTotal", 0) or _physical_memory()
-    limit = _read_int(root / "sys/fs/cgroup/memory.max")
-    if limit is None:
-        limit = _read_int(root / "sys/fs/cgroup/memory/memory.limit_in_bytes")
-    return HostResources(
-        cpus=min(cpus, quota) if quota is not None else cpus,
-        memory_bytes=min(total, limit) if limit else total,
-    )
+    quotas = filter(None, map(_cpu_quota, _list_cgroups(root, "cpu")))
+    memory_bytes, memory_cgroup = _meminfo(root).get("MemTotal", 0) or _physical_memory(), None
+    for cgroup in _list_cgroups(root, "memory"):
+        for name in ("memory.max", "memory.high", "memory.limit_in_bytes"):
+            if (limit := _read_int(cgroup / name)) and limit < memory_bytes:
+                memory_bytes, memory_cgroup = limit, cgroup
+    return HostResources(min([float(_cpu_count()), *quotas]), memory_bytes, memory_cgroup)
 
 
 def measure_usage(host: HostResources, root: Path = ROOT) -> HostUsage:
@@ -55,11 +54,12 @@ def measure_usage(host: HostResources, root: Path = ROOT) -> HostUsage:
         busy = os.getloadavg()[0] / host.cpus
     except OSError:  # Reading /proc/loadavg needs a file descriptor.
         busy = 0.0
-    used = _read_int(root / "sys/fs/cgroup/memory.current")
-    if used is None or _read_int(root / "sys/fs/cgroup/memory.max") is None:
-        meminfo = _meminfo(root)
-        used = meminfo.get("MemTotal", 0) - meminfo.get("MemAvailable", 0)
-    return HostUsage(min(1.0, busy), min(1.0, used / host.memory_bytes) if host.memory_bytes else 0.0)
+    used = None if host.memory_cgroup is None else _cgroup_memory_used(host.memory_cgroup)
+    if used is not None:
+        return HostUsage(min(1.0, busy), min(1.0, used / host.memory_bytes))
+    meminfo = _meminfo(root)
+    total = meminfo.get("MemTotal", 0)
+    return HostUsage(min(1.0, busy), 1 - meminfo.get("MemAvailable", 0) / total if total else 0.0)
 
 
 def host_idle_s(root: Path = ROOT) -> float:
@@ -103,13 +103,45 @@ def _cpu_count() -> int:
         return os.cpu_count() or 1  # CPU affinity is not supported on every platform.
 
 
-def _cpu_quota(root: Path) -> float | None:
-    """Return the cgroup's CPU quota in cores, or None if it is unlimited."""
-    fields = _read_text(root / "sys/fs/cgroup/cpu.max").split()
+def _list_cgroups(root: Path, controller: str) -> list[Path]:
+    """Return the directories of this process's cgroup for a controller and of its ancestors, outermost first."""
+    own = {
+        name: fields[2]
+        for line in _read_text(root / "proc/self/cgroup").splitlines()
+        if len(fields := line.split(":", 2)) == 3
+        for name in fields[1].split(",")
+    }
+    is_v1 = controller in own
+    path = PurePosixPath(own.get(controller if is_v1 else "", "/"))
+    # A container may have only its own part of the hierarchy mounted. `base` is the cgroup at the mount point.
+    base, mount = "/", f"/sys/fs/cgroup/{controller}" if is_v1 else "/sys/fs/cgroup"
+    for line in _read_text(root / "proc/self/mountinfo").splitlines():
+        match line.split():
+            case [_, _, _, source, target, *_, "-", kind, _, options] if path.is_relative_to(source):
+                if (kind == "cgroup" and controller in options.split(",")) if is_v1 else kind == "cgroup2":
+                    base, mount = source, target
+    parts = path.parts[len(PurePosixPath(base).parts) :]
+    top = root / mount.lstrip("/")
+    # The standard location also covers hosts whose mount table cannot be read or has several hierarchies.
+    tops = dict.fromkeys([top, root / "sys/fs/cgroup" / (controller if is_v1 else "")])
+    return [each.joinpath(*parts[:depth]) for each in tops for depth in range(len(parts) + 1)]
+
+
+def _cgroup_memory_used(cgroup: Path) -> int | None:
+    """Return a cgroup's memory use without its inactive page cache, which the kernel reclaims on demand."""
+    used = _read_int(cgroup / "memory.current") or _read_int(cgroup / "memory.usage_in_bytes")
+    stat = dict(line.partition(" ")[::2] for line in _read_text(cgroup / "memory.stat").splitlines())
+    cached = int(stat.get("total_inactive_file") or stat.get("inactive_file") or 0)
+    return None if used is None else max(0, used - cached)
+
+
+def _cpu_quota(cgroup: Path) -> float | None:
+    """Return a cgroup's CPU quota in cores, or None if it is unlimited."""
+    fields = _read_text(cgroup / "cpu.max").split()
     if len(fields) == 2 and all(field.isdigit() for field in fields):
         return max(0.1, int(fields[0]) / int(fields[1]))
-    quota = _read_int(root / "sys/fs/cgroup/cpu/cpu.cfs_quota_us")
-    period = _read_int(root / "sys/fs/cgroup/cpu/cpu.cfs_period_us")
+    quota = _read_int(cgroup / "cpu.cfs_quota_us")
+    period = _read_int(cgroup / "cpu.cfs_period_us")
     return max(0.1, quota / period) if quota and period else None
 
 
@@ -136,6 +168,6 @@ def _read_int(path: Path) -> int | None:
 
 def _read_text(path: Path) -> str:
     try:
-        return path.read_text("ascii")
-    except (OSError, UnicodeDecodeError):
+        return os.fsdecode(path.read_bytes())
+    except OSError:
         return ""

@@ -36,7 +36,7 @@ def test_idle_time_includes_waiting_for_io_and_is_zero_if_unknown(tmp_path: Path
 def test_cgroup_v2_limits_apply(tmp_path: Path) -> None:
     limits = {CGROUP + "cpu-max": "50000 100000\n", CGROUP + "memory-max": f"{2 * GIB}\n"}
     resources = detect_resources(fake_root(tmp_path, **limits))
-    assert resources == HostResources(cpus=0.5, memory_bytes=2 * GIB)
+    assert (resources.cpus, resources.memory_bytes) == (0.5, 2 * GIB)
 
 
 def test_unlimited_cgroup_is_ignored(tmp_path: Path) -> None:
@@ -46,11 +46,43 @@ def test_unlimited_cgroup_is_ignored(tmp_path: Path) -> None:
 
 def test_cgroup_v1_limits_apply(tmp_path: Path) -> None:
     limits = {
+        "proc__self__cgroup": "4:memory:/\n1:cpu,cpuacct:/\n",
         CGROUP + "cpu__cpu-cfs_quota_us": "25000",
         CGROUP + "cpu__cpu-cfs_period_us": "100000",
         CGROUP + "memory__memory-limit_in_bytes": str(GIB),
     }
-    assert detect_resources(fake_root(tmp_path, **limits)) == HostResources(cpus=0.25, memory_bytes=GIB)
+    resources = detect_resources(fake_root(tmp_path, **limits))
+    assert (resources.cpus, resources.memory_bytes) == (0.25, GIB)
+
+
+def test_lowest_limit_of_own_cgroup_and_ancestors_applies(tmp_path: Path) -> None:
+    files = {
+        "proc__self__cgroup": "0::/system.slice/quorate.service\n",
+        CGROUP + "system-slice__memory-max": str(GIB),
+        CGROUP + "system-slice__memory-current": str(GIB),
+        CGROUP + "system-slice__memory-stat": f"anon 1\ninactive_file {GIB // 4}\n",
+        CGROUP + "system-slice__cpu-max": "75000 100000",
+        CGROUP + "system-slice__quorate-service__memory-max": str(2 * GIB),
+        CGROUP + "system-slice__quorate-service__memory-current": "1",
+        CGROUP + "system-slice__quorate-service__cpu-max": "50000 100000",
+        CGROUP + "system-slice__other-service__memory-max": "1024",
+    }
+    resources = detect_resources(fake_root(tmp_path, **files))
+    assert (resources.cpus, resources.memory_bytes) == (0.5, GIB)
+    assert measure_usage(resources, tmp_path).memory == pytest.approx(0.75)
+
+
+@pytest.mark.parametrize(("mounted", "directory"), [("/", "box__app__"), ("/box", "app__"), ("/box/app", "")])
+def test_own_v1_cgroup_is_found_below_the_mounted_part(tmp_path: Path, mounted: str, directory: str) -> None:
+    files = {
+        "proc__self__cgroup": "4:memory:/box/app\n0::/elsewhere\n",
+        "proc__self__mountinfo": f"40 36 0:36 {mounted} /cgroup/mem rw shared:1 - cgroup cgroup rw,memory\n",
+        f"cgroup__mem__{directory}memory-limit_in_bytes": str(GIB),
+        f"cgroup__mem__{directory}memory-usage_in_bytes": str(GIB // 2),
+    }
+    resources = detect_resources(fake_root(tmp_path, **files))
+    assert resources.memory_bytes == GIB
+    assert measure_usage(resources, tmp_path).memory == pytest.approx(0.5)
 
 
 def test_missing_proc_files_fall_back_to_os_values(tmp_path: Path) -> None:
